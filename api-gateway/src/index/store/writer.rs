@@ -37,8 +37,8 @@ const MAX_UPDATES: usize = 64;
 const COLLECTING_TIME: Duration = Duration::from_millis(20);
 /// Number of rows that are read and changed at once.
 const CHUNK: usize = 1_000;
-/// Comparing this number of pins with the index takes about as long as writing one change.
-const PINS_PER_CHANGE: usize = 8;
+/// Reading this number of rows takes about as long as writing one change.
+const ROWS_PER_CHANGE: usize = 8;
 /// Maximum number of rows in memory.
 const MAX_ROWS: usize = 4 * CHUNK;
 /// Number of deleted pins that the index remembers. It forgets older ones every `PRUNE_INTERVAL` deletions.
@@ -102,6 +102,8 @@ pub struct Writer {
     rows: Rows,
     /// Number of the last change.
     change: i64,
+    /// Number of rows looked up for the current group of updates.
+    rows_read: usize,
     /// The next free ID for each second.
     next_ids: HashMap<i64, i64>,
     removed_since_pruning: usize,
@@ -151,6 +153,7 @@ impl Writer {
             peers,
             rows: Rows::new(),
             change,
+            rows_read: 0,
             next_ids: HashMap::new(),
             removed_since_pruning: PRUNE_INTERVAL,
         };
@@ -181,7 +184,7 @@ impl Writer {
             {
                 group.push(request);
             }
-            let pins: usize = group.iter().map(|request| request.update.pins()).sum();
+            self.rows_read = 0;
             let last_change = self.change;
             let mut callers = Vec::with_capacity(group.len());
             let mut updates = Vec::with_capacity(group.len());
@@ -194,7 +197,7 @@ impl Writer {
             }
             // Unit tests must not wait for other tests that keep the processors busy.
             if !cfg!(test) {
-                let changes = pins / PINS_PER_CHANGE + (self.change - last_change) as usize;
+                let changes = self.rows_read / ROWS_PER_CHANGE + (self.change - last_change) as usize;
                 pace.record(changes.min(MAX_ROWS));
             }
             // Ignore the error: it means that the caller no longer waits.
@@ -337,6 +340,7 @@ impl Writer {
             let sql = "SELECT id, cid, v FROM pins WHERE cid > ? AND cid <= ? ORDER BY cid LIMIT +?";
             let query = sqlx::query(sql).bind(after.as_slice()).bind(last.as_slice()).bind(CHUNK as i64);
             let found = query.fetch_all(&mut self.connection).await.map_err(Failure::of(WRITING))?;
+            self.rows_read += found.len();
             let mut rows = Rows::new();
             for row in &found {
                 let (cid, before): (Vec<u8>, IndexedPin) = (row.get(1), decode(row.get(2))?);
@@ -398,6 +402,7 @@ impl Writer {
             self.write_loaded().await?;
         }
         let missing: Vec<&[u8]> = cids.into_iter().filter(|cid| !self.rows.contains_key(*cid)).collect();
+        self.rows_read += missing.len();
         for (_, piece) in pieces(&missing) {
             let sql = statement("SELECT id, cid, v FROM pins WHERE cid IN (", "?", ")", piece.len());
             let query = piece.iter().fold(sqlx::query(sql), |query, cid| query.bind(*cid));
