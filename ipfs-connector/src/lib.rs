@@ -180,6 +180,8 @@ async fn run_with(
     let stop = || shutdown.clone();
     let identity = tracker::identity::NodeIdentity { store: store.clone(), queue, health: health.clone() };
     let probe = tracker::probe::Probe { node: node.clone(), health: health.clone(), identity };
+    let node_failures = tracker::node_failures::watch(store.clone(), health.clone(), stop());
+    tasks.spawn(essential("node failures", node_failures, stop()));
     let gc_watch = tracker::gc_mode::watch(node, health, stop());
     tasks.spawn(essential("GC watch", gc_watch, stop()));
     tasks.spawn(essential("health probe", probe.run(stop()), stop()));

@@ -1,9 +1,11 @@
 //! Streams the statuses of this peer's pins to clients. All gateways use the stream to update their search indexes.
 //!
 //! A client that knows an earlier position gets only the pins that have changed since then. If these changes are no
-//! longer in memory, the client gets all pins, page by page, and then the changes since the first page. Messages
-//! contain the current statuses, so several quick changes of a pin are merged. While the processors are busy, messages
-//! are sent less often.
+//! longer in memory, the client gets all pins, page by page, and then the changes since the first page. If there are
+//! many changes, some of them are sent between the pages.
+//!
+//! Messages contain the current statuses, so several quick changes of a pin are merged. While the processors are busy,
+//! messages are sent less often.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,6 +27,9 @@ use crate::tracker::Tracker;
 
 /// Maximum number of pins in one message with changes.
 const MAX_CHANGES: usize = 1000;
+/// If more changes than this are waiting while a client gets all pins, it gets some of them before the next page.
+/// Otherwise, they could be forgotten before the last page, and the client would need all pins again.
+const MAX_WAITING_CHANGES: u64 = 5_000;
 /// Number of statuses that are read in the time that one change of an index takes.
 const STATUSES_PER_CHANGE: usize = 4;
 /// Number of pins that determine the delay of a longer list.
@@ -193,9 +198,9 @@ impl Follower<'_> {
         }
     }
 
-    /// Sends all pins. Returns the number of the last change before the first page.
+    /// Sends all pins. Returns the number of the change after which the client needs the next ones.
     async fn send_all(&self) -> Result<u64, Ended> {
-        let position = *self.changes.latest().borrow();
+        let mut position = *self.changes.latest().borrow();
         let mut after = Vec::new();
         loop {
             let page = self.tracker.page(&after, REPORTED).await?;
@@ -209,6 +214,12 @@ impl Follower<'_> {
             match page.next {
                 Some(next) => after = next,
                 None => return Ok(position),
+            }
+            if *self.changes.latest().borrow() > position + MAX_WAITING_CHANGES
+                && let Some(Batch { next, infos, .. }) = self.changed_statuses.after(position, self.tracker).await?
+            {
+                self.send(FollowStatusReply { infos, ..FollowStatusReply::default() }).await?;
+                position = next;
             }
         }
     }
@@ -312,6 +323,37 @@ mod tests {
             assert!(sent.is_ok());
             assert_eq!(more, is_changed);
         }
+        tracker.store.close().await;
+    }
+
+    #[tokio::test]
+    async fn many_changes_are_sent_between_the_pages() {
+        let folder = tempfile::tempdir().unwrap();
+        let tracker = tracker_with(4 * PAGE as u32, folder.path()).await;
+        let changes = tracker.store.status_changes();
+        let (replies, mut received) = mpsc::channel(1);
+        let changed_statuses = &ChangedStatuses::default();
+        let follower = Follower { tracker: &tracker, changed_statuses, changes, replies: &replies };
+        let before = *changes.latest().borrow();
+        let receiving = async {
+            received.recv().await.unwrap().unwrap();
+            changes.record((0..=2 * MAX_WAITING_CHANGES).map(|number| number.to_be_bytes().to_vec()));
+            let mut changed = 0;
+            loop {
+                let reply = received.recv().await.unwrap().unwrap();
+                if reply.page.is_none() {
+                    assert_eq!(reply.cursor, None, "the list is not complete");
+                    changed += reply.infos.len() as u64;
+                }
+                if let Some(cursor) = reply.cursor {
+                    break (changed, cursor.change);
+                }
+            }
+        };
+        let (sent, (changed, position)) = tokio::join!(follower.send_all(), receiving);
+        assert!(changed > 0);
+        assert_eq!(position, before + changed);
+        assert!(sent.is_ok_and(|sent| sent == position));
         tracker.store.close().await;
     }
 }

@@ -279,12 +279,13 @@ impl Writer {
     }
 
     async fn release(&mut self) -> Result<()> {
-        sqlx::query("UPDATE items SET hold = 0, next_try = ? WHERE hold = 1 AND hold > 0")
+        let released = sqlx::query("UPDATE items SET hold = 0, next_try = ? WHERE hold = 1 AND hold > 0")
             .bind(now_ms())
             .execute(&mut self.connection)
             .await
-            .map(|_| ())
-            .map_err(store_error("release unpin operations"))
+            .map_err(store_error("release unpin operations"))?;
+        self.effects.changed_many |= released.rows_affected() > 0;
+        Ok(())
     }
 
     async fn set_cursor(&mut self, cursor: Cursor) -> Result<()> {

@@ -10,6 +10,7 @@ pub mod identity;
 mod info;
 mod listing;
 mod look_up;
+pub mod node_failures;
 mod pin_list_cache;
 pub mod probe;
 pub mod queue;
