@@ -508,7 +508,7 @@ pub struct Up {
     /// daemons that already run
     #[arg(long, default_value = "embedded")]
     pub ipfs: String,
-    /// Do not fetch content from the public IPFS network
+    /// Create peers that do not fetch content from the public IPFS network. Existing peers keep their settings
     #[arg(long)]
     pub offline: bool,
     /// Default number of copies of each pin [default: 2, or 1 for a single peer]
@@ -1182,7 +1182,7 @@ pub struct Get {
     /// CID of a file or a folder, or a path such as <cid>/photos/one.jpg
     pub path: ContentPath,
     /// Where to save the content. A file is saved in this folder; a folder is saved under this new path [default: in the
-    /// current folder, under its original name]
+    /// current folder, under the last part of <PATH>]
     #[arg(short, long, value_name = "DIR")]
     pub output: Option<PathBuf>,
     /// Replace existing files whose content differs

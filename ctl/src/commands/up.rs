@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use pinfold_common::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::config::{Args, File};
 use pinfold_common::gateway_url;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::api;
@@ -124,23 +126,29 @@ async fn description(cluster: &Cluster, programs: &Programs, took: Duration) -> 
         let _ = writeln!(text, "peer{index:<3} {:<23}   {files}", peer.url());
     }
     let _ = writeln!(text, "\nData and logs: {}", cluster.options.folder.join("peer*").display());
-    let ipfs = match &cluster.options.ipfs {
-        Ipfs::Embedded { gateways } if gateways.is_empty() => {
-            "embedded nodes; content comes only from these peers (offline)".to_owned()
-        }
-        Ipfs::Embedded { gateways } => {
-            format!("embedded nodes; content that no peer has is fetched from {}", gateways.join(", "))
-        }
-        Ipfs::EmbeddedOnline => {
-            "embedded nodes; content that no peer has is fetched from the public network over HTTP\n      \
-             (--offline prevents this)"
-                .to_owned()
-        }
-        Ipfs::StartKubo => "one Kubo daemon per peer, with its repository in peer*/kubo".to_owned(),
-        Ipfs::RunningKubo(list) => format!("the running Kubo daemons at {}", list.join(", ")),
-    };
+    let ipfs = describe_ipfs(&first.folder, &cluster.options.ipfs);
     let _ = writeln!(text, "IPFS: {ipfs}\nCtrl-C stops the cluster.");
     text
+}
+
+/// Describes the IPFS nodes. Existing peers keep their settings, so the options of this run may not apply to them.
+fn describe_ipfs(folder: &Path, options: &Ipfs) -> String {
+    let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() });
+    let is_empty = |key: &str| file.as_ref().is_ok_and(|file| file.strings(key).is_ok_and(|list| list.is_empty()));
+    let is_embedded = file.as_ref().is_ok_and(|file| file.string("ipfs.backend").is_ok_and(|name| name == "embedded"));
+    let text = match options {
+        _ if is_embedded && !is_empty("ipfs.routers") => {
+            "embedded nodes; content that no peer has is fetched from the public network over HTTP\n      \
+             (to prevent this, use --offline in a new folder)"
+        }
+        _ if is_embedded && !is_empty("ipfs.embedded.gateways") => {
+            "embedded nodes; content that no peer has is fetched from the gateways in the configuration"
+        }
+        _ if is_embedded => "embedded nodes; content comes only from these peers (offline)",
+        Ipfs::StartKubo => "one Kubo daemon per peer, with its repository in peer*/kubo",
+        Ipfs::RunningKubo(_) | Ipfs::Embedded { .. } | Ipfs::EmbeddedOnline => "the Kubo daemons in the configuration",
+    };
+    text.to_owned()
 }
 
 /// Returns the URL of the files on the peer's IPFS gateway. Returns `None` if the peer has no gateway, or if the API

@@ -39,6 +39,8 @@ const KEPT: &str = "ipfs-cluster";
 /// Subfolder to which `--undo` moves the files of Pinfold.
 const LEFT: &str = "pinfold";
 const PINSET: &str = "pinset.jsonl";
+/// The folder that Pinfold's systemd units use.
+const SYSTEMD_FOLDER: &str = "/var/lib/pinfold";
 
 pub async fn run(global: &Global, arguments: &Migrate) -> Outcome {
     let folder = config::folder(global)?;
@@ -159,7 +161,6 @@ fn run_service(service: ServiceKind, folder: &Path, arguments: &[&str]) -> Outco
     Err(Failure::local(action, errors.trim().lines().last().unwrap_or("no error message")))
 }
 
-/// Prints what the operator must do after a migration.
 /// Returns the beginning of the command for the other peers. It names the same folders as this one.
 fn command(folder: &Path, global: &Global, arguments: &Migrate) -> String {
     let config = global.config.as_ref().map(|_| format!(" --config {}", folder.display())).unwrap_or_default();
@@ -167,6 +168,7 @@ fn command(folder: &Path, global: &Global, arguments: &Migrate) -> String {
     format!("ctl{config} migrate{from}")
 }
 
+/// Prints what the operator must do after a migration.
 fn print_next_steps(folder: &Path, global: &Global, arguments: &Migrate) -> Outcome {
     let args = Args { folder: Some(folder.to_owned()), ..Args::default() };
     let failed = |error: Error| Failure::local("reading the configuration", error);
@@ -175,9 +177,13 @@ fn print_next_steps(folder: &Path, global: &Global, arguments: &Migrate) -> Outc
         Some(_) => format!("ctl --config {}", folder.display()),
         None => "ctl".to_owned(),
     };
+    let start = match folder == Path::new(SYSTEMD_FOLDER) {
+        true => "systemctl enable --now pinfold".to_owned(),
+        false => format!("{ctl} daemon"),
+    };
     let mut text = format!(
         "\nNext steps:\n- Make sure that IPFS Cluster does not start again, for example after a reboot.\n\
-         - Start this peer: {ctl} daemon, or with systemd: systemctl enable --now pinfold\n"
+         - Start this peer: {start}\n"
     );
     if arguments.join.is_none() {
         let peer = Identity::load(folder).map_err(failed)?.peer_id;
