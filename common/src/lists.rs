@@ -1,5 +1,5 @@
-//! Splits lists into pieces, so that a few prepared SQL statements are enough for lists of any length. Each length of a
-//! piece needs its own statement, so there are only a few lengths.
+//! Splits lists into pieces of a few fixed sizes. One prepared SQL statement per size is then enough for lists of any
+//! length.
 
 /// The possible lengths of a piece, largest first.
 pub const LENGTHS: [usize; 7] = [64, 32, 16, 8, 4, 2, 1];

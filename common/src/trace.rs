@@ -22,7 +22,8 @@ fn in_context<T>(message: T, context: &opentelemetry::Context) -> tonic::Request
     request
 }
 
-/// The span that has caused a later operation, such as the download of a pin. Empty if the trace is not recorded.
+/// Links background work, such as the download of a pin, to the span that requested it.
+/// Empty if the trace is not recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cause(Option<(TraceId, SpanId)>);
 

@@ -1,5 +1,5 @@
-//! Command-line arguments and their help texts. Commands and flags that `ipfs-cluster-ctl` also has are called the same
-//! here.
+//! Command-line arguments and their help texts. Commands and flags keep the names that they have in
+//! `ipfs-cluster-ctl`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -1001,7 +1001,7 @@ pub struct PinAdd {
     pub result: PinResult,
 }
 
-/// Options that all commands for changing a single pin have.
+/// Options shared by the commands that change a single pin.
 #[derive(Clone, Debug, Args)]
 pub struct PinResult {
     /// Print the pin's options and allocations instead of its status
@@ -1181,8 +1181,8 @@ pub struct Recover {
 pub struct Get {
     /// CID of a file or a folder, or a path such as <cid>/photos/one.jpg
     pub path: ContentPath,
-    /// Where to save the content. A file is saved in this folder; a folder is saved under this new path [default: in the
-    /// current folder, under the last part of <PATH>]
+    /// Destination: a file is saved as DIR/<name>, and a folder as DIR [default: ./<name>, where <name> is the last part
+    /// of PATH]
     #[arg(short, long, value_name = "DIR")]
     pub output: Option<PathBuf>,
     /// Replace existing files whose content differs

@@ -32,7 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const KEPT: u64 = 50;
 /// Number of files that are read after each new file.
 const READS: usize = 3;
-/// A file is no longer read if it will expire within this time.
+/// Readers skip files that expire within this time.
 const READ_MARGIN_SECONDS: i64 = 10;
 /// Minimum size of a file in bytes. With this size, no two files have the same random content.
 const MIN_BYTES: usize = 32;

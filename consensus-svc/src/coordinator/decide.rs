@@ -175,9 +175,9 @@ impl Decider {
         Ok(undecided)
     }
 
-    /// Requests all missing allocations in one call. If there are not enough peers for a pin, its operation fails. But
-    /// if the pin was only assumed to be new, the operation is added to `to_read`, to be tried again with the existing
-    /// pin.
+    /// Requests all missing allocations in one call. An operation fails if there are not enough peers for its pin.
+    /// Operations that skipped the look-up of their pin go to `to_read` instead, because the pin may already have
+    /// holders.
     async fn allocate_drafts(
         &self,
         open: &mut [OpenJob],

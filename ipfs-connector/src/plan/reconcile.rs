@@ -45,8 +45,8 @@ pub enum GuardDecision {
     Hold(String),
 }
 
-/// Decides whether an operator must approve the removal of `unpins` pins that are missing from the pinset. `pinned` is
-/// the number of pins on this peer before the comparison with the pinset.
+/// Decides whether an operator must approve a mass unpin. `pinned` is the number of pins on this peer, and `unpins` is
+/// how many of them are missing from the pinset.
 pub fn mass_unpin_guard(unpins: u64, pinned: u64, anomalies: Anomalies) -> GuardDecision {
     let Some(why) = anomalies.describe() else { return GuardDecision::Release };
     let too_many = unpins > GUARD_ITEMS || unpins.saturating_mul(100) > pinned.saturating_mul(GUARD_PERCENT);

@@ -173,7 +173,7 @@ async fn pin_update_is_used_only_in_the_first_attempt() {
         pin.options.as_mut().unwrap().pin_update = cid(0).to_bytes();
         pin
     };
-    // Nobody provides the CID with the number 1 yet.
+    // CID 1 has no provider yet.
     store_blocks(&sim, 2..3).await;
     peer.pinset.put([updated(1), updated(2)]);
     connector.until(&cid(2), TrackerStatus::Pinned).await;

@@ -85,7 +85,7 @@ pub async fn stream(mut lines: BoxStream<'static, Result<Bytes>>) -> Answer {
     answer
 }
 
-/// Whether a stream that ends without an error has an empty trailer `X-Stream-Error` or none at all.
+/// The form of the `X-Stream-Error` trailer after a successful stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SuccessTrailer {
     Empty,

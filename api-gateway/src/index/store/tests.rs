@@ -470,8 +470,7 @@ async fn a_comparison_removes_what_the_source_no_longer_has() {
         after: after.to_be_bytes().to_vec(),
         last: last.map(|last| last.to_be_bytes().to_vec()).unwrap_or_default(),
     };
-    // Of the pins below 1,500, the other peer now has only pin 5. Of the pins above 2,000, the pinset now contains only
-    // a new one.
+    // The other peer loses pins 1 to 1,499, except for pin 5. Then pin 9,000 replaces all pins after pin 2,000.
     let infos = vec![info(5, TrackerStatus::Pinned)];
     let update = Update::AllStatuses { peer: OTHER.to_vec(), infos, range: range(0, Some(1_499)), cursor: None };
     index.store.update(update).await.unwrap();

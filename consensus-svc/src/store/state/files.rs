@@ -52,8 +52,8 @@ pub fn find(folder: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns the name of the state's file if there is no file `CURRENT`. This is normally [`INITIAL`]. But if `CURRENT`
-/// was lost, for example when the folder was copied, the only state has another name, and must not be removed.
+/// Finds the state's file in a folder without `CURRENT`. Its name is normally [`INITIAL`]. It can have another name if
+/// `CURRENT` was lost, for example in an incomplete copy of the folder.
 fn name_without_current(folder: &Path) -> Result<String> {
     let action = "look for the state";
     if folder.join(INITIAL).try_exists().map_err(Error::io(action))? {

@@ -30,8 +30,8 @@ pub(super) struct FakeCluster {
     pub broken: Vec<PeerId>,
     /// Peers that never read any blocks.
     pub stuck: Vec<PeerId>,
-    /// Peers whose IPFS nodes run automatic garbage collection, with the statuses that their trackers report for the
-    /// root. The last status is repeated.
+    /// Peers whose IPFS nodes collect garbage automatically. Each status request for the root gets the next status in
+    /// the peer's list, or the last one if the list is used up.
     pub gc_peers: HashMap<PeerId, Vec<PinInfo>>,
     /// Peers that already hold the root because of an earlier pin. Empty if the root was not pinned before.
     pub holders: Vec<PeerId>,
