@@ -152,7 +152,7 @@ impl Simulation {
         }
         self.contact_over_raft(&running);
         if self.now_ms.is_multiple_of(1000) {
-            self.check_judgement(seed);
+            self.check_verdicts(seed);
         }
     }
 
@@ -237,7 +237,7 @@ impl Simulation {
         }
     }
 
-    fn check_judgement(&mut self, seed: u64) {
+    fn check_verdicts(&mut self, seed: u64) {
         let now = self.clock(self.leader);
         let testimony = |peer: usize| -> MonitorReport {
             let (detector, at) = (&self.observers[peer].detector, self.clock(peer));

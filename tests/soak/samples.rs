@@ -9,7 +9,7 @@ use pinfold_common::size::{number_text, size_text};
 
 /// Growth is checked only in runs of at least this duration. In shorter runs, caches and logs are still growing during
 /// the second quarter.
-const MIN_JUDGED: Duration = Duration::from_secs(20 * 60);
+const MIN_RUN_DURATION: Duration = Duration::from_secs(20 * 60);
 /// Tolerated growth, as a percentage of the earlier value.
 const TOLERATED_PERCENT: u64 = 25;
 const MB: u64 = 1_000_000;
@@ -103,10 +103,10 @@ impl Samples {
     }
 
     /// Returns how much each measured value has grown from the second to the last quarter of the run. The list is empty
-    /// if the run was shorter than [`MIN_JUDGED`].
+    /// if the run was shorter than [`MIN_RUN_DURATION`].
     pub fn growth(&self) -> Vec<Growth> {
         let total = self.0.values().flatten().map(|(at, _)| *at).max().unwrap_or_default();
-        if total < MIN_JUDGED {
+        if total < MIN_RUN_DURATION {
             return Vec::new();
         }
         let quarter = total / 4;

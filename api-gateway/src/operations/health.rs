@@ -60,9 +60,9 @@ impl Operations {
         user.require(Permission::Read)?;
         let (mut pins, mut monitor) = (self.cluster.pins(), self.cluster.monitor());
         let counted = call("count copies", COUNT_DEADLINE, pins.replication(ReplicationCall::default()));
-        let judged = call("read the health of the peers", READ_DEADLINE, monitor.verdicts(VerdictsCall {}));
+        let asked = call("read the health of the peers", READ_DEADLINE, monitor.verdicts(VerdictsCall {}));
         let peers = async {
-            let verdicts = judged.await.map(|reply| reply.verdicts);
+            let verdicts = asked.await.map(|reply| reply.verdicts);
             let is_failed = |verdict: &&Verdict| matches!(verdict.state(), State::Suspect | State::Away);
             let failed: Vec<Vec<u8>> =
                 verdicts.iter().flatten().filter(is_failed).map(|verdict| verdict.peer_id.clone()).collect();

@@ -79,7 +79,7 @@ pub enum Mount {
 
 /// A content path, and where it appears in the URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Resource {
     pub namespace: Namespace,
     /// A CID, or an IPNS name.
     pub root: String,
@@ -89,7 +89,7 @@ pub struct Place {
     pub mount: Mount,
 }
 
-impl Place {
+impl Resource {
     /// The content path, such as `/ipfs/<cid>/folder/`.
     pub fn content_path(&self) -> String {
         let slash = if self.has_slash { "/" } else { "" };
@@ -144,7 +144,7 @@ impl Place {
 /// What to do with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    Content(Place),
+    Content(Resource),
     Redirect {
         to: String,
         status: u16,
@@ -170,18 +170,18 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
     };
     if let Some((namespace, root, gateway)) = subdomain(target.host, gateways) {
         let mount = Mount::Subdomain { gateway: gateway.to_owned() };
-        let place = |root| Place { namespace, root, segments, has_slash, mount };
+        let resource = |root| Resource { namespace, root, segments, has_slash, mount };
         return match canonical_root(namespace, &root) {
             Err(reason) => Route::Invalid(reason),
             Ok(canonical) if canonical != label_to_name(namespace, &root) && namespace == Namespace::Ipns => {
                 let to = format!("{}://{canonical}.ipns.{gateway}{}", target.scheme, target.path);
                 Route::Redirect { to: with_query(to, target.query), status: 301 }
             }
-            Ok(_) => Route::Content(place(label_to_name(namespace, &root))),
+            Ok(_) => Route::Content(resource(label_to_name(namespace, &root))),
         };
     }
     if target.host_kind == HostKind::Website {
-        return Route::Content(Place {
+        return Route::Content(Resource {
             namespace: Namespace::Ipns,
             root: without_port(target.host).to_ascii_lowercase(),
             segments,
@@ -203,10 +203,10 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
     }
     let segments: Vec<String> = segments.collect();
     let is_gateway = gateways.iter().any(|gateway| is_host(target.host, gateway));
-    let place = Place { namespace, root, segments, has_slash, mount: Mount::Path };
+    let resource = Resource { namespace, root, segments, has_slash, mount: Mount::Path };
     match target.trust {
-        Trust::Trusting if is_gateway => to_subdomain(&place, target),
-        Trust::Trusting | Trust::Verifying => to_canonical_name(place, target),
+        Trust::Trusting if is_gateway => to_subdomain(&resource, target),
+        Trust::Trusting | Trust::Verifying => to_canonical_name(resource, target),
     }
 }
 
@@ -341,33 +341,37 @@ fn label_to_name(namespace: Namespace, label: &str) -> String {
 }
 
 /// Redirects from a shared origin to the subdomain of the content.
-fn to_subdomain(place: &Place, target: &Target<'_>) -> Route {
-    let label = match place.namespace {
-        Namespace::Ipfs => match parse_cid(&place.root).map_err(|error| error.message).and_then(|cid| label_of(&cid)) {
-            Ok(label) => label,
-            Err(reason) => return Route::Invalid(reason),
-        },
-        Namespace::Ipns => canonical_name(&place.root).unwrap_or_else(|| name_to_label(&place.root)),
+fn to_subdomain(resource: &Resource, target: &Target<'_>) -> Route {
+    let label = match resource.namespace {
+        Namespace::Ipfs => {
+            match parse_cid(&resource.root).map_err(|error| error.message).and_then(|cid| label_of(&cid)) {
+                Ok(label) => label,
+                Err(reason) => return Route::Invalid(reason),
+            }
+        }
+        Namespace::Ipns => canonical_name(&resource.root).unwrap_or_else(|| name_to_label(&resource.root)),
     };
     if label.len() > MAX_LABEL {
         let label = shorten(&label);
         return Route::Invalid(format!("name incompatible with DNS label length limit of {MAX_LABEL}: {label}"));
     }
-    let rest = url_path(&place.segments.join("/"));
-    let slash = if place.has_slash && !rest.is_empty() { "/" } else { "" };
-    let to = format!("{}://{label}.{}.{}/{rest}{slash}", target.scheme, place.namespace.name(), target.host);
+    let rest = url_path(&resource.segments.join("/"));
+    let slash = if resource.has_slash && !rest.is_empty() { "/" } else { "" };
+    let to = format!("{}://{label}.{}.{}/{rest}{slash}", target.scheme, resource.namespace.name(), target.host);
     Route::Redirect { to: with_query(to, target.query), status: 301 }
 }
 
 /// Redirects from an outdated form of an IPNS key to the canonical one.
-fn to_canonical_name(place: Place, target: &Target<'_>) -> Route {
-    match (place.namespace, parse_peer_id(&place.root)) {
-        (Namespace::Ipns, Ok(peer)) if peer_id_base36(&peer) != place.root && !place.root.starts_with(['k', 'b']) => {
+fn to_canonical_name(resource: Resource, target: &Target<'_>) -> Route {
+    match (resource.namespace, parse_peer_id(&resource.root)) {
+        (Namespace::Ipns, Ok(peer))
+            if peer_id_base36(&peer) != resource.root && !resource.root.starts_with(['k', 'b']) =>
+        {
             let rest = target.path.splitn(4, '/').nth(3).map_or(String::new(), |rest| format!("/{rest}"));
             let to = format!("/ipns/{}{rest}", peer_id_base36(&peer));
             Route::Redirect { to: with_query(to, target.query), status: 302 }
         }
-        (Namespace::Ipfs | Namespace::Ipns, _) => Route::Content(place),
+        (Namespace::Ipfs | Namespace::Ipns, _) => Route::Content(resource),
     }
 }
 
@@ -387,9 +391,9 @@ mod tests {
         route(&target, &["localhost".to_owned(), "example.com".to_owned()])
     }
 
-    fn place(host: &str, url: &str) -> Place {
+    fn resource(host: &str, url: &str) -> Resource {
         match go(host, url) {
-            Route::Content(place) => place,
+            Route::Content(resource) => resource,
             other => panic!("{host} {url}: {other:?}"),
         }
     }
@@ -404,12 +408,12 @@ mod tests {
     #[test]
     fn paths_are_content_on_any_other_host() {
         for host in ["127.0.0.1:8080", "[::1]:8080", "other.example", "notlocalhost"] {
-            let place = place(host, &format!("/ipfs/{V0}/a%20b/c/../%C4%85/"));
-            assert_eq!((place.segments.join("|").as_str(), place.has_own_origin()), ("a b|ą", false));
-            assert_eq!(place.content_path(), format!("/ipfs/{V0}/a b/ą/"));
-            assert_eq!(place.url(), format!("/ipfs/{V0}/a%20b/%C4%85"));
+            let resource = resource(host, &format!("/ipfs/{V0}/a%20b/c/../%C4%85/"));
+            assert_eq!((resource.segments.join("|").as_str(), resource.has_own_origin()), ("a b|ą", false));
+            assert_eq!(resource.content_path(), format!("/ipfs/{V0}/a b/ą/"));
+            assert_eq!(resource.url(), format!("/ipfs/{V0}/a%20b/%C4%85"));
         }
-        assert_eq!(place("127.0.0.1", &format!("/ipfs/{V0}/")).content_path(), format!("/ipfs/{V0}/"));
+        assert_eq!(resource("127.0.0.1", &format!("/ipfs/{V0}/")).content_path(), format!("/ipfs/{V0}/"));
         assert_eq!(go("127.0.0.1", "/"), Route::Home);
         assert_eq!(go("127.0.0.1", "/favicon.ico"), Route::NotFound);
         assert_eq!(go("localhost", "/routing/v1/x"), Route::Routing(vec!["v1".to_owned(), "x".to_owned()]));
@@ -426,11 +430,11 @@ mod tests {
         let to = redirect("localhost:8080", &format!("/ipfs/{V0}/a%252C+b?x=1"));
         assert_eq!(to, format!("http://{V1}.ipfs.localhost:8080/a%252C+b?x=1"));
         assert_eq!(redirect("example.com", &format!("/ipfs/{V1}/")), format!("http://{V1}.ipfs.example.com/"));
-        assert_eq!(place("localhost", &format!("/ipfs/{V1}?format=raw")).mount, Mount::Path);
-        let place = place(&format!("{V1}.ipfs.localhost:8080"), "/ipfs/file.txt");
-        assert_eq!((place.root.as_str(), place.segments.len(), place.has_own_origin()), (V1, 2, true));
-        assert_eq!(place.url(), "/ipfs/file.txt");
-        assert_eq!(place.root_link(), format!("//localhost:8080/ipfs/{V1}"));
+        assert_eq!(resource("localhost", &format!("/ipfs/{V1}?format=raw")).mount, Mount::Path);
+        let resource = resource(&format!("{V1}.ipfs.localhost:8080"), "/ipfs/file.txt");
+        assert_eq!((resource.root.as_str(), resource.segments.len(), resource.has_own_origin()), (V1, 2, true));
+        assert_eq!(resource.url(), "/ipfs/file.txt");
+        assert_eq!(resource.root_link(), format!("//localhost:8080/ipfs/{V1}"));
         let long = "bafkrgqhhyivzstcz3hhswshfjgy6ertgmnqeleynhwt4dlfsthi4hn7zgh4uvlsb5xncykzapi3ocd4lzogukir6ksdy6wzrnz6ohnv4aglcs";
         for (host, url) in
             [("localhost", format!("/ipfs/{long}/")), (&format!("{long}.ipfs.localhost"), "/".to_owned())]
@@ -446,9 +450,9 @@ mod tests {
         assert_eq!(redirect("localhost", &format!("/ipns/{PEER}")), format!("http://{PEER_36}.ipns.localhost/"));
         assert_eq!(redirect("localhost", "/ipns/en.my-site.org/w/"), "http://en-my--site-org.ipns.localhost/w/");
         for host in ["en-my--site-org.ipns.localhost", "en.my-site.org.ipns.localhost"] {
-            assert_eq!(place(host, "/").root, "en.my-site.org");
+            assert_eq!(resource(host, "/").root, "en.my-site.org");
         }
-        assert_eq!(place(&format!("{PEER_36}.ipns.localhost"), "/").root, PEER_36);
+        assert_eq!(resource(&format!("{PEER_36}.ipns.localhost"), "/").root, PEER_36);
     }
 
     #[test]

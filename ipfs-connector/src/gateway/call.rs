@@ -8,7 +8,7 @@ use pinfold_common::content::{BlockSource as _, ReadError, Resolved, resolve};
 use pinfold_common::http::query::{Plus, Query, unescape};
 use pinfold_common::{Cid, Error};
 
-use super::address::{Namespace, Place};
+use super::address::{Namespace, Resource};
 use super::denylist::AllowedBlocks;
 use super::etag::Freshness;
 use super::format::Wish;
@@ -20,7 +20,7 @@ use super::{Shared, etag};
 pub struct Call<'a> {
     pub headers: &'a HeaderMap,
     pub query: Query<'a>,
-    pub place: Place,
+    pub resource: Resource,
     pub root: Cid,
     /// Path from `root` to the content. Empty unless an IPNS name or a domain refers to a path inside a DAG.
     pub base: Vec<String>,
@@ -44,14 +44,14 @@ impl Call<'_> {
     /// Fails if a denylist blocks this path below the root of the request. If the root is a name, a rule for the CID to
     /// which the name refers also applies.
     pub fn check_path(&self, shared: &Shared, path: &[String]) -> Result<(), Failure> {
-        shared.denylist.check_path(self.place.namespace, &self.place.root, path)?;
+        shared.denylist.check_path(self.resource.namespace, &self.resource.root, path)?;
         let path = [self.base.as_slice(), path].concat();
         shared.denylist.check_path(Namespace::Ipfs, &self.root.to_string(), &path)
     }
 
     /// Resolves the path of the request, and checks the CIDs on the way against the denylist.
     pub async fn resolve(&self, shared: &Shared) -> Result<Resolved, Failure> {
-        let resolved = self.find(&self.place.segments).await?;
+        let resolved = self.find(&self.resource.segments).await?;
         shared.denylist.check_cids(&resolved.roots)?;
         Ok(resolved)
     }

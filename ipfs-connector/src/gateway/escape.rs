@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_escaped_for_their_place() {
+    fn texts_are_escaped_for_their_context() {
         assert_eq!(url_path("/a%2C+España=b c?#"), "/a%252C+Espa%C3%B1a=b%20c%3F%23");
         assert_eq!(html("<a href=\"x\">&'"), "&lt;a href=&quot;x&quot;&gt;&amp;&#39;");
         assert_eq!(

@@ -6,7 +6,7 @@ use pinfold_common::http::CloseConnection;
 use pinfold_common::http::query::Query;
 use pinfold_common::ids::parse_cid;
 
-use super::address::{HostKind, Namespace, Place, Route, Target, Trust, route};
+use super::address::{HostKind, Namespace, Resource, Route, Target, Trust, route};
 use super::call::{Call, filename, header, redirect};
 use super::etag::Freshness;
 use super::format::{Format, content_location, negotiate};
@@ -24,8 +24,8 @@ pub async fn answer(shared: &Shared, head: &Parts) -> Result<Reply, Failure> {
     let is_verifiable = wish.as_ref().is_ok_and(|wish| wish.format.is_some_and(Format::is_verifiable));
     let trust = if is_verifiable { Trust::Verifying } else { Trust::Trusting };
     let target = Target { host, host_kind, trust, scheme: scheme(shared, head), path, query };
-    let place = match route(&target, &shared.config.subdomain_hosts) {
-        Route::Content(place) => place,
+    let resource = match route(&target, &shared.config.subdomain_hosts) {
+        Route::Content(resource) => resource,
         Route::Redirect { to, status } => return redirect(&to, status),
         Route::Routing(path) => {
             let question = Question { path: &path, query: &parameters, accept, host, scheme: target.scheme };
@@ -35,20 +35,20 @@ pub async fn answer(shared: &Shared, head: &Parts) -> Result<Reply, Failure> {
         Route::Invalid(reason) => return Err(Failure::invalid(reason)),
         Route::NotFound => return Err(Failure::new(StatusCode::NOT_FOUND, "not found; content is at /ipfs/<cid>")),
     };
-    refuse_broad_worker(&head.headers, &place)?;
+    refuse_broad_worker(&head.headers, &resource)?;
     // Blocked names are not resolved.
-    shared.denylist.check_path(place.namespace, &place.root, &place.segments)?;
+    shared.denylist.check_path(resource.namespace, &resource.root, &resource.segments)?;
     let wish = wish.map_err(Failure::invalid)?;
-    let (root, base, freshness) = match place.namespace {
+    let (root, base, freshness) = match resource.namespace {
         Namespace::Ipfs => {
-            let cid = parse_cid(&place.root).map_err(|error| Failure::invalid(error.message))?;
+            let cid = parse_cid(&resource.root).map_err(|error| Failure::invalid(error.message))?;
             (cid, Vec::new(), Freshness::Immutable)
         }
         Namespace::Ipns if wish.format == Some(Format::IpnsRecord) => {
-            return trustless::name_record(shared, &head.headers, &place, filename(&parameters)).await;
+            return trustless::name_record(shared, &head.headers, &resource, filename(&parameters)).await;
         }
         Namespace::Ipns => {
-            let named = shared.names.resolve(&place.root).await?;
+            let named = shared.names.resolve(&resource.root).await?;
             (named.cid, named.path, Freshness::Named(named.ttl))
         }
     };
@@ -57,8 +57,8 @@ pub async fn answer(shared: &Shared, head: &Parts) -> Result<Reply, Failure> {
     let memory = shared.memory.reader(CloseConnection::signal_of(&head.extensions));
     let blocks = shared.denylist.filter(shared.node.blocks(root, reach, memory));
     let url = (path, query);
-    let call = Call { headers: &head.headers, query: parameters, place, root, base, freshness, wish, blocks, url };
-    call.check_path(shared, &call.place.segments)?;
+    let call = Call { headers: &head.headers, query: parameters, resource, root, base, freshness, wish, blocks, url };
+    call.check_path(shared, &call.resource.segments)?;
     match dispatch(shared, &call).await {
         Err(failure) if is_cached_only && failure.status == StatusCode::NOT_FOUND => {
             Err(Failure { status: StatusCode::PRECONDITION_FAILED, ..failure })
@@ -79,7 +79,7 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
             web::answer(shared, call).await?
         }
     };
-    let reply = reply.with("x-ipfs-path", &call.place.content_path());
+    let reply = reply.with("x-ipfs-path", &call.resource.content_path());
     Ok(match call.wish.format.filter(|_| call.wish.is_from_header) {
         Some(format) => reply.with("content-location", &content_location(call.url.0, call.url.1, format)),
         None => reply,
@@ -107,8 +107,8 @@ fn scheme(shared: &Shared, head: &Parts) -> &'static str {
 
 /// Refuses a service worker that is registered for `/ipfs/<cid>` without a final slash, because it would also control
 /// other content.
-fn refuse_broad_worker(headers: &HeaderMap, place: &Place) -> Result<(), Failure> {
-    let is_broad = !place.has_own_origin() && place.segments.is_empty() && !place.has_slash;
+fn refuse_broad_worker(headers: &HeaderMap, resource: &Resource) -> Result<(), Failure> {
+    let is_broad = !resource.has_own_origin() && resource.segments.is_empty() && !resource.has_slash;
     if is_broad && header(headers, "service-worker") == "script" {
         return Err(Failure::invalid("navigator.serviceWorker: registration is not allowed for this scope"));
     }

@@ -4,7 +4,7 @@ use futures::StreamExt as _;
 use http::{HeaderMap, StatusCode};
 use pinfold_common::content::write_car;
 
-use super::address::Place;
+use super::address::Resource;
 use super::call::{Call, header, roots};
 use super::escape::{Disposition, content_disposition};
 use super::format::{CarWish, Format};
@@ -62,7 +62,7 @@ pub async fn car(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
         return Ok(reply);
     }
     call.require(&resolved.cid).await?;
-    let name = call.filename().unwrap_or_else(|| match call.place.segments.last() {
+    let name = call.filename().unwrap_or_else(|| match call.resource.segments.last() {
         Some(last) => format!("{}_{last}.car", call.root),
         None => format!("{}.car", call.root),
     });
@@ -81,24 +81,24 @@ pub async fn car(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
 pub async fn name_record(
     shared: &Shared,
     headers: &HeaderMap,
-    place: &Place,
+    resource: &Resource,
     filename: Option<String>,
 ) -> Result<Reply, Failure> {
-    if !place.segments.is_empty() {
+    if !resource.segments.is_empty() {
         return Err(Failure::invalid("format=ipns-record: the path must end after the name"));
     }
-    let record = shared.names.record_of(&place.root).await?;
-    let tag = format!("\"{}.{}.ipns-record\"", place.root, record.sequence);
+    let record = shared.names.record_of(&resource.root).await?;
+    let tag = format!("\"{}.{}.ipns-record\"", resource.root, record.sequence);
     let if_none_match = header(headers, "if-none-match");
     if !if_none_match.is_empty() && etag::matches(if_none_match, &tag) {
         return Ok(Reply::new(StatusCode::NOT_MODIFIED).with("etag", &tag));
     }
-    let name = filename.unwrap_or_else(|| format!("{}.ipns-record", place.root));
+    let name = filename.unwrap_or_else(|| format!("{}.ipns-record", resource.root));
     Ok(Reply::new(StatusCode::OK)
         .with("content-type", Format::IpnsRecord.media_type())
         .with("content-disposition", &content_disposition(Disposition::Attachment, &name))
         .with("x-content-type-options", "nosniff")
-        .with("x-ipfs-path", &place.content_path())
+        .with("x-ipfs-path", &resource.content_path())
         .with("etag", &tag)
         .with("cache-control", &format!("public, max-age={}", record.ttl.as_secs()))
         .body(record.bytes.clone().into()))

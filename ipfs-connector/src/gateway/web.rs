@@ -37,9 +37,9 @@ const LOOK_DEADLINE: Duration = Duration::from_secs(1);
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
 
 pub async fn answer(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
-    match call.find(&call.place.segments).await {
+    match call.find(&call.resource.segments).await {
         Ok(resolved) => serve(shared, call, resolved, StatusCode::OK).await,
-        Err(error @ ReadError::NoSuchLink { .. }) if call.place.has_own_origin() && call.wish.format.is_none() => {
+        Err(error @ ReadError::NoSuchLink { .. }) if call.resource.has_own_origin() && call.wish.format.is_none() => {
             match apply_redirects(shared, call).await? {
                 Some(reply) => Ok(reply),
                 None => Err(error.into()),
@@ -65,7 +65,7 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
     if let Some(reply) = call.not_modified(&tags) {
         // The client's copy may be the index page of a directory. This page may be blocked even if the directory is
         // not. URLs without a final slash have no index page.
-        let may_have_index = call.place.has_slash && resolved.cid.codec() == codec::DAG_PB;
+        let may_have_index = call.resource.has_slash && resolved.cid.codec() == codec::DAG_PB;
         if may_have_index && !shared.config.denylists.is_empty() {
             find_index(shared, call, resolved.cid).await?;
         }
@@ -74,7 +74,7 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
     let reply = call.cached(Reply::new(status).with("etag", &tags[0]).with("x-ipfs-roots", &roots(&resolved)));
     match load(&call.blocks, &resolved.cid).await?.kind {
         EntityKind::File(node) => {
-            let name = call.filename().or_else(|| call.place.segments.last().cloned());
+            let name = call.filename().or_else(|| call.resource.segments.last().cloned());
             file(call, reply, node, name.as_deref()).await
         }
         kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
@@ -132,7 +132,7 @@ async fn file(call: &Call<'_>, reply: Reply, node: FileNode, name: Option<&str>)
         None if call.is_download() => reply.with("content-disposition", "attachment"),
         None => reply,
     };
-    let reply = if media_type::is_active(&media_type) && !call.place.has_own_origin() {
+    let reply = if media_type::is_active(&media_type) && !call.resource.has_own_origin() {
         reply.with("content-security-policy", SANDBOX)
     } else {
         reply
@@ -147,14 +147,14 @@ async fn file(call: &Call<'_>, reply: Reply, node: FileNode, name: Option<&str>)
 /// Redirects to the path with a final slash, because relative links on a page depend on the slash.
 fn add_slash(call: &Call<'_>) -> Result<Reply, Failure> {
     let query = call.url.1.map(|query| format!("?{query}")).unwrap_or_default();
-    redirect(&format!("{}/{query}", call.place.url()), 301)
+    redirect(&format!("{}/{query}", call.resource.url()), 301)
 }
 
 /// Finds the file `index.html` of a directory. Fails if this file is blocked.
 async fn find_index(shared: &Shared, call: &Call<'_>, directory: Cid) -> Result<Option<Cid>, Failure> {
     match resolve(&call.blocks, directory, &[INDEX.to_owned()]).await {
         Ok(index) => {
-            let path = [call.place.segments.as_slice(), &[INDEX.to_owned()]].concat();
+            let path = [call.resource.segments.as_slice(), &[INDEX.to_owned()]].concat();
             call.check_path(shared, &path)?;
             shared.denylist.check_cids(&index.roots)?;
             Ok(Some(index.cid))
@@ -175,7 +175,7 @@ async fn directory(
     if call.wish.format.is_some() {
         return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, "a directory can only be sent as HTML, tar, car or raw"));
     }
-    if !call.place.has_slash {
+    if !call.resource.has_slash {
         return add_slash(call);
     }
     if let Some(index) = find_index(shared, call, resolved.cid).await? {
@@ -186,7 +186,7 @@ async fn directory(
             }
         };
     }
-    let folder_bytes = call.place.url().len();
+    let folder_bytes = call.resource.url().len();
     let (mut entries, mut paths_bytes, mut is_cut) = (Vec::new(), 0, false);
     let mut links = list(call.blocks.clone(), kind).boxed();
     while let Some(link) = links.try_next().await? {
@@ -200,7 +200,7 @@ async fn directory(
     }
     entries.sort_by(|one, other| one.name.cmp(&other.name));
     find_folders(call, &mut entries).await;
-    let page = listing_page(&call.place, &Listing { cid: resolved.cid, entries, is_cut });
+    let page = listing_page(&call.resource, &Listing { cid: resolved.cid, entries, is_cut });
     let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &etag::directory_page(&resolved.cid));
     Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(&resolved))))
 }
@@ -244,11 +244,11 @@ async fn document(call: &Call<'_>, resolved: &Resolved, own: Format) -> Result<R
     }
     let block = read_block(&call.blocks, cid).await?;
     if wants_page {
-        if !call.place.has_slash {
+        if !call.resource.has_slash {
             return add_slash(call);
         }
         let value = decode_value(&block).map_err(ReadError::from)?;
-        let page = document_page(&call.place, cid, own, &value);
+        let page = document_page(&call.resource, cid, own, &value);
         let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &page_tag);
         return Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(resolved))));
     }
@@ -288,7 +288,7 @@ async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Repl
     let text = read_file(call.blocks.clone(), &node, 0..node.size_bytes());
     let text: Vec<Bytes> = text.try_collect().await?;
     let text = String::from_utf8(text.concat()).map_err(|_| unreadable("not UTF-8".to_owned()))?;
-    let path = format!("/{}", call.place.segments.join("/"));
+    let path = format!("/{}", call.resource.segments.join("/"));
     let (path, status) = match redirects::find(&text, &path, call.url.1).map_err(unreadable)? {
         None => return Ok(None),
         Some(Action::Redirect { to, status }) => return redirect(&to, status).map(Some),

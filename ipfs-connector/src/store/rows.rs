@@ -449,7 +449,7 @@ pub(super) async fn delete(connection: &mut SqliteConnection, statements: &State
 }
 
 fn item(row: &SqliteRow) -> Result<Item> {
-    let lane: i64 = row.get(9);
+    let priority_class: i64 = row.get(9);
     Ok(Item {
         id: row.get(0),
         cid: row.get(1),
@@ -460,7 +460,7 @@ fn item(row: &SqliteRow) -> Result<Item> {
         ownership: Ownership::from_number(row.get(6)).ok_or_else(|| bad_row("ownership"))?,
         hold: optional(row.get(7), HoldReason::from_number, "hold")?,
         mode: if row.get::<i64, _>(8) == 0 { PinMode::Recursive } else { PinMode::Direct },
-        priority: [PriorityClass::New, PriorityClass::EarlyRetry].map(PriorityClass::number).contains(&lane),
+        priority: [PriorityClass::New, PriorityClass::EarlyRetry].map(PriorityClass::number).contains(&priority_class),
         next_try_ms: row.get(10),
         attempts: u32::try_from(row.get::<i64, _>(11)).unwrap_or(u32::MAX),
         reason: i32::try_from(row.get::<i64, _>(12)).ok().and_then(|n| Reason::try_from(n).ok()).unwrap_or_default(),

@@ -53,7 +53,7 @@ pub async fn copies(cluster: &Cluster, pins: &[types::Pin], patience: Patience) 
                     info: answer.as_ref().and_then(|infos| infos.get(&pin.cid)),
                 })
                 .collect();
-            judge(pin, &holders)
+            assess(pin, &holders)
         })
         .collect()
 }
@@ -169,7 +169,7 @@ pub fn combine(pin: &types::Pin, holders: &[Option<Progress>]) -> Progress {
     }
 }
 
-fn judge(pin: &types::Pin, holders: &[Holder]) -> Copies {
+fn assess(pin: &types::Pin, holders: &[Holder]) -> Copies {
     let progress = combine(pin, &holders.iter().map(Holder::progress).collect::<Vec<_>>());
     if progress == Progress::Pinned {
         return Copies { progress, explanation: String::new() };
@@ -196,7 +196,7 @@ mod tests {
 
     /// Each letter is a holder: `p`inned, `f`etching, `q`ueued, `r`etrying, `x` given up, `-` no answer. A former
     /// holder has a copy (`P`) or none (`N`).
-    fn judged(minimum: i32, holders: &str) -> Copies {
+    fn assessed(minimum: i32, holders: &str) -> Copies {
         let infos: Vec<Option<types::PinInfo>> = holders
             .chars()
             .map(|letter| match letter {
@@ -219,7 +219,7 @@ mod tests {
                 info: info.as_ref(),
             })
             .collect();
-        judge(&pin, &all)
+        assess(&pin, &all)
     }
 
     #[test]
@@ -242,16 +242,16 @@ mod tests {
             (-1, "ppprx", Pinned),
             (-1, "", Queued),
         ] {
-            assert_eq!(judged(minimum, holders).progress, expected, "{minimum} {holders}");
+            assert_eq!(assessed(minimum, holders).progress, expected, "{minimum} {holders}");
         }
     }
 
     #[test]
     fn an_explanation_names_the_holders_without_a_copy() {
-        assert_eq!(judged(1, "px").explanation, "");
-        assert!(judged(1, "Nf").explanation.starts_with("p2: "));
+        assert_eq!(assessed(1, "px").explanation, "");
+        assert!(assessed(1, "Nf").explanation.starts_with("p2: "));
         assert_eq!(
-            judged(3, "prx-").explanation,
+            assessed(3, "prx-").explanation,
             "p2: The last attempt to pin the content failed. It will be retried. Error: no providers. Next attempt: \
              2026-09-21T14:13:20Z. p3: All attempts to pin the content failed, and no further retries are scheduled. \
              Error: no providers. p4: This peer did not respond: it is down or unreachable."

@@ -89,7 +89,7 @@ pub struct Holders {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Member {
-    standing: HolderState,
+    state: HolderState,
     back_index: u64,
 }
 
@@ -97,7 +97,7 @@ impl Holders {
     /// `ipfs_down` contains the peers whose IPFS nodes have been down for too long.
     pub fn new(peers: &PeerTable, ipfs_down: &BTreeSet<Vec<u8>>) -> Holders {
         let member = |row: &types::Peer| {
-            let standing = match row.state() {
+            let state = match row.state() {
                 State::Away if row.draining => HolderState::Gone,
                 State::Away => HolderState::Away,
                 State::Draining => HolderState::Draining,
@@ -105,20 +105,20 @@ impl Holders {
                 State::Healthy if ipfs_down.contains(&row.peer_id) => HolderState::IpfsDown,
                 State::Healthy => HolderState::Live,
             };
-            (row.peer_id.clone(), Member { standing, back_index: row.back_index })
+            (row.peer_id.clone(), Member { state, back_index: row.back_index })
         };
         Holders { members: peers.members().map(member).collect() }
     }
 
     pub fn state_of(&self, peer: &[u8]) -> HolderState {
-        self.members.get(peer).map_or(HolderState::Gone, |member| member.standing)
+        self.members.get(peer).map_or(HolderState::Gone, |member| member.state)
     }
 
     /// Whether the peer was marked as away, and has returned since the pin was last changed.
     pub fn has_returned(&self, peer: &[u8], pin: &types::Pin) -> bool {
         self.members
             .get(peer)
-            .is_some_and(|member| member.standing == HolderState::Live && member.back_index > pin.revision)
+            .is_some_and(|member| member.state == HolderState::Live && member.back_index > pin.revision)
     }
 
     pub fn is_member(&self, peer: &[u8]) -> bool {
@@ -127,12 +127,12 @@ impl Holders {
 
     /// Returns the members whose copies count. They can also get more pins.
     pub fn live(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.members.iter().filter(|(_, member)| member.standing.counts()).map(|(peer, _)| peer)
+        self.members.iter().filter(|(_, member)| member.state.counts()).map(|(peer, _)| peer)
     }
 
     /// Returns the members that cannot get pins now.
     pub fn unavailable(&self) -> Vec<Vec<u8>> {
-        self.members.iter().filter(|(_, member)| !member.standing.counts()).map(|(peer, _)| peer.clone()).collect()
+        self.members.iter().filter(|(_, member)| !member.state.counts()).map(|(peer, _)| peer.clone()).collect()
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use pinfold_common::Cid;
 use pinfold_common::size::size_text;
 
-use super::super::address::{Mount, Place};
+use super::super::address::{Mount, Resource};
 use super::super::escape::{html, url_path};
 use super::icon::{EntryKind, ICONS, icon};
 use super::page;
@@ -30,8 +30,9 @@ pub struct Listing {
     pub is_cut: bool,
 }
 
-pub fn listing_page(place: &Place, listing: &Listing) -> String {
-    let mut body = format!("{ICONS}<nav>Index of {}</nav>\n<h1>{}</h1>\n", breadcrumbs(place), html(title(place)));
+pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
+    let mut body =
+        format!("{ICONS}<nav>Index of {}</nav>\n<h1>{}</h1>\n", breadcrumbs(resource), html(title(resource)));
     let bytes: u64 = listing.entries.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
     let count = listing.entries.len();
     let noun = if count == 1 { "entry" } else { "entries" };
@@ -39,10 +40,10 @@ pub fn listing_page(place: &Place, listing: &Listing) -> String {
         true => format!("The first {count} entries. To get all of them, download the folder"),
         false => format!("{count} {noun}, {}", size_text(bytes)),
     };
-    let url = html(&place.url());
+    let url = html(&resource.url());
     // For the root of a path, the line "Index of" already contains the CID.
     let own_cid = match listing.cid.to_string() {
-        cid if cid == place.root => String::new(),
+        cid if cid == resource.root => String::new(),
         cid => format!("<br><span class=\"ipfs-hash\">{cid}</span>"),
     };
     // Writing to a string cannot fail.
@@ -52,7 +53,7 @@ pub fn listing_page(place: &Place, listing: &Listing) -> String {
          <thead><tr><th class=\"icon\"></th><th scope=\"col\">Name</th><th scope=\"col\" class=\"cid\">CID</th>\
          <th scope=\"col\" class=\"size\">Size</th></tr></thead>\n<tbody>"
     );
-    if !place.segments.is_empty() {
+    if !resource.segments.is_empty() {
         let _ = writeln!(
             body,
             "<tr><td class=\"icon\">{}</td><td><a href=\"{url}/..\">..</a></td><td class=\"cid muted\">parent</td>\
@@ -68,18 +69,18 @@ pub fn listing_page(place: &Place, listing: &Listing) -> String {
              <td class=\"cid\"><a class=\"ipfs-hash\" translate=\"no\" {}>{}</a></td><td class=\"size\">{}</td></tr>",
             icon(*kind, &link, *bytes),
             html(name),
-            place.link_to(cid, name),
+            resource.link_to(cid, name),
             short(cid),
             size_text(*bytes)
         );
     }
     body.push_str("</tbody>\n</table>\n");
-    page(&place.content_path(), &body)
+    page(&resource.content_path(), &body)
 }
 
 /// Returns the name of a directory. The root of a DAG has no name, unless it is a website.
-fn title(place: &Place) -> &str {
-    match (place.segments.last(), &place.mount) {
+fn title(resource: &Resource) -> &str {
+    match (resource.segments.last(), &resource.mount) {
         (Some(name), _) => name,
         (None, Mount::Website { host }) => host,
         (None, Mount::Path | Mount::Subdomain { .. }) => "Folder",
@@ -89,11 +90,11 @@ fn title(place: &Place) -> &str {
 /// The content path, with a link for each segment. As in Kubo, only the link to the root of a website ends with a
 /// slash, because `gateway-conformance` compares the links. For the other links, the gateway redirects to the path with
 /// a slash.
-fn breadcrumbs(place: &Place) -> String {
-    let mut link = place.root_link();
-    let root = if let Mount::Website { .. } = place.mount { format!("{link}/") } else { link.clone() };
-    let mut text = format!("/{}/<a href=\"{root}\">{}</a>", place.namespace.name(), html(&place.root));
-    for segment in &place.segments {
+fn breadcrumbs(resource: &Resource) -> String {
+    let mut link = resource.root_link();
+    let root = if let Mount::Website { .. } = resource.mount { format!("{link}/") } else { link.clone() };
+    let mut text = format!("/{}/<a href=\"{root}\">{}</a>", resource.namespace.name(), html(&resource.root));
+    for segment in &resource.segments {
         let _ = write!(link, "/{}", html(&url_path(segment)));
         let _ = write!(text, "/<a href=\"{link}\">{}</a>", html(segment));
     }
@@ -118,7 +119,7 @@ mod tests {
     fn names_cannot_change_the_page() {
         let cid: Cid = "QmYwAPJzv5CZsnA625s3Xf2nemtYgPpHdWEz79ojWnPbdG".parse().unwrap();
         let evil = "<script>\"'&lt?#";
-        let place = Place {
+        let resource = Resource {
             namespace: Namespace::Ipfs,
             root: cid.to_string(),
             segments: vec![evil.to_owned()],
@@ -126,7 +127,7 @@ mod tests {
             mount: Mount::Subdomain { gateway: "localhost".to_owned() },
         };
         let entries = vec![Entry { name: evil.to_owned(), cid, kind: EntryKind::Picture, bytes: 1_500 }];
-        let page = listing_page(&place, &Listing { cid, entries, is_cut: false });
+        let page = listing_page(&resource, &Listing { cid, entries, is_cut: false });
         assert!(!page.contains("<script>"), "{page}");
         let name = "%3Cscript%3E%22%27&amp;lt%3F%23";
         for link in [

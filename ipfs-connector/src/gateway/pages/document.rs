@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use ipld_core::ipld::Ipld;
 use pinfold_common::Cid;
 
-use super::super::address::Place;
+use super::super::address::Resource;
 use super::super::escape::html;
 use super::super::format::Format;
 use super::page;
@@ -13,21 +13,21 @@ use super::page;
 /// Maximum size of the text. Longer documents are cut.
 const MAX_BYTES: usize = 1024 * 1024;
 
-pub fn document_page(place: &Place, cid: &Cid, format: Format, value: &Ipld) -> String {
+pub fn document_page(resource: &Resource, cid: &Cid, format: Format, value: &Ipld) -> String {
     let mut text = String::new();
-    write_value(value, 0, place, &mut text);
+    write_value(value, 0, resource, &mut text);
     let body = format!(
         "<h1>{}</h1>\n<p>A {} document. <a href=\"?format={}\">Download</a></p>\n\
          <p class=\"ipfs-hash\">{cid}</p>\n<pre>{text}</pre>\n",
-        html(&place.content_path()),
+        html(&resource.content_path()),
         format.name(),
         format.name(),
     );
-    page(&place.content_path(), &body)
+    page(&resource.content_path(), &body)
 }
 
 /// Writes a value in a form similar to JSON, in which CIDs are links.
-fn write_value(value: &Ipld, depth: usize, place: &Place, text: &mut String) {
+fn write_value(value: &Ipld, depth: usize, resource: &Resource, text: &mut String) {
     let quoted = |value: &str| html(&serde_json::Value::from(value).to_string());
     let line = |text: &mut String, depth: usize| {
         text.push('\n');
@@ -41,7 +41,7 @@ fn write_value(value: &Ipld, depth: usize, place: &Place, text: &mut String) {
         Ipld::Float(value) => write!(text, "{value}"),
         Ipld::String(value) => write!(text, "{}", quoted(value)),
         Ipld::Bytes(value) => write!(text, "<span class=\"muted\">{} bytes</span>", value.len()),
-        Ipld::Link(cid) => write!(text, "<a {}>{cid}</a>", place.link_to(cid, "")),
+        Ipld::Link(cid) => write!(text, "<a {}>{cid}</a>", resource.link_to(cid, "")),
         Ipld::List(list) => {
             text.push('[');
             for value in list {
@@ -50,7 +50,7 @@ fn write_value(value: &Ipld, depth: usize, place: &Place, text: &mut String) {
                     break;
                 }
                 line(text, depth + 1);
-                write_value(value, depth + 1, place, text);
+                write_value(value, depth + 1, resource, text);
                 text.push(',');
             }
             end_list(text, list.is_empty());
@@ -68,7 +68,7 @@ fn write_value(value: &Ipld, depth: usize, place: &Place, text: &mut String) {
                 }
                 line(text, depth + 1);
                 let _ = write!(text, "{}: ", quoted(key));
-                write_value(value, depth + 1, place, text);
+                write_value(value, depth + 1, resource, text);
                 text.push(',');
             }
             end_list(text, map.is_empty());
@@ -97,7 +97,7 @@ mod tests {
     const CID: &str = "QmYwAPJzv5CZsnA625s3Xf2nemtYgPpHdWEz79ojWnPbdG";
 
     fn written(value: &Ipld) -> String {
-        let place = Place {
+        let resource = Resource {
             namespace: Namespace::Ipfs,
             root: CID.to_owned(),
             segments: Vec::new(),
@@ -105,7 +105,7 @@ mod tests {
             mount: Mount::Path,
         };
         let mut text = String::new();
-        write_value(value, 0, &place, &mut text);
+        write_value(value, 0, &resource, &mut text);
         text
     }
 
