@@ -335,36 +335,6 @@ async fn the_embedded_node_stores_pins_and_serves_blocks() {
     tokio::time::timeout(WAIT_TIMEOUT, node.close()).await.unwrap().unwrap();
 }
 
-/// Measures how fast pins are processed. Run with `--ignored --nocapture`.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement"]
-async fn pin_throughput() {
-    const ITEMS: u32 = 20_000;
-    let (mut peer, node) = (TestPeer::new().await, TestNode::new());
-    peer.concurrent_pins = 10;
-    let connector = peer.start(node.clone()).await;
-    connector.status(&cid(0), peer.pinset.put([peer.local_pin(&cid(0))])).await;
-    let began = std::time::Instant::now();
-    let index = peer.pinset.put((1..=ITEMS).map(|n| peer.local_pin(&cid(n))));
-    connector.status(&cid(0), index).await;
-    eprintln!("followed {ITEMS} in {:?}", began.elapsed());
-    connector.until(&cid(ITEMS), TrackerStatus::Pinned).await;
-    while node.count("add") <= ITEMS as usize {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    eprintln!("pinned {ITEMS} in {:?}", began.elapsed());
-    let other = pinfold_common::identity::Identity::generate().peer_id;
-    let pins: Vec<_> = (0..5 * ITEMS).map(|n| peer.pin(&cid(1_000_000 + n), &other)).collect();
-    let began = std::time::Instant::now();
-    peer.pinset.put(pins);
-    connector.status(&cid(0), index + u64::from(5 * ITEMS)).await;
-    eprintln!("followed {} remote ones in {:?}", 5 * ITEMS, began.elapsed());
-    let began = std::time::Instant::now();
-    let rows = connector.list(0).await.len();
-    eprintln!("listed {rows} in {:?}", began.elapsed());
-    connector.stop().await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_pin_does_not_wait_behind_thousands_that_hang() {
     behind_dead_cids(&Plan::Hang, 4, 1, 500).await;

@@ -16,7 +16,6 @@ mod monitor;
 mod node;
 mod ownership;
 mod recovery;
-mod storing;
 
 use std::path::Path;
 use std::sync::Arc;
