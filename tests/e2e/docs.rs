@@ -5,16 +5,22 @@ use std::path::{Path, PathBuf};
 
 use pinfold_tests::sources::{root, rust_files};
 
-/// All Markdown files in a folder and its subfolders.
+/// All Markdown files in a folder and its subfolders, except for hidden folders and those that tools generate.
 fn pages(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     entries
         .flat_map(|path| match path.extension() {
+            _ if is_generated(&path) => Vec::new(),
             _ if path.is_dir() => pages(&path),
             Some(extension) if extension == "md" => vec![path],
             Some(_) | None => Vec::new(),
         })
         .collect()
+}
+
+fn is_generated(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with('.') || ["target", "node_modules", "corpus"].contains(&name.as_ref())
 }
 
 /// The anchors that GitHub creates for the headings of a page.
@@ -38,19 +44,15 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 fn every_link_in_the_documentation_resolves() {
     let mut broken = Vec::new();
     let mut count = 0;
-    let top = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
-    let top = top.map(|name| root().join(name));
-    for page in top.into_iter().chain(pages(&root().join("docs"))) {
+    for page in pages(&root()) {
         let text = std::fs::read_to_string(&page).unwrap();
         for link in links(&text).filter(|link| !link.contains("://")) {
             count += 1;
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if path.is_empty() { page.clone() } else { page.parent().unwrap().join(path) };
-            let Ok(linked) = std::fs::read(&target) else {
+            if !target.exists() {
                 broken.push(format!("{}: {link}: no such file", page.display()));
-                continue;
-            };
-            if !anchor.is_empty() && !anchors(&String::from_utf8_lossy(&linked)).contains(anchor) {
+            } else if !anchor.is_empty() && !anchors(&std::fs::read_to_string(&target).unwrap()).contains(anchor) {
                 broken.push(format!("{}: {link}: no such heading", page.display()));
             }
         }

@@ -70,6 +70,10 @@ async fn unpins_after_a_loss_of_the_tracker_wait_for_approval() {
     .await;
     assert_eq!((&held[0]["held"][0]["cid"], &held[0]["held"][0]["cause"]), (&kept.as_str().into(), &"adopted".into()));
     assert!(cluster.ctl_prints(0, &["approve"]).await.contains("1 unpin waiting for approval"));
+    for command in [&["status"][..], &["health"], &["pin", "explain", &kept]] {
+        let (_, out, err) = cluster.run_ctl(0, command).await;
+        assert!(format!("{out}{err}").contains("ctl approve"), "{command:?} hides the waiting unpin:\n{out}{err}");
+    }
     assert!(cluster.ctl_prints(0, &["approve", "--all"]).await.contains("1 unpin approved"));
     eventually("no unpin waits for approval", || async {
         (cluster.ctl_prints(0, &["approve"]).await == "No unpin operations need approval.\n").then_some(())
