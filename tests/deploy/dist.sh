@@ -26,7 +26,7 @@ for archive in "$dist"/pinfold-*.tar.gz; do tar -xzf "$archive" -C "$work"; done
 for suite in bullseye jammy; do
   say "installing the package on $suite"
   mmdebstrap --quiet --variant=minbase --include=systemd,procps "$suite" "$work/$suite" >"$work/log" 2>&1 \
-    || { note "$suite cannot be installed here: $(tail -n 1 "$work/log")"; continue; }
+    || fail "cannot install $suite: $(tail -n 1 "$work/log")"
   PINFOLD_ROOT=$work/$suite PINFOLD_PROGRAMS=$(echo "$work"/pinfold-*-"$machine"/bin) tests/deploy/packages.sh
   rm -rf "${work:?}/$suite"
 done

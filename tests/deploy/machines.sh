@@ -2,10 +2,11 @@
 # the client. Each machine with a peer has its own systemd and network namespace, and an address from 10.0.0.1 to
 # 10.0.0.3.
 #
-# The first word after ```sh in the guide says where a block runs: all, first, others or client.
+# The first word after ```sh in the guide says where a block runs: all, first, others or client. In a block,
+# <invitation> stands for the last printed invitation, and <peer ID> for the ID of the third peer.
 #
 # A script that uses this file defines `prepare MACHINE`, which runs before the first command, and calls `run_guide`.
-need unshare nsenter ip script
+need unshare nsenter ip script jq
 [ "$(id -u)" = 0 ] || skip "booting systemd needs root"
 # The script runs in the namespace of the client, which also contains the network bridge between the machines.
 [ "${1:-}" = --inside ] || exec unshare --net "$0" --inside
@@ -73,7 +74,7 @@ start_machine() {
 
 # Runs all blocks of the guide $1 in their order. $2 is the answer to every question for a password.
 run_guide() {
-  local guide=$1 number block name where last_invitation=
+  local guide=$1 number block name where peer_id last_invitation=
   # Splits the guide into files with one block each: 01.all, 02.all, 03.first and so on.
   mkdir "$work/blocks" "$work/client"
   for _ in $(seq 50); do echo "${2:-}"; done > "$work/answers"
@@ -92,6 +93,11 @@ run_guide() {
 
   for block in "$work/blocks"/*; do
     sed -i "s/<invitation>/$last_invitation/" "$block"
+    if grep -q '<peer ID>' "$block"; then
+      peer_id=$(on first ctl --enc json peers ls | jq -er 'select(.peername == "third").id') \
+        || fail "the third peer is not a member"
+      sed -i "s/<peer ID>/$peer_id/" "$block"
+    fi
     case "${block##*.}" in
       all) where=(first second third) ;;
       others) where=(second third) ;;
