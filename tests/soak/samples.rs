@@ -7,9 +7,9 @@ use std::time::Duration;
 use ctl::local::peer::SERVICES;
 use pinfold_common::size::{number_text, size_text};
 
-/// Growth is checked only in runs of at least this duration. In shorter runs, caches and logs are still growing during
-/// the second quarter.
-const MIN_RUN_DURATION: Duration = Duration::from_secs(20 * 60);
+/// Growth is checked only in runs of at least this duration. The state grows during the first ten minutes, until the
+/// oldest request keys expire, and this must end before the second quarter of the run.
+const MIN_RUN_DURATION: Duration = Duration::from_secs(40 * 60);
 /// Tolerated growth, as a percentage of the earlier value.
 const TOLERATED_PERCENT: u64 = 25;
 const MB: u64 = 1_000_000;
