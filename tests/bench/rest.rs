@@ -166,10 +166,12 @@ pub async fn add(report: &mut Report, authority: &str, mib: usize) -> Result<(),
         let line = format!("POST /add?cid-version=1&replication={replication}");
         let upload = Request::line(&line).multipart(&[Part::file("bench.bin", &data)]);
         let started = Instant::now();
-        let answer = upload.send(authority).await?.text();
+        let reply = upload.send(authority).await?;
         let seconds = started.elapsed().as_secs_f64();
-        if !answer.contains("\"cid\"") {
-            return Err(format!("add: {answer}").into());
+        if !reply.text().contains("\"cid\"") {
+            return Err(
+                format!("add: status {}, {:?}, trailers {:?}", reply.status, reply.text(), reply.trailers).into()
+            );
         }
         report.figure(name, &format!("to {replication} peers"), mib as f64 * 1.048_576 / seconds, "MB/s");
     }
