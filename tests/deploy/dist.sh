@@ -23,13 +23,15 @@ trap clean EXIT
 machine=$(uname -m)
 for archive in "$dist"/pinfold-*.tar.gz; do tar -xzf "$archive" -C "$work"; done
 
+untested=()
 for suite in bullseye jammy; do
   say "installing the package on $suite"
   mmdebstrap --quiet --variant=minbase --include=systemd,procps "$suite" "$work/$suite" >"$work/log" 2>&1 \
-    || fail "cannot install $suite: $(tail -n 1 "$work/log")"
+    || { note "$suite cannot be installed here: $(grep -m 1 '^E:' "$work/log")"; untested+=("$suite"); continue; }
   PINFOLD_ROOT=$work/$suite PINFOLD_PROGRAMS=$(echo "$work"/pinfold-*-"$machine"/bin) tests/deploy/packages.sh
   rm -rf "${work:?}/$suite"
 done
+[ ${#untested[@]} -lt 2 ] || fail "no distribution could be installed"
 
 image_archive=$(echo "$dist"/pinfold-*-"$machine".oci.tar)
 if [ -e "$image_archive" ]; then
@@ -59,4 +61,4 @@ for folder in "$work"/pinfold-*; do
     "qemu-$architecture-static" -L "$work/libraries" "$program" --version
   done
 done
-say "ok"
+say "ok${untested[*]:+, but not tested on ${untested[*]}}"
