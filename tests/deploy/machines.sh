@@ -94,8 +94,8 @@ run_guide() {
   for block in "$work/blocks"/*; do
     sed -i "s/<invitation>/$last_invitation/" "$block"
     if grep -q '<peer ID>' "$block"; then
-      peer_id=$(on first ctl --enc json peers ls | jq -er 'select(.peername == "third").id') \
-        || fail "the third peer is not a member"
+      peer_id=$(on third ctl --enc json id | jq -er .id)
+      on first ctl peers ls | grep "^$peer_id" >/dev/null || fail "the third peer is not a member"
       sed -i "s/<peer ID>/$peer_id/" "$block"
     fi
     case "${block##*.}" in

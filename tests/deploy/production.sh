@@ -5,7 +5,10 @@ source "$(dirname "$0")/lib.sh"
 need dpkg-deb readelf strip ipfs
 source "$(dirname "$0")/machines.sh"
 
-prepare() { on "$1" cp "$work/pinfold_1.0.0.deb" /root/; }
+prepare() {
+  on "$1" cp "$work/pinfold_1.0.0.deb" /root/
+  on "$1" install /dev/stdin /usr/local/bin/ipfs < "$(command -v ipfs)"
+}
 
 strip_programs "$work/programs"
 COMPRESSION=0 deploy/packages/deb.sh "$work/programs" 1.0.0 "$(uname -m)" "$work"
