@@ -1,5 +1,5 @@
-//! Updates the search indexes when the IPFS node fails or returns. Meanwhile, the status of each waiting operation says
-//! that the node is down, although its row in the tracker's table does not change.
+//! Updates the search indexes when the IPFS node goes down or comes back. This changes the status of every queued
+//! operation without a write to the tracker's table, so the indexes would not notice it otherwise.
 
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
@@ -12,7 +12,7 @@ pub async fn watch(store: Store, health: Health, shutdown: Shutdown) {
     let mut states = health.subscribe();
     let mut was_down = states.borrow_and_update().up == Some(false);
     let work = async {
-        // This never fails, because `health` owns the sender.
+        // The channel never closes, because `health` owns its sender.
         while states.changed().await.is_ok() {
             let is_down = states.borrow_and_update().up == Some(false);
             let waiting =

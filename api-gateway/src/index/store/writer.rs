@@ -37,7 +37,7 @@ const MAX_UPDATES: usize = 64;
 const COLLECTING_TIME: Duration = Duration::from_millis(20);
 /// Number of rows that are read and changed at once.
 const CHUNK: usize = 1_000;
-/// Reading this number of rows takes about as long as writing one change.
+/// Number of rows that can be read in the time it takes to write one change.
 const ROWS_PER_CHANGE: usize = 8;
 /// Maximum number of rows in memory.
 const MAX_ROWS: usize = 4 * CHUNK;
