@@ -163,7 +163,7 @@ pub(super) async fn page(
     // The index `items_in_error` contains only failed rows, so it is small.
     const IN_ERROR: &str = select!(
         "INDEXED BY items_in_error \
-         WHERE status IN (4, 8, 4096) AND cid > ? AND status & ? ORDER BY cid LIMIT +?"
+         WHERE status & 4108 <> 0 AND cid > ? AND status & ? ORDER BY cid LIMIT +?"
     );
     let query = if statuses == 0 {
         sqlx::query(ALL).bind(after)
@@ -180,7 +180,7 @@ pub(super) async fn in_error(connection: &mut SqliteConnection, after: &[u8], li
     // SQLite uses the index only if the first condition is the same as that of the index.
     let rows = sqlx::query(select!(
         "INDEXED BY items_in_error \
-         WHERE (status IN (4, 8, 4096) OR (status IN (256, 2048) AND error <> '' AND hold = 0)) \
+         WHERE (status & 4108 <> 0 OR (status & 2304 <> 0 AND error <> '' AND hold = 0)) \
          AND cid > ? ORDER BY cid LIMIT +?"
     ))
     .bind(after)
@@ -260,7 +260,7 @@ pub(super) async fn newest_due(
 pub(super) async fn unfinished(connection: &mut SqliteConnection, limit: usize) -> Result<Vec<Vec<u8>>> {
     let sql = "SELECT cid FROM items INDEXED BY items_planned WHERE next_try IS NOT NULL AND todo = ?1 \
                UNION ALL SELECT cid FROM items INDEXED BY items_in_error \
-               WHERE status IN (4, 8, 4096) AND status <> 8 AND next_try IS NULL LIMIT +?2";
+               WHERE status & 4108 <> 0 AND status <> 8 AND next_try IS NULL LIMIT +?2";
     let query = sqlx::query_scalar(sql).bind(Operation::Pin.number()).bind(limit as i64);
     query.fetch_all(connection).await.map_err(store_error("read unfinished pins"))
 }

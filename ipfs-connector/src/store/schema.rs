@@ -15,7 +15,7 @@ use super::{Counts, store_error};
 use crate::error::{ConnectorError, Result};
 
 /// Schema version, stored as `PRAGMA user_version`.
-const VERSION: i64 = 4;
+const VERSION: i64 = 5;
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the WAL, in pages, that triggers a checkpoint. A large WAL saves work, because a checkpoint copies a page
 /// only once, however often it has changed.
@@ -30,8 +30,11 @@ const ROW_BUFFER: usize = 256;
 
 /// The column `next_try` is set only while an operation is scheduled. This keeps the index `items_planned` small. The
 /// primary key is not the CID, so that new rows are appended to the file. The column `class` stores an `Assignment`,
-/// and `lane` stores a `PriorityClass`. The index `items_in_error` contains the rows that a manual retry may change:
-/// those with an error status, and those of pins that have moved to other peers, if unpinning them has failed.
+/// and `lane` stores a `PriorityClass`.
+///
+/// The index `items_in_error` contains the rows that a manual retry may change: those with an error status (4, 8 or
+/// 4096), and those of pins that have moved to other peers (256 or 2048), if unpinning them has failed. Its condition
+/// avoids `IN`, because SQLite would build a temporary table for the list each time it writes a row.
 const TABLES: &str = "
 CREATE TABLE items (
     id INTEGER PRIMARY KEY,
@@ -56,10 +59,10 @@ CREATE TABLE items (
 ) STRICT;
 CREATE INDEX items_planned ON items (lane, next_try) WHERE next_try IS NOT NULL;
 CREATE INDEX items_in_error ON items (cid)
-    WHERE status IN (4, 8, 4096) OR (status IN (256, 2048) AND error <> '' AND hold = 0);
+    WHERE status & 4108 <> 0 OR (status & 2304 <> 0 AND error <> '' AND hold = 0);
 CREATE INDEX items_held ON items (hold, cid) WHERE hold > 0;
 CREATE TABLE meta (key TEXT PRIMARY KEY, value BLOB NOT NULL) STRICT, WITHOUT ROWID;
-PRAGMA user_version = 4;
+PRAGMA user_version = 5;
 ";
 
 /// Migration from version 1: stores the progress of attempts, and sorts the unpin operations on hold by CID.
@@ -77,12 +80,12 @@ const FROM_2: &str = "
 UPDATE items SET lane = 4 WHERE lane = 0 AND next_try IS NOT NULL AND attempts > 0;
 ";
 
-/// Migration from version 3: the index of failed rows also contains pins that have moved to other peers.
-const FROM_3: &str = "
+/// Migration from version 3 or 4, in which the index of failed rows has another condition.
+const FROM_3_OR_4: &str = "
 DROP INDEX items_in_error;
 CREATE INDEX items_in_error ON items (cid)
-    WHERE status IN (4, 8, 4096) OR (status IN (256, 2048) AND error <> '' AND hold = 0);
-PRAGMA user_version = 4;
+    WHERE status & 4108 <> 0 OR (status & 2304 <> 0 AND error <> '' AND hold = 0);
+PRAGMA user_version = 5;
 ";
 
 pub(super) const CURSOR_KEY: &str = "cursor";
@@ -141,9 +144,9 @@ pub(super) async fn prepare(connection: &mut SqliteConnection) -> Result<Opened>
             // has.
             set_meta(connection, REBUILT_KEY, &i64::MAX.to_be_bytes()).await?;
         }
-        1 => change_tables(connection, &[FROM_1, FROM_2, FROM_3]).await?,
-        2 => change_tables(connection, &[FROM_2, FROM_3]).await?,
-        3 => change_tables(connection, &[FROM_3]).await?,
+        1 => change_tables(connection, &[FROM_1, FROM_2, FROM_3_OR_4]).await?,
+        2 => change_tables(connection, &[FROM_2, FROM_3_OR_4]).await?,
+        3 | 4 => change_tables(connection, &[FROM_3_OR_4]).await?,
         VERSION => {}
         later if later > VERSION => {
             let text = format!(

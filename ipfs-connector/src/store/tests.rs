@@ -338,6 +338,18 @@ async fn a_version_1_database_is_migrated() {
     assert!(store.held(HoldReason::Guarded, &[], 10).await.unwrap().is_empty());
 }
 
+/// SQLite builds a temporary table for a long `IN` list in the condition of an index, once for each written row.
+#[tokio::test]
+async fn writing_a_row_needs_no_temporary_table() {
+    use sqlx::Row as _;
+    let folder = tempfile::tempdir().unwrap();
+    let mut connection = schema::connect(&folder.path().join(DATABASE)).await.unwrap();
+    schema::prepare(&mut connection).await.unwrap();
+    let explain = sqlx::query("EXPLAIN UPDATE items SET status = 16, hold = 0, next_try = NULL WHERE id = 1");
+    let steps = explain.fetch_all(&mut connection).await.unwrap();
+    assert!(steps.iter().all(|step| step.get::<&str, _>("opcode") != "OpenEphemeral"));
+}
+
 #[tokio::test]
 async fn a_database_of_a_later_version_is_refused_with_the_way_back() {
     use sqlx::Connection as _;
