@@ -259,17 +259,22 @@ impl Target {
 ///
 /// Returns an error from the server unchanged. If no connection could be made, the code is `Unavailable`. After a
 /// timeout or a broken connection, the code is `OutcomeUnknown`, because the server may have handled the request.
-pub async fn call<T>(
+pub fn call<T>(
     what: &str,
     deadline: Duration,
     future: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T> {
-    match tokio::time::timeout(deadline, future).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(explain_call(what, status)),
-        Err(_) => {
-            let seconds = deadline.as_secs_f32();
-            Err(Error::outcome_unknown(format!("{what}: no reply within {seconds}s, so the outcome is unknown")))
+) -> impl Future<Output = Result<T>> {
+    // The future of a gRPC call takes several kilobytes. Without the box, the future of every caller would contain it
+    // twice, and be expensive to move.
+    let future = Box::pin(future);
+    async move {
+        match tokio::time::timeout(deadline, future).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(explain_call(what, status)),
+            Err(_) => {
+                let seconds = deadline.as_secs_f32();
+                Err(Error::outcome_unknown(format!("{what}: no reply within {seconds}s, so the outcome is unknown")))
+            }
         }
     }
 }

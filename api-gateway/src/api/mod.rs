@@ -86,7 +86,8 @@ impl RestAndGrpc {
         let (duration, answer) = if is_grpc(&request) || grpc::is_preflight(&request) {
             (self.durations.grpc, self.grpc.answer(request).await)
         } else if is_for_web_page(&request) {
-            (self.durations.web, self.web.answer(request).await)
+            // Box this large future. Otherwise, every request to the APIs would reserve memory for it.
+            (self.durations.web, Box::pin(self.web.answer(request)).await)
         } else {
             (self.durations.rest, self.rest.answer(request).await)
         };
