@@ -130,7 +130,8 @@ impl Index {
         if meta("schema") != SCHEMA_VERSION {
             return Err(NodeError::Refused(format!(
                 "embedded node: ipfs/index.db has format {}, but this version needs {SCHEMA_VERSION}: it was written by a \
-                 later Pinfold; install that version again",
+                 later Pinfold; install that version again, or replace the folder ipfs/ with a copy from before the \
+                 upgrade (`ctl backup` does not include it)",
                 meta("schema")
             )));
         }
@@ -338,6 +339,20 @@ mod tests {
         assert!(index.pins_after(None, 1).await.unwrap().is_empty());
         assert!(folder.path().join(format!("{FILE}-wal")).exists());
         assert!(!folder.path().join(format!("{FILE}-shm")).exists());
+    }
+
+    #[tokio::test]
+    async fn a_later_format_is_refused_with_the_way_back() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = SqliteConnectOptions::new().filename(folder.path().join(FILE)).create_if_missing(true);
+        let mut later = options.connect().await.unwrap();
+        sqlx::raw_sql(SCHEMA).execute(&mut later).await.unwrap();
+        sqlx::raw_sql("UPDATE meta SET value = 900 WHERE key = 'schema'").execute(&mut later).await.unwrap();
+        sqlx::Connection::close(later).await.unwrap();
+        let Err(NodeError::Refused(message)) = Index::open(folder.path(), &Shutdown::new()).await else {
+            panic!("the index was not refused");
+        };
+        assert!(message.contains("format 900") && message.contains("folder ipfs/"), "{message}");
     }
 
     /// After a panic of the writer, every later change fails, so the service must stop. In this test, the total size of
