@@ -45,8 +45,8 @@ pub fn truncate_tests(tests: Vec<ConnectionTest>) -> Vec<ConnectionTest> {
     tests.collect()
 }
 
-/// Describes the first service of this peer that no other member can connect to, or returns `None`. One successful
-/// connection is enough to consider a service reachable, because the other members may have problems of their own.
+/// Describes this peer's first unreachable service, or returns `None`. A service is unreachable only if no other member
+/// can connect to it, because a single failed connection may be the fault of the other member.
 pub fn unreachable(
     own: &PeerInfo,
     others: &[OtherMember<'_>],

@@ -6,7 +6,7 @@ use crate::world::{Setup, Verbosity, World};
 
 const SECONDS: u64 = 600;
 const ITEMS: u64 = 1000;
-/// Maximum number of the peer's pins that may move, per thousand.
+/// Maximum share of the peer's pins that may move, in thousandths.
 const MAX_MOVED_PER_THOUSAND: u64 = 1;
 
 /// Tests the default settings, and settings whose grace period is only slightly longer than the longest absence.

@@ -138,8 +138,8 @@ impl Cluster {
         ))
     }
 
-    /// Commits a command if this peer still leads in `term` and all members know the command. Returns the command's log
-    /// index and outcome.
+    /// Commits a command if this peer is still the leader in `term` and all members support this kind of command.
+    /// Returns the command's log index and outcome.
     pub async fn propose(&self, term: u64, kind: Kind) -> Result<(u64, Outcome), ProposeError> {
         self.require_version(term, versions::needed_by(&kind)).await?;
         self.commit(term, kind).await

@@ -1,5 +1,5 @@
-//! Before a peer is removed, checks the pins that every peer holds. For each of them, a remaining peer must confirm
-//! that it has the content. Re-pinning does not take care of these pins, because they have no allocations.
+//! Before a peer is removed, checks the pins that are replicated to all peers. For each such pin, a remaining peer
+//! must confirm that it has the content. Re-pinning ignores these pins, because they have no allocations.
 
 use std::time::{Duration, Instant};
 
@@ -69,7 +69,7 @@ impl EverywhereCheck {
             self.check_page(membership, peers, removed).await?;
         }
         Err(Error::unavailable(format!(
-            "checking that the other peers have the content that is pinned on every peer: {} pins checked",
+            "looking for other copies of the pins that are replicated to all peers: {} pins checked",
             self.checked
         )))
     }

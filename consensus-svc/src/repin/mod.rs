@@ -208,6 +208,6 @@ async fn commit_verdict(repin: &Repin, term: u64, kind: Kind) {
     match repin.propose(term, kind).await {
         Ok(Outcome::Refused(refusal)) => tracing::debug!(peer, ?refusal, "{what}"),
         Ok(Outcome::Peer(_) | Outcome::Done | Outcome::Items(_)) => tracing::warn!(peer, "{what}"),
-        Err(error) => tracing::debug!(peer, %error, "cannot commit to the log that {what}"),
+        Err(error) => tracing::debug!(peer, %error, "could not record this event in the log: {what}"),
     }
 }

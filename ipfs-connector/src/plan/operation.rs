@@ -138,7 +138,7 @@ fn is_caused_by_node(reason: Reason) -> bool {
     }
 }
 
-/// Whether the pin was given up and waits for a manual retry.
+/// Whether the pin has used up its automatic retries, and is waiting for a manual one.
 pub fn is_given_up(item: &Item) -> bool {
     item.pending == Some(Operation::Pin) && item.next_try_ms.is_none()
 }

@@ -259,7 +259,7 @@ impl Tracker {
                 let lost = operation::apply_outcome(item, Outcome::Lost, &self.store.rules(), 0.0);
                 let update = vec![RowUpdate::new(item, lost)];
                 if let Err(error) = update_rows(&self.store, &self.queue, update).await {
-                    tracing::warn!(%error, "failed to record that the node lost a pin; the next check will find it");
+                    tracing::warn!(%error, "failed to record that the node lost a pin; the next check will retry");
                 }
                 Answer::No
             }

@@ -29,7 +29,7 @@ use crate::raft::types::{Types, Vote, vote_to_proto, vote_to_store};
 use crate::store::{LogId, Meta, StateSnapshot};
 
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// Maximum number of chunks that are read from the file before the network accepts them.
+/// Maximum number of chunks that have been read from the file but not sent yet.
 const MAX_CHUNKS_AHEAD: usize = 8;
 /// Snapshots above this size are sent at a limited rate, so that enough processor time, disk and network capacity is
 /// left for writes.

@@ -150,7 +150,7 @@ pub fn replace(folder: &Path, file: Option<&Path>) -> Result<Replaced> {
     };
     let kept = (0..).map(|number| folder.join(format!("damaged.{number}"))).find(|kept| !kept.exists());
     let kept = kept.ok_or_else(|| {
-        Error::damaged("cannot move the damaged state aside, because all folder names for it are in use")
+        Error::damaged("cannot move the damaged state aside, because too many old copies exist; delete some")
     })?;
     fs::create_dir(&kept).map_err(Error::io(action))?;
     let state = match received {
