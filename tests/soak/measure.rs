@@ -13,7 +13,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::attempts::SoakError;
 use crate::cluster::Member;
-use crate::samples::Measure;
+use crate::samples::{FOLDERS, Measure};
 use crate::world::World;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -24,7 +24,8 @@ const BLOCK_BYTES: u64 = 512;
 pub async fn run(world: &World<'_>, path: &Path) -> Result<Infallible, SoakError> {
     let mut table = File::create(path)?;
     let names = SERVICES.map(|service| format!("{0} memory MB,{0} open files", service.name()));
-    writeln!(table, "seconds,event,peer,{},data MB,write-ahead logs MB", names.join(","))?;
+    let folders = FOLDERS.map(|folder| format!("{folder}/ MB"));
+    writeln!(table, "seconds,event,peer,{},{},write-ahead logs MB", names.join(","), folders.join(","))?;
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -51,13 +52,14 @@ async fn measurements(member: &Member) -> Result<Vec<(Measure, u64)>, SoakError>
         values.push((Measure::MemoryBytes(index), pid.map_or(0, resident_bytes)));
         values.push((Measure::OpenFiles(index), pid.map_or(0, open_files)));
     }
-    let folder = member.peer.folder.clone();
-    let (data, logs) = tokio::task::spawn_blocking(move || disk_bytes(folder)).await?;
-    values.extend([(Measure::DiskBytes, data), (Measure::LogBytes, logs)]);
+    let folders = FOLDERS.map(|name| member.peer.folder.join(name));
+    let sizes = tokio::task::spawn_blocking(move || folders.map(disk_bytes)).await?;
+    values.extend(sizes.iter().enumerate().map(|(index, (data, _))| (Measure::DiskBytes(index), *data)));
+    values.push((Measure::LogBytes, sizes.iter().map(|(_, logs)| logs).sum()));
     Ok(values)
 }
 
-/// Returns the disk usage of a peer's folder as two numbers: data, and write-ahead logs with journals.
+/// Returns the disk usage of a folder as two numbers: data, and write-ahead logs with journals.
 fn disk_bytes(top: PathBuf) -> (u64, u64) {
     let (mut data, mut logs) = (0, 0);
     let mut folders = vec![top];

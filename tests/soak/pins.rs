@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use ctl::client::{Client, Failure, Outcome};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::metric::PINQUEUE;
+use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error};
 use pinfold_proto::api;
@@ -26,19 +27,19 @@ const BATCHES_AT_ONCE: usize = 16;
 const UNPINS_AT_ONCE: usize = 4;
 /// Maximum number of batches that wait while the cluster accepts no requests.
 const DELAYED_BATCHES: usize = 100;
-/// The clients pause while the queue of any peer has more pins than this. Otherwise, a slow machine would never catch
-/// up.
+/// The clients pause while more pins than this wait to be pinned on one peer, or to be unpinned. Otherwise, a slow
+/// machine would never catch up, and the waiting operations would take more and more disk space.
 const MAX_QUEUED_PINS: u64 = 3000;
 /// Maximum time for which the clients pause because of a long queue. After this time, all earlier pins have expired or
 /// were removed, so the queue must be short.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 /// Interval at which the clients check how many pins are queued.
-const QUEUE_INTERVAL: Duration = Duration::from_secs(2);
+const QUEUE_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Clients<'a> {
     world: &'a World<'a>,
     permits: Semaphore,
-    /// Number of pins in the longest queue of all peers.
+    /// Number of pins in the longest queue.
     queued: watch::Sender<u64>,
 }
 
@@ -90,7 +91,7 @@ impl Clients<'_> {
         paused.set(paused.get() + started.elapsed());
         if is_stuck {
             let why = format!(
-                "a peer still has more than {MAX_QUEUED_PINS} queued pins, {MAX_PAUSE:?} after the last new one"
+                "more than {MAX_QUEUED_PINS} operations are still queued, {MAX_PAUSE:?} after the last new pin"
             );
             return Err(why.into());
         }
@@ -99,7 +100,9 @@ impl Clients<'_> {
 
     async fn watch_queues(&self) -> Result<Infallible, SoakError> {
         loop {
-            self.queued.send_replace(self.world.cluster.ask("read the queues", longest_queue).await?);
+            let pins = self.world.cluster.ask("read the queues", longest_queue).await?;
+            let unpins = self.world.cluster.ask("list the queued unpins", queued_unpins).await?;
+            self.queued.send_replace(pins.max(unpins));
             tokio::time::sleep(QUEUE_INTERVAL).await;
         }
     }
@@ -166,6 +169,18 @@ async fn longest_queue(client: Client) -> Outcome<u64> {
     let request = api::MetricsRequest { name: PINQUEUE.to_owned() };
     let metrics = client.cluster().metrics(request).await?.into_inner().metrics;
     Ok(metrics.iter().filter_map(|metric| metric.value.parse().ok()).max().unwrap_or(0))
+}
+
+/// Counts the pins that wait to be unpinned on any peer. Stops counting above [`MAX_QUEUED_PINS`].
+async fn queued_unpins(client: Client) -> Outcome<u64> {
+    let filter = TrackerStatus::UnpinQueued.bit();
+    let request = api::StatusAllRequest { filter, limit: MAX_QUEUED_PINS + 1, ..api::StatusAllRequest::default() };
+    let mut replies = client.pins().status_all(request).await?.into_inner();
+    let mut queued = 0;
+    while let Some(reply) = replies.message().await? {
+        queued += reply.items.len() as u64;
+    }
+    Ok(queued)
 }
 
 /// Pins a batch. Fails if any pin is refused. The request key makes it safe to repeat the whole batch.

@@ -13,6 +13,8 @@ const MIN_RUN_DURATION: Duration = Duration::from_secs(40 * 60);
 /// Tolerated growth, as a percentage of the earlier value.
 const TOLERATED_PERCENT: u64 = 25;
 const MB: u64 = 1_000_000;
+/// The folders in which the services of a peer keep their data.
+pub const FOLDERS: [&str; 5] = ["raft", "monitor", "tracker", "ipfs", "gateway"];
 
 /// A measured resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +22,8 @@ pub enum Measure {
     /// Memory of the service with this index in `SERVICES`.
     MemoryBytes(usize),
     OpenFiles(usize),
-    DiskBytes,
+    /// Disk usage of the folder with this index in [`FOLDERS`], without write-ahead logs and journals.
+    DiskBytes(usize),
     /// Disk usage of write-ahead logs and journals. They repeatedly grow to a maximum size and are then emptied.
     LogBytes,
 }
@@ -30,7 +33,7 @@ impl Measure {
         match self {
             Measure::MemoryBytes(service) => format!("memory of {}", SERVICES[service].name()),
             Measure::OpenFiles(service) => format!("open files of {}", SERVICES[service].name()),
-            Measure::DiskBytes => "disk space of the data".to_owned(),
+            Measure::DiskBytes(folder) => format!("disk space of {}/", FOLDERS[folder]),
             Measure::LogBytes => "disk space of write-ahead logs".to_owned(),
         }
     }
@@ -38,14 +41,14 @@ impl Measure {
     /// The unit in the CSV file.
     pub const fn unit(self) -> u64 {
         match self {
-            Measure::MemoryBytes(_) | Measure::DiskBytes | Measure::LogBytes => MB,
+            Measure::MemoryBytes(_) | Measure::DiskBytes(_) | Measure::LogBytes => MB,
             Measure::OpenFiles(_) => 1,
         }
     }
 
     fn text(self, value: u64) -> String {
         match self {
-            Measure::MemoryBytes(_) | Measure::DiskBytes | Measure::LogBytes => size_text(value),
+            Measure::MemoryBytes(_) | Measure::DiskBytes(_) | Measure::LogBytes => size_text(value),
             Measure::OpenFiles(_) => number_text(value),
         }
     }
@@ -55,7 +58,7 @@ impl Measure {
         match self {
             Measure::MemoryBytes(_) => 32 * MB,
             Measure::OpenFiles(_) => 32,
-            Measure::DiskBytes => 50 * MB,
+            Measure::DiskBytes(_) => 20 * MB,
             Measure::LogBytes => 250 * MB,
         }
     }
