@@ -27,7 +27,7 @@ const BATCHES_AT_ONCE: usize = 16;
 const UNPINS_AT_ONCE: usize = 4;
 /// Maximum number of batches that wait while the cluster accepts no requests.
 const DELAYED_BATCHES: usize = 100;
-/// The clients pause while more pins than this wait to be pinned on one peer, or to be unpinned. Otherwise, a slow
+/// The clients pause while a queue of pin or unpin operations is longer than this. Otherwise, a slow
 /// machine would never catch up, and the waiting operations would take more and more disk space.
 const MAX_QUEUED_PINS: u64 = 3000;
 /// Maximum time for which the clients pause because of a long queue. After this time, all earlier pins have expired or

@@ -32,9 +32,9 @@ const ROW_BUFFER: usize = 256;
 /// primary key is not the CID, so that new rows are appended to the file. The column `class` stores an `Assignment`,
 /// and `lane` stores a `PriorityClass`.
 ///
-/// The index `items_in_error` contains the rows that a manual retry may change: those with an error status (4, 8 or
-/// 4096), and those of pins that have moved to other peers (256 or 2048), if unpinning them has failed. Its condition
-/// avoids `IN`, because SQLite would build a temporary table for the list each time it writes a row.
+/// The index `items_in_error` contains the rows that a manual retry may change: failed operations (status mask
+/// 4108), and failed unpins of content that has moved to other peers (mask 2304). It uses masks instead of `IN`,
+/// because SQLite would build a temporary table for the list each time it writes a row.
 const TABLES: &str = "
 CREATE TABLE items (
     id INTEGER PRIMARY KEY,
