@@ -28,7 +28,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(300);
 const BATCH_SIZE: u64 = 100;
 
 pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), BenchError> {
-    report.mark_as_pinfold();
     let folder = tempfile::Builder::new().prefix("pinfold-bench-").tempdir()?;
     let rate = crate::disk::fdatasync_rate(report, folder.path(), Duration::from_secs(1))?;
     let has_own_cluster = |part: &Part| match part {
@@ -175,10 +174,9 @@ async fn measure_full_pinset(
     report.figure("index.lag", "until the IPFS nodes and the search indexes have caught up", took, "s");
     rest::lists(report, authority).await;
     check_list_goals(report);
-    let total = memory(report, cluster, "memory.3.full", "Memory of the four services, full pinset");
-    let (reference, source) = report.reference("memory.original", 320e6);
-    let detail = format!("{:.0} MB, IPFS Cluster {:.0} MB ({source})", total / 1e6, reference / 1e6);
-    report.goal("at most a quarter of the memory of IPFS Cluster, per peer", total <= reference / 4.0, &detail);
+    memory(report, cluster, "memory.3.full", "Memory of the four services, full pinset");
+    let goal = "at most a quarter of the memory of IPFS Cluster, per peer";
+    report.goal_against_ipfs_cluster("memory.3.full", goal, |ratio| ratio <= 0.25);
     pages::run(report, authority).await
 }
 
@@ -319,24 +317,14 @@ async fn check_equal_pinsets(report: &mut Report, cluster: &Cluster) -> Result<(
 }
 
 fn check_list_goals(report: &mut Report) {
-    let (reference, source) = report.reference("rest.list", 38_000.0);
-    let rows = report.get("rest.list").unwrap_or(0.0);
-    report.goal(
-        "lists at least 10 x as fast as IPFS Cluster",
-        rows >= 10.0 * reference,
-        &format!("{rows:.0} rows/s, IPFS Cluster {reference:.0} ({source})"),
-    );
-    let (reference, source) = report.reference("rest.status_all", 8_000.0);
-    let rows = report.get("rest.status_all").unwrap_or(0.0);
-    report.goal(
-        "status of all pins at least 10 x as fast as IPFS Cluster",
-        rows >= 10.0 * reference,
-        &format!("{rows:.0} rows/s, IPFS Cluster {reference:.0} ({source})"),
-    );
+    for (name, what) in [("rest.list", "lists"), ("rest.status_all", "status of all pins")] {
+        let goal = format!("{what} at least 10 x as fast as IPFS Cluster");
+        report.goal_against_ipfs_cluster(name, &goal, |ratio| ratio >= 10.0);
+    }
 }
 
-/// Reports how much memory each peer uses, and returns the largest value in bytes.
-fn memory(report: &mut Report, cluster: &Cluster, name: &str, title: &str) -> f64 {
+/// Reports how much memory each peer uses, and records the largest value as `name`.
+fn memory(report: &mut Report, cluster: &Cluster, name: &str, title: &str) {
     report.section(title);
     let mut largest = 0.0;
     for (index, peer) in cluster.peers.iter().enumerate() {
@@ -353,5 +341,4 @@ fn memory(report: &mut Report, cluster: &Cluster, name: &str, title: &str) -> f6
         }
     }
     report.figure(name, "largest peer", largest, "bytes");
-    largest
 }

@@ -22,7 +22,6 @@ const ITEMS: usize = 10_000;
 const VOTERS: usize = 7;
 
 pub async fn run(report: &mut Report, peers: u16) -> Result<(), BenchError> {
-    report.mark_as_pinfold();
     let folder = tempfile::Builder::new().prefix("pinfold-bench-").tempdir()?;
     report.section(&format!("{peers} peers with four services each on this machine"));
     let started = Instant::now();

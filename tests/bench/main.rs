@@ -68,6 +68,9 @@ struct Arguments {
     /// Compare the results with those that an earlier run wrote with `--save`
     #[arg(long)]
     baseline: Option<std::path::PathBuf>,
+    /// Also check the goals that compare with IPFS Cluster, whose results `--api … --save` has written to this file
+    #[arg(long, value_name = "FILE")]
+    ipfs_cluster: Option<std::path::PathBuf>,
     /// Only measure the repair after failures: the parts with these names, or all parts
     #[arg(long, num_args = 0.., value_parser = failover::RUNS)]
     failover: Option<Vec<String>>,
@@ -133,7 +136,13 @@ enum Part {
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
     let arguments = Arguments::parse();
-    let mut report = Report::new(arguments.baseline.as_deref());
+    let mut report = match Report::new(arguments.baseline.as_deref(), arguments.ipfs_cluster.as_deref()) {
+        Ok(report) => report,
+        Err(error) => {
+            eprintln!("bench: {error}");
+            return std::process::ExitCode::from(2);
+        }
+    };
     machine::describe();
     let run = async {
         if !arguments.state.is_empty() {

@@ -1,34 +1,25 @@
 //! Prints measured values with their ratio to a baseline, and goals with PASS or FAIL.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::Path;
 use std::process::ExitCode;
 
+type Figures = BTreeMap<String, f64>;
+
 pub struct Report {
-    figures: BTreeMap<String, f64>,
-    baseline: Option<BTreeMap<String, f64>>,
+    figures: Figures,
+    baseline: Figures,
+    /// Results of IPFS Cluster on this machine.
+    ipfs_cluster: Figures,
     failed: usize,
     passed: usize,
-    is_pinfold: bool,
 }
 
 impl Report {
-    pub fn new(baseline: Option<&Path>) -> Report {
-        let read = |path: &Path| {
-            let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-            text.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()))
-                .unwrap_or_else(|error| panic!("baseline {}: {error}", path.display()))
-        };
-        Report { figures: BTreeMap::new(), baseline: baseline.map(read), failed: 0, passed: 0, is_pinfold: false }
-    }
-
-    /// Records that the measured cluster runs Pinfold. Some goals do not apply to other implementations.
-    pub fn mark_as_pinfold(&mut self) {
-        self.is_pinfold = true;
-    }
-
-    pub fn is_pinfold(&self) -> bool {
-        self.is_pinfold
+    pub fn new(baseline: Option<&Path>, ipfs_cluster: Option<&Path>) -> Result<Report, String> {
+        let (baseline, ipfs_cluster) = (load(baseline)?, load(ipfs_cluster)?);
+        Ok(Report { figures: Figures::new(), baseline, ipfs_cluster, failed: 0, passed: 0 })
     }
 
     pub fn section(&self, title: &str) {
@@ -37,26 +28,27 @@ impl Report {
 
     /// Prints a value, and its ratio to the baseline if there is one.
     pub fn figure(&mut self, name: &str, what: &str, value: f64, unit: &str) {
-        let ratio = self.ratio(name, value).map(|ratio| format!("   {ratio:.2} x baseline")).unwrap_or_default();
+        self.figures.insert(name.to_owned(), value);
+        let ratio = self.ratio(name, &self.baseline).map(|ratio| format!("   {ratio:.2} x baseline"));
+        let ratio = ratio.unwrap_or_default();
         let digits = if value.abs() < 10.0 { 2 } else { usize::from(value.abs() < 100.0) };
         println!("  {what:<58} {value:>12.digits$} {unit}{ratio}");
-        self.figures.insert(name.to_owned(), value);
     }
 
     pub fn get(&self, name: &str) -> Option<f64> {
         self.figures.get(name).copied()
     }
 
-    fn ratio(&self, name: &str, value: f64) -> Option<f64> {
-        let other = self.baseline.as_ref()?.get(name)?;
-        (*other > 0.0).then(|| value / other)
+    fn ratio(&self, name: &str, others: &Figures) -> Option<f64> {
+        let other = others.get(name).filter(|other| **other > 0.0)?;
+        Some(self.get(name)? / other)
     }
 
-    /// Returns the value of the baseline. If there is no baseline, returns the published value of IPFS Cluster.
-    pub fn reference(&self, name: &str, published: f64) -> (f64, &'static str) {
-        match self.baseline.as_ref().and_then(|baseline| baseline.get(name)) {
-            Some(value) => (*value, "from the baseline"),
-            None => (published, "published, on another machine"),
+    /// Checks a goal for the ratio of a figure to that of IPFS Cluster. Does nothing if IPFS Cluster was not measured,
+    /// because figures from other machines are not comparable.
+    pub fn goal_against_ipfs_cluster(&mut self, name: &str, what: &str, holds: impl FnOnce(f64) -> bool) {
+        if let Some(ratio) = self.ratio(name, &self.ipfs_cluster) {
+            self.goal(what, holds(ratio), &format!("{ratio:.2} x"));
         }
     }
 
@@ -80,6 +72,14 @@ impl Report {
         println!("\ngoals: {} passed, {} failed", self.passed, self.failed);
         if self.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
+}
+
+/// Reads the figures that [`Report::save`] has written. Without a path, there are none.
+fn load(path: Option<&Path>) -> Result<Figures, String> {
+    let Some(path) = path else { return Ok(Figures::new()) };
+    let failed = |error: &dyn Display| format!("read {}: {error}", path.display());
+    let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
+    serde_json::from_str(&text).map_err(|error| failed(&error))
 }
 
 /// Returns the median. There must be at least one value.

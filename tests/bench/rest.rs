@@ -12,8 +12,6 @@ use crate::Arguments;
 use crate::load::{Http, Outcome, closed_loop};
 use crate::report::Report;
 
-/// Accepted pins per second of IPFS Cluster with Raft, by number of clients.
-const IPFS_CLUSTER_PINS: [(usize, f64); 4] = [(1, 253.0), (16, 912.0), (64, 1_600.0), (256, 2_081.0)];
 /// Maximum time until a cluster accepts a pin, for example after an election.
 const PIN_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -39,7 +37,7 @@ pub async fn run(report: &mut Report, api: &str, arguments: &Arguments) -> Resul
     lists(report, &authority).await;
     if !arguments.pids.is_empty() {
         let memory: u64 = arguments.pids.iter().copied().map(resident_bytes).sum();
-        report.figure("memory.original", "memory of the peer's services", memory as f64, "bytes");
+        report.figure("memory.3.full", "memory of the peer's services", memory as f64, "bytes");
     }
     add(report, &authority, arguments.add_mib).await?;
     remove_all(&authority).await;
@@ -56,19 +54,7 @@ pub async fn pins(report: &mut Report, peers: &str, authority: &str, arguments: 
         let name = format!("rest.pins.{peers}.{clients}");
         report.figure(&name, &format!("{clients} clients"), outcome.rate(), "pins/s");
         outcome.print_latencies();
-        let original = IPFS_CLUSTER_PINS.iter().find(|(of, _)| *of == clients);
-        if let Some((_, original)) = original
-            && peers == "3"
-            && report.is_pinfold()
-        {
-            let (reference, source) = report.reference(&name, *original);
-            let detail = format!("{:.0}, IPFS Cluster {reference:.0} ({source})", outcome.rate());
-            report.goal(
-                &format!("at least 3 x the rate of IPFS Cluster, {clients} clients"),
-                outcome.rate() >= 3.0 * reference,
-                &detail,
-            );
-        }
+        report.goal_against_ipfs_cluster(&name, "at least 4 x the rate of IPFS Cluster", |ratio| ratio >= 4.0);
     }
 }
 

@@ -29,7 +29,6 @@ const FIRST_CHANGE: i64 = 1_767_225_600;
 const WORDS: [&str; 8] = ["Backup", "Photos", "Invoices", "Website", "Dataset", "Videos", "Notes", "Release"];
 
 pub async fn run(report: &mut Report, items: u64, arguments: &Arguments) -> Result<(), BenchError> {
-    report.mark_as_pinfold();
     report.section(&format!("Search among {items} pins"));
     let folder = tempfile::Builder::new().prefix("pinfold-bench-").tempdir()?;
     let settings: Overrides = vec![("backup.interval", json!("0s"))];

@@ -41,7 +41,6 @@ const WRITES: u64 = 2000;
 const MB: f64 = 1e6;
 
 pub async fn run(report: &mut Report, sizes: &[u64]) -> Result<(), BenchError> {
-    report.mark_as_pinfold();
     let folder = tempfile::Builder::new().prefix("pinfold-bench-").tempdir()?;
     for &items in sizes {
         let folder = folder.path().join(items.to_string());

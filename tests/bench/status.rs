@@ -37,12 +37,9 @@ const FAILED_PINS: u64 = 1_000;
 const QUEUED_BEFORE: u64 = 10_000;
 /// Number of measurements of fast queries.
 const ROUNDS: usize = 21;
-/// Number of pins per second that IPFS Cluster returns in a status query for all pins.
-const IPFS_CLUSTER_RATE: f64 = 8_000.0;
 const MB: f64 = 1e6;
 
 pub async fn run(report: &mut Report, items: u64) -> Result<(), BenchError> {
-    report.mark_as_pinfold();
     let folder = tempfile::Builder::new().prefix("pinfold-bench-").tempdir()?;
     let cluster = fill(report, folder.path(), items).await?;
     let authority = &cluster.peers[0].api;
@@ -203,8 +200,6 @@ async fn status_of_all(report: &mut Report, cluster: &Cluster, items: u64) -> Re
     report.goal("the status is complete", rows == items, &format!("{rows} items"));
     let detail = format!("{:.2} x", merged / own);
     report.goal("at least 0.4 x the rate of one tracker", merged >= 0.4 * own, &detail);
-    let detail = format!("{:.1} x", merged / IPFS_CLUSTER_RATE);
-    report.goal("at least 5 x the 8,000 items/s of IPFS Cluster", merged >= 5.0 * IPFS_CLUSTER_RATE, &detail);
     let grown = peak_bytes(gateway).saturating_sub(before) as f64 / MB;
     report.goal("the gateway needs less than 50 MB for it", grown < 50.0, &format!("{grown:.0} MB"));
     Ok(())

@@ -60,7 +60,6 @@ pub const RUNS: [&str; 11] = [
 ];
 
 pub async fn run(report: &mut Report, which: &[String], items: usize) -> Result<(), BenchError> {
-    report.mark_as_pinfold();
     let folder = tempfile::Builder::new().prefix("pinfold-failover-").tempdir()?;
     for name in RUNS.into_iter().filter(|name| which.is_empty() || which.iter().any(|wanted| wanted == name)) {
         let folder = folder.path().join(name);
