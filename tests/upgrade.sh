@@ -10,36 +10,25 @@ cd "$(dirname "$0")/.."
 cargo=${1:-cargo}
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 previous=${PREVIOUS:-$(grep -v '^#' tests/previous-release)}
-version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 
 if ! commit=$(git rev-parse --verify --quiet "$previous^{commit}"); then
-  if [ "$previous" != "v$version" ]; then
-    echo "$previous is not in this clone; get it with: git fetch --tags" >&2
-    exit 1
-  fi
-  echo "$previous is not released yet, so this test upgrades from the last commit"
-  commit=$(git rev-parse HEAD)
+  echo "$previous is not in this clone. Run git fetch --tags, with --unshallow if the clone is shallow." >&2
+  exit 1
 fi
 
-if [ "$commit" = "$(git rev-parse HEAD)" ] && [ -z "$(git status --porcelain)" ]; then
-  echo "Commit ${commit:0:8} is this source tree, so the test only shows that peers can be replaced one after the other"
-  programs=$target/debug
-else
-  folder=$target/previous/$commit
-  programs=$folder/target/debug
-  if [ ! -d "$folder/source" ]; then
-    # Keep only one old release, because each takes gigabytes.
-    rm -rf "$target/previous"
-    mkdir -p "$folder/unpacking"
-    git archive "$commit" | tar -x -C "$folder/unpacking"
-    mv "$folder/unpacking" "$folder/source"
-  fi
-  (
-    cd "$folder/source"
-    # Save disk space: these programs are built only once, and nobody debugs them.
-    export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none
-    CARGO_TARGET_DIR=$folder/target "$cargo" build --locked --bins \
-      -p ctl -p consensus-svc -p monitor-svc -p ipfs-connector -p api-gateway
-  )
+folder=$target/previous/$commit
+if [ ! -d "$folder/source" ]; then
+  # Keep only one old release, because each takes gigabytes.
+  rm -rf "$target/previous"
+  mkdir -p "$folder/unpacking"
+  git archive "$commit" | tar -x -C "$folder/unpacking"
+  mv "$folder/unpacking" "$folder/source"
 fi
-PINFOLD_PREVIOUS=$programs "$cargo" test --workspace --test e2e -- --nocapture upgrading::
+(
+  cd "$folder/source"
+  # Save disk space: these programs are built only once, and nobody debugs them.
+  export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none
+  CARGO_TARGET_DIR=$folder/target "$cargo" build --locked --bins \
+    -p ctl -p consensus-svc -p monitor-svc -p ipfs-connector -p api-gateway
+)
+PINFOLD_PREVIOUS=$folder/target/debug "$cargo" test --workspace --test e2e -- --nocapture upgrading::
