@@ -68,7 +68,7 @@ struct Arguments {
     /// Compare the results with those that an earlier run wrote with `--save`
     #[arg(long)]
     baseline: Option<std::path::PathBuf>,
-    /// Also check the goals that compare with IPFS Cluster, whose results `--api … --save` has written to this file
+    /// Also check the goals relative to IPFS Cluster, using the results that `--api` and `--save` wrote to this file
     #[arg(long, value_name = "FILE")]
     ipfs_cluster: Option<std::path::PathBuf>,
     /// Only measure the repair after failures: the parts with these names, or all parts

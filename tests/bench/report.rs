@@ -44,8 +44,8 @@ impl Report {
         Some(self.get(name)? / other)
     }
 
-    /// Checks a goal for the ratio of a figure to that of IPFS Cluster. Does nothing if IPFS Cluster was not measured,
-    /// because figures from other machines are not comparable.
+    /// Divides the figure `name` by the same figure of IPFS Cluster, and checks the ratio with `holds`. Does nothing if
+    /// IPFS Cluster was not measured.
     pub fn goal_against_ipfs_cluster(&mut self, name: &str, what: &str, holds: impl FnOnce(f64) -> bool) {
         if let Some(ratio) = self.ratio(name, &self.ipfs_cluster) {
             self.goal(what, holds(ratio), &format!("{ratio:.2} x"));
@@ -74,7 +74,7 @@ impl Report {
     }
 }
 
-/// Reads the figures that [`Report::save`] has written. Without a path, there are none.
+/// Reads the figures that [`Report::save`] has written. Returns an empty map if `path` is `None`.
 fn load(path: Option<&Path>) -> Result<Figures, String> {
     let Some(path) = path else { return Ok(Figures::new()) };
     let failed = |error: &dyn Display| format!("read {}: {error}", path.display());
