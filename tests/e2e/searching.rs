@@ -110,6 +110,9 @@ async fn pins_are_found_by_every_condition_while_others_change() {
     // If a peer does not respond, its pins have the status `cluster_error`.
     cluster.peer(2).service(ServiceKind::Connector).unwrap().kill().await;
     found(&cluster, 0, "name-prefix=Report&status=cluster_error", on_peer).await;
+    // Events show the last status of these pins.
+    let mut mirror = Mirror { last_id: "0".to_owned(), ..Mirror::default() };
+    mirror.catch_up(&cluster, 0).await;
     // The unpin is not complete, because the peer that does not respond may still have a copy.
     assert_eq!(cluster.rest(0).delete(&format!("/pins/{special}?wait=1s")).await.status, 202);
 }
@@ -128,23 +131,21 @@ impl Mirror {
         match kind.as_str() {
             "pin" | "status" => drop(self.pins.insert(pin["cid"].as_str().unwrap().to_owned(), pin.clone())),
             "unpin" => drop(self.pins.remove(pin["cid"].as_str().unwrap())),
+            "reset" if self.last_id == "0" => {}
             "" => {}
             other => panic!("{other} {data}"),
         }
         self.last_id = id;
     }
 
-    /// Receives events until this client knows all pins of the cluster, and both copies of each pin.
+    /// Receives events until this client knows all pins of the cluster, and that all their copies are pinned.
     async fn catch_up(&mut self, cluster: &TestCluster, at: usize) {
         let mut events = Events::follow(&cluster.peer(at).api, &self.last_id);
         let listed = cluster.rest(at).get("/allocations?consistent=true").await.lines::<PinJson>();
         let expected: BTreeSet<String> = listed.into_iter().filter_map(|pin| pin.cid).collect();
         let caught_up = async {
             loop {
-                let copies = |pin: &Value| {
-                    pin["peer_map"].as_object().unwrap().values().filter(|peer| peer["status"] == "pinned").count()
-                };
-                if self.pins.keys().eq(&expected) && self.pins.values().all(|pin| copies(pin) == 2) {
+                if self.pins.keys().eq(&expected) && self.pins.values().all(is_complete) {
                     return;
                 }
                 match events.received.recv().await {
@@ -158,8 +159,18 @@ impl Mirror {
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT, caught_up).await.expect("the events describe all pins");
+        if tokio::time::timeout(TIMEOUT, caught_up).await.is_err() {
+            let missing: Vec<_> = expected.iter().filter(|cid| !self.pins.contains_key(*cid)).collect();
+            let wrong = self.pins.iter().filter(|(cid, pin)| !expected.contains(*cid) || !is_complete(pin));
+            panic!("no events for {missing:?}, and outdated ones for {:?}", wrong.collect::<Vec<_>>());
+        }
     }
+}
+
+/// Whether a pin has at least two copies, and all of them are pinned.
+fn is_complete(pin: &Value) -> bool {
+    let copies = pin["peer_map"].as_object().unwrap();
+    copies.len() >= 2 && copies.values().all(|copy| copy["status"] == "pinned")
 }
 
 /// A connection to `/events`. Dropping the value closes it.

@@ -95,6 +95,12 @@ pub fn gone(before: &IndexedPin, change: u64) -> IndexedPin {
     IndexedPin { pin: before.pin.clone(), membership, pin_change: change, replicas: Vec::new() }
 }
 
+/// Returns the entry to which a late status is added if the same transaction has deleted `before`. A new entry would be
+/// unconfirmed, and clients would then never learn that the pin was removed.
+pub fn deleted(before: &IndexedPin) -> Option<IndexedPin> {
+    (before.membership() != Membership::Unconfirmed).then(|| gone(before, CHANGED))
+}
+
 /// Returns when a user last changed the pin, in Unix seconds.
 pub fn changed_at(entry: &IndexedPin) -> i64 {
     entry.pin.as_ref().and_then(|pin| pin.timestamp).map_or(0, |time| time.seconds)

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use pinfold_common::files::SQLITE_VFS;
-use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
+use sqlx::sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _, Row as _, SqliteConnection, SqlitePool};
 
 use super::Failure;
@@ -108,6 +108,7 @@ pub async fn open(path: &Path) -> Result<SqliteConnection, Failure> {
     let folder = path.parent().unwrap_or(path).display().to_string().replace('\'', "''");
     let options = options(path)
         .create_if_missing(true)
+        .auto_vacuum(SqliteAutoVacuum::Incremental)
         .pragma("temp_store_directory", format!("'{folder}'"))
         .pragma("cache_size", WRITER_CACHE)
         .pragma("wal_autocheckpoint", CHECKPOINT_PAGES)

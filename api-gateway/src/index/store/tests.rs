@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use pinfold_common::peerset::View;
 use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::{KeyValue, PinOptions, Time};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -391,7 +392,7 @@ async fn changes_are_read_without_a_gap_after_a_restart() {
     index.put(vec![pin(3, "c")]).await;
     let changes = index.changes(seen).await;
     let read: Vec<_> = changes.iter().map(|(_, entry)| (number(entry), entry.membership())).collect();
-    use pinfold_proto::storage::indexed_pin::Membership::{Pinned, Unpinned};
+    use Membership::{Pinned, Unpinned};
     assert_eq!(read, [(2, Pinned), (1, Unpinned), (3, Pinned)]);
     assert!(changes.is_sorted_by_key(|(change, _)| *change));
     index.close().await;
@@ -530,4 +531,45 @@ async fn a_damaged_database_is_reported_as_damaged() {
     assert!(!fresh, "the index has not followed anything yet");
     store.close().await;
     writer.close().await;
+}
+
+/// A peer that lags behind can report a copy just after the pin was removed.
+#[tokio::test]
+async fn a_late_status_does_not_hide_the_removal_of_its_pin() {
+    let folder = TempDir::new().unwrap();
+    let index = Open::new(&folder).await;
+    index.put(vec![pin(1, "short-lived")]).await;
+    let seen = *index.store.change().borrow();
+
+    // Both updates are queued before the writer runs, so they share a transaction.
+    let removal = index.store.update(Update::Pinset { changes: vec![removed(1, 2)], cursor: None });
+    let status = index.store.update(statuses(PEER, vec![info(1, TrackerStatus::Pinned)]));
+    tokio::try_join!(removal, status).unwrap();
+    index.store.update(statuses(PEER, vec![info(1, TrackerStatus::Unpinned)])).await.unwrap();
+
+    let changes = index.changes(seen).await;
+    let changes: Vec<_> = changes.iter().map(|(_, entry)| (number(entry), entry.membership())).collect();
+    assert_eq!(changes, [(1, Membership::Unpinned)]);
+    index.close().await;
+}
+
+#[tokio::test]
+async fn the_file_shrinks_after_many_pins_were_removed() {
+    const PINS: u32 = 10_000;
+    let folder = TempDir::new().unwrap();
+    let size = || std::fs::metadata(folder.path().join("index.db")).unwrap().len();
+    let index = Open::new(&folder).await;
+    index.put((0..PINS).map(|number| pin(number, "")).collect()).await;
+    let failure = |number| PinInfo { error: "x".repeat(1_000), ..info(number, TrackerStatus::PinError) };
+    index.store.update(statuses(PEER, (0..PINS).map(failure).collect())).await.unwrap();
+    index.close().await;
+    let full = size();
+
+    let index = Open::new(&folder).await;
+    let changes = (0..PINS).map(|number| removed(number, 1)).collect();
+    index.store.update(Update::Pinset { changes, cursor: None }).await.unwrap();
+    let gone = (0..PINS).map(|number| info(number, TrackerStatus::Unpinned)).collect();
+    index.store.update(statuses(PEER, gone)).await.unwrap();
+    index.close().await;
+    assert!(size() < full / 2, "{} of {full} bytes", size());
 }

@@ -44,6 +44,9 @@ const MAX_ROWS: usize = 4 * CHUNK;
 /// Number of deleted pins that the index remembers. It forgets older ones every `PRUNE_INTERVAL` deletions.
 const MAX_REMOVED: i64 = 100_000;
 const PRUNE_INTERVAL: usize = 10_000;
+/// Number of unused pages that stay in the file for new pins, and maximum number of pages to release in one transaction.
+const SPARE_PAGES: i64 = 1_000;
+const MAX_RELEASED_PAGES: i64 = 8_000;
 /// Each start begins a new range of numbers for changes. It is large enough for a trillion changes.
 pub const CHANGES_PER_RUN_BITS: u32 = 40;
 /// Maximum number of rows in the table `runs`.
@@ -226,6 +229,7 @@ impl Writer {
         self.store_positions(&positions, &left).await?;
         if self.removed_since_pruning >= PRUNE_INTERVAL {
             self.prune().await?;
+            self.shrink().await?;
         }
         self.execute("COMMIT").await?;
         self.publish_positions(positions, &left);
@@ -277,7 +281,8 @@ impl Writer {
                     for info in infos {
                         let cid = info.cid.clone();
                         let row = self.rows.entry(cid.clone()).or_default();
-                        row.now = entry::report(row.now.as_ref(), &cid, &peer, Some(info));
+                        let current = row.now.take().or_else(|| row.before.as_ref().and_then(entry::deleted));
+                        row.now = entry::report(current.as_ref(), &cid, &peer, Some(info));
                     }
                 }
                 Ok(())
@@ -580,6 +585,18 @@ impl Writer {
         self.shared.forgotten.store(last, Ordering::Release);
         for sql in ["DELETE FROM removed WHERE change <= ?", "UPDATE status SET forgotten = ? WHERE id = 1"] {
             sqlx::query(sql).bind(last).execute(&mut self.connection).await.map_err(&failed)?;
+        }
+        Ok(())
+    }
+
+    /// Returns unused pages to the file system. Otherwise, the file would keep the largest size that it has ever had.
+    async fn shrink(&mut self) -> Result<(), Failure> {
+        let failed = Failure::of(WRITING);
+        let unused = sqlx::query("PRAGMA freelist_count").fetch_one(&mut self.connection).await.map_err(&failed)?;
+        let pages = (unused.get::<i64, _>(0) - SPARE_PAGES).min(MAX_RELEASED_PAGES);
+        if pages > 0 {
+            let sql = AssertSqlSafe(format!("PRAGMA incremental_vacuum({pages})"));
+            sqlx::raw_sql(sql).execute(&mut self.connection).await.map_err(failed)?;
         }
         Ok(())
     }
