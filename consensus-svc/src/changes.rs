@@ -46,6 +46,10 @@ const MESSAGE_BYTES: usize = 1 << 20;
 /// Pause after each message to a client that is up to date. Changes that arrive during the pause are sent together, and
 /// the client stores them in one transaction.
 const UPDATE_PAUSE: Duration = Duration::from_millis(50);
+/// Longer pause after a message that covers at least [`BUSY_ENTRIES`] log entries. New pins then start a little later,
+/// but the clients of this stream need less of the processor time that new requests are waiting for.
+const BUSY_PAUSE: Duration = Duration::from_millis(200);
+const BUSY_ENTRIES: u64 = 16;
 /// Maximum number of messages queued for a slow client.
 const QUEUE: usize = 8;
 
@@ -143,10 +147,11 @@ impl Follower {
             if to > index || last_caught_up != Some(caught_up) {
                 let changes = changes.into_iter().map(encode).collect();
                 self.send(Message::Changes(Changes { changes, cursor: Some(at(to)), caught_up })).await?;
+                let is_busy = to >= index + BUSY_ENTRIES;
                 index = to;
                 last_caught_up = Some(caught_up);
                 if to >= applied {
-                    tokio::time::sleep(UPDATE_PAUSE).await;
+                    tokio::time::sleep(if is_busy { BUSY_PAUSE } else { UPDATE_PAUSE }).await;
                 }
             }
             if to < applied {

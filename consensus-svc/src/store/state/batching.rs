@@ -5,9 +5,9 @@
 //! faster than [`STREAM_BYTES_PER_SECOND`]. Batches that arrive in between wait, and local reads do not see their
 //! changes yet.
 //!
-//! A batch is applied without delay if a caller needs its outcome, or has called [`super::State::wait_applied`]. On the
-//! leader, this applies to most batches. On followers, most batches wait. This leaves more processor time for
-//! confirming new log entries, for which clients are waiting.
+//! A batch is applied without delay if a caller still needs its outcome (see [`super::preview`]), or has called
+//! [`super::State::wait_applied`]. On followers, most batches wait. This leaves more processor time for confirming new
+//! log entries, for which clients are waiting.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use super::ops::{Batch, Op};
 /// Maximum time from the start of one transaction to the start of the next, while many pins arrive.
 const MAX_DELAY: Duration = Duration::from_millis(200);
 /// Maximum time from the start of one transaction to the start of the next, while few pins arrive. In this time, a
-/// client that pins one CID after another adds about ten pins.
-const SHORT_DELAY: Duration = Duration::from_millis(10);
+/// client that pins one CID after another adds a few dozen pins.
+const SHORT_DELAY: Duration = Duration::from_millis(50);
 /// If the delayed commands have this total size, the transaction starts immediately. The limit is low, because decoded
 /// commands need many times as much memory.
 const MAX_DELAYED_BYTES: usize = 2 << 20;
@@ -30,59 +30,44 @@ const MAX_TRANSACTION_BYTES: usize = 4 << 20;
 /// own log entry. A client that pins one CID after another stays far below it.
 const STREAM_BYTES_PER_SECOND: f64 = (512 << 10) as f64;
 
-/// Decides which batches of log entries are committed in one transaction.
+/// Collects the batches of log entries for the next transaction.
 pub struct Batcher {
     /// Number of callers that wait until a log entry is applied.
     waiters: watch::Receiver<usize>,
     started_at: Option<Instant>,
     is_stream: bool,
-}
-
-/// The total size of the batches in the next transaction, and whether all of them may be delayed.
-#[derive(Clone, Copy)]
-struct Totals {
+    batches: Vec<Batch>,
+    /// The total size of `batches`.
     bytes: usize,
-    can_wait: bool,
-}
-
-impl Totals {
-    fn with(self, batch: &Batch) -> Totals {
-        Totals { bytes: self.bytes + batch.size_bytes(), can_wait: self.can_wait && batch.can_wait() }
-    }
+    /// Whether one of `batches` must not be delayed.
+    is_urgent: bool,
 }
 
 impl Batcher {
     pub fn new(waiters: watch::Receiver<usize>) -> Batcher {
-        Batcher { waiters, started_at: None, is_stream: false }
+        Batcher { waiters, started_at: None, is_stream: false, batches: Vec::new(), bytes: 0, is_urgent: false }
     }
 
-    /// Returns `first` and the queued batches that are written in the same transaction. If another operation was
-    /// already taken from the queue, returns it as well.
-    pub async fn collect(&mut self, first: Batch, ops: &mut mpsc::Receiver<Op>) -> (Vec<Batch>, Option<Op>) {
-        let mut totals = Totals { bytes: 0, can_wait: true }.with(&first);
-        let mut batches = vec![first];
-        let other = loop {
-            match self.next(totals, ops).await {
-                Some(Op::Apply(batch)) => {
-                    totals = totals.with(&batch);
-                    batches.push(batch);
-                }
-                other => break other,
-            }
-        };
-        self.record_start(totals.bytes);
-        (batches, other)
+    pub fn add(&mut self, batch: Batch) {
+        self.bytes += batch.size_bytes();
+        self.is_urgent |= !batch.can_wait();
+        self.batches.push(batch);
+    }
+
+    /// Returns the index of the last entry that has been added for the next transaction.
+    pub fn last_index(&self) -> Option<u64> {
+        self.batches.iter().rev().find_map(|batch| batch.records.last()).map(|record| record.id.index)
     }
 
     /// Waits for the next operation. Returns `None` when the transaction must start.
-    async fn next(&mut self, totals: Totals, ops: &mut mpsc::Receiver<Op>) -> Option<Op> {
-        if totals.bytes >= MAX_TRANSACTION_BYTES {
+    pub async fn next(&mut self, ops: &mut mpsc::Receiver<Op>) -> Option<Op> {
+        if self.bytes >= MAX_TRANSACTION_BYTES {
             return None;
         }
         if let Ok(op) = ops.try_recv() {
             return Some(op);
         }
-        if !totals.can_wait || totals.bytes >= MAX_DELAYED_BYTES {
+        if self.is_urgent || self.bytes >= MAX_DELAYED_BYTES {
             return None;
         }
         let delay = if self.is_stream { MAX_DELAY } else { SHORT_DELAY };
@@ -94,11 +79,15 @@ impl Batcher {
         }
     }
 
-    /// Records that a transaction starts, and whether batches arrive faster than [`STREAM_BYTES_PER_SECOND`].
-    fn record_start(&mut self, bytes: usize) {
+    /// Returns the batches for a transaction that starts now, and records whether they have arrived faster than
+    /// [`STREAM_BYTES_PER_SECOND`].
+    pub fn take(&mut self) -> Vec<Batch> {
         let now = Instant::now();
+        let bytes = std::mem::take(&mut self.bytes) as f64;
         let since = self.started_at.replace(now).map(|before| now - before);
-        self.is_stream = since.is_some_and(|since| bytes as f64 >= STREAM_BYTES_PER_SECOND * since.as_secs_f64());
+        self.is_stream = since.is_some_and(|since| bytes >= STREAM_BYTES_PER_SECOND * since.as_secs_f64());
+        self.is_urgent = false;
+        std::mem::take(&mut self.batches)
     }
 }
 
@@ -148,10 +137,13 @@ mod tests {
         /// Collects the batches of one transaction. Returns their number, how long that took, and whether another
         /// operation follows.
         async fn collect(&mut self) -> (usize, Duration, bool) {
-            let Some(Op::Apply(first)) = self.ops.recv().await else { panic!("no batch") };
+            let mut next = self.ops.recv().await;
             let started = Instant::now();
-            let (batches, other) = self.batcher.collect(first, &mut self.ops).await;
-            (batches.len(), started.elapsed(), other.is_some())
+            while let Some(Op::Apply(batch)) = next {
+                self.batcher.add(batch);
+                next = self.batcher.next(&mut self.ops).await;
+            }
+            (self.batcher.take().len(), started.elapsed(), next.is_some())
         }
 
         async fn send(&self, batch: Batch) {
@@ -164,7 +156,7 @@ mod tests {
             for _ in 0..2 {
                 test.send(pins(100_000)).await;
                 assert_eq!(test.collect().await, (1, Duration::ZERO, false));
-                tokio::time::sleep(2 * SHORT_DELAY).await;
+                tokio::time::sleep(SHORT_DELAY).await;
             }
             test
         }

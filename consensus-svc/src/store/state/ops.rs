@@ -1,16 +1,18 @@
 //! The operations that the state's writer carries out.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use pinfold_proto::types;
+use pinfold_proto::{storage, types};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{Chunk, Meta};
 use crate::pinset::{self, Outcome};
 use crate::store::error::Result;
-use crate::store::record::{Payload, Record};
+use crate::store::record::{Payload, Proposal, Record};
 
-/// This is called once after the commit, with the outcome of each command.
+/// This is called once, with the outcome of each command.
 pub type Applied = Box<dyn FnOnce(Result<Vec<Option<Outcome>>>) + Send>;
 
 /// Consecutive committed entries.
@@ -18,7 +20,7 @@ pub struct Batch {
     pub records: Vec<Record>,
     /// Number of entries at the end of `records` that are not on disk in the log yet.
     pub unlogged: u64,
-    /// Called with the outcomes after the commit. `None` if no caller waits for them.
+    /// Called as soon as the outcomes are known, at the latest after the commit. `None` if no caller waits for them.
     pub done: Option<Applied>,
     /// This batch's share of the queue's limit in bytes.
     pub permit: OwnedSemaphorePermit,
@@ -42,6 +44,8 @@ impl Batch {
 
 pub enum Op {
     Apply(Batch),
+    /// Loads the rows that a proposal will need when it is committed.
+    LookUp(Arc<Proposal>),
     /// Reads pins on the writer's connection, which sees uncommitted changes.
     List {
         after: Vec<u8>,
@@ -67,4 +71,19 @@ pub enum Op {
     Close {
         done: oneshot::Sender<()>,
     },
+}
+
+pub fn commands(records: &[Record]) -> impl Iterator<Item = &storage::Command> {
+    records.iter().filter_map(|record| match &record.payload {
+        Payload::Command(proposal) => Some(&proposal.command),
+        Payload::Blank | Payload::Membership(_) => None,
+    })
+}
+
+/// Returns the CIDs and request keys whose rows are needed to apply these commands, sorted and without duplicates.
+pub fn rows_named_by(commands: &[&storage::Command]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
+    let cids: BTreeSet<&[u8]> = commands.iter().copied().flat_map(pinset::cids_of).collect();
+    let keys: BTreeSet<&[u8]> = commands.iter().copied().flat_map(pinset::keys_of).collect();
+    let owned = |set: BTreeSet<&[u8]>| set.into_iter().map(<[u8]>::to_vec).collect();
+    (owned(cids), owned(keys))
 }

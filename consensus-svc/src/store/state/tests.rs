@@ -1,4 +1,5 @@
 mod objects;
+mod preview;
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::pinset::{Change, ItemOutcome};
-use crate::store::record::{Payload, Proposal};
+use crate::store::record::Payload;
 
 const PEERS: [&[u8]; 3] = [b"peer-a", b"peer-b", b"peer-c"];
 
@@ -144,36 +145,36 @@ async fn a_pin_proposed_as_new_may_already_exist() {
     }
 }
 
-/// Queued batches are committed together, and each caller gets only its own outcomes, in order. After an error, every
-/// caller gets the error.
+/// Queued batches are committed together, and each caller gets only its own outcomes, in order.
 #[tokio::test]
 async fn queued_batches_share_a_transaction() {
     const LAST: u64 = 40;
     let folder = TempDir::new().unwrap();
     let state = open(&folder).await;
-    state.apply(vec![found(1)]).await.unwrap();
+    let pins = (3..=LAST).map(|index| pin(&cid(index as u32), &[0])).collect();
+    state.apply(vec![found(1), put(2, pins, 0)]).await.unwrap();
     let answered = Arc::new(Mutex::new(Vec::new()));
     let queue = async |index: u64| {
         let (answered, now) = (answered.clone(), state.clone());
         let done: Applied = Box::new(move |outcomes| answered.lock().push((index, outcomes, now.applied_index())));
-        state.queue(vec![put(index, vec![pin(&cid(index as u32), &[0])], 0)], 0, Some(done)).await.unwrap();
+        // Use removals, because requests for new pins are answered before the transaction.
+        state.queue(vec![unpin(index, &cid(index as u32))], 0, Some(done)).await.unwrap();
     };
-    for index in 2..=LAST {
+    for index in 3..=LAST {
         queue(index).await;
     }
     state.flush().await.unwrap();
     for (place, (index, outcomes, applied)) in answered.lock().drain(..).enumerate() {
-        assert_eq!((index, applied), (place as u64 + 2, LAST));
+        assert_eq!((index, applied), (place as u64 + 3, LAST));
         let [Some(Outcome::Items(items))] = &outcomes.unwrap()[..] else { panic!() };
-        assert_eq!(*items, [ItemOutcome::Written(index)]);
+        assert!(matches!(&items[..], [ItemOutcome::Removed(pin)] if pin.cid == cid(index as u32)), "{items:?}");
     }
 
     queue(LAST + 1).await;
     queue(LAST).await;
     let error = state.flush().await.unwrap_err();
     assert!(error.to_string().contains("already applied"), "{error}");
-    let failed: Vec<bool> = answered.lock().drain(..).map(|(_, outcomes, _)| outcomes.is_err()).collect();
-    assert_eq!(failed, [true, true]);
+    assert!(answered.lock().is_empty(), "the outcomes are unknown");
     assert_eq!(state.applied_index(), LAST);
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pinfold_proto::storage;
@@ -11,13 +12,14 @@ use sqlx::Connection;
 use tokio::sync::{mpsc, oneshot};
 
 use super::batching::Batcher;
-use super::ops::{Batch, Op};
+use super::ops::{Batch, Op, commands, rows_named_by};
+use super::preview::Preview;
 use super::rows::{self, Allocation, ExistingRow, Mode, PinRow, Rows};
 use super::{Facts, Generation, Meta, Shared, files, objects, read};
 use crate::pinset::{self, Dirty, Halt, Outcome, View};
 use crate::store::checkpointer::{Checkpointer, STATE_WAL_BYTES};
 use crate::store::error::{Error, Result};
-use crate::store::record::{Membership, Payload, Record};
+use crate::store::record::{Membership, Payload, Proposal, Record};
 use crate::store::sqlite::{self, Purpose};
 
 /// Time for which a replaced file can still be read. It is longer than the time for which a reader waits for a
@@ -27,6 +29,7 @@ const RETIRE_AFTER: Duration = Duration::from_secs(15);
 pub struct Writer {
     pub rows: Rows,
     pub view: View,
+    pub preview: Preview,
     pub meta: Meta,
     pub path: PathBuf,
     pub shared: Arc<Shared>,
@@ -44,10 +47,11 @@ impl Writer {
             let Some(op) = op else { break };
             let ended = match op {
                 Op::Apply(first) => {
-                    let (batches, other) = batcher.collect(first, &mut ops).await;
+                    let Ok(other) = self.collect(&mut batcher, first, &mut ops).await else { return };
                     next = other;
-                    self.apply_batches(batches).await || self.checkpoint_if_needed().await
+                    self.apply_batches(batcher.take()).await || self.checkpoint_if_needed().await
                 }
+                Op::LookUp(proposal) => self.look_up(&proposal).await.is_err(),
                 Op::List { after, limit, done } => {
                     let index = self.applied();
                     let result = read::chunk(&mut self.rows.connection, &after, limit, index).await;
@@ -101,8 +105,53 @@ impl Writer {
         result.map_err(|error| error.in_file(&self.path)).inspect_err(|error| self.shared.failure.set(error))
     }
 
+    /// Adds `first` and further batches to `batcher` until the transaction must start. Returns another operation if one
+    /// was taken from the queue.
+    async fn collect(
+        &mut self,
+        batcher: &mut Batcher,
+        first: Batch,
+        ops: &mut mpsc::Receiver<Op>,
+    ) -> Result<Option<Op>> {
+        let mut next = Some(Op::Apply(first));
+        loop {
+            match next {
+                Some(Op::Apply(mut batch)) => {
+                    let accepted = self.accept(&mut batch, batcher.last_index()).await;
+                    self.report_error(accepted)?;
+                    batcher.add(batch);
+                }
+                Some(Op::LookUp(proposal)) => self.look_up(&proposal).await?,
+                other => return Ok(other),
+            }
+            next = batcher.next(ops).await;
+        }
+    }
+
+    async fn look_up(&mut self, proposal: &Proposal) -> Result<()> {
+        let loaded = self.preview.load(&[&proposal.command], &self.view, &mut self.rows).await.map(drop);
+        self.report_error(loaded)
+    }
+
+    /// Checks a batch, and answers it if its outcomes can be computed in advance. `delayed` is the index of the last
+    /// entry that waits for the next transaction.
+    async fn accept(&mut self, batch: &mut Batch, delayed: Option<u64>) -> Result<()> {
+        check_order(delayed.or(self.meta.applied.map(|id| id.index)), &batch.records)?;
+        check_fields(&batch.records)?;
+        if batch.done.is_none() {
+            self.preview = Preview::Unknown;
+        } else if let Some(outcomes) = self.preview.add(&batch.records, &self.view, &mut self.rows).await?
+            && let (Some(last), Some(done)) = (batch.records.last(), batch.done.take())
+        {
+            self.shared.answered.store(last.id.index, Ordering::Release);
+            done(Ok(outcomes));
+        }
+        Ok(())
+    }
+
     /// Applies all batches in one transaction. Returns true if the writer must end.
     async fn apply_batches(&mut self, batches: Vec<Batch>) -> bool {
+        self.preview = Preview::Empty;
         let (mut records, mut callers) = (Vec::new(), Vec::new());
         let mut unlogged = 0;
         for batch in batches {
@@ -142,14 +191,12 @@ impl Writer {
     /// writes the changes.
     async fn apply(&mut self, records: &[Record], unlogged: u64) -> Result<Vec<Option<Outcome>>> {
         let Some(last) = records.last().map(|record| record.id) else { return Ok(Vec::new()) };
-        self.check_order(records)?;
-        check_fields(records)?;
         let mut next = Meta { applied: Some(last), unlogged, membership: self.meta.membership.clone() };
         if let Some(outcomes) = self.apply_inserts(records, &next).await? {
             return Ok(outcomes);
         }
         let mut loaded = HashMap::new();
-        let (cids, keys) = rows_named_by(records);
+        let (cids, keys) = rows_named_by(&commands(records).collect::<Vec<_>>());
         self.rows.load_pins(&mut self.view, &mut loaded, cids).await?;
         self.rows.load_keys(&mut self.view, keys).await?;
         let (outcomes, membership) = self.apply_each(records)?;
@@ -224,18 +271,6 @@ impl Writer {
         self.meta = next;
         self.view.forget_rows();
         self.publish(dirty);
-    }
-
-    /// Ensures that each entry is applied once and in order.
-    fn check_order(&self, records: &[Record]) -> Result<()> {
-        let mut before = self.meta.applied.map(|id| id.index);
-        for record in records {
-            if before.is_some_and(|before| record.id.index <= before) {
-                return Err(Error::damaged(format!("apply entry {}: already applied", record.id.index)));
-            }
-            before = Some(record.id.index);
-        }
-        Ok(())
     }
 
     async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<Vec<u8>, ExistingRow>) -> Result<()> {
@@ -318,7 +353,7 @@ impl Writer {
             self.shared.facts.send_replace(Arc::new(Facts::of(&self.view)));
         }
         *self.shared.meta.lock() = self.meta.clone();
-        self.shared.pin_count.store(self.view.pin_count, std::sync::atomic::Ordering::Release);
+        self.shared.pin_count.store(self.view.pin_count, Ordering::Release);
         self.shared.recent.advance(dirty.changes, applied);
         metrics::gauge!("pinfold_consensus_applied_index").set(applied as f64);
         self.shared.applied.send_replace(applied);
@@ -359,12 +394,12 @@ impl Writer {
         });
         let applied = meta.applied.map_or(0, |id| id.index);
         *shared.meta.lock() = meta.clone();
-        shared.pin_count.store(view.pin_count, std::sync::atomic::Ordering::Release);
+        shared.pin_count.store(view.pin_count, Ordering::Release);
         shared.recent.restart(applied);
         shared.facts.send_replace(Arc::new(Facts::of(&view)));
         shared.applied.send_replace(applied);
         shared.unverified.send_replace(!is_verified);
-        Ok(Writer { rows, view, meta, path, shared })
+        Ok(Writer { rows, view, preview: Preview::Empty, meta, path, shared })
     }
 
     fn applied(&self) -> u64 {
@@ -384,6 +419,17 @@ impl Writer {
             tracing::warn!(%error, "could not close the state");
         }
     }
+}
+
+/// Ensures that each entry is applied once and in order. `last` is the index of the previous entry.
+fn check_order(mut last: Option<u64>, records: &[Record]) -> Result<()> {
+    for record in records {
+        if last.is_some_and(|last| record.id.index <= last) {
+            return Err(Error::damaged(format!("apply entry {}: already applied", record.id.index)));
+        }
+        last = Some(record.id.index);
+    }
+    Ok(())
 }
 
 /// Rejects commands with fields that only later releases know. If this peer ignored these fields, its state would
@@ -409,19 +455,4 @@ fn only_creates_pins(record: &Record) -> bool {
         Some(Kind::PutMany(many) | Kind::PutObjects(many)) => many.puts.iter().all(is_new),
         Some(_) | None => false,
     }
-}
-
-fn commands(records: &[Record]) -> impl Iterator<Item = &storage::Command> {
-    records.iter().filter_map(|record| match &record.payload {
-        Payload::Command(proposal) => Some(&proposal.command),
-        Payload::Blank | Payload::Membership(_) => None,
-    })
-}
-
-/// Returns the CIDs and request keys whose rows are needed to apply these entries, sorted and without duplicates.
-fn rows_named_by(records: &[Record]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let cids: BTreeSet<&[u8]> = commands(records).flat_map(pinset::cids_of).collect();
-    let keys: BTreeSet<&[u8]> = commands(records).flat_map(pinset::keys_of).collect();
-    let owned = |set: BTreeSet<&[u8]>| set.into_iter().map(<[u8]>::to_vec).collect();
-    (owned(cids), owned(keys))
 }
