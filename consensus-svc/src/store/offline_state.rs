@@ -67,11 +67,7 @@ impl OfflineState {
             next = newest + 1;
         }
         let known = log.committed().map(|id| id.index).max(applied);
-        let is_alone = match self.meta().membership.membership.configs.as_slice() {
-            [] => true,
-            configs => configs.iter().all(|set| set.ids.len() <= 1),
-        };
-        if !is_alone {
+        if !self.meta().membership.has_single_voter() {
             self.unconfirmed = last.saturating_sub(known.unwrap_or(0));
         }
         Ok(())

@@ -55,6 +55,13 @@ pub struct Membership {
     pub membership: Arc<storage::Membership>,
 }
 
+impl Membership {
+    /// Whether a single peer can commit entries without the others.
+    pub fn has_single_voter(&self) -> bool {
+        self.membership.configs.iter().all(|set| set.ids.len() <= 1)
+    }
+}
+
 /// A command together with its encoding. It is encoded only once, for the disk, the network and the state machine.
 #[derive(Debug)]
 pub struct Proposal {

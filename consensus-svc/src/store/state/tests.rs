@@ -151,23 +151,21 @@ async fn queued_batches_share_a_transaction() {
     const LAST: u64 = 40;
     let folder = TempDir::new().unwrap();
     let state = open(&folder).await;
-    let pins = (3..=LAST).map(|index| pin(&cid(index as u32), &[0])).collect();
-    state.apply(vec![found(1), put(2, pins, 0)]).await.unwrap();
+    state.apply(vec![found(1)]).await.unwrap();
     let answered = Arc::new(Mutex::new(Vec::new()));
     let queue = async |index: u64| {
         let (answered, now) = (answered.clone(), state.clone());
         let done: Applied = Box::new(move |outcomes| answered.lock().push((index, outcomes, now.applied_index())));
-        // Use removals, because requests for new pins are answered before the transaction.
-        state.queue(vec![unpin(index, &cid(index as u32))], 0, Some(done)).await.unwrap();
+        state.queue(vec![put(index, vec![pin(&cid(index as u32), &[0])], 0)], 0, Some(done)).await.unwrap();
     };
-    for index in 3..=LAST {
+    for index in 2..=LAST {
         queue(index).await;
     }
     state.flush().await.unwrap();
     for (place, (index, outcomes, applied)) in answered.lock().drain(..).enumerate() {
-        assert_eq!((index, applied), (place as u64 + 3, LAST));
+        assert_eq!((index, applied), (place as u64 + 2, LAST));
         let [Some(Outcome::Items(items))] = &outcomes.unwrap()[..] else { panic!() };
-        assert!(matches!(&items[..], [ItemOutcome::Removed(pin)] if pin.cid == cid(index as u32)), "{items:?}");
+        assert_eq!(*items, [ItemOutcome::Written(index)]);
     }
 
     queue(LAST + 1).await;

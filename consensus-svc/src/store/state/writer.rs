@@ -128,7 +128,16 @@ impl Writer {
         }
     }
 
+    /// Whether entries may be answered before they are written. If this peer has the only log, the state must get them
+    /// first: otherwise, nothing would reveal that damage has removed an acknowledged entry from the end of the log.
+    fn may_answer_early(&self) -> bool {
+        !self.meta.membership.has_single_voter()
+    }
+
     async fn look_up(&mut self, proposal: &Proposal) -> Result<()> {
+        if !self.may_answer_early() {
+            return Ok(());
+        }
         let loaded = self.preview.load(&[&proposal.command], &self.view, &mut self.rows).await.map(drop);
         self.report_error(loaded)
     }
@@ -138,7 +147,7 @@ impl Writer {
     async fn accept(&mut self, batch: &mut Batch, delayed: Option<u64>) -> Result<()> {
         check_order(delayed.or(self.meta.applied.map(|id| id.index)), &batch.records)?;
         check_fields(&batch.records)?;
-        if batch.done.is_none() {
+        if batch.done.is_none() || !self.may_answer_early() {
             self.preview = Preview::Unknown;
         } else if let Some(outcomes) = self.preview.add(&batch.records, &self.view, &mut self.rows).await?
             && let (Some(last), Some(done)) = (batch.records.last(), batch.done.take())

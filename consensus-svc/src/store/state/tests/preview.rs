@@ -23,6 +23,11 @@ fn look_up(state: &State, record: &Record) {
     state.look_up(proposal);
 }
 
+fn voters(ids: &[u64]) -> Record {
+    let configs = vec![storage::NodeSet { ids: ids.to_vec() }];
+    record(0, Payload::Membership(Arc::new(storage::Membership { configs, nodes: Vec::new() })))
+}
+
 fn keyed_put(index: u64, at_seconds: i64, number: u32, key: &[u8]) -> Record {
     let put = storage::Put { pin: Some(pin(&cid(number), &[0])), request_key: key.to_vec(), ..Default::default() };
     let at = Some(types::Time { seconds: at_seconds, nanos: 0 });
@@ -34,7 +39,7 @@ fn keyed_put(index: u64, at_seconds: i64, number: u32, key: &[u8]) -> Record {
 async fn a_new_pin_is_answered_before_it_is_written_and_reads_wait_for_it() {
     let folder = TempDir::new().unwrap();
     let state = open(&folder).await;
-    state.apply(vec![found(1)]).await.unwrap();
+    state.apply(vec![voters(&[1, 2, 3]), found(1)]).await.unwrap();
     for index in 2..20 {
         let cid = cid(index as u32);
         let answered = answers(&state, vec![put(index, vec![pin(&cid, &[0])], 0)]).await;
@@ -66,7 +71,7 @@ async fn early_answers_equal_the_outcomes_of_the_transaction() {
     ] {
         let folder = TempDir::new().unwrap();
         let state = open(&folder).await;
-        state.apply(vec![found(1), keyed_put(2, NOW, 1, b"old")]).await.unwrap();
+        state.apply(vec![voters(&[1, 2, 3]), found(1), keyed_put(2, NOW, 1, b"old")]).await.unwrap();
         let (outcome, _) = answers(&state, records).await.pop().unwrap();
         assert_eq!(outcome, Some(Outcome::Items(vec![last])), "{case}");
     }
@@ -76,9 +81,18 @@ async fn early_answers_equal_the_outcomes_of_the_transaction() {
 async fn rows_are_loaded_again_after_a_transaction() {
     let folder = TempDir::new().unwrap();
     let state = open(&folder).await;
-    state.apply(vec![found(1), put(2, vec![pin(b"a", &[0])], 0)]).await.unwrap();
+    state.apply(vec![voters(&[1, 2, 3]), found(1), put(2, vec![pin(b"a", &[0])], 0)]).await.unwrap();
     let again = put(4, vec![pin(b"a", &[1])], 0);
     look_up(&state, &again);
     state.apply(vec![unpin(3, b"a")]).await.unwrap();
     assert_eq!(state.apply(vec![again]).await.unwrap(), [Some(Outcome::Items(vec![ItemOutcome::Written(4)]))]);
+}
+
+#[tokio::test]
+async fn a_single_voter_writes_a_pin_before_it_answers() {
+    let folder = TempDir::new().unwrap();
+    let state = open(&folder).await;
+    state.apply(vec![voters(&[1]), found(1)]).await.unwrap();
+    let answered = answers(&state, vec![put(2, vec![pin(b"a", &[0])], 0)]).await;
+    assert_eq!(answered, [(Some(Outcome::Items(vec![ItemOutcome::Written(2)])), 2)]);
 }
