@@ -110,6 +110,11 @@ impl LoopDisk {
     /// Mounts the disk again after a simulated failure. No process may have open files on the disk.
     pub fn power_on(&self) {
         run(Command::new("umount").arg(&self.folder));
+        // Continue with a copy of the image. If another test has run `ip netns exec` in the meantime, the failed file
+        // system is still mounted in that process's namespace, and `mount` would reuse it.
+        let copy = self.image.with_extension("copy");
+        run(Command::new("cp").arg("--sparse=always").arg(&self.image).arg(&copy));
+        std::fs::rename(&copy, &self.image).expect("the folder is writable");
         self.mount();
     }
 }
