@@ -179,8 +179,8 @@ impl Watcher {
     }
 
     async fn reply(&self, position: i64, changes: Vec<(i64, IndexedPin)>) -> Result<(api::WatchReply, i64)> {
-        // Show the last known status even if a peer does not respond. There is no event when the peer responds again, so
-        // a client would keep `cluster_error` forever.
+        // Show the last known status even if a peer does not respond. There is no event when the peer responds again,
+        // so a client would keep `cluster_error` forever.
         let unreachable = Peers::new();
         let directory = self.operations.cluster.directory().await;
         let mut events = Vec::with_capacity(changes.len());

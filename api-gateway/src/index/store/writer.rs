@@ -44,7 +44,7 @@ const MAX_ROWS: usize = 4 * CHUNK;
 /// Number of deleted pins that the index remembers. It forgets older ones every `PRUNE_INTERVAL` deletions.
 const MAX_REMOVED: i64 = 100_000;
 const PRUNE_INTERVAL: usize = 10_000;
-/// Number of unused pages that stay in the file for new pins, and maximum number of pages to release in one transaction.
+/// Number of unused pages that stay in the file for new pins, and maximum number of pages to release at once.
 const SPARE_PAGES: i64 = 1_000;
 const MAX_RELEASED_PAGES: i64 = 8_000;
 /// Each start begins a new range of numbers for changes. It is large enough for a trillion changes.
