@@ -46,8 +46,8 @@ const MESSAGE_BYTES: usize = 1 << 20;
 /// Pause after each message to a client that is up to date. Changes that arrive during the pause are sent together, and
 /// the client stores them in one transaction.
 const UPDATE_PAUSE: Duration = Duration::from_millis(50);
-/// Longer pause after a message that covers at least [`BUSY_ENTRIES`] log entries. New pins then start a little later,
-/// but the clients of this stream need less of the processor time that new requests are waiting for.
+/// Longer pause after a message that covers at least [`BUSY_ENTRIES`] log entries. Fewer and larger messages leave more
+/// processor time for accepting pins. In return, the IPFS nodes start to pin them a little later.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 const BUSY_ENTRIES: u64 = 16;
 /// Maximum number of messages queued for a slow client.

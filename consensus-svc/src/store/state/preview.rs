@@ -5,7 +5,8 @@
 //! the client, and then delays the entry as a follower does (see [`super::batching`]). The copy is discarded, so all
 //! peers write the state in the same way.
 //!
-//! Reads wait until all answered entries are written, see [`super::State::wait_for_answered`].
+//! A read first waits until these entries are written (see [`super::State::wait_for_answered`]), so it never misses
+//! an acknowledged pin.
 
 use std::collections::HashMap;
 
@@ -21,14 +22,14 @@ use crate::store::record::Record;
 /// Maximum number of pins in a command. For more pins, a transaction of their own is cheaper than the look-up.
 const MAX_PINS: usize = 32;
 
-/// The state after the batches that wait for the next transaction.
+/// The state as it will be after the next transaction, as far as it is known.
 #[derive(Default)]
 pub enum Preview {
     /// No batch is waiting, and no rows are loaded.
     #[default]
     Empty,
     Known(Box<View>),
-    /// A batch is waiting whose changes were not computed.
+    /// The changes of a waiting batch were not computed, so later outcomes cannot be computed either.
     Unknown,
 }
 
@@ -52,7 +53,7 @@ impl Preview {
         Ok(Some(view))
     }
 
-    /// Adds a batch whose outcomes a caller needs, and returns them if they can be computed.
+    /// Applies a batch to the preview and returns its outcomes. Returns `None` if they cannot be computed in advance.
     pub async fn add(
         &mut self,
         records: &[Record],

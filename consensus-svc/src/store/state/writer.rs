@@ -105,8 +105,8 @@ impl Writer {
         result.map_err(|error| error.in_file(&self.path)).inspect_err(|error| self.shared.failure.set(error))
     }
 
-    /// Adds `first` and further batches to `batcher` until the transaction must start. Returns another operation if one
-    /// was taken from the queue.
+    /// Adds `first` and further batches to `batcher` until the transaction must start. If an operation of another kind
+    /// arrives first, returns it, and the caller must run it after the transaction.
     async fn collect(
         &mut self,
         batcher: &mut Batcher,
@@ -128,8 +128,8 @@ impl Writer {
         }
     }
 
-    /// Whether entries may be answered before they are written. If this peer has the only log, the state must get them
-    /// first: otherwise, nothing would reveal that damage has removed an acknowledged entry from the end of the log.
+    /// Whether entries may be answered before they are written. A single voter must write them first. If the end of its
+    /// log is damaged, only a comparison with the state shows that acknowledged entries are missing.
     fn may_answer_early(&self) -> bool {
         !self.meta.membership.has_single_voter()
     }

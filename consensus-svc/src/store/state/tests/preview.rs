@@ -3,8 +3,8 @@
 use super::*;
 use crate::pinset::{KEY_LIFE_SECONDS, Stale};
 
-/// Looks up all entries and queues each of them in a batch of its own, as the leader does. Returns the outcomes with
-/// the applied index at the time of the answer.
+/// Looks up all entries and queues each of them in a batch of its own, as the leader does. Returns each outcome
+/// together with the index that the state had applied when it gave this answer.
 async fn answers(state: &State, records: Vec<Record>) -> Vec<(Option<Outcome>, u64)> {
     records.iter().for_each(|record| look_up(state, record));
     let mut answers = Vec::new();
