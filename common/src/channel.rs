@@ -271,12 +271,15 @@ pub fn call<T>(
         match tokio::time::timeout(deadline, future).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(explain_call(what, status)),
-            Err(_) => {
-                let seconds = deadline.as_secs_f32();
-                Err(Error::outcome_unknown(format!("{what}: no reply within {seconds}s, so the outcome is unknown")))
-            }
+            Err(_) => Err(no_reply(what, deadline)),
         }
     }
+}
+
+/// The error for a request whose deadline has passed.
+pub fn no_reply(what: &str, deadline: Duration) -> Error {
+    let seconds = deadline.as_secs_f32();
+    Error::outcome_unknown(format!("{what}: no reply within {seconds}s, so the outcome is unknown"))
 }
 
 /// Like [`explain`], but prefixes transport errors with `what`, the action that failed. Messages from the server stay

@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use pinfold_proto::consensus::Failure;
+
 /// Error category. Callers must check the code, not the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Code {
@@ -236,6 +238,18 @@ pub fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn 
         cause = source;
     }
     cause
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure { code: error.code.name().to_owned(), message: error.message }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Error {
+        Error::new(Code::from_name(&failure.code).unwrap_or(Code::Internal), failure.message)
+    }
 }
 
 #[cfg(test)]

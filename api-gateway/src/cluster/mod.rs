@@ -3,6 +3,7 @@
 //! without enough copies.
 
 pub mod fanout;
+mod pin_stream;
 mod streams;
 
 use std::collections::HashMap;
@@ -14,6 +15,7 @@ use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, traced};
 use pinfold_common::peerset::{PeerInfo, PeersHandle, View};
 use pinfold_common::secret::Secrets;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::tasks::finite;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::blocks_client::BlocksClient;
@@ -35,6 +37,7 @@ use tonic::transport::Channel;
 
 use crate::config::{Config, ServiceAddresses};
 use fanout::{SharedUnfinished, SilentPeers};
+use pin_stream::PinStream;
 use streams::Streams;
 
 /// Timeout for writes. A write that times out may or may not have taken effect.
@@ -64,6 +67,7 @@ pub struct Cluster {
     services: ServiceAddresses,
     own_consensus: Channel,
     pins: PinsClient<Channel>,
+    pin_stream: PinStream,
     objects: PinObjectsClient<Channel>,
     peerset: PeersClient<Channel>,
     accounts: AccountsClient<Channel>,
@@ -101,8 +105,12 @@ impl Cluster {
     pub fn new(config: &Config, channels: Channels, shutdown: Shutdown) -> Cluster {
         let own = config.tls.own();
         let file = config.folder.join("peerset.pb");
-        let peers = PeersHandle::follow(channels.clone(), own, config.services.consensus.clone(), file, shutdown);
-        Cluster::with_peers(config.peername.clone(), &config.services, channels, peers)
+        let peers =
+            PeersHandle::follow(channels.clone(), own, config.services.consensus.clone(), file, shutdown.clone());
+        let cluster = Cluster::with_peers(config.peername.clone(), &config.services, channels, peers);
+        let streaming = cluster.pin_stream.clone().keep_open(cluster.own_consensus.clone(), shutdown.clone());
+        tokio::spawn(finite("stream for pins", streaming, shutdown));
+        cluster
     }
 
     /// Creates the clients with a given peerset.
@@ -123,6 +131,7 @@ impl Cluster {
             services: services.clone(),
             own_consensus: to_consensus.clone(),
             pins: PinsClient::new(to_consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
+            pin_stream: PinStream::default(),
             objects: PinObjectsClient::new(to_consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
             repin: RepinClient::new(to_consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
             secret: SecretClient::new(to_consensus.clone()),
@@ -246,7 +255,8 @@ impl Cluster {
     }
 
     pub async fn pin(&self, request: consensus::PinCall) -> Result<consensus::PinReply> {
-        let reply = call("pin", WRITE_DEADLINE, self.pins().pin(traced(request))).await?;
+        let ordinary_call = |request| async { call("pin", WRITE_DEADLINE, self.pins().pin(traced(request))).await };
+        let reply = self.pin_stream.pin(request, WRITE_DEADLINE, ordinary_call).await?;
         self.note_index(reply.index);
         Ok(reply)
     }

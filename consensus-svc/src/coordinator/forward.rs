@@ -169,9 +169,7 @@ async fn send(cluster: &Cluster, leader: &PeerId, jobs: &[Job]) -> Result<Answer
         .into_iter()
         .map(|result| match result.result {
             Some(pin_result::Result::Pin(pin)) => Ok(pin),
-            Some(pin_result::Result::Failure(failure)) => {
-                Err(Error::new(Code::from_name(&failure.code).unwrap_or(Code::Internal), failure.message))
-            }
+            Some(pin_result::Result::Failure(failure)) => Err(failure.into()),
             None => Err(Error::internal("the leader sent an empty result for a pin")),
         })
         .collect();

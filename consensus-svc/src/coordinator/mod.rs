@@ -33,6 +33,7 @@ use pinfold_common::trace::Cause;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::{consensus, types};
 use prost::Message as _;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
@@ -222,7 +223,10 @@ impl Coordinator {
         let permit = self.memory.clone().try_acquire_many_owned(reserved_bytes as u32).map_err(|_| full())?;
         let deadline = Instant::now() + self.leader_timeout(origin);
         let (job, answered) = Job::new(work, key, origin, deadline, size_bytes, permit);
-        self.queue.try_send(job).map_err(|_| full())?;
+        self.queue.try_send(job).map_err(|error| match error {
+            TrySendError::Full(_) => full(),
+            TrySendError::Closed(_) => Error::unavailable("this peer is stopping; nothing was changed"),
+        })?;
         answered.await.map_err(|_| Error::outcome_unknown("this peer is stopping; the outcome is unknown"))?
     }
 

@@ -8,6 +8,7 @@ mod logs;
 mod membership;
 mod objects;
 mod peers;
+mod pin_stream;
 mod pins;
 mod repin;
 mod secret;
@@ -24,13 +25,14 @@ use pinfold_proto::consensus::logs_server::LogsServer;
 use pinfold_proto::consensus::membership_server::MembershipServer;
 use pinfold_proto::consensus::peers_server::PeersServer;
 use pinfold_proto::consensus::pin_objects_server::PinObjectsServer;
+use pinfold_proto::consensus::pin_stream_server::PinStreamServer;
 use pinfold_proto::consensus::pins_server::PinsServer;
 use pinfold_proto::consensus::repin_forward_server::RepinForwardServer;
 use pinfold_proto::consensus::repin_server::RepinServer;
 use pinfold_proto::consensus::secret_forward_server::SecretForwardServer;
 use pinfold_proto::consensus::secret_server::SecretServer;
 use pinfold_proto::consensus::state_server::StateServer;
-use pinfold_proto::consensus::{Failure, PinManyReply, PinResult, pin_result};
+use pinfold_proto::consensus::{PinManyReply, PinResult, pin_result};
 use tokio::sync::Semaphore;
 use tonic::service::Routes;
 
@@ -73,6 +75,7 @@ impl Services {
         routes
             .add_service(raft::service(&self.cluster.raft))
             .add_service(with_size_limits!(PinsServer::new(self.clone())))
+            .add_service(with_size_limits!(PinStreamServer::new(self.clone())))
             .add_service(with_size_limits!(PinObjectsServer::new(self.clone())))
             .add_service(with_size_limits!(ForwardServer::new(self.clone())))
             .add_service(with_size_limits!(PeersServer::new(self.clone())))
@@ -96,9 +99,7 @@ fn pin_many_reply(answer: Answer) -> PinManyReply {
         .map(|result| PinResult {
             result: Some(match result {
                 Ok(pin) => pin_result::Result::Pin(pin),
-                Err(error) => {
-                    pin_result::Result::Failure(Failure { code: error.code.name().to_owned(), message: error.message })
-                }
+                Err(error) => pin_result::Result::Failure(error.into()),
             }),
         })
         .collect();

@@ -32,13 +32,7 @@ const STALE_DEADLINE: Duration = Duration::from_secs(1);
 #[tonic::async_trait]
 impl Pins for Services {
     async fn pin(&self, request: Request<PinCall>) -> Result<Response<PinReply>, Status> {
-        let call = request.into_inner();
-        let asked = call.request.ok_or_else(|| Error::invalid("request: missing"))?;
-        let (user_allocations, wants_object) = (asked.user_allocations.clone(), asked.object.is_some());
-        let answer = self.coordinator.pin(vec![asked], call.request_key, Origin::Own).await?;
-        let (pin, index) = single(answer)?;
-        let object = if wants_object { Some(self.new_object(&pin, index).await?) } else { None };
-        Ok(Response::new(PinReply { pin: Some(pin), index, user_allocations, object }))
+        Ok(Response::new(self.pin_one(request.into_inner()).await?))
     }
 
     async fn pin_many(&self, request: Request<PinManyCall>) -> Result<Response<PinManyReply>, Status> {
@@ -102,6 +96,15 @@ impl Pins for Services {
 }
 
 impl Services {
+    pub(super) async fn pin_one(&self, call: PinCall) -> Result<PinReply, Error> {
+        let asked = call.request.ok_or_else(|| Error::invalid("request: missing"))?;
+        let (user_allocations, wants_object) = (asked.user_allocations.clone(), asked.object.is_some());
+        let answer = self.coordinator.pin(vec![asked], call.request_key, Origin::Own).await?;
+        let (pin, index) = single(answer)?;
+        let object = if wants_object { Some(self.new_object(&pin, index).await?) } else { None };
+        Ok(PinReply { pin: Some(pin), index, user_allocations, object })
+    }
+
     /// Returns the pin object that was added by the same log entry as this version of the pin.
     async fn new_object(&self, pin: &types::Pin, index: u64) -> Result<types::PinObject, Error> {
         // The pin is committed already, so a timeout must not be reported as a failure.

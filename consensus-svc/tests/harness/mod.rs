@@ -25,6 +25,7 @@ use pinfold_common::{PeerId, server};
 use pinfold_proto::consensus::accounts_client::AccountsClient;
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::peers_client::PeersClient;
+use pinfold_proto::consensus::pin_stream_client::PinStreamClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::repin_client::RepinClient;
 use pinfold_proto::consensus::secret_client::SecretClient;
@@ -425,6 +426,10 @@ impl Peer {
 
     pub fn pins(&self) -> PinsClient<Channel> {
         PinsClient::new(self.channel()).max_decoding_message_size(pinfold_common::channel::MAX_MESSAGE_BYTES)
+    }
+
+    pub fn pin_stream(&self) -> PinStreamClient<Channel> {
+        PinStreamClient::new(self.channel())
     }
 
     pub fn peers(&self) -> PeersClient<Channel> {
