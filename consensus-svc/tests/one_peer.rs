@@ -186,6 +186,25 @@ async fn a_retry_with_the_same_key_gets_the_first_result() {
     assert_eq!(peer.status().await.unwrap().pins, 0, "the retry does not restore the pin");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retried_batch_gets_the_first_results_even_if_a_pin_is_gone() {
+    let (_cluster, peers) = Cluster::started(1).await;
+    let peer = &peers[0];
+    let batch = PinManyCall { requests: (0..600).map(request).collect(), request_key: b"batch".to_vec() };
+    let pin_all = async || -> Vec<(Vec<u8>, u64)> {
+        let results = peer.pins().pin_many(batch.clone()).await.unwrap().into_inner().results;
+        let cid_and_revision = |result: PinResult| match result.result.unwrap() {
+            pin_result::Result::Pin(pin) => (pin.cid, pin.revision),
+            pin_result::Result::Failure(failure) => panic!("{failure:?}"),
+        };
+        results.into_iter().map(cid_and_revision).collect()
+    };
+    let first = pin_all().await;
+    peer.pins().unpin(UnpinCall { cid: cid(7), ..UnpinCall::default() }).await.unwrap();
+    assert_eq!(pin_all().await, first);
+    assert_eq!(peer.status().await.unwrap().pins, 599);
+}
+
 /// A retry must succeed even if it contains only the ID of the pin object, which the first attempt has removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_pin_object_can_be_retried_without_its_cid() {

@@ -2,6 +2,8 @@
 //! write and one with the pins to remove. Large batches are split, because an entry that does not fit in a message
 //! would stop replication forever.
 
+use std::collections::HashMap;
+
 use futures::future::join_all;
 use pinfold_common::Error;
 use pinfold_proto::storage::command::Command as Kind;
@@ -148,15 +150,17 @@ async fn settle_puts(
         }
     };
     metrics::counter!("pinfold_consensus_pins_committed_total").increment(items.len() as u64);
+    // If a request key was used before, the result is the outcome of its first use.
+    let is_repeated = |outcome: &ItemOutcome| matches!(outcome, ItemOutcome::Written(revision) if *revision != index);
+    let repeated = items.iter().zip(&outcomes).filter(|(_, outcome)| is_repeated(outcome));
+    let stored = stored_pins(cluster, repeated.map(|((_, draft), _)| draft.pin.cid.clone()).collect()).await;
     for ((item, draft), outcome) in items.into_iter().zip(outcomes) {
         match outcome {
             ItemOutcome::Written(revision) if revision == index => {
                 settle(open, &item, index, Ok(types::Pin { revision, ..draft.pin }));
             }
-            // The request key was used before. Return the outcome of the first use.
             ItemOutcome::Written(revision) => {
-                let pin = pin_of_first_use(cluster, draft.pin, revision).await;
-                settle(open, &item, index, Ok(pin));
+                settle(open, &item, index, Ok(pin_of_first_use(&stored, draft.pin, revision)));
             }
             ItemOutcome::Stale(stale) => retry(open, item, stale, is_last, again),
             ItemOutcome::Removed(_) | ItemOutcome::Absent => {
@@ -195,8 +199,8 @@ async fn settle_unpins(
             // Other users or pin objects still need the pin, so it stays.
             ItemOutcome::Written(revision) => match cid_of_object {
                 Some(cid) => {
-                    let pin = types::Pin { cid, ..types::Pin::default() };
-                    let pin = pin_of_first_use(cluster, pin, revision).await;
+                    let stored = stored_pins(cluster, vec![cid.clone()]).await;
+                    let pin = pin_of_first_use(&stored, types::Pin { cid, ..types::Pin::default() }, revision);
                     settle(open, &item, index, Ok(pin));
                 }
                 None => settle(open, &item, index, Err(Error::invalid("request_key: already used to pin a CID"))),
@@ -205,16 +209,16 @@ async fn settle_unpins(
     }
 }
 
+/// Reads pins for [`pin_of_first_use`]. A failed read finds nothing, because a committed request must not fail.
+async fn stored_pins(cluster: &Cluster, cids: Vec<Vec<u8>>) -> HashMap<Vec<u8>, types::Pin> {
+    cluster.state.get_many(&cids).await.unwrap_or_default()
+}
+
 /// Returns the pin that the first request with this key wrote. If the pin has changed since, returns what this request
 /// would have written.
-async fn pin_of_first_use(cluster: &Cluster, mut pin: types::Pin, revision: u64) -> types::Pin {
-    if let Ok(Some(there)) = cluster.state.get(&pin.cid).await
-        && there.revision == revision
-    {
-        return there;
-    }
-    pin.revision = revision;
-    pin
+fn pin_of_first_use(stored: &HashMap<Vec<u8>, types::Pin>, pin: types::Pin, revision: u64) -> types::Pin {
+    let unchanged = stored.get(&pin.cid).filter(|stored| stored.revision == revision);
+    unchanged.cloned().unwrap_or(types::Pin { revision, ..pin })
 }
 
 /// Queues an operation with a stale result for another attempt. After the last attempt, the operation fails.
