@@ -10,7 +10,7 @@ use super::types::{Address, Types};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was written. Contains the leader, if one is known.
-    #[error("this peer does not lead")]
+    #[error("the leader is changing; try again in a moment")]
     NotLeader(Option<NodeAndPeer>),
     /// Nothing was written. A retry may succeed.
     #[error("{0}")]
