@@ -135,7 +135,7 @@ impl TestCluster {
     }
 
     pub fn pins(&self, index: usize) -> api::pins_client::PinsClient<Channel> {
-        let channel = self.peer(index).channel().expect("a channel");
+        let channel = self.peer(index).channel_with_deadline(TIMEOUT).expect("a channel");
         api::pins_client::PinsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 

@@ -125,7 +125,12 @@ impl Peer {
 
     /// Returns a channel to the public API. The channel connects on first use.
     pub fn channel(&self) -> Result<Channel> {
-        channel(&self.local_api, self.is_tls)
+        self.channel_with_deadline(CALL_DEADLINE)
+    }
+
+    /// Like [`Peer::channel`], for calls that may take longer than a check of the peer's health.
+    pub fn channel_with_deadline(&self, deadline: Duration) -> Result<Channel> {
+        channel(&self.local_api, self.is_tls, deadline)
     }
 
     /// Returns the reason why the peer is not ready, or `None` if it is ready. Fails if a service refuses to run.
@@ -209,13 +214,13 @@ impl Peer {
 /// Returns clients for the services of a peer that runs on this machine. They connect on first use.
 pub fn services_of(file: &File) -> Result<Services> {
     let is_tls = file.port_certificate("api.restapi")?.is_some();
-    Ok(Services::new(file, channel(&file.local(ServiceKind::Gateway)?, is_tls)?)?)
+    Ok(Services::new(file, channel(&file.local(ServiceKind::Gateway)?, is_tls, CALL_DEADLINE)?)?)
 }
 
-fn channel(api: &str, is_tls: bool) -> Result<Channel> {
+fn channel(api: &str, is_tls: bool, deadline: Duration) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{api}"));
     let endpoint = endpoint.map_err(|error| LocalError::new(format!("{api}: {error}")))?;
-    let endpoint = endpoint.connect_timeout(CALL_DEADLINE).timeout(CALL_DEADLINE);
+    let endpoint = endpoint.connect_timeout(deadline).timeout(deadline);
     if !is_tls {
         return Ok(endpoint.connect_lazy());
     }
