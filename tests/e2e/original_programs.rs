@@ -152,11 +152,12 @@ async fn the_output_equals_that_of_the_real_ipfs_cluster_ctl() {
     }
 }
 
-/// Returns the lines of an output in sorted order. Removes times, because they differ between runs.
+/// Returns the lines of an output in sorted order. Removes times, because they differ between runs. Also removes the
+/// comma at the end of a line, because the order of the allocations differs too.
 fn comparable(text: &str) -> BTreeSet<String> {
     let is_time = |word: &str| word.len() > 18 && word.contains("T") && word.trim_matches(['"', ',']).ends_with('Z');
     let line = |line: &str| line.split(' ').filter(|word| !is_time(word)).collect::<Vec<_>>().join(" ");
-    text.lines().map(line).collect()
+    text.lines().map(|text| line(text.trim_end_matches(','))).collect()
 }
 
 /// Stops the daemon with SIGTERM, as the test scripts of IPFS Cluster do.
