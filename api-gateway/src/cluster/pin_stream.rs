@@ -84,7 +84,7 @@ impl PinStream {
 
     /// Reserves a place for a request. Returns `None` if the request needs an ordinary call.
     fn reserve(&self, call: &PinCall) -> Option<(mpsc::OwnedPermit<PinStreamCall>, Waiting<'_>)> {
-        // Only an ordinary call has headers for the context of a trace.
+        // A traced request needs an ordinary call, because the trace context is sent in the call's headers.
         if call.encoded_len() > MAX_CALL_BYTES || Cause::current_span().is_known() {
             return None;
         }

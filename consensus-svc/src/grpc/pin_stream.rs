@@ -30,7 +30,7 @@ impl PinStream for Services {
     }
 }
 
-/// One stream. It needs no limit of its own, because the coordinator limits the number of running requests.
+/// The state of an open stream. The coordinator limits the number of running requests.
 struct Session {
     services: Arc<Services>,
     calls: Streaming<PinStreamCall>,
@@ -41,7 +41,7 @@ struct Session {
 }
 
 impl Session {
-    /// Starts the requests that arrive, until one of them has a result. Returns `None` if the caller has ended the
+    /// Returns the next reply, and starts new requests while it waits. Returns `None` if the caller has ended the
     /// stream, or if this service stops and has answered all requests.
     async fn next_reply(&mut self) -> Option<PinStreamReply> {
         loop {

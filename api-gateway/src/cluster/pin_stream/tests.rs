@@ -11,7 +11,7 @@ use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The side of consensus-svc of one stream.
+/// The server's end of a stream.
 struct Remote {
     calls: Streaming<PinStreamCall>,
     replies: mpsc::Sender<Result<PinStreamReply, Status>>,
@@ -70,7 +70,7 @@ impl Fixture {
         timeout(DEADLINE, opening).await.expect("a stream in time")
     }
 
-    /// Starts a request. An ordinary call fails with the code `Rejected`.
+    /// Starts a request. If it bypasses the stream, it fails with `Rejected`, so that tests can tell.
     fn pin(&self, request_key: &[u8], deadline: Duration) -> JoinHandle<Result<u64, Code>> {
         let (stream, call) = (self.stream.clone(), PinCall { request: None, request_key: request_key.to_vec() });
         tokio::spawn(async move {
