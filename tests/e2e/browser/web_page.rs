@@ -152,7 +152,7 @@ impl Person {
     }
 
     async fn approves_removals(&mut self, cluster: &TestCluster) {
-        const KEPT: [&str; 2] = ["kept until approved", "kept a little longer"];
+        const KEPT: [&str; 2] = ["kept until approved", "kept_a_little_longer_under_a_name_that_is_wider_than_a_phone"];
         let cids = KEPT.map(|name| identity_cid(name).to_string());
         for (cid, name) in cids.iter().zip(KEPT) {
             let line = format!("/pins/{cid}?name={}&replication=-1", name.replace(' ', "%20"));
