@@ -15,6 +15,9 @@ use crate::cluster::{POLL_INTERVAL, TIMEOUT};
 
 /// Chromium uses the file descriptors 3 and 4 for the DevTools protocol.
 const START: &str = r#"exec chromium "$@" 3<&0 4>&1 0</dev/null 1>/dev/null 2>/dev/null"#;
+/// Marks the current page before the browser leaves it. The next page may have the same address and the same texts.
+const MARK_AS_OLD: &str = "document.documentElement.dataset.old = 'yes'";
+const IS_LOADED: &str = "!document.documentElement.dataset.old && document.readyState === 'complete'";
 
 /// The colour scheme that the user prefers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,12 +107,10 @@ impl Tab {
 
     /// Opens an address, and waits until the page is loaded completely.
     pub async fn open(&mut self, url: &str) {
-        // Mark the current page, so that the next lines can tell it apart from the new one. Both may have the same
-        // address.
-        let _ = self.run("document.documentElement.dataset.old = 'yes'").await;
+        let _ = self.run(MARK_AS_OLD).await;
         let opened = self.call("Page.navigate", json!({ "url": url })).await.expect("an address");
         assert!(opened.get("errorText").is_none(), "{url}: {opened}");
-        self.wait_for("!document.documentElement.dataset.old && document.readyState === 'complete'").await;
+        self.wait_for(IS_LOADED).await;
     }
 
     pub async fn set_scripts(&mut self, scripts: Scripts) {
@@ -159,7 +160,7 @@ impl Tab {
         self.wait_for(&format!("document.querySelector('main')?.innerText.includes({})", json!(text))).await;
     }
 
-    /// Clicks the first visible link or button with this text.
+    /// Clicks the first visible link or button with this text. If this opens a page, waits until it is loaded.
     pub async fn click(&mut self, text: &str) {
         self.click_in("body", "", text).await;
     }
@@ -171,19 +172,23 @@ impl Tab {
     }
 
     async fn click_in(&mut self, elements: &str, content: &str, text: &str) {
+        // A form with the class `scripted` uploads its files first, and the page stays open in the meantime.
         let script = format!(
             "(() => {{
                 const around = [...document.querySelectorAll({})].find(one => one.innerText.includes({}));
                 const all = [...(around?.querySelectorAll('a, button, summary') ?? [])];
                 const found = all.find(one => one.textContent.trim() === {} && one.checkVisibility() && !one.disabled);
-                found?.click();
-                return Boolean(found);
+                if (!found) return false;
+                if (found.href || (found.type === 'submit' && found.form?.matches(':not(.scripted)'))) {MARK_AS_OLD};
+                found.click();
+                return true;
             }})()",
             json!(elements),
             json!(content),
             json!(text)
         );
         self.wait_for(&script).await;
+        self.wait_for(IS_LOADED).await;
     }
 
     /// Enters a value into the field with this label. For a drop-down list, `value` is the text of an option.
