@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
-# Runs all tests, then lists the skipped tests, each with the missing program or permission.
-set -u
+# Runs all tests. Then lists the skipped tests, each with the missing program or permission, and repeats the messages
+# of failed tests.
+set -uo pipefail
 cd "$(dirname "$0")/.."
 cargo=${1:-cargo}
 skipped=$(mktemp -d)
 report=$(mktemp)
-trap 'rm -rf "$skipped" "$report"' EXIT
+output=$(mktemp)
+trap 'rm -rf "$skipped" "$report" "$output"' EXIT
 export PINFOLD_SKIPPED=$skipped PINFOLD_CHAOS_REPORT=$report
 
 status=0
-"$cargo" test --workspace --no-fail-fast || status=1
+"$cargo" test --workspace --no-fail-fast | tee "$output" || status=1
 tests/compose.sh || status=1
 for name in systemd three-machines public-gateway packages production containers kubernetes ansible monitoring; do
   "tests/deploy/$name.sh" || status=1
@@ -35,4 +37,5 @@ fi
 for file in "$skipped"/deploy-*; do
   if [ -e "$file" ]; then sed "s/^/$(basename "$file" | cut -d- -f2): /" "$file"; fi
 done
+grep -A 8 "^thread '.*panicked at" "$output" | cut -c 1-500
 exit $status
