@@ -2,6 +2,7 @@
 //! and processes that get very little CPU time. `tests/simulation` covers such disturbances over longer times.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use ctl::local::cluster::{Cluster, Ipfs};
 use ctl::local::peer::{Peer, SERVICES};
 use pinfold_proto::types::peer_repin::State;
 use pinfold_test_http::Request;
-use pinfold_tests::{needs, process};
+use pinfold_tests::process;
 use rustix::process::Signal;
 
 use super::cluster::{all_pinned, fill, spread, status};
@@ -33,6 +34,8 @@ const CYCLE: Duration = Duration::from_millis(400);
 const SHARE: u32 = 20;
 const JUMP_INTERVAL: Duration = Duration::from_secs(5);
 const HOUR: i64 = 3600;
+/// Name of the file with the number of seconds by which the clock of a peer is wrong.
+const CLOCK_OFFSET: &str = "clock-offset";
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn run(report: &mut Report, name: &str, folder: &Path) -> Result<(), BenchError> {
@@ -139,14 +142,8 @@ async fn flapping(report: &mut Report, folder: &Path) -> Result<(), BenchError> 
 /// Every few seconds, sets the wall clock of another peer an hour forward or back. The monotonic clocks do not change.
 async fn clocks(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     report.section(&format!("5 peers, {ITEMS} pins; every 5 s the clock of one peer jumps an hour forward or back"));
-    // This variant of libfaketime supports programs with several threads.
-    let variant = needs::faketime().map(|path| path.with_file_name("libfaketimeMT.so.1"));
-    let Some(library) = variant.filter(|path| path.is_file()) else {
-        println!("  skipped, because libfaketime is missing (Debian package libfaketime)");
-        return Ok(());
-    };
     let wrappers = folder.with_extension("programs");
-    wrap(&wrappers, &library)?;
+    wrap(&wrappers)?;
     let programs = Programs::in_folder(wrappers.clone());
     let ipfs = Ipfs::Embedded { gateways: Vec::new() };
     let cluster = start_of(programs, folder.to_owned(), PEERS, ipfs, settings("5s")).await?;
@@ -156,7 +153,7 @@ async fn clocks(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
         for number in 0_usize.. {
             let peer = &cluster.peers[number % usize::from(PEERS)];
             let hours = if number.is_multiple_of(2) { HOUR } else { -HOUR };
-            if let Err(error) = std::fs::write(peer.folder.join("faketime"), format!("{hours:+}\n")) {
+            if let Err(error) = std::fs::write(peer.folder.join(CLOCK_OFFSET), format!("{hours:+}\n")) {
                 return error.into();
             }
             tokio::time::sleep(JUMP_INTERVAL).await;
@@ -177,16 +174,18 @@ async fn clocks(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Writes wrappers that start the services under libfaketime. libfaketime reads the clock offset from the file
-/// `faketime` in the folder of the peer.
-fn wrap(folder: &Path, library: &Path) -> Result<(), BenchError> {
+/// Writes wrappers that start the services with the library `clock.c`. It reads the offset of the clock from the file
+/// [`CLOCK_OFFSET`] in the folder of the peer.
+fn wrap(folder: &Path) -> Result<(), BenchError> {
     std::fs::create_dir_all(folder)?;
+    let (source, library) = (folder.join("clock.c"), folder.join("clock.so"));
+    std::fs::write(&source, include_str!("clock.c"))?;
+    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
+    if !compiled.is_ok_and(|status| status.success()) {
+        return Err("cannot compile clock.c; is the C compiler cc installed?".into());
+    }
     // The services are started with `--config <folder>`, so the folder is the second argument.
-    let prefix = format!(
-        "[ -e \"$2/faketime\" ] || echo +0 >\"$2/faketime\"\nexec env FAKETIME_TIMESTAMP_FILE=\"$2/faketime\" \
-         FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 LD_PRELOAD={}",
-        library.display()
-    );
+    let prefix = format!("exec env CLOCK_OFFSET_FILE=\"$2/{CLOCK_OFFSET}\" LD_PRELOAD={}", library.display());
     let programs = pinfold_tests::cluster::programs();
     for service in SERVICES {
         process::wrap(folder, &programs.path(service.name())?, &prefix)?;
