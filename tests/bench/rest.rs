@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use pinfold_test_http::{Part, Request};
 use pinfold_tests::content;
+use pinfold_tests::machine::stolen_time;
 use pinfold_tests::process::resident_bytes;
 
 use crate::Arguments;
@@ -14,6 +15,8 @@ use crate::report::Report;
 
 /// Maximum time until a cluster accepts a pin, for example after an election.
 const PIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// If the host of a virtual machine takes a larger share of the processor time, the benchmark warns about its result.
+const MAX_STOLEN: f64 = 0.05;
 
 pub type BenchError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -50,10 +53,15 @@ pub async fn pins(report: &mut Report, peers: &str, authority: &str, arguments: 
     let counter = Arc::new(AtomicU64::new(rand::random::<u32>().into()));
     for &clients in &arguments.clients {
         let connections = (0..clients).map(|_| Http::new(authority)).collect();
-        let outcome = pin_over(connections, Duration::from_secs(arguments.seconds), &counter).await;
+        let (time, stolen_before) = (Duration::from_secs(arguments.seconds), stolen_time());
+        let outcome = pin_over(connections, time, &counter).await;
+        let stolen = stolen_time().saturating_sub(stolen_before).div_duration_f64(time);
         let name = format!("rest.pins.{peers}.{clients}");
         report.figure(&name, &format!("{clients} clients"), outcome.rate(), "pins/s");
         outcome.print_latencies();
+        if stolen > MAX_STOLEN {
+            println!("    unreliable: the host took {:.0}% of the processor time", stolen * 100.0);
+        }
         report.goal_against_ipfs_cluster(&name, "at least 4 x the rate of IPFS Cluster", |ratio| ratio >= 4.0);
     }
 }

@@ -24,6 +24,18 @@ pub fn describe() {
     println!("commit:  {commit}, {profile}; clients and peers share the CPU");
 }
 
+/// Time for which the host of this virtual machine has used the cores for something else, since the start of the
+/// machine. This is the average per core.
+pub fn stolen_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    let cores = stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
+    let ticks: Vec<u64> = cores.filter_map(|line| line.split_whitespace().nth(STEAL_COLUMN)?.parse().ok()).collect();
+    let mean = ticks.iter().sum::<u64>().checked_div(ticks.len() as u64).unwrap_or_default();
+    Duration::from_millis(mean * 1000 / TICKS_PER_SECOND)
+}
+
+/// Position of the stolen time in a line of /proc/stat.
+const STEAL_COLUMN: usize = 8;
 /// CPU times in /proc are in ticks.
 const TICKS_PER_SECOND: u64 = 100;
 
