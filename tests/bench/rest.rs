@@ -15,7 +15,7 @@ use crate::report::Report;
 
 /// Maximum time until a cluster accepts a pin, for example after an election.
 const PIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// If the host of a virtual machine takes a larger share of the processor time, the benchmark warns about its result.
+/// A result is reported as unreliable if the host of the virtual machine took more than this share of processor time.
 const MAX_STOLEN: f64 = 0.05;
 
 pub type BenchError = Box<dyn std::error::Error + Send + Sync>;

@@ -15,7 +15,7 @@ use crate::cluster::{POLL_INTERVAL, TIMEOUT};
 
 /// Chromium uses the file descriptors 3 and 4 for the DevTools protocol.
 const START: &str = r#"exec chromium "$@" 3<&0 4>&1 0</dev/null 1>/dev/null 2>/dev/null"#;
-/// Marks the current page before the browser leaves it. The next page may have the same address and the same texts.
+/// Marks the current page so that it can be told apart from the next one, which may have the same address and text.
 const MARK_AS_OLD: &str = "document.documentElement.dataset.old = 'yes'";
 const IS_LOADED: &str = "!document.documentElement.dataset.old && document.readyState === 'complete'";
 
@@ -172,7 +172,7 @@ impl Tab {
     }
 
     async fn click_in(&mut self, elements: &str, content: &str, text: &str) {
-        // A form with the class `scripted` uploads its files first, and the page stays open in the meantime.
+        // Do not wait for a new page after submitting a `scripted` form: its page stays open during the upload.
         let script = format!(
             "(() => {{
                 const around = [...document.querySelectorAll({})].find(one => one.innerText.includes({}));

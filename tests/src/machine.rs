@@ -24,8 +24,8 @@ pub fn describe() {
     println!("commit:  {commit}, {profile}; clients and peers share the CPU");
 }
 
-/// Time for which the host of this virtual machine has used the cores for something else, since the start of the
-/// machine. This is the average per core.
+/// Processor time that the host has taken from this virtual machine since it booted ("steal time"), averaged over the
+/// cores.
 pub fn stolen_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let cores = stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
@@ -34,7 +34,7 @@ pub fn stolen_time() -> Duration {
     Duration::from_millis(mean * 1000 / TICKS_PER_SECOND)
 }
 
-/// Position of the stolen time in a line of /proc/stat.
+/// The column of /proc/stat that contains the steal time.
 const STEAL_COLUMN: usize = 8;
 /// CPU times in /proc are in ticks.
 const TICKS_PER_SECOND: u64 = 100;

@@ -174,8 +174,8 @@ async fn clocks(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Writes wrappers that start the services with the library `clock.c`. It reads the offset of the clock from the file
-/// [`CLOCK_OFFSET`] in the folder of the peer.
+/// Compiles `clock.c`, and writes wrappers that preload it into the services. Each service then shifts its clock by the
+/// offset in its peer's [`CLOCK_OFFSET`] file.
 fn wrap(folder: &Path) -> Result<(), BenchError> {
     std::fs::create_dir_all(folder)?;
     let (source, library) = (folder.join("clock.c"), folder.join("clock.so"));
