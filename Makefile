@@ -97,6 +97,7 @@ fuzz:
 	fuzz/run.sh $(TARGET)
 
 # Build the packages of a release in target/dist: tarballs, Debian packages, a container image, an SBOM and checksums.
+# PGO_PROFILE=none skips profile-guided optimization, which builds the programs twice.
 # tests/deploy/dist.sh checks that the programs start on the oldest supported distributions.
 dist:
 	deploy/packages/dist.sh

@@ -13,7 +13,8 @@ export PINFOLD_SKIPPED=$skipped PINFOLD_CHAOS_REPORT=$report
 status=0
 "$cargo" test --workspace --no-fail-fast | tee "$output" || status=1
 tests/compose.sh || status=1
-for name in systemd three-machines public-gateway packages production containers kubernetes ansible monitoring; do
+for name in systemd three-machines public-gateway packages training production containers kubernetes ansible \
+  monitoring; do
   "tests/deploy/$name.sh" || status=1
 done
 

@@ -3,6 +3,10 @@
 # installed, a tarball and a Debian package; for the architecture of this machine, also a container image.
 #
 # Zig links the programs to an old glibc, so that they start on all distributions since Debian 11 and Ubuntu 20.04.
+#
+# The programs for this machine are built twice, for profile-guided optimization: the first build counts what runs
+# during train.sh, and the compiler uses these counts for the second. The profile is saved beside the packages.
+# PGO_PROFILE=<file> uses a saved profile instead, and PGO_PROFILE=none uses no profile.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -15,6 +19,7 @@ glibc=2.31
 need() {
   command -v "$1" >/dev/null || { echo "make dist needs $1: $2" >&2; exit 1; }
 }
+need curl "install curl"
 need cargo-zigbuild "pip install cargo-zigbuild ziglang"
 need dpkg-deb "install dpkg"
 need jq "install jq"
@@ -23,13 +28,16 @@ need readelf "install binutils"
 version=$(cargo metadata --no-deps --format-version 1 | jq -r '.packages[] | select(.name == "ctl").version')
 built=${CARGO_TARGET_DIR:-target}
 out=target/dist
-rm -rf "$out"
-mkdir -p "$out"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+# Copy a saved profile first, because it may be in the folder that is emptied next.
+profile=$work/pinfold-$version-$(uname -m).profdata
+[ "${PGO_PROFILE:-none}" = none ] || cp "$PGO_PROFILE" "$profile"
+rm -rf "$out"
+mkdir -p "$out"
 left_out=()
 
-# The same commit gives the same packages, wherever it is built.
+# The same commit and profile give the same packages, wherever they are built.
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
@@ -41,6 +49,37 @@ deploy/packages/sbom.sh "$version" "${programs[@]}" > "$sbom"
 notices=$work/LICENSES-OF-DEPENDENCIES
 deploy/packages/notices.sh "$sbom" > "$notices"
 
+cargo_arguments=(--release --locked "${programs[@]/#/--package=}" --bins)
+llvm_profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
+if [ -z "${PGO_PROFILE:-}" ] && [ -x "$llvm_profdata" ]; then
+  # Zig cannot link the code that writes the counts. All other settings must be the same in both builds, because they
+  # are part of the names of the functions.
+  target=$(uname -m)-unknown-linux-gnu
+  RUSTFLAGS="$RUSTFLAGS -Cprofile-generate" cargo build --target "$target" "${cargo_arguments[@]}"
+  LLVM_PROFILE_FILE=$work/counts/%m.profraw deploy/packages/train.sh "$built/$target/release"
+  "$llvm_profdata" merge --output "$profile" "$work/counts"
+elif [ -z "${PGO_PROFILE:-}" ]; then
+  left_out+=("profile-guided optimization: llvm-profdata is missing (rustup component add llvm-tools)")
+fi
+
+build_with_profile() {
+  local saved=$PWD/$out/${profile##*/} libraries crate_id
+  cp "$profile" "$saved"
+  # By default, only the code with 99% of all counts is treated as hot. That would leave out code that runs once per
+  # request, because loops over bytes have much higher counts. --config restores a default that cargo-zigbuild changes.
+  RUSTFLAGS="$RUSTFLAGS -Cprofile-use=$saved -Cllvm-args=-profile-summary-cutoff-hot=999000" \
+    cargo zigbuild --config target-applies-to-host=true --target "$1.$glibc" "${cargo_arguments[@]}"
+
+  # The compiler silently ignores a profile whose functions have other names. These names depend on the ID of the crate.
+  mapfile -t libraries < <(ls -t "$built/$1"/release/deps/libconsensus_svc-*.rlib)
+  crate_id=$(ar t "${libraries[0]}" | grep -o 'consensus_svc\.[0-9a-f]*-cgu')
+  if ! grep -qF "$crate_id" "$saved"; then
+    echo "the profile was made with another compiler or other settings: run make dist without PGO_PROFILE," \
+      "or with PGO_PROFILE=none" >&2
+    exit 1
+  fi
+}
+
 for architecture in "${architectures[@]}"; do
   target=$architecture-unknown-linux-gnu
   if ! compgen -G "$(rustc --print target-libdir --target "$target")/libstd-*.rlib" >/dev/null; then
@@ -49,7 +88,11 @@ for architecture in "${architectures[@]}"; do
   fi
   # Kernels for aarch64 have pages of 4, 16 or 64 KiB. The allocator works with all that are not larger than this.
   if [ "$architecture" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; else unset JEMALLOC_SYS_WITH_LG_PAGE; fi
-  cargo zigbuild --release --locked --target "$target.$glibc" "${programs[@]/#/--package=}" --bins
+  if [ "$architecture" = "$(uname -m)" ] && [ -e "$profile" ]; then
+    build_with_profile "$target"
+  else
+    cargo zigbuild --target "$target.$glibc" "${cargo_arguments[@]}"
+  fi
 
   name=pinfold-$version-$architecture
   mkdir -p "$work/$name/bin"
