@@ -66,7 +66,9 @@ build_with_profile() {
   local saved=$PWD/$out/${profile##*/} libraries crate_id
   cp "$profile" "$saved"
   # By default, only the code with 99% of all counts is treated as hot. That would leave out code that runs once per
-  # request, because loops over bytes have much higher counts. --config restores a default that cargo-zigbuild changes.
+  # request, because loops over bytes have much higher counts.
+  #
+  # cargo-zigbuild turns target-applies-to-host off, which would give the functions other names than in the first build.
   RUSTFLAGS="$RUSTFLAGS -Cprofile-use=$saved -Cllvm-args=-profile-summary-cutoff-hot=999000" \
     cargo zigbuild --config target-applies-to-host=true --target "$1.$glibc" "${cargo_arguments[@]}"
 
