@@ -56,7 +56,8 @@ if [ -z "${PGO_PROFILE:-}" ] && [ -x "$llvm_profdata" ]; then
   # are part of the names of the functions.
   target=$(uname -m)-unknown-linux-gnu
   RUSTFLAGS="$RUSTFLAGS -Cprofile-generate" cargo build --target "$target" "${cargo_arguments[@]}"
-  LLVM_PROFILE_FILE=$work/counts/%m.profraw deploy/packages/train.sh "$built/$target/release"
+  LLVM_PROFILE_FILE=$work/counts/%m.profraw \
+    timeout --foreground --verbose 1h deploy/packages/train.sh "$built/$target/release"
   "$llvm_profdata" merge --output "$profile" "$work/counts"
 elif [ -z "${PGO_PROFILE:-}" ]; then
   left_out+=("profile-guided optimization: llvm-profdata is missing (rustup component add llvm-tools)")
