@@ -7,12 +7,14 @@ x-kubo: &kubo
   restart: unless-stopped
   # No IPFS_PROFILE: "server" forbids connections to private addresses, such as those of other containers.
 
+x-storage: &storage ./deploy/kubernetes/kubo-storage.sh:/container-init.d/storage.sh:ro
+
 services:
   peer0-kubo:
     <<: *kubo
     # Port 8080 of this machine belongs to the gateway of the embedded node.
     ports: ["127.0.0.1:${KUBO_GATEWAY_PORT:-8081}:8080"]
-    volumes: ["kubo0:/data/ipfs"]
+    volumes: ["kubo0:/data/ipfs", *storage]
   peer0-connector:
     environment:
       CLUSTER_IPFS_BACKEND: kubo
@@ -28,7 +30,7 @@ services:
 
   peer1-kubo:
     <<: *kubo
-    volumes: ["kubo1:/data/ipfs"]
+    volumes: ["kubo1:/data/ipfs", *storage]
   peer1-connector:
     environment:
       CLUSTER_IPFS_BACKEND: kubo
@@ -44,7 +46,7 @@ services:
 
   peer2-kubo:
     <<: *kubo
-    volumes: ["kubo2:/data/ipfs"]
+    volumes: ["kubo2:/data/ipfs", *storage]
   peer2-connector:
     environment:
       CLUSTER_IPFS_BACKEND: kubo

@@ -14,7 +14,10 @@ services:
       # Set it to "server" if all machines have public addresses. That profile forbids connections to private ones.
       IPFS_PROFILE: ${IPFS_PROFILE:-}
       ANNOUNCE: ${ANNOUNCE:?set it to the address of this machine, such as /ip4/10.0.0.1/tcp/9096}
-    volumes: ["kubo:/data/ipfs", "./kubo-announce.sh:/container-init.d/announce.sh:ro"]
+    volumes:
+      - kubo:/data/ipfs
+      - ./kubo-announce.sh:/container-init.d/announce.sh:ro
+      - ./kubernetes/kubo-storage.sh:/container-init.d/storage.sh:ro
     ports: ["4001:4001", "4001:4001/udp", "127.0.0.1:8080:8080"]
 
   pinfold:

@@ -40,6 +40,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Few log entries have these large fields, and many entries are in memory at once.
         .boxed(".pinfold.storage.v1.Put.object")
         .boxed(".pinfold.storage.v1.Put.replaced")
+        .boxed(".pinfold.storage.v1.Put.predecessor")
         .compile_fds(set)?;
     Ok(())
 }

@@ -6,14 +6,14 @@ mod content;
 
 use std::sync::Arc;
 
-use api_gateway::add::{AddContext, AddParams, Allocation, Input, Target, add};
+use api_gateway::add::{AddContext, AddParams, Allocation, Input, Pinned, Target, add};
 use bytes::Bytes;
 use content::Content;
 use futures::stream;
-use pinfold_common::pin::{Pin, PinOptions, PinRequest};
+use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::unixfs::Attributes;
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::connector::{PutBlocks, PutBlocksReply};
+use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::PinInfo;
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -39,6 +39,13 @@ struct DiscardingTarget;
 
 #[tonic::async_trait]
 impl Target for DiscardingTarget {
+    fn members(&self) -> Vec<PeerId> {
+        Vec::new()
+    }
+
+    async fn report_pinned(&self, _: PeerId, _: PinnedCall) -> Result<()> {
+        Err(Error::internal("nothing is pinned here"))
+    }
     async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
         let peers = vec![PeerId::random(), PeerId::random(), PeerId::random()];
         Ok(Allocation { peers, everywhere: false, replication_factor_min: 2 })
@@ -56,7 +63,7 @@ impl Target for DiscardingTarget {
         Err(Error::internal("nothing is pinned here"))
     }
 
-    async fn pin(&self, _: PinRequest, _: Vec<u8>) -> Result<(Pin, u64)> {
+    async fn pin(&self, _: PinRequest, _: Vec<u8>) -> Result<Pinned> {
         Err(Error::rejected("nothing is pinned here"))
     }
 }

@@ -92,6 +92,15 @@ impl<R: Read> Pins<R> {
         if pin.owners.len() > MAX_OWNERS || pin.owners.iter().any(|owner| owner.len() > MAX_USER_BYTES) {
             return Err(Error::invalid("owners: too many or too long"));
         }
+        if pin.owner_options.len() > MAX_OWNERS {
+            return Err(Error::invalid("owner_options: too many"));
+        }
+        for entry in &mut pin.owner_options {
+            let (min, max) = (entry.replication_factor_min, entry.replication_factor_max);
+            let factors = Factors::new(min, max, self.defaults).map_err(|error| error.context("owner_options"))?;
+            (entry.replication_factor_min, entry.replication_factor_max) = (factors.min, factors.max);
+            check_depth(pin.kind, entry.max_depth).map_err(|error| error.context("owner_options"))?;
+        }
         // Check the limits that apply to every stored pin.
         PinOptions::try_from(pinfold_proto::types::PinOptions::from(pin.options.clone()))?;
         Ok(pin)

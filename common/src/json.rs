@@ -3,6 +3,7 @@
 //!
 //! [`PinJson`] only parses pins. [`PinWriter`] and [`StatusWriter`] write pins and their status.
 
+mod owner_options;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 use pinfold_proto::{api, types};
 use serde::{Deserialize, Serialize};
 
+pub use owner_options::OwnerOptionsJson;
 pub use writer::{FoundPinWriter, PinSource, PinWriter, StatusWriter};
 
 use crate::alert::METRIC_PREFIX;
@@ -180,6 +182,12 @@ pub struct PinJson {
     /// Only in state exports.
     #[serde(default)]
     pub owners: Vec<String>,
+    /// Only in state exports.
+    #[serde(default)]
+    pub owner_options: Vec<OwnerOptionsJson>,
+    /// Only in state exports.
+    #[serde(default)]
+    pub stored: bool,
     /// Only in state exports: the object contains a pin object of the Pinning Service API instead of a pin.
     #[serde(default)]
     pub pin_object: Option<PinObjectJson>,
@@ -222,6 +230,8 @@ impl PinJson {
             timestamp: self.timestamp,
             revision: 0,
             owners: self.owners.clone(),
+            owner_options: self.owner_options.iter().map(OwnerOptionsJson::to_proto).collect::<Result<_>>()?,
+            stored: self.stored,
         })
     }
 }

@@ -178,6 +178,10 @@ pub struct Pin {
     pub revision: u64,
     /// Users who asked for this pin; see `types.v1.Pin`.
     pub owners: Vec<String>,
+    /// What the owners have asked for, as far as it differs from the options.
+    pub owner_options: Vec<types::OwnerOptions>,
+    /// Whether the cluster has ever had a complete copy.
+    pub stored: bool,
 }
 
 impl Pin {
@@ -200,8 +204,10 @@ pub struct PinRequest {
     pub options: PinOptions,
     /// Peers that the user prefers. They are chosen if possible.
     pub user_allocations: Vec<PeerId>,
-    /// For uploads: peers that have received the blocks.
+    /// For uploads: peers that were chosen to hold the pin.
     pub allocations: Vec<PeerId>,
+    /// For uploads: where the blocks are.
+    pub upload: Option<types::Upload>,
     /// Options that keep their values if the CID is already pinned.
     pub kept: types::Kept,
     /// The user who sent the request. `None` if the request came without authentication.
@@ -221,6 +227,7 @@ impl PinRequest {
             options: PinOptions::default(),
             user_allocations: Vec::new(),
             allocations: Vec::new(),
+            upload: None,
             kept: types::Kept::default(),
             requester: None,
             object: None,
@@ -329,6 +336,8 @@ impl From<Pin> for types::Pin {
             timestamp: Some(pin.timestamp.into()),
             revision: pin.revision,
             owners: pin.owners,
+            owner_options: pin.owner_options,
+            stored: pin.stored,
             objects: 0,
         }
     }
@@ -349,6 +358,8 @@ impl TryFrom<types::Pin> for Pin {
             timestamp: pin.timestamp.map(Timestamp::from).unwrap_or_default(),
             revision: pin.revision,
             owners: pin.owners,
+            owner_options: pin.owner_options,
+            stored: pin.stored,
         })
     }
 }
@@ -366,6 +377,7 @@ impl From<PinRequest> for types::PinRequest {
             requester: request.requester,
             cause: request.cause.to_bytes(),
             object: request.object,
+            upload: request.upload,
         }
     }
 }
@@ -392,6 +404,7 @@ impl TryFrom<types::PinRequest> for PinRequest {
             requester: check_requester(request.requester)?,
             cause: Cause::from_bytes(&request.cause),
             object: request.object,
+            upload: request.upload,
         })
     }
 }
@@ -413,6 +426,7 @@ impl From<PinRequest> for api::PinRequest {
             origins: (!kept.origins).then_some(api::Origins { addresses: options.origins }),
             pin_update: options.pin_update,
             user_allocations,
+            inherit: kept.inherit,
         }
     }
 }
@@ -430,6 +444,7 @@ impl TryFrom<api::PinRequest> for PinRequest {
             metadata: !request.clear_metadata,
             expire_at: request.expire_at_seconds.is_none(),
             origins: request.origins.is_none(),
+            inherit: request.inherit,
         };
         let options = types::PinOptions {
             replication_factor_min: request.replication_factor_min.unwrap_or_default(),
@@ -452,6 +467,7 @@ impl TryFrom<api::PinRequest> for PinRequest {
             requester: None,
             cause: Vec::new(),
             object: None,
+            upload: None,
         };
         whole.try_into()
     }

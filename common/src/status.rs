@@ -123,6 +123,7 @@ pub const fn reason_name(reason: types::Reason) -> &'static str {
         types::Reason::DiskFull => "disk_full",
         types::Reason::QueueFull => "queue_full",
         types::Reason::Refused => "refused",
+        types::Reason::Damaged => "damaged",
     }
 }
 
@@ -130,6 +131,10 @@ pub const fn reason_name(reason: types::Reason) -> &'static str {
 /// whether the peer has scheduled another attempt.
 pub fn explanation(status: TrackerStatus, reason: types::Reason, has_next_try: bool) -> String {
     let state = match status {
+        TrackerStatus::Pinning if reason == types::Reason::Damaged => "The IPFS node is repairing its copy.",
+        TrackerStatus::PinError if reason == types::Reason::Damaged && has_next_try => {
+            "The copy does not count until it has been repaired, which is tried automatically."
+        }
         TrackerStatus::Pinned => return "The IPFS node has pinned the content.".to_owned(),
         TrackerStatus::Pinning => return "The IPFS node is fetching the content.".to_owned(),
         TrackerStatus::Unpinning => return "The IPFS node is unpinning the content.".to_owned(),
@@ -152,13 +157,14 @@ pub fn explanation(status: TrackerStatus, reason: types::Reason, has_next_try: b
     };
     let why = match reason {
         types::Reason::None => "",
-        types::Reason::NoProviders => " No reachable IPFS node has the root block.",
-        types::Reason::Stalled => " Blocks stopped arriving: no reachable IPFS node has the rest of the content.",
+        types::Reason::NoProviders => " No reachable IPFS node has sent a block that is needed.",
+        types::Reason::Stalled => " Blocks stopped arriving: no reachable IPFS node sends the rest of the content.",
         types::Reason::NodeDown => " The IPFS node of this peer is down.",
         types::Reason::NodeTimeout => " The IPFS node of this peer did not respond in time.",
         types::Reason::DiskFull => " The IPFS node has no disk space left, or has reached its storage limit.",
         types::Reason::QueueFull => " The pin queue has reached pin_tracker.stateless.max_pin_queue_size.",
         types::Reason::Refused => " The IPFS node rejected the request; retrying does not help.",
+        types::Reason::Damaged => " Blocks of this copy are missing or damaged.",
     };
     format!("{state}{why}")
 }

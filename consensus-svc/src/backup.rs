@@ -177,6 +177,8 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
     if cluster.config.backup.interval.is_zero() {
         return;
     }
+    // Until a backup is found, there is none. The alert must also fire if the folder cannot be read.
+    metrics::gauge!("pinfold_intact_backups").set(0.0);
     let work = async {
         // Wait first, so that a backup does not slow down the start of the service.
         tokio::time::sleep(CHECK_INTERVAL.min(cluster.config.backup.interval)).await;
@@ -201,6 +203,7 @@ async fn create_if_due(cluster: &Cluster) -> Result<()> {
     }
     let mut intact = list(&config.folder)?;
     intact.retain(|backup| backup.damage.is_empty());
+    metrics::gauge!("pinfold_intact_backups").set(intact.len() as f64);
     if let Some(created) = newest(&intact).and_then(|backup| backup.created) {
         metrics::gauge!("pinfold_last_backup_timestamp_seconds").set(created.seconds as f64);
     }

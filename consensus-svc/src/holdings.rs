@@ -9,7 +9,7 @@ use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::holdings_reply::Answer;
-use pinfold_proto::connector::{Held, HoldingsCall, LacksCall};
+use pinfold_proto::connector::{Held, HoldingsCall, IncompleteCall, IncompleteReply, LacksCall};
 use pinfold_proto::types;
 use tonic::transport::Channel;
 
@@ -19,6 +19,19 @@ use crate::pinset::PeerTable;
 /// Deadline for a connector's answer about one page of pins. The connector may have to ask its IPFS node about each
 /// pin.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Deadline for a connector's list of incomplete copies. It is short, because health reports wait for it.
+const INCOMPLETE_DEADLINE: Duration = Duration::from_secs(2);
+
+/// What a peer must know before it confirms a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The IPFS node has pinned the content, and no damage is known.
+    Pinned,
+    /// In addition, every block was hashed after this log index and after the last change of the pin. This is needed
+    /// before another copy is deleted.
+    HashedSince(u64),
+}
 
 fn client(cluster: &Cluster, peers: &PeerTable, peer: &[u8]) -> Result<HoldingsClient<Channel>> {
     let row = peers.member(peer).ok_or_else(|| Error::unavailable("not a member"))?;
@@ -42,7 +55,7 @@ pub async fn missing_everywhere<'a>(
         if pins.is_empty() {
             return pins;
         }
-        pins = match ask(cluster, peers, &row.peer_id, &pins).await {
+        pins = match ask(cluster, peers, &row.peer_id, &pins, Proof::Pinned).await {
             Ok(answers) => pins
                 .into_iter()
                 .zip(answers)
@@ -88,10 +101,31 @@ fn check_count(answers: usize, questions: usize) -> Result<()> {
     Ok(())
 }
 
-/// Asks a peer whether it holds each of these pins. Returns one answer per pin, in order.
-pub async fn ask(cluster: &Cluster, peers: &PeerTable, peer: &[u8], about: &[&types::Pin]) -> Result<Vec<Answer>> {
+/// Asks a peer which of its copies are not complete, once it has processed the log up to `min_index`.
+pub async fn incomplete(cluster: &Cluster, peers: &PeerTable, peer: &[u8], min_index: u64) -> Result<IncompleteReply> {
     let mut client = client(cluster, peers, peer)?;
-    let items = about.iter().map(|pin| Held { cid: pin.cid.clone(), revision: pin.revision }).collect();
+    let asked = client.incomplete(IncompleteCall { min_index });
+    call("ask the connector for its incomplete copies", INCOMPLETE_DEADLINE, asked).await
+}
+
+/// Asks a peer whether it holds each of these pins. Returns one answer per pin, in order.
+pub async fn ask(
+    cluster: &Cluster,
+    peers: &PeerTable,
+    peer: &[u8],
+    about: &[&types::Pin],
+    proof: Proof,
+) -> Result<Vec<Answer>> {
+    let mut client = client(cluster, peers, peer)?;
+    let held = |pin: &&types::Pin| {
+        let hashed_since = match proof {
+            Proof::Pinned => 0,
+            // Imported pins may have the revision 0, which would ask for no proof.
+            Proof::HashedSince(index) => index.max(pin.revision).max(1),
+        };
+        Held { cid: pin.cid.clone(), revision: pin.revision, hashed_since }
+    };
+    let items = about.iter().map(held).collect();
     let asked = stream::iter([HoldingsCall { items }]);
     let mut replies = call("ask the connector which pins it holds", ANSWER_DEADLINE, client.check(asked)).await?;
     let reply = tokio::time::timeout(ANSWER_DEADLINE, replies.next()).await;

@@ -13,6 +13,7 @@ pub mod allocation;
 pub mod backup;
 pub mod changes;
 pub mod cluster;
+mod completion;
 pub mod config;
 pub mod contacts;
 pub mod coordinator;
@@ -355,6 +356,7 @@ async fn serve_member(
     tasks.spawn(essential("removals", membership::finish_removals(membership.clone(), stop()), stop()));
     tasks.spawn(essential("contact reports", contacts::report(cluster.clone(), repin.clone(), stop()), stop()));
     tasks.spawn(essential("expiry", expiry::run(cluster.clone(), stop()), stop()));
+    tasks.spawn(essential("completion", completion::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));
     tasks.spawn(finite("administrator reset", accounts::carry_out_reset(cluster.clone(), stop()), stop()));

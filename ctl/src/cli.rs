@@ -971,6 +971,14 @@ pub enum PinCommand {
     Ls(Box<PinLs>),
     /// Explain the status of a pin on each peer, and how to fix problems
     Explain(PinExplain),
+    /// Hash every block of a pin on every holder, and repair the copies.
+    ///
+    /// Blocks that are missing or damaged are fetched from other peers. If that fails, the command names the files that
+    /// are affected. It exits with 1 unless every holder has a complete copy afterwards.
+    Verify {
+        /// CID of the pin
+        cid: CidArg,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
@@ -1092,8 +1100,8 @@ pub struct Approve {
 pub enum Ipfs {
     /// Run garbage collection on all IPFS nodes.
     ///
-    /// Garbage collection removes the blocks that no pin needs. Kubo also removes new uploads that are not pinned yet:
-    /// first check that `ctl status --filter pin_queued` lists none.
+    /// Garbage collection removes the blocks that no pin needs. It keeps running uploads, and the blocks of pins that
+    /// are not complete yet.
     Gc(IpfsGc),
     /// Print a Peering section for Kubo's configuration. It keeps the cluster's Kubo nodes connected to each other
     Peering,

@@ -1,6 +1,6 @@
 //! Reads content through the API of a peer. Every block is verified, so the peer need not be trusted.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pinfold_common::channel::{call, explain_call};
@@ -23,18 +23,21 @@ pub struct ClusterBlocks {
     client: Client,
     /// ID of the peer that had the previous blocks. This peer probably has the next blocks, too.
     holder: Arc<watch::Sender<Vec<u8>>>,
+    /// The first block that was read. All others lie below it.
+    root: Arc<OnceLock<Vec<u8>>>,
 }
 
 impl ClusterBlocks {
     pub fn new(client: &Client) -> ClusterBlocks {
-        ClusterBlocks { client: client.clone(), holder: Arc::new(watch::Sender::new(Vec::new())) }
+        ClusterBlocks { client: client.clone(), holder: Arc::new(watch::Sender::new(Vec::new())), root: Arc::default() }
     }
 }
 
 impl BlockSource for ClusterBlocks {
     async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
         let first_peer = self.holder.borrow().clone();
-        let request = api::ReadBlocksRequest { cids: cids.iter().map(Cid::to_bytes).collect(), first_peer };
+        let root = self.root.get_or_init(|| cids.first().map(Cid::to_bytes).unwrap_or_default()).clone();
+        let request = api::ReadBlocksRequest { cids: cids.iter().map(Cid::to_bytes).collect(), first_peer, root };
         let mut replies = call(WHAT, BLOCK_DEADLINE, self.client.content().read_blocks(request)).await?;
         let mut blocks = Vec::new();
         for cid in cids {
@@ -73,7 +76,8 @@ pub fn explain(path: &ContentPath, error: ReadError) -> Failure {
     let ReadError::Source(error) = error else { return Failure::Api(error.into()) };
     if error.code == Code::NotFound {
         return Failure::Api(Error::not_found(format!(
-            "no peer has this content: {}; to fetch it from the IPFS network, run `ctl pin add {}`",
+            "no peer has this content: {0}; to fetch it from the IPFS network, run `ctl pin add {1}`; if it is pinned, \
+             `ctl pin verify {1}` shows what is missing",
             error.message, path.root
         )));
     }

@@ -265,13 +265,20 @@ pub fn pin_text(pin: &Pin) -> String {
 }
 
 /// Prints a failure to stdout or stderr, like `ipfs-cluster-ctl`, and returns the exit code.
-pub fn report(encoding: Encoding, failure: &Failure) -> u8 {
+///
+/// Errors go to standard error. Only those of the API stay on standard output if programs expect them there: in JSON, and
+/// under the names of IPFS Cluster's programs.
+pub fn report(encoding: Encoding, stdout: Stdout, failure: &Failure) -> u8 {
     let print_api_error = |code: u16, message: &str| {
+        let text = format!("An error occurred:\n  Code: {code}\n  Message: {message}");
+        let json = ErrorJson { code, message: message.to_owned() };
         // Ignore errors while printing, because the command has already failed.
-        let _ = match encoding {
-            Encoding::Text => print(&format!("An error occurred:\n  Code: {code}\n  Message: {message}\n")),
-            Encoding::Json => print_json(&ErrorJson { code, message: message.to_owned() }),
-        };
+        match (encoding, stdout) {
+            (Encoding::Text, Stdout::Results) if is_original() => drop(print(&format!("{text}\n"))),
+            (Encoding::Text, Stdout::Results | Stdout::Content) => note(text),
+            (Encoding::Json, Stdout::Results) => drop(print_json(&json)),
+            (Encoding::Json, Stdout::Content) => note(String::from_utf8_lossy(&to_go_json(&json)).trim_end()),
+        }
     };
     match failure {
         Failure::Local { .. } => {
@@ -292,6 +299,19 @@ pub fn report(encoding: Encoding, failure: &Failure) -> u8 {
         }
         Failure::Exit(code) => *code,
     }
+}
+
+/// What a command writes to standard output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stdout {
+    Results,
+    /// A file or an export, which an error message would damage.
+    Content,
+}
+
+/// Whether the program runs under the name of one of IPFS Cluster's programs.
+pub fn is_original() -> bool {
+    style() == Style::Original
 }
 
 /// Returns the beginning of a sentence about unpin operations that need an operator's approval, such as "2 unpins
@@ -323,6 +343,8 @@ mod tests {
             timestamp: Timestamp::parse("2026-01-02T03:04:05Z").unwrap(),
             revision: 1,
             owners: Vec::new(),
+            owner_options: Vec::new(),
+            stored: false,
         };
         assert_eq!(
             pin_text(&pin),

@@ -18,7 +18,7 @@ configMapGenerator:
   - name: pinfold
     envs: [pinfold.env]
   - name: pinfold-kubo
-    files: [kubo-addresses.sh]
+    files: [kubo-addresses.sh, kubo-storage.sh]
 
 secretGenerator:
   - name: pinfold

@@ -10,6 +10,9 @@ tests:
       - {series: 'pinfold_consensus_has_leader{peer="a"}', values: "1x1500"}
       - {series: 'pinfold_consensus_pins_lost{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_consensus_pins_under_replicated{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_consensus_pins_unavailable{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_consensus_pins_damaged{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_intact_backups{peer="a"}', values: "0x5 1x1500"}
       - {series: 'pinfold_consensus_repin_stopped{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_monitor_peers{peer="a", state="away"}', values: "0x1500"}
       - {series: 'pinfold_ipfs_up{peer="a"}', values: "1x1500"}
@@ -46,8 +49,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "3 pins have no copy on any available peer"
-              description: "Bring back a peer that had a copy. `ctl repin ls` lists the pins."
+              summary: "3 pins are lost: no available peer has a complete copy"
+              description: "Bring back a peer that had a copy, or upload the content again. `ctl health` names the pins."
 
   - name: a short outage of one service raises no alert, and a long one does
     interval: 1m
@@ -102,3 +105,30 @@ tests:
             exp_annotations:
               summary: "The certificate for api.pinsvcapi on b expires in 7d 22h 30m 0s"
               description: "Renew the certificate. The peer loads the new files within seconds, without a restart."
+
+  - name: a peer that has never made a backup raises a warning
+    interval: 1m
+    input_series:
+      - {series: 'pinfold_intact_backups{peer="a"}', values: "0x90"}
+    alert_rule_test:
+      - alertname: PinfoldBackupOld
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {severity: warning, peer: a}
+            exp_annotations:
+              summary: "a has no backup"
+              description: "Check the log of consensus-svc, and run `ctl backup create`."
+
+  - name: content that was never available is neither lost nor under-replicated, and damage has its own alert
+    interval: 1m
+    input_series:
+      - {series: 'pinfold_consensus_pins_lost{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_consensus_pins_under_replicated{peer="a"}', values: "2x1500"}
+      - {series: 'pinfold_consensus_pins_unavailable{peer="a"}', values: "2x1500"}
+      - {series: 'pinfold_consensus_pins_damaged{peer="a"}', values: "1x1500"}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 24h30m
+        exp_samples:
+          - {labels: '{alertname="PinfoldPinsDamaged"}', value: 1}
+          - {labels: '{alertname="PinfoldPinsUnavailable"}', value: 1}

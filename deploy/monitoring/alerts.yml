@@ -22,11 +22,31 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} pins have no copy on any available peer"
-          description: "Bring back a peer that had a copy. `ctl repin ls` lists the pins."
+          summary: "{{ $value }} pins are lost: no available peer has a complete copy"
+          description: "Bring back a peer that had a copy, or upload the content again. `ctl health` names the pins."
+
+      - alert: PinfoldPinsDamaged
+        expr: max(pinfold_consensus_pins_damaged) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} pins have a damaged copy that is not repaired yet"
+          description: "`ctl health` names the pins, and `ctl pin explain <cid>` the peer. Check the disk of this peer."
+
+      - alert: PinfoldPinsUnavailable
+        expr: max(pinfold_consensus_pins_unavailable) > 0
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has never had the content of {{ $value }} pins, and cannot fetch it"
+          description: "Upload the content, or remove the pins. `ctl health` names them."
 
       - alert: PinfoldPinsUnderReplicated
-        expr: max(pinfold_consensus_pins_under_replicated) > 0
+        expr: |
+          max(
+            pinfold_consensus_pins_under_replicated - pinfold_consensus_pins_unavailable
+              or pinfold_consensus_pins_under_replicated
+          ) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -105,9 +125,11 @@ groups:
           description: "`ctl status --filter error` lists them, and `ctl pin explain <cid>` says why."
 
       - alert: PinfoldBackupOld
-        expr: time() - pinfold_last_backup_timestamp_seconds > 2 * 86400
+        expr: time() - pinfold_last_backup_timestamp_seconds > 2 * 86400 or pinfold_intact_backups == 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The last backup of {{ $labels.peer }} is {{ $value | humanizeDuration }} old"
+          summary: >-
+            {{ if $value }}The last backup of {{ $labels.peer }} is {{ $value | humanizeDuration }} old
+            {{- else }}{{ $labels.peer }} has no backup{{ end }}
           description: "Check the log of consensus-svc, and run `ctl backup create`."

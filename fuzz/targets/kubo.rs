@@ -90,7 +90,7 @@ async fn call(node: &KuboNode, cid: &Cid, choice: u8) {
         3 => drop(node.pin_ls(PinMode::Recursive).count().await),
         4 => drop(node.pin_add(PinAdd::new(*cid, PinMode::Recursive)).count().await),
         5 => drop(node.pin_rm(cid).await),
-        6 => drop(node.gc().count().await),
+        6 => drop(node.gc(futures::stream::empty().boxed()).count().await),
         7 => drop(node.gc_mode().await),
         8 => drop(node.resolve("/ipns/example.com").await),
         9 => drop(node.swarm_peers().await),

@@ -112,6 +112,7 @@ fn backend(file: &File) -> Result<Backend> {
             pin_timeout,
             unpin_timeout: file.positive_duration("ipfs_connector.ipfshttp.unpin_timeout")?,
             gc_timeout: file.positive_duration("ipfs_connector.ipfshttp.repogc_timeout")?,
+            scratch: std::env::temp_dir(),
         })),
         "embedded" => {
             let folder = file.string("ipfs.embedded.folder")?;

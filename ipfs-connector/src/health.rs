@@ -16,6 +16,8 @@ use crate::node::{GcMode, NodeError, NodeId};
 const FAILURES_TO_DOWN: u32 = 2;
 /// Time for which no new pins start after the node has reported a full disk or timed out.
 const PIN_PAUSE: Duration = Duration::from_secs(5);
+/// Maximum length of [`State::refusal`].
+const MAX_REFUSAL_BYTES: usize = 160;
 
 /// The last known state of the node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,6 +32,10 @@ pub struct State {
     pub notice: String,
     /// Warning that comes from the node itself; empty if there is none.
     pub node_warning: String,
+    /// Warning while the pins that need damaged blocks are being searched for; empty otherwise.
+    pub survey_notice: &'static str,
+    /// The error with which the node's disk has refused blocks, until it is known to accept them again.
+    pub refusal: Option<String>,
     pub gc_mode: GcMode,
 }
 
@@ -63,7 +69,7 @@ impl State {
             GcMode::Automatic => AUTOMATIC_GC_WARNING,
             GcMode::Unknown | GcMode::OnRequest => "",
         };
-        let all = [self.notice.as_str(), self.node_warning.as_str(), gc_warning];
+        let all = [self.notice.as_str(), self.node_warning.as_str(), self.survey_notice, gc_warning];
         all.into_iter().filter(|notice| !notice.is_empty()).collect()
     }
 }
@@ -126,6 +132,14 @@ impl Health {
         });
     }
 
+    pub fn set_survey_notice(&self, text: &'static str) {
+        self.state.send_if_modified(|state| std::mem::replace(&mut state.survey_notice, text) != text);
+    }
+
+    pub fn end_refusal(&self) {
+        self.state.send_if_modified(|state| state.refusal.take().is_some());
+    }
+
     /// Sets whether the node collects garbage automatically, and logs a change.
     pub fn set_gc_mode(&self, now: GcMode) {
         self.state.send_if_modified(|state| {
@@ -153,6 +167,11 @@ impl Health {
     /// Handles the error of a failed call. If the node seems to be down, it is probed at once. If its disk is full or
     /// the call timed out, new pins are paused.
     pub fn report_failure(&self, error: &NodeError) {
+        if let NodeError::DiskFull(text) = error {
+            // The text travels in a metric, which must be short. Its end names the cause.
+            let cause = &text[text.ceil_char_boundary(text.len().saturating_sub(MAX_REFUSAL_BYTES))..];
+            self.state.send_if_modified(|state| state.refusal.replace(cause.to_owned()).is_none());
+        }
         if matches!(error, NodeError::Down(_)) {
             self.probe_now.notify_one();
         } else if error.is_node_trouble() {

@@ -4,6 +4,7 @@
 //! The connector follows the committed pinset, keeps its work queue on disk, answers status requests, transfers blocks
 //! between peers, and publishes metrics. It never changes the pinset, and unpins only what it has pinned itself.
 
+mod collection;
 mod config;
 mod error;
 mod follow;
@@ -11,6 +12,7 @@ mod gateway;
 mod grpc;
 mod health;
 mod informer;
+mod leases;
 mod metric_help;
 pub mod node;
 mod plan;
@@ -19,6 +21,7 @@ mod store;
 mod swarm;
 pub mod take_over;
 mod tracker;
+mod upload;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,14 +66,14 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
     let own = config.tls.own();
     let file = folder.join(PEERSET_FILE);
     let peers = PeersHandle::follow(channels.clone(), own, config.consensus.clone(), file, shutdown.clone());
+    let others = Arc::new(PeerExchange::new(channels.clone(), peers.clone()));
     match config.backend.clone() {
         Backend::Kubo(kubo) => {
-            let node = KuboNode::new(kubo)
+            let node = KuboNode::with_peers(kubo, vec![others])
                 .map_err(|error| Error::from(error).context("ipfs_connector.ipfshttp.node_multiaddress"))?;
             run_with(config, listeners, Arc::new(node), channels, peers, shutdown).await
         }
         Backend::Embedded(embedded) => {
-            let others = Arc::new(PeerExchange::new(channels.clone(), peers.clone()));
             let embedded = EmbeddedConfig { routers: config.routers.clone(), shutdown: shutdown.clone(), ..embedded };
             let node = EmbeddedNode::open(embedded, vec![others]).await?;
             let mut serving: JoinSet<()> = JoinSet::new();
@@ -115,13 +118,29 @@ async fn run_with(
         caught_up: is_caught_up.clone(),
         shutdown: shutdown.clone(),
     });
+    let (verifier, verifier_task) = tracker::verifier::create(store.clone(), queue.clone(), node.clone());
+    let survey = tracker::survey::Survey {
+        store: store.clone(),
+        node: node.clone(),
+        health: health.clone(),
+        verifier: verifier.clone(),
+        interval: config.tracker.check_interval,
+    };
     let tracker = tracker::Tracker {
+        verifier,
         store: store.clone(),
         queue: queue.clone(),
         health: health.clone(),
         node: node.clone(),
         own: own.to_bytes().into(),
         unfinished_pins: tracker::UnfinishedPins::default(),
+    };
+    let leases = leases::Leases::open(&folder)?;
+    let collector = collection::Collector {
+        tracker: tracker.clone(),
+        leases: leases.clone(),
+        channels: channels.clone(),
+        consensus: config.consensus.clone(),
     };
     let follower = follow::Follower {
         store: store.clone(),
@@ -161,6 +180,8 @@ async fn run_with(
     };
     let shared = grpc::Shared {
         tracker: tracker.clone(),
+        uploads: upload::Uploads::new(tracker.clone(), leases, shutdown.clone()),
+        collector: collector.clone(),
         changed_statuses: grpc::ChangedStatuses::default(),
         node: node.clone(),
         health: health.clone(),
@@ -188,6 +209,9 @@ async fn run_with(
     tasks.spawn(essential("follower", follower.run(stop()), stop()));
     tasks.spawn(essential("queue", queue_task.run(), stop()));
     tasks.spawn(essential("check", check.run(stop()), stop()));
+    tasks.spawn(essential("verifier", verifier_task.run(stop()), stop()));
+    tasks.spawn(essential("survey", survey.run(stop()), stop()));
+    tasks.spawn(essential("leases", collector.tidy(stop()), stop()));
     tasks.spawn(essential("informers", publisher.run(stop()), stop()));
     tasks.spawn(essential("swarm connect", swarm.run(stop()), stop()));
     tasks.spawn(essential("gauges", gauges(tracker, stop()), stop()));

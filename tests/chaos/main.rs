@@ -7,6 +7,7 @@
 
 mod check;
 mod cluster;
+mod content;
 mod fault;
 mod history;
 mod load;

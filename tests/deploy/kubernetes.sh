@@ -20,6 +20,23 @@ else
   note "kubernetes-validate is not on the PATH, schema not checked"
 fi
 
+if command -v ipfs >/dev/null; then
+  say "the storage limit of Kubo"
+  export IPFS_PATH=$PWD/$work/kubo
+  ipfs init --profile test >/dev/null
+  grep -q kubo-storage.sh "$work/manifests.yaml" || fail "the pods do not set the storage limit"
+  "$work/kubo-storage.sh"
+  volume=$(df -B1000000 --output=size "$work" | tail -n 1)
+  limit=$(ipfs config Datastore.StorageMax)
+  [ $((volume * 9 / 10 - ${limit%MB})) -le 1 ] && [ "${limit%MB}" -lt "$volume" ] || fail "the limit is $limit"
+  ipfs config Datastore.StorageMax 7GB
+  "$work/kubo-storage.sh"
+  [ "$(ipfs config Datastore.StorageMax)" = 7GB ] || fail "the limit of the operator was replaced"
+  unset IPFS_PATH
+else
+  note "ipfs is not on the PATH, storage limit not checked"
+fi
+
 say "running the pods"
 on_new_machine kubernetes-inside.sh "$work/manifests.json"
 say "ok"

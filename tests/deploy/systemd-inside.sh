@@ -15,6 +15,11 @@ systemctl status --no-pager pinfold | grep 'Status: "ready; web page, REST and g
 echo kept > /tmp/file
 cid=$(ctl add --wait --wait-timeout 60s -Q /tmp/file)
 
+# Background work has a lower priority than Raft, and can see how busy the processors are.
+connector=$(pgrep -u pinfold -x ipfs-connector)
+[ "$(ps -o nice= -p "$connector")" -gt 0 ]
+grep -q '^cpu ' "/proc/$connector/root/proc/stat"
+
 # The journal has the lines of all services, with their names and priorities.
 in_journal() { journalctl -u pinfold -t "$1" -p "$2..$2" -o cat | grep "$3"; }
 for service in ctl consensus-svc monitor-svc ipfs-connector api-gateway; do eventually in_journal $service info .; done

@@ -6,6 +6,7 @@ mod browser;
 mod bulk;
 mod command_line;
 mod configuration;
+mod content;
 mod daemon;
 mod docs;
 mod doctor;

@@ -18,5 +18,6 @@ pub mod rest;
 pub mod router;
 pub mod small_disk;
 pub mod sources;
+pub mod stored;
 pub mod terminal;
 pub mod video;

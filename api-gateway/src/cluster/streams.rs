@@ -7,6 +7,7 @@ use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::peerset::PeerInfo;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::connector::blocks_client::BlocksClient;
+use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
@@ -37,6 +38,10 @@ impl Streams<'_> {
 
     pub fn blocks(&self, peer: &PeerInfo) -> BlocksClient<Channel> {
         BlocksClient::new(self.connector(peer)).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub fn holdings(&self, peer: &PeerInfo) -> HoldingsClient<Channel> {
+        HoldingsClient::new(self.connector(peer)).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     fn own_consensus(&self) -> Channel {

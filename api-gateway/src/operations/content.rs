@@ -1,6 +1,6 @@
 //! Reads content from the IPFS nodes of the cluster.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -25,13 +25,16 @@ pub struct ClusterBlocks {
     cluster: Arc<Cluster>,
     /// The peer that had the previous blocks. It probably has the next ones too, so it is asked first.
     holder: Arc<Mutex<PeerId>>,
+    /// The first block that was read. All others lie below it.
+    root: Arc<OnceLock<Option<Cid>>>,
     memory: ReaderMemory,
 }
 
 impl BlockSource for ClusterBlocks {
     async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
         let first_peer = *self.holder.lock();
-        let mut found = fanout::read_blocks(&self.cluster, cids, first_peer).await?;
+        let root = *self.root.get_or_init(|| cids.first().copied());
+        let mut found = fanout::read_blocks(&self.cluster, cids, first_peer, root).await?;
         let mut blocks = Vec::new();
         while let Some(next) = found.next().await {
             match next {
@@ -61,9 +64,10 @@ impl Operations {
         user: &User,
         cids: Vec<Cid>,
         first_peer: Option<PeerId>,
+        root: Option<Cid>,
     ) -> Result<BoxStream<'static, Result<FoundBlock>>> {
         user.require(Permission::Read)?;
-        fanout::read_blocks(&self.cluster, cids, first_peer.unwrap_or(self.cluster.own)).await
+        fanout::read_blocks(&self.cluster, cids, first_peer.unwrap_or(self.cluster.own), root).await
     }
 
     /// Asks delegated routers who provides a CID outside of the cluster.
@@ -78,7 +82,7 @@ impl Operations {
     pub fn blocks(&self, user: &User, memory: ReaderMemory) -> Result<ClusterBlocks> {
         user.require(Permission::Read)?;
         let holder = Arc::new(Mutex::new(self.cluster.own));
-        Ok(ClusterBlocks { cluster: self.cluster.clone(), holder, memory })
+        Ok(ClusterBlocks { cluster: self.cluster.clone(), holder, root: Arc::default(), memory })
     }
 }
 

@@ -31,13 +31,18 @@ const COUNT_DEADLINE: Duration = Duration::from_secs(30);
 /// Interval between readiness checks while the peer starts.
 const STARTING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Maximum number of lost pins that a summary names.
+const MAX_LOST_CIDS: usize = 10;
+
 /// Groups of pins that [`Operations::summary`] counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
     /// Pins with fewer copies than their minimum.
     TooFewCopies,
-    /// Pins without a reachable copy.
+    /// Pins that no longer have a complete copy on an available peer.
     Lost,
+    /// Pins whose content has never arrived.
+    Unavailable,
 }
 
 impl Operations {
@@ -59,7 +64,7 @@ impl Operations {
     pub async fn summary(&self, user: &User) -> Result<api::SummaryReply> {
         user.require(Permission::Read)?;
         let (mut pins, mut monitor) = (self.cluster.pins(), self.cluster.monitor());
-        let counted = call("count copies", COUNT_DEADLINE, pins.replication(ReplicationCall::default()));
+        let counted = call("count copies", COUNT_DEADLINE, pins.replication(ReplicationCall { list: true }));
         let asked = call("read the health of the peers", READ_DEADLINE, monitor.verdicts(VerdictsCall {}));
         let peers = async {
             let verdicts = asked.await.map(|reply| reply.verdicts);
@@ -82,6 +87,7 @@ impl Operations {
         let cids = match shortage {
             Shortage::TooFewCopies => reply.under_replicated_cids,
             Shortage::Lost => reply.lost_cids,
+            Shortage::Unavailable => reply.unavailable_cids,
         };
         Ok(cids.into_iter().collect())
     }
@@ -192,6 +198,10 @@ fn summarize(
         under_replicated: counts.under_replicated,
         over_replicated: counts.over_replicated,
         lost: counts.lost,
+        unavailable: counts.unavailable,
+        damaged: counts.damaged,
+        copying: counts.copying,
+        lost_cids: counts.lost_cids.into_iter().take(MAX_LOST_CIDS).collect(),
         at_least: counts.partial,
         pins_error,
         peers: verdicts.into_iter().map(|verdict| peer_health(view, verdict, held)).collect(),

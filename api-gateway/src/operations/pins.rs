@@ -1,5 +1,7 @@
 //! Changes and reads the pinset.
 
+use std::time::Duration;
+
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use pinfold_common::channel::{call, explain_call};
@@ -17,6 +19,9 @@ use super::ipfs_path::{IpfsPath, parse};
 use super::{Operations, Permission};
 use crate::auth::User;
 use crate::cluster::{PEER_DEADLINE, READ_DEADLINE, RESOLVE_DEADLINE, pins_of};
+
+/// Maximum time that an update waits for the new content, so that the old pin is usually gone when it returns.
+const SUCCESSOR_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Selects a part of the pinset, which is listed in CID order.
 #[derive(Clone, Debug)]
@@ -64,9 +69,26 @@ impl Operations {
     }
 
     pub async fn unpin(&self, user: &User, cid: &Cid, request_key: Vec<u8>) -> Result<PinReply> {
+        self.unpin_after(user, cid, Vec::new(), request_key).await
+    }
+
+    /// Unpins `old` once the pin `new` has enough copies. If that takes more than a moment, this call returns, and the
+    /// leader unpins it later.
+    pub async fn unpin_when_replaced(&self, user: &User, old: &Cid, new: &Cid) -> Result<PinReply> {
+        let (is_complete, _) = self.wait(user, new, SUCCESSOR_DEADLINE).await?;
+        let is_pinned = self.cluster.get(new.to_bytes(), Consistency::Local).await?.pin.is_some();
+        if !is_pinned {
+            return Err(Error::rejected(format!("{new} has been unpinned in the meantime, so {old} stays pinned")));
+        }
+        let successor = if is_complete { Vec::new() } else { new.to_bytes() };
+        self.unpin_after(user, old, successor, Vec::new()).await
+    }
+
+    async fn unpin_after(&self, user: &User, cid: &Cid, successor: Vec<u8>, request_key: Vec<u8>) -> Result<PinReply> {
         user.require(Permission::Pin)?;
         let (request_key, requester) = (user.own_key(request_key), user.requester());
-        let unpinned = self.cluster.unpin(UnpinCall { cid: cid.to_bytes(), request_key, requester, object: 0 }).await;
+        let call = UnpinCall { cid: cid.to_bytes(), request_key, requester, object: 0, successor };
+        let unpinned = self.cluster.unpin(call).await;
         audit::record(user, "unpin", cid, &unpinned);
         unpinned
     }

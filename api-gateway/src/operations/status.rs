@@ -1,7 +1,9 @@
-//! Reads the status of pins on the peers' IPFS nodes, and retries failed pins.
+//! Reads the status of pins on the peers' IPFS nodes, retries failed pins, and verifies copies.
 
-use pinfold_common::{Cid, Result};
+use futures::stream::BoxStream;
+use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::api;
+use pinfold_proto::consensus::Consistency;
 
 use super::{Operations, Permission, audit};
 use crate::auth::User;
@@ -24,6 +26,14 @@ impl Operations {
         let recovered = fanout::recover_one(&self.cluster, cid, scope).await;
         audit::record(user, "recover", cid, &recovered);
         recovered
+    }
+
+    /// Hashes every block of a pin on every holder, and fetches those that are missing or damaged.
+    pub async fn verify(&self, user: &User, cid: &Cid) -> Result<BoxStream<'static, api::VerifyReply>> {
+        user.require(Permission::Pin)?;
+        let pin = self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin.ok_or_else(Error::not_in_pinset)?;
+        audit::started(user, "verify", cid);
+        Ok(fanout::verify(&self.cluster, &pin))
     }
 
     /// Retries all failed attempts to pin or unpin content, and lists the pins concerned.

@@ -66,6 +66,8 @@ impl Pinset {
             timestamp: Timestamp::now(),
             revision: contents.index,
             owners: request.requester.into_iter().map(|requester| requester.user).collect(),
+            owner_options: Vec::new(),
+            stored: false,
         };
         contents.pins.insert(pin.cid.to_bytes(), pin.clone());
         (pin, contents.index)
@@ -102,7 +104,13 @@ impl Pins for Consensus {
         }
         let user_allocations = types::PinRequest::from(request.clone()).user_allocations;
         let (pin, index) = self.0.pin(request);
-        Ok(Response::new(consensus::PinReply { pin: Some(pin.into()), index, user_allocations, object: None }))
+        Ok(Response::new(consensus::PinReply {
+            departing: Vec::new(),
+            pin: Some(pin.into()),
+            index,
+            user_allocations,
+            object: None,
+        }))
     }
 
     async fn pin_many(&self, _: Request<consensus::PinManyCall>) -> Answer<consensus::PinManyReply> {
@@ -458,6 +466,10 @@ pub static FILE: LazyLock<StoredFile> = LazyLock::new(|| {
 #[tonic::async_trait]
 impl Blocks for Connector {
     type GetStream = Stream<connector::BlockReply>;
+
+    async fn pinned(&self, _: Request<connector::PinnedCall>) -> Result<Response<connector::PinnedReply>, Status> {
+        Ok(Response::new(connector::PinnedReply {}))
+    }
 
     async fn put(&self, _: Request<Streaming<connector::PutBlocks>>) -> Answer<connector::PutBlocksReply> {
         Err(Status::unimplemented("not in these tests"))

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::keys::{IGNORED_SECTIONS, KEYS, Key, Kind, SECTION_ALIASES, SECTIONS, Use, environment_name};
+use super::repeated::{self, Repeated};
 use super::secrets::{displayed_url, is_secret};
 use super::tree::{ensure_object, find, insert};
 use crate::error::root_cause;
@@ -36,6 +37,7 @@ pub struct LoadedConfig {
     pub variables: BTreeMap<&'static str, String>,
     /// Settings that have no effect.
     pub ignored: Vec<Ignored>,
+    pub repeated: Vec<Repeated>,
     /// Settings that are invalid. Each message names the key.
     pub problems: Vec<Error>,
 }
@@ -53,7 +55,7 @@ pub struct Ignored {
 /// with U+FFFD.
 pub fn read(folder: &Path, environment: impl Iterator<Item = (OsString, OsString)>) -> Result<LoadedConfig> {
     let path = folder.join(FILE_NAME);
-    let text = std::fs::read_to_string(&path).map_err(|error| match error.kind() {
+    let mut text = std::fs::read_to_string(&path).map_err(|error| match error.kind() {
         // Use `Error::invalid` for problems that a restart cannot solve: supervisors then do not restart the service.
         std::io::ErrorKind::NotFound => Error::invalid(format!(
             "{}: file not found; create it with `ctl --config {} init`",
@@ -76,18 +78,25 @@ pub fn read(folder: &Path, environment: impl Iterator<Item = (OsString, OsString
     let source = variable.or_else(|| find(&tree, "source")?.as_str()).unwrap_or_default().to_owned();
     if !source.is_empty() {
         name = displayed_url(&source);
-        tree = parse(&name, &fetch(&source)?)?;
+        text = fetch(&source)?;
+        tree = parse(&name, &text)?;
         if find(&tree, "source").is_some() {
             return Err(Error::invalid(format!(
                 "{name}: source: a remote configuration must not have a source itself"
             )));
         }
     }
-    let mut config =
-        LoadedConfig { tree: Value::Object(Map::new()), variables: BTreeMap::new(), ignored: Vec::new(), problems };
+    let mut config = LoadedConfig {
+        tree: Value::Object(Map::new()),
+        variables: BTreeMap::new(),
+        ignored: Vec::new(),
+        repeated: Vec::new(),
+        problems,
+    };
     config.add_tree(&name, &tree);
     config.add_environment(environment);
     config.note_settings_without_effect();
+    config.note_repeated_keys(&name, &text);
     Ok(config)
 }
 
@@ -213,6 +222,16 @@ impl LoadedConfig {
 
     fn ignore(&mut self, name: impl Into<String>, why: impl Into<String>) {
         self.ignored.push(Ignored { name: name.into(), why: why.into() });
+    }
+
+    /// A repeated key is a problem only if a protection is lost. Otherwise, the peer starts with the last value.
+    fn note_repeated_keys(&mut self, name: &str, text: &str) {
+        self.repeated = repeated::keys(name, text, &self.tree);
+        for repeated in &self.repeated {
+            if let Some(key) = &repeated.dropped_protection {
+                self.problems.push(Error::invalid(format!("{repeated}, so {key} would be dropped; merge the two")));
+            }
+        }
     }
 
     fn note_settings_without_effect(&mut self) {

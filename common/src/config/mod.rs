@@ -8,6 +8,7 @@ mod check;
 mod ipfs_gateway;
 pub mod keys;
 mod load;
+mod repeated;
 mod secrets;
 mod shared;
 pub mod tree;
@@ -37,6 +38,7 @@ pub use certificates::PortCertificate;
 pub use check::problems;
 pub use ipfs_gateway::IpfsGateway;
 pub use load::{FILE_NAME, Ignored, closest_name, from_text};
+pub use repeated::Repeated;
 pub use secrets::{displayed_value, without_secrets};
 pub use shared::shared_setting;
 pub use write::{Overrides, write_new};
@@ -88,6 +90,7 @@ pub struct File {
     /// The log level from the command line or its environment variable.
     level: Option<String>,
     ignored: Vec<Ignored>,
+    repeated: Vec<Repeated>,
     /// The version of `secrets.json` when the configuration was loaded.
     secrets_version: Option<Version>,
     /// The keys that this program has read.
@@ -126,9 +129,18 @@ impl File {
         // Read this version before service.json. The cluster writes a new secret to service.json first, so if it does
         // that right now, `changes_for_restart` will find another version.
         let secrets_version = SecretFiles::new(&folder).version();
-        let load::LoadedConfig { tree, variables, ignored, problems } = load::read(&folder, std::env::vars_os())?;
-        let file =
-            File { folder, tree, variables, level: args.level(), ignored, secrets_version, used: Arc::default() };
+        let load::LoadedConfig { tree, variables, ignored, repeated, problems } =
+            load::read(&folder, std::env::vars_os())?;
+        let file = File {
+            folder,
+            tree,
+            variables,
+            level: args.level(),
+            ignored,
+            repeated,
+            secrets_version,
+            used: Arc::default(),
+        };
         Ok((file, problems))
     }
 
@@ -161,6 +173,7 @@ impl File {
             variables: BTreeMap::new(),
             level: None,
             ignored: Vec::new(),
+            repeated: Vec::new(),
             secrets_version: None,
             used: Arc::default(),
         }
@@ -171,12 +184,21 @@ impl File {
         &self.ignored
     }
 
+    /// Keys that appear twice in the same object.
+    pub fn repeated(&self) -> &[Repeated] {
+        &self.repeated
+    }
+
     /// Returns a warning that lists all settings without effect, or `None` if there are none. The caller must log the
     /// warning, because the configuration is loaded before logging starts.
     pub fn warning(&self) -> Option<String> {
         let names: Vec<&str> = self.ignored.iter().map(|ignored| ignored.name.as_str()).collect();
-        let names = (!names.is_empty()).then(|| names.join(", "))?;
-        Some(format!("these settings have no effect in Pinfold; `ctl config check` says why: {names}"))
+        let ignored = (!names.is_empty()).then(|| {
+            format!("these settings have no effect in Pinfold; `ctl config check` says why: {}", names.join(", "))
+        });
+        let repeated = self.repeated.iter().map(|repeated| format!("{repeated}; only the last one has an effect"));
+        let warnings: Vec<String> = repeated.chain(ignored).collect();
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
     /// Like [`try_with`](File::try_with), but panics if the value is invalid. For tests.

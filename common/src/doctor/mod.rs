@@ -4,6 +4,7 @@
 //! [`Doctor`] asks all services of all peers. The other modules turn the answers into findings.
 
 mod certificates;
+mod content;
 mod finding;
 mod ipfs;
 mod machine;
@@ -21,8 +22,9 @@ use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{NodeSettingsCall, NodeSettingsReply, NodeStatusCall};
 use pinfold_proto::consensus::peers_client::PeersClient;
+use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::state_client::StateClient;
-use pinfold_proto::consensus::{ListBackupsCall, StatusCall};
+use pinfold_proto::consensus::{ListBackupsCall, ReplicationCall, ReplicationReply, StatusCall};
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::monitor::{AlertsCall, VerdictsCall};
 use pinfold_proto::process::DescribeCall;
@@ -45,6 +47,8 @@ use peers::{Answer, AskedPeer, AskedService};
 const SERVICES: [ServiceKind; 3] = [ServiceKind::Consensus, ServiceKind::Monitor, ServiceKind::Connector];
 /// Timeout of each request.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+/// Timeout for counting copies, which reads all pins of unavailable peers.
+const COUNT_DEADLINE: Duration = Duration::from_secs(30);
 const GATEWAY_DEADLINE: Duration = Duration::from_secs(2);
 /// Number of requests that measure the round-trip time to a service. The fastest one counts, because a busy machine
 /// delays some requests.
@@ -101,7 +105,8 @@ impl Doctor {
         let targets = self.targets(&peerset)?;
         let asked = stream::iter(targets).map(|target| self.ask_peer(target)).buffered(PARALLEL);
         let (ids, others): (Vec<PeerId>, Vec<AskedPeer>) = asked.unzip().await;
-        let nodes = self.ipfs_nodes(&peerset).await;
+        let counting = async { if own.status.is_some() { self.copies().await } else { None } };
+        let (nodes, copies) = tokio::join!(self.ipfs_nodes(&peerset), counting);
 
         let is_silent = |peer: &AskedPeer| peer.services.iter().any(|asked| asked.answer.is_err());
         let silent = ids.iter().zip(&others).filter(|(_, peer)| is_silent(peer)).map(|(id, _)| id.to_bytes());
@@ -111,6 +116,7 @@ impl Doctor {
         };
         let mut findings = own::services(&own);
         findings.extend(own::alerts(&alerts, &reported));
+        findings.extend(copies.iter().flat_map(content::copies));
         let (election_timeout, uptime) = (election_timeout(&own), uptime(&own));
         let peers: Vec<AskedPeer> = std::iter::once(own.peer).chain(others).collect();
         findings.extend(peers::connections(&peers));
@@ -129,6 +135,7 @@ impl Doctor {
             findings.extend(machine::backups(&backups, interval, uptime, Timestamp::now().seconds));
         }
         findings.extend(certificates::certificates(&self.file));
+        findings.extend(self.file.repeated().iter().map(own::repeated_key));
         finding::sort(&mut findings);
         Ok(Report { findings, peers: peers.into_iter().map(|peer| peer.name).collect() })
     }
@@ -173,6 +180,13 @@ impl Doctor {
         let mut monitor = MonitorClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let answer = call("list alerts", ANSWER_DEADLINE, monitor.alerts(AlertsCall {})).await;
         answer.map(|reply| reply.alerts).unwrap_or_default()
+    }
+
+    /// Returns the pins with too few copies, or `None` if consensus-svc cannot count them.
+    async fn copies(&self) -> Option<ReplicationReply> {
+        let channel = self.own_channel(ServiceKind::Consensus).ok()?;
+        let mut pins = PinsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        call("count copies", COUNT_DEADLINE, pins.replication(ReplicationCall { list: true })).await.ok()
     }
 
     /// Returns the backups of this peer, newest first, or `None` if consensus-svc does not respond or has no cluster

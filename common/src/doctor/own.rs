@@ -9,6 +9,7 @@ use super::peers::AskedPeer;
 use crate::Code;
 use crate::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
 use crate::channel::DIFFERENT_SECRET;
+use crate::config::Repeated;
 use crate::config::announce_key;
 use crate::member::RemovedMarker;
 use crate::metric::PING;
@@ -166,4 +167,14 @@ fn explain(alert: &Alert) -> Finding {
         _ => (Severity::Failure, "A peer needs all four services.", "Run `ctl doctor` on that peer."),
     };
     Finding::new(severity, "alert", format!("{}.", alert.what), why, action)
+}
+
+pub fn repeated_key(repeated: &Repeated) -> Finding {
+    Finding::new(
+        Severity::Risk,
+        "repeated-key",
+        format!("In the configuration, {repeated}."),
+        "Only the last one has an effect, so the settings in the first one are ignored.",
+        "Merge the two, run `ctl config check`, and restart this peer.",
+    )
 }

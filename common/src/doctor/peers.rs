@@ -67,6 +67,15 @@ impl AskedPeer {
 pub fn connections(peers: &[AskedPeer]) -> Vec<Finding> {
     let others: Vec<&AskedPeer> = peers.iter().filter(|peer| !peer.is_own).collect();
     let mut findings: Vec<Finding> = secrets(&others).into_iter().collect();
+    let voters = || peers.iter().filter(|peer| peer.is_voter);
+    let running = voters().filter(|peer| peer.is_own || peer.consensus().is_some()).count();
+    // Removing a peer is a change like any other, so it needs a majority.
+    let if_gone = if voters().count() > 0 && 2 * running <= voters().count() {
+        "the remaining peers have no majority, so `ctl peers rm` cannot work: stop this peer, and run \
+         `consensus-svc state recover`"
+    } else {
+        "run `ctl peers rm`"
+    };
     for peer in others {
         let name = &peer.name;
         if peer.failed_with(Code::Unauthenticated).is_some() {
@@ -97,7 +106,7 @@ pub fn connections(peers: &[AskedPeer]) -> Vec<Finding> {
                 "To add this peer, start it with the option --bootstrap that `ctl daemon` prints on a member.",
             ));
         } else {
-            findings.extend(unreachable(peer));
+            findings.extend(unreachable(peer, if_gone));
         }
     }
     findings
@@ -132,7 +141,8 @@ fn secrets(others: &[&AskedPeer]) -> Option<Finding> {
     Some(Finding::new(Severity::Failure, "secret", what, why, action))
 }
 
-fn unreachable(peer: &AskedPeer) -> Option<Finding> {
+/// `if_gone` says what to do if the peer will not return.
+fn unreachable(peer: &AskedPeer, if_gone: &str) -> Option<Finding> {
     let name = &peer.name;
     let (asked, error) = peer.errors().next()?;
     if peer.answers().next().is_none() {
@@ -145,7 +155,7 @@ fn unreachable(peer: &AskedPeer) -> Option<Finding> {
             "The copies on that peer are not available, and the cluster tolerates fewer failures.",
             format!(
                 "Check that {name} runs, that its address is correct (`ctl peers ls`), and that firewalls allow TCP ports {}. \
-                 If it is gone for good, run `ctl peers rm`.",
+                 If it is gone for good, {if_gone}.",
                 list(&ports)
             ),
         ));

@@ -7,6 +7,7 @@ use multiaddr::Multiaddr;
 use pinfold_proto::{api, types};
 
 use super::append_go_json;
+use super::owner_options::OwnerOptionsJson;
 use crate::ids::{cid_from_bytes, peer_from_bytes};
 use crate::pin::{PinMode, PinType};
 use crate::status::{TrackerStatus, reason_name};
@@ -157,6 +158,16 @@ impl PinWriter {
                 append_text(into, owner);
                 Ok(())
             })?;
+        }
+        if source == PinSource::Export && !pin.owner_options.is_empty() {
+            into.extend_from_slice(b",\"owner_options\":");
+            append_list(into, &pin.owner_options, |into, entry| {
+                serde_json::to_writer(into, &OwnerOptionsJson::new(entry)?)
+                    .map_err(|error| Error::internal(error.to_string()))
+            })?;
+        }
+        if source == PinSource::Export && pin.stored {
+            into.extend_from_slice(b",\"stored\":true");
         }
         into.extend_from_slice(b"}\n");
         Ok(())

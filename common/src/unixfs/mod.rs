@@ -70,6 +70,9 @@ pub struct Attributes {
     pub mtime: Option<Mtime>,
 }
 
+/// Maximum number of top-level entries in one upload. Each becomes a pin.
+pub const MAX_UPLOAD_ROOTS: usize = 100_000;
+
 pub const MAX_MODE: u32 = 0o7777;
 pub const MAX_NANOSECONDS: u32 = 999_999_999;
 

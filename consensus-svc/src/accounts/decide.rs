@@ -47,6 +47,20 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
     Ok(accounts)
 }
 
+/// Whether the accounts show the effect of a change that must not be repeated. Password hashes and token IDs are random,
+/// so they identify the request.
+pub fn has_taken_effect(accounts: &Accounts, change: &Change) -> bool {
+    match change {
+        Change::AddUser(new) => {
+            accounts.users.iter().any(|user| user.name == new.name && user.password_hash == new.password_hash)
+        }
+        Change::RemoveUser(name) => accounts.users.iter().all(|user| user.name != *name),
+        Change::AddToken(new) => accounts.tokens.iter().any(|token| token.id == new.id),
+        Change::RemoveToken(id) => accounts.tokens.iter().all(|token| token.id != *id),
+        Change::SetPassword(_) | Change::ResetAdmin(_) | Change::CreateSessionKey(_) | Change::EndSession(_) => false,
+    }
+}
+
 /// Checks the name of a new user. Only a few characters are allowed, because names appear in logs, in HTTP headers and
 /// on terminals.
 pub fn check_name(name: &str) -> Result<()> {

@@ -18,7 +18,7 @@ use rand::RngCore as _;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::cluster::{Cluster, FORWARD_DEADLINE, Origin, Route, with_size};
+use crate::cluster::{Cluster, Earlier, FORWARD_DEADLINE, Origin, Route, with_size};
 use crate::pinset::{Outcome, Refusal};
 
 pub use decide::check_name;
@@ -30,17 +30,29 @@ const MAX_ATTEMPTS: usize = 3;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Changes the users and tokens, and returns the log index of the change. A follower forwards the request to the
-/// leader.
+/// leader. The request is repeated if the leader changes.
 pub async fn change(cluster: &Cluster, request: ChangeAccountsCall, origin: Origin) -> Result<u64> {
     let change = request.change.clone().ok_or_else(|| Error::invalid("change: missing"))?;
-    match cluster.route(origin).await? {
-        Route::Local { term } => commit(cluster, term, &change).await,
-        Route::Remote(leader) => {
-            let mut client = cluster.forward_client(&leader)?;
-            let changed = client.change_accounts(with_size(request));
-            Ok(call("ask the leader to change the accounts", FORWARD_DEADLINE, changed).await?.revision)
+    let (change, request) = (&change, &request);
+    let attempt = |route, earlier| async move {
+        if earlier == Earlier::Unknown {
+            // Repeating a change that has taken effect would fail, for example with "there is no token".
+            cluster.wait_applied(cluster.read_index(Origin::Own).await?).await?;
+            let accounts = cluster.state.facts().accounts.clone();
+            if decide::has_taken_effect(&accounts, change) {
+                return Ok(accounts.revision);
+            }
         }
-    }
+        match route {
+            Route::Local { term } => commit(cluster, term, change).await,
+            Route::Remote(leader) => {
+                let mut client = cluster.forward_client(&leader)?;
+                let changed = client.change_accounts(with_size(request.clone()));
+                Ok(call("ask the leader to change the accounts", FORWARD_DEADLINE, changed).await?.revision)
+            }
+        }
+    };
+    cluster.at_leader(origin, attempt).await
 }
 
 async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {

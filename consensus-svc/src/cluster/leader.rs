@@ -87,6 +87,13 @@ pub enum Route {
     Remote(PeerId),
 }
 
+/// What the earlier attempts of a request have done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Earlier {
+    NoEffect,
+    Unknown,
+}
+
 impl Cluster {
     /// Finds the leader for a request. Requests of this peer's own services wait for an election. A forwarded request
     /// fails immediately if this peer does not lead.
@@ -108,6 +115,53 @@ impl Cluster {
             Leader::Other(peer) if origin == Origin::Own => Ok(Route::Remote(peer)),
             Leader::Other(_) | Leader::Nobody => Err(self.not_leading()),
         }
+    }
+
+    /// Runs `attempt` for the current leader. A request of this peer's own services is repeated if the leader changes or
+    /// does not answer, so `attempt` must be safe to repeat. Its second argument tells whether an earlier attempt may
+    /// have had an effect.
+    pub async fn at_leader<T, F>(&self, origin: Origin, mut attempt: impl FnMut(Route, Earlier) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let deadline = Instant::now() + self.config.wait_for_leader;
+        let (mut leadership, mut earlier) = (self.leadership.clone(), Earlier::NoEffect);
+        let error = loop {
+            leadership.mark_unchanged();
+            let route = match self.route(origin).await {
+                Ok(route) => route,
+                Err(error) => break error,
+            };
+            let leader = match &route {
+                Route::Local { .. } => None,
+                Route::Remote(leader) => Some(Leader::Other(*leader)),
+            };
+            let mut watched = leadership.clone();
+            let is_replaced = |now: &Leadership| leader.as_ref().is_some_and(|leader| now.leader != *leader);
+            let error = tokio::select! {
+                biased;
+                outcome = attempt(route, earlier) => match outcome {
+                    Ok(value) => return Ok(value),
+                    Err(error) => error,
+                },
+                true = async { watched.wait_for(is_replaced).await.is_ok() } => {
+                    Error::outcome_unknown("the leader changed before it answered")
+                }
+            };
+            if error.code == Code::OutcomeUnknown {
+                earlier = Earlier::Unknown;
+            }
+            let may_retry = matches!(error.code, Code::Unavailable | Code::UnknownMember | Code::OutcomeUnknown);
+            if origin == Origin::Forwarded || !may_retry {
+                return Err(error);
+            }
+            if Instant::now() >= deadline {
+                break error;
+            }
+            // Wait briefly, in case a new leader is being elected.
+            let _ = tokio::time::timeout(self.config.commit_retry_delay, leadership.changed()).await;
+        };
+        Err(if earlier == Earlier::Unknown { Error::outcome_unknown(error.message) } else { error })
     }
 
     /// Returns the current term if this peer leads.

@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::raft::Node;
 use crate::store::{self, State};
 
-pub use leader::{FORWARD_DEADLINE, Leader, Leadership, Origin, Route, track_leader};
+pub use leader::{Earlier, FORWARD_DEADLINE, Leader, Leadership, Origin, Route, track_leader};
 pub use whole_requests::{whole, with_size};
 
 /// This peer's view of its cluster.
@@ -68,5 +68,6 @@ impl Cluster {
 
 /// The error for a failed read of the local state.
 pub fn unreadable(error: store::Error) -> Error {
-    Error::internal(format!("read the pinset: {error}"))
+    let message = format!("read the pinset: {error}");
+    if matches!(error, store::Error::Slow(_)) { Error::unavailable(message) } else { Error::internal(message) }
 }

@@ -6,8 +6,8 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::types;
 use prost::Message as _;
 
+use super::draft::Draft;
 use super::job::Job;
-use super::rules::Draft;
 use crate::raft::ProposeError;
 
 /// Maximum number of attempts to pin or unpin one CID.

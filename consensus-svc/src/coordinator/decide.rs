@@ -16,7 +16,9 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Proposal, Retries, finish, settle};
-use super::rules::{self, Draft, RuleContext};
+use super::draft::Draft;
+use super::owners::Requests;
+use super::rules::{self, RuleContext};
 use super::{Job, Work, owners, propose};
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, unreadable};
@@ -305,6 +307,13 @@ fn propose_item(
         // be refused later.
         versions::check_members(&facts.settings, &facts.peers, versions::PIN_OBJECTS)?;
     }
+    let has_new_fields = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT);
+    let put = |mut draft: Draft| {
+        if has_new_fields.is_err() {
+            draft.without_new_fields();
+        }
+        Ok(Proposal::Put(Box::new(draft)))
+    };
     match &job.work {
         Work::Pin(requests) => {
             let request = &requests[offset];
@@ -315,6 +324,8 @@ fn propose_item(
             if let Some(object) = request.object.as_ref().filter(|object| object.replaced_id != 0) {
                 let cid = &object.replaced_cid;
                 let pin = rows.pin_of_object(object.replaced_id, cid, request.requester.as_ref())?;
+                let user = rows.objects.get(&object.replaced_id).map_or("", |object| object.user.as_str());
+                draft.predecessor = rules::predecessor(pin, user, &draft.pin.cid);
                 draft.replaced = Some(storage::Unpin {
                     cid: cid.clone(),
                     expected_revision: pin.revision,
@@ -322,21 +333,24 @@ fn propose_item(
                     object: object.replaced_id,
                 });
             }
-            Ok(Proposal::Put(Box::new(draft)))
+            put(draft)
         }
-        Work::Unpin { cid, requester, object } if *object != 0 => {
+        Work::Unpin { cid, requester, object, successor: _ } if *object != 0 => {
             let pin = rows.pin_of_object(*object, cid, requester.as_ref())?;
             Ok(Proposal::Unpin { cids: vec![cid.clone()], revision: pin.revision, object: *object })
         }
-        Work::Unpin { cid, requester, object: _ } => {
+        Work::Unpin { cid, requester, object: _, successor } => {
+            if !successor.is_empty() {
+                has_new_fields.clone()?;
+            }
             let existing_pin = rows.pins.get(cid).ok_or_else(Error::not_in_pinset)?;
             let cids = rules::unpin(existing_pin)?;
-            match owners::unpin(existing_pin, requester.as_ref())? {
-                owners::Unpin::Remove => Ok(Proposal::Unpin { cids, revision: existing_pin.revision, object: 0 }),
-                owners::Unpin::Keep(owners) => {
-                    Ok(Proposal::Put(Box::new(Draft::with_owners(existing_pin.clone(), owners))))
-                }
+            let mut requests = Requests::of(existing_pin);
+            requests.unpin(existing_pin, requester.as_ref(), successor)?;
+            if requests.is_empty() {
+                return Ok(Proposal::Unpin { cids, revision: existing_pin.revision, object: 0 });
             }
+            put(Draft::with_requests(existing_pin.clone(), &requests, &facts.peers))
         }
     }
 }

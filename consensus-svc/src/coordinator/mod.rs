@@ -13,6 +13,7 @@
 
 mod batch;
 mod decide;
+mod draft;
 mod forward;
 mod job;
 mod owners;
@@ -21,6 +22,10 @@ mod propose;
 mod queue;
 pub mod rules;
 mod upload;
+
+pub use draft::{Draft, is_everywhere};
+pub use owners::Requests;
+pub use upload::departing;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -58,7 +63,7 @@ pub(crate) enum Work {
     Pin(Vec<PinRequest>),
     /// Removes a pin. If others still need the pin, removes only one of its owners. If `object` is not 0, removes only
     /// the pin object with this ID.
-    Unpin { cid: Vec<u8>, requester: Option<types::Requester>, object: i64 },
+    Unpin { cid: Vec<u8>, requester: Option<types::Requester>, object: i64, successor: Vec<u8> },
 }
 
 impl Work {
@@ -175,7 +180,7 @@ impl Coordinator {
             let cause = Cause::current_span();
             for request in &mut accepted {
                 request.cause = cause;
-                upload::keep_holders(&self.cluster, request).await;
+                upload::adapt_to_older_members(&self.cluster, request).await;
             }
         }
         let mut answer = self.submit(Work::Pin(accepted), key, origin, size_bytes).await?;
@@ -189,14 +194,15 @@ impl Coordinator {
     /// need the pin, returns its new version.
     pub async fn unpin(&self, call: consensus::UnpinCall, origin: Origin) -> Result<(types::Pin, u64)> {
         self.check_writable()?;
-        let consensus::UnpinCall { cid, request_key, requester, object } = call;
+        let consensus::UnpinCall { cid, request_key, requester, object, successor } = call;
+        pinfold_common::ids::optional_cid(&successor)?;
         // If the first attempt has already removed the pin object, a retry does not know its CID.
         let may_lack_cid = object != 0 && !request_key.is_empty();
         if !(cid.is_empty() && may_lack_cid) {
             pinfold_common::ids::cid_from_bytes(&cid)?;
         }
         let size_bytes = cid.len();
-        let work = Work::Unpin { requester: check_requester(requester)?, cid, object };
+        let work = Work::Unpin { requester: check_requester(requester)?, cid, object, successor };
         let answer = self.submit(work, request_key, origin, size_bytes).await?;
         single(answer)
     }

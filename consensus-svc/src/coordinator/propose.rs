@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::Work;
 use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Proposal, settle};
-use super::rules::Draft;
+use super::draft::Draft;
 use crate::cluster::Cluster;
 use crate::pinset::{ItemOutcome, Outcome, Stale};
 use crate::raft::ProposeError;
@@ -94,6 +94,7 @@ fn log_entries(open: &[OpenJob], proposals: Vec<(Item, Proposal)>) -> (Vec<Puts>
                     cause,
                     object: draft.object.clone().map(Box::new),
                     replaced: draft.replaced.clone().map(Box::new),
+                    predecessor: draft.predecessor.clone().map(Box::new),
                 };
                 let size_bytes = put.encoded_len();
                 if batches.last().is_none_or(|batch| batch.size_bytes + size_bytes > MAX_ENTRY_BYTES) {
@@ -189,7 +190,7 @@ async fn settle_unpins(
     for (item, outcome) in items.into_iter().zip(outcomes) {
         let Some(item) = item else { continue };
         let cid_of_object = match &open[item.job].job.work {
-            Work::Unpin { cid, object, requester: _ } if *object != 0 => Some(cid.clone()),
+            Work::Unpin { cid, object, .. } if *object != 0 => Some(cid.clone()),
             Work::Unpin { .. } | Work::Pin(_) => None,
         };
         match outcome {

@@ -7,12 +7,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use pinfold_common::factors::Factors;
+use pinfold_common::ids::peers_to_bytes;
 use pinfold_common::pin::{PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
-use pinfold_proto::{monitor, storage, types};
+use pinfold_proto::types::{self, OwnerOptions};
 
-use super::owners;
+use super::draft::{Draft, Holders, is_everywhere};
+use super::owners::{self, Requests};
 use crate::pinset::PeerTable;
 
 /// The context of a decision.
@@ -21,103 +23,6 @@ pub struct RuleContext<'a> {
     pub defaults: Factors,
     pub now: Timestamp,
     pub peers: &'a PeerTable,
-}
-
-/// A pin that is about to be proposed.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Draft {
-    /// The new pin. If `allocate` is set, its allocations are still missing. Its timestamp includes nanoseconds, as in
-    /// the replies of IPFS Cluster, but only whole seconds are stored.
-    pub pin: types::Pin,
-    pub existing: Option<Arc<types::Pin>>,
-    /// The request to the allocator, if the pin needs one.
-    pub allocate: Option<monitor::Item>,
-    /// The pin object to add. It does not have an ID yet.
-    pub object: Option<types::PinObject>,
-    /// The removal of the pin object that the new one replaces.
-    pub replaced: Option<storage::Unpin>,
-    /// Peers that hold the existing pin.
-    holders: Vec<Vec<u8>>,
-}
-
-impl Draft {
-    /// The revision that the existing pin must have when the new one is applied. 0: the CID must not be pinned yet.
-    pub fn expected_revision(&self) -> u64 {
-        self.existing.as_ref().map_or(0, |pin| pin.revision)
-    }
-
-    fn new(pin: types::Pin, existing: Option<Arc<types::Pin>>, peers: &PeerTable) -> Draft {
-        let holders = match &existing {
-            None => Vec::new(),
-            Some(existing) if is_everywhere(existing) => peers.members().map(|row| row.peer_id.clone()).collect(),
-            Some(existing) => existing.allocations.clone(),
-        };
-        Draft { pin, existing, allocate: None, object: None, replaced: None, holders }
-    }
-
-    /// Changes only the owners of an existing pin. If only pin objects still need the pin, removes its expiry time,
-    /// because pin objects never expire.
-    pub fn with_owners(existing: Arc<types::Pin>, owners: Vec<String>) -> Draft {
-        let mut pin = types::Pin { owners, revision: 0, ..existing.as_ref().clone() };
-        if pin.owners.is_empty() && pin.objects > 0 {
-            pin.options.get_or_insert_default().expire_at_seconds = 0;
-        }
-        let existing = Some(existing);
-        Draft { pin, existing, allocate: None, object: None, replaced: None, holders: Vec::new() }
-    }
-
-    /// Sets the allocations. Peers that no longer hold the pin are added to its `leaving` list. They keep their copies
-    /// until the new holders have the content.
-    pub fn set_allocations(&mut self, allocations: Vec<Vec<u8>>) {
-        self.pin.allocations = allocations;
-        let Some(existing) = &self.existing else { return };
-        if is_everywhere(&self.pin) {
-            self.pin.leaving = Vec::new();
-            return;
-        }
-        let old = existing.leaving.iter().chain(&self.holders);
-        self.pin.leaving = old.filter(|peer| !self.pin.allocations.contains(peer)).cloned().collect();
-    }
-
-    /// Returns the existing pin if the new one differs only in its timestamp.
-    pub fn unchanged(&self) -> Option<&Arc<types::Pin>> {
-        let existing = self.existing.as_ref()?;
-        let mut same = self.pin.clone();
-        same.timestamp = existing.timestamp;
-        same.revision = existing.revision;
-        if same_peers(&same.allocations, &existing.allocations) {
-            same.allocations = existing.allocations.clone();
-        }
-        (same == **existing).then_some(existing)
-    }
-}
-
-fn same_peers(left: &[Vec<u8>], right: &[Vec<u8>]) -> bool {
-    left.len() == right.len() && left.iter().all(|peer| right.contains(peer))
-}
-
-fn options_of(pin: &types::Pin) -> &types::PinOptions {
-    static NONE: types::PinOptions = types::PinOptions {
-        replication_factor_min: 0,
-        replication_factor_max: 0,
-        name: String::new(),
-        shard_size_bytes: 0,
-        metadata: Vec::new(),
-        pin_update: Vec::new(),
-        expire_at_seconds: 0,
-        origins: Vec::new(),
-    };
-    pin.options.as_ref().unwrap_or(&NONE)
-}
-
-fn factors_of(options: &types::PinOptions) -> Factors {
-    Factors { min: options.replication_factor_min, max: options.replication_factor_max }
-}
-
-/// Whether all peers hold this pin.
-pub fn is_everywhere(pin: &types::Pin) -> bool {
-    let options = options_of(pin);
-    options.replication_factor_min == -1 && options.replication_factor_max == -1
 }
 
 /// Returns the CID of the pin from which the request copies its options (`pin_update`).
@@ -132,30 +37,54 @@ pub fn other_cids(request: &PinRequest) -> impl Iterator<Item = Vec<u8>> {
     source_of(request).into_iter().chain(replaced.filter(|cid| !cid.is_empty()))
 }
 
-/// Adds the options that the request keeps from the existing pin.
-fn with_kept_options<'a>(request: &'a PinRequest, existing: Option<&types::Pin>) -> Result<Cow<'a, PinRequest>> {
+/// Whether a request may change what other users have asked for. An upload only adds content, even if it comes from an
+/// administrator.
+fn may_override(request: &PinRequest) -> bool {
+    let is_upload = request.upload.is_some() || !request.allocations.is_empty();
+    owners::restricted_user(request.requester.as_ref()).is_none() && !is_upload && request.object.is_none()
+}
+
+/// Returns what a user has asked for, unless that has expired.
+fn earlier_request<'a>(requests: &'a Requests, user: &str, now: Timestamp) -> Option<&'a OwnerOptions> {
+    requests.of_user(user).filter(|own| own.expire_at_seconds == 0 || own.expire_at_seconds > now.seconds)
+}
+
+/// Adds the options that the request keeps from the existing pin. Mode, expiry and copies are kept from `own`, the
+/// earlier request of the same user, because a request must not depend on the pins of others.
+fn with_kept_options<'a>(
+    request: &'a PinRequest,
+    existing: Option<&types::Pin>,
+    own: Option<&OwnerOptions>,
+) -> Result<Cow<'a, PinRequest>> {
     let kept = request.kept;
     let Some(existing) = existing.filter(|_| kept != types::Kept::default()) else { return Ok(Cow::Borrowed(request)) };
-    let old = PinOptions::try_from(options_of(existing).clone())?;
+    let old = PinOptions::try_from(existing.options.clone().unwrap_or_default())?;
+    let whole = owners::as_request(existing, "");
+    let own = own.or(kept.inherit.then_some(&whole));
     let mut complete = request.clone();
-    if kept.max_depth {
-        complete.max_depth = existing.max_depth;
-    }
     let options = &mut complete.options;
-    if kept.replication_factor_min {
-        options.replication_factor_min = old.replication_factor_min;
+    if let Some(own) = own {
+        if kept.max_depth {
+            complete.max_depth = own.max_depth;
+        }
+        if kept.expire_at && own.expire_at_seconds != 0 {
+            options.expire_at = Timestamp::from_seconds(own.expire_at_seconds);
+        }
     }
-    if kept.replication_factor_max {
-        options.replication_factor_max = old.replication_factor_max;
+    // Administrators change the pin as a whole, so a factor that they leave out stays as it is.
+    if let Some(factors) = may_override(request).then_some(&whole).or(own) {
+        if kept.replication_factor_min {
+            options.replication_factor_min = factors.replication_factor_min;
+        }
+        if kept.replication_factor_max {
+            options.replication_factor_max = factors.replication_factor_max;
+        }
     }
     if kept.name {
         options.name = old.name;
     }
     if kept.shard_size_bytes {
         options.shard_size_bytes = old.shard_size_bytes;
-    }
-    if kept.expire_at {
-        options.expire_at = old.expire_at;
     }
     if kept.origins {
         options.origins = old.origins;
@@ -181,7 +110,10 @@ pub fn pin(
         check_depth(asked.kind, asked.max_depth)?;
         return update(asked, existing, source.ok_or_else(Error::not_in_pinset)?, context);
     }
-    let request = &*with_kept_options(asked, existing.as_deref())?;
+    let user = owners::name_of(asked.requester.as_ref());
+    let mut requests = existing.as_deref().map(Requests::of).unwrap_or_default();
+    let earlier = earlier_request(&requests, user, context.now).filter(|_| asked.object.is_none()).cloned();
+    let request = &*with_kept_options(asked, existing.as_deref(), earlier.as_ref())?;
     check_depth(request.kind, request.max_depth)?;
     let mut options = types::PinOptions::from(request.options.clone());
     options.pin_update = Vec::new();
@@ -189,59 +121,104 @@ pub fn pin(
     options.replication_factor_min = wanted.min;
     options.replication_factor_max = wanted.max;
     check_expiry(request, context.now)?;
-    let requester = request.requester.as_ref();
     let object = request.object.as_ref().map(|_| new_object(request, &options));
-    let existing_pin = existing.as_deref();
-    let objects = existing_pin.map_or(0, |pin| pin.objects);
-    let (options, owners, objects) = match object {
-        Some(_) => {
-            let options = owners::options_with_object(options, existing_pin);
-            (options, owners::after_object(existing_pin), objects + 1)
-        }
-        None => {
-            let options = owners::effective_options(options, existing_pin, requester);
-            (options, owners::after_pin(existing_pin, requester), objects)
-        }
-    };
-    let chosen = factors_of(&options);
-    let draft = types::Pin {
+    let mut pin = types::Pin {
         cid: request.cid.to_bytes(),
         r#type: request.kind.to_proto() as i32,
         max_depth: request.max_depth,
         options: Some(options),
-        allocations: Vec::new(),
-        leaving: Vec::new(),
-        reference: Vec::new(),
         timestamp: Some(context.now.into()),
-        revision: 0,
-        owners,
-        objects,
+        objects: existing.as_ref().map_or(0, |pin| pin.objects) + u64::from(object.is_some()),
+        ..types::Pin::default()
     };
-    check_repin(&draft, existing.as_deref())?;
-    check_type(&draft)?;
-
-    let mut draft = Draft::new(draft, existing, context.peers);
+    let own = owners::as_request(&pin, user);
+    // Users cannot make their own recursive pin direct, and administrators not that of anybody.
+    let depth_before = if may_override(request) && !request.kept.max_depth {
+        existing.as_ref().map(|pin| pin.max_depth)
+    } else {
+        earlier.map(|own| own.max_depth)
+    };
+    check_repin(&pin, existing.as_deref(), depth_before)?;
+    check_type(&pin)?;
+    if object.is_some() {
+        pin.options = pin.options.map(|asked| owners::options_with_object(asked, existing.as_deref()));
+        requests.add_object(own);
+    } else {
+        keep_labels_of_others(&mut pin, request, existing.as_deref(), &requests);
+        override_others(&mut requests, request, &own);
+        requests.set(own);
+    }
+    requests.apply_to(&mut pin);
+    pin.stored =
+        stays_stored(&pin, existing.as_deref()) || request.upload.as_ref().is_some_and(|upload| upload.complete);
+    let mut draft = Draft::new(pin, existing, context.peers);
     draft.object = object;
-    if chosen.min == -1 || request.kind == PinType::Meta {
+    draft.receivers = receivers(request, context.peers)?;
+    if is_everywhere(&draft.pin) || request.kind == PinType::Meta {
         draft.set_allocations(Vec::new());
-        return Ok(draft);
+    } else if request.allocations.is_empty() && draft.receivers.is_empty() {
+        draft.ask_allocator(peers_to_bytes(&request.user_allocations), context.peers);
+    } else {
+        let may_move = !request.user_allocations.is_empty() && !requests.has_others(user);
+        let preset =
+            if request.allocations.is_empty() { draft.receivers.clone() } else { peers_to_bytes(&request.allocations) };
+        draft.use_preset(preset, if may_move { Holders::Move } else { Holders::Stay }, context.peers);
     }
-    let preset: Vec<Vec<u8>> = request.allocations.iter().map(|peer| peer.to_bytes()).collect();
-    if !preset.is_empty() {
-        preset_allocations(&mut draft, preset, wanted, context.peers);
-        return Ok(draft);
-    }
-    draft.allocate = Some(monitor::Item {
-        cid: draft.pin.cid.clone(),
-        replication_factor_min: chosen.min,
-        replication_factor_max: chosen.max,
-        current: draft.existing.as_ref().map(|pin| pin.allocations.clone()).unwrap_or_default(),
-        priority: request.user_allocations.iter().map(|peer| peer.to_bytes()).collect(),
-        exclude: cannot_take(context.peers),
-        growth: monitor::item::Growth::ToMax as i32,
-        size_bytes: 0,
-    });
     Ok(draft)
+}
+
+/// Name, metadata and origins exist once for each pin. If others need the pin too, only administrators can change them.
+fn keep_labels_of_others(
+    pin: &mut types::Pin,
+    request: &PinRequest,
+    existing: Option<&types::Pin>,
+    requests: &Requests,
+) {
+    let user = owners::restricted_user(request.requester.as_ref());
+    if let Some(existing) = existing.filter(|_| user.is_some_and(|user| requests.has_others(user))) {
+        pin.options.clone_from(&existing.options);
+    }
+}
+
+/// Applies the options that an administrator has named to the requests of all users.
+fn override_others(requests: &mut Requests, request: &PinRequest, own: &OwnerOptions) {
+    if !may_override(request) {
+        return;
+    }
+    if !(request.kept.replication_factor_min && request.kept.replication_factor_max) {
+        requests.override_factors(own.replication_factor_min, own.replication_factor_max);
+    }
+    if !request.kept.expire_at {
+        requests.override_expiry(own.expire_at_seconds);
+    }
+}
+
+/// Whether the cluster has had everything that the new pin needs. A direct pin had only the root block.
+fn stays_stored(new: &types::Pin, existing: Option<&types::Pin>) -> bool {
+    existing.is_some_and(|old| {
+        old.stored && (old.max_depth == new.max_depth || PinMode::of_depth(new.max_depth) == PinMode::Direct)
+    })
+}
+
+/// Returns the members that have received the blocks of an upload. Fails if all receivers have left the cluster.
+fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<Vec<u8>>> {
+    // A gateway with an older release names them only in `allocations`.
+    let named =
+        request.upload.as_ref().map_or_else(|| peers_to_bytes(&request.allocations), |upload| upload.receivers.clone());
+    let members: Vec<Vec<u8>> = named.into_iter().filter(|peer| peers.member(peer).is_some()).collect();
+    if members.is_empty() && request.upload.is_some() {
+        return Err(Error::unavailable("the peers that received the upload have left the cluster; upload it again"));
+    }
+    Ok(members)
+}
+
+/// Returns the new version of a pin whose object `user` replaces with one for the CID `successor`. It keeps the old
+/// content until the new one is complete. `None` if the pin needs no change.
+pub fn predecessor(existing: &types::Pin, user: &str, successor: &[u8]) -> Option<types::Pin> {
+    let (mut pin, mut requests) = (existing.clone(), Requests::of(existing));
+    requests.keep_for_successor(user, successor);
+    requests.apply_to(&mut pin);
+    (existing.cid != successor && pin != *existing).then_some(pin)
 }
 
 /// Returns the pin object that a request adds.
@@ -255,34 +232,6 @@ fn new_object(request: &PinRequest, options: &types::PinOptions) -> types::PinOb
         origins: options.origins.clone(),
         revision: 0,
     }
-}
-
-/// Uses allocations that were chosen earlier, for an upload or for the pin that the request copies. Leaves out peers
-/// that cannot take new pins. The allocator adds peers if too few remain, or if other users of the pin need more
-/// copies. `chosen_for` has the replication factors for which the peers were chosen.
-fn preset_allocations(draft: &mut Draft, preset: Vec<Vec<u8>>, chosen_for: Factors, peers: &PeerTable) {
-    let factors = factors_of(options_of(&draft.pin));
-    let count = preset.len();
-    let able: Vec<Vec<u8>> = preset.into_iter().filter(|peer| peers.can_take(peer)).collect();
-    let is_complete = able.len() == count && factors == chosen_for;
-    if !is_complete && able.len() < usize::try_from(factors.min).unwrap_or(0) {
-        draft.allocate = Some(monitor::Item {
-            cid: draft.pin.cid.clone(),
-            replication_factor_min: factors.min,
-            replication_factor_max: factors.max,
-            current: able.clone(),
-            priority: draft.holders.clone(),
-            exclude: cannot_take(peers),
-            growth: monitor::item::Growth::IfBelowMin as i32,
-            size_bytes: 0,
-        });
-    }
-    draft.set_allocations(able);
-}
-
-/// Returns the members that the allocator must not choose, because `apply` would reject them.
-fn cannot_take(peers: &PeerTable) -> Vec<Vec<u8>> {
-    peers.members().filter(|row| !peers.can_take(&row.peer_id)).map(|row| row.peer_id.clone()).collect()
 }
 
 /// Creates the pin for a request with `pin_update`: a copy of the existing pin `source` with a new CID. The request can
@@ -300,32 +249,41 @@ fn update(
         return Err(Error::rejected("this pin type cannot be updated"));
     }
     check_expiry(request, context.now)?;
-    let mut draft = source.clone();
-    draft.cid = request.cid.to_bytes();
-    draft.timestamp = Some(context.now.into());
-    draft.revision = 0;
-    draft.leaving = Vec::new();
-    draft.owners = owners::after_pin(existing.as_deref(), request.requester.as_ref());
-    draft.objects = existing.as_ref().map_or(0, |pin| pin.objects);
-    let options = draft.options.get_or_insert_default();
+    let user = owners::name_of(request.requester.as_ref());
+    // If several users share the source, copy what this user has asked for.
+    let copied = earlier_request(&Requests::of(source), user, context.now).cloned();
+    let mut own = OwnerOptions { successor: Vec::new(), ..copied.unwrap_or_else(|| owners::as_request(source, user)) };
+    if request.options.expire_at >= context.now {
+        own.expire_at_seconds = request.options.expire_at.seconds;
+    }
+    let mut pin = types::Pin {
+        cid: request.cid.to_bytes(),
+        r#type: source.r#type,
+        max_depth: own.max_depth,
+        options: source.options.clone(),
+        reference: source.reference.clone(),
+        timestamp: Some(context.now.into()),
+        objects: existing.as_ref().map_or(0, |pin| pin.objects),
+        ..types::Pin::default()
+    };
+    let options = pin.options.get_or_insert_default();
     options.pin_update = source.cid.clone();
     if !request.options.name.is_empty() {
         options.name = request.options.name.clone();
     }
-    if request.options.expire_at >= context.now {
-        options.expire_at_seconds = request.options.expire_at.seconds;
-    }
-    let copied_factors = factors_of(options);
-    *options = owners::effective_options(options.clone(), existing.as_deref(), request.requester.as_ref());
-    let chosen = factors_of(options);
-    check_repin(&draft, existing.as_deref())?;
-    check_type(&draft)?;
-    let copied = std::mem::take(&mut draft.allocations);
-    let mut draft = Draft::new(draft, existing, context.peers);
-    if chosen.min == -1 {
+    let mut requests = existing.as_deref().map(Requests::of).unwrap_or_default();
+    check_repin(&pin, existing.as_deref(), earlier_request(&requests, user, context.now).map(|own| own.max_depth))?;
+    check_type(&pin)?;
+    keep_labels_of_others(&mut pin, request, existing.as_deref(), &requests);
+    requests.set(own);
+    requests.apply_to(&mut pin);
+    pin.stored = stays_stored(&pin, existing.as_deref());
+    let mut draft = Draft::new(pin, existing, context.peers);
+    if is_everywhere(&draft.pin) {
         draft.set_allocations(Vec::new());
     } else {
-        preset_allocations(&mut draft, copied, copied_factors, context.peers);
+        let holders = if requests.has_others(user) { Holders::Stay } else { Holders::Move };
+        draft.use_preset(source.allocations.clone(), holders, context.peers);
     }
     Ok(draft)
 }
@@ -337,7 +295,8 @@ fn check_expiry(request: &PinRequest, now: Timestamp) -> Result<()> {
     Ok(())
 }
 
-fn check_repin(new: &types::Pin, existing: Option<&types::Pin>) -> Result<()> {
+/// `depth_before` is the depth of the request that the new one replaces.
+fn check_repin(new: &types::Pin, existing: Option<&types::Pin>, depth_before: Option<i32>) -> Result<()> {
     let Some(existing) = existing else { return Ok(()) };
     let (new_type, old_type) = (PinType::from_proto(new.r#type), PinType::from_proto(existing.r#type));
     if new_type != old_type {
@@ -347,8 +306,8 @@ fn check_repin(new: &types::Pin, existing: Option<&types::Pin>) -> Result<()> {
             old_type.name()
         )));
     }
-    let (new_mode, old_mode) = (PinMode::of_depth(new.max_depth), PinMode::of_depth(existing.max_depth));
-    if old_mode == PinMode::Recursive && new_mode != PinMode::Recursive {
+    let new_mode = PinMode::of_depth(new.max_depth);
+    if depth_before.map(PinMode::of_depth) == Some(PinMode::Recursive) && new_mode != PinMode::Recursive {
         return Err(Error::rejected(format!(
             "cannot repin a CID which is already pinned in recursive mode (new pin is pinned as {}). Unpin it first.",
             new_mode.name()
@@ -390,419 +349,6 @@ pub fn unpin(existing: &types::Pin) -> Result<Vec<Vec<u8>>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::str::FromStr;
-
-    use pinfold_common::{Cid, PeerId};
-    use pinfold_proto::api;
-    use pinfold_proto::types::peer::State;
-
-    use super::*;
-
-    const A: &str = "bafkqabiaaebagba";
-    const B: &str = "bafkqabyaaebagbafa4";
-    const NOW: Timestamp = Timestamp { seconds: 1_790_000_000, nanos: 7 };
-    const DEFAULTS: Factors = Factors { min: -1, max: -1 };
-
-    fn cid(text: &str) -> Cid {
-        Cid::from_str(text).unwrap()
-    }
-
-    fn peer(number: u8) -> PeerId {
-        let key = [number; 32];
-        libp2p_key(&key)
-    }
-
-    /// Makes a peer ID from 32 arbitrary bytes.
-    fn libp2p_key(key: &[u8; 32]) -> PeerId {
-        let mut bytes = vec![0, 36, 8, 1, 18, 32];
-        bytes.extend_from_slice(key);
-        PeerId::from_bytes(&bytes).unwrap()
-    }
-
-    fn peers(states: &[State]) -> PeerTable {
-        let mut table = PeerTable::default();
-        for (number, state) in (1..).zip(states) {
-            let mut row =
-                types::Peer { peer_id: peer(number).to_bytes(), node_id: u64::from(number), ..types::Peer::default() };
-            row.set_state(*state);
-            table.rows.insert(row.node_id, row);
-        }
-        table
-    }
-
-    fn decide(request: &PinRequest, existing: Option<&types::Pin>, source: Option<&types::Pin>) -> Result<Draft> {
-        let table = peers(&[State::Healthy, State::Healthy, State::Away]);
-        let context = RuleContext { defaults: DEFAULTS, now: NOW, peers: &table };
-        pin(request, existing.cloned().map(Arc::new), source, context)
-    }
-
-    fn request(change: impl FnOnce(&mut PinRequest)) -> PinRequest {
-        let mut request = PinRequest::new(cid(A));
-        change(&mut request);
-        request
-    }
-
-    fn with_factors(min: i32, max: i32) -> PinRequest {
-        request(|request| {
-            request.options.replication_factor_min = min;
-            request.options.replication_factor_max = max;
-        })
-    }
-
-    fn stored(request: &PinRequest, allocations: &[PeerId]) -> types::Pin {
-        let mut pin = decide(request, None, None).unwrap().pin;
-        pin.allocations = allocations.iter().map(|peer| peer.to_bytes()).collect();
-        pin.revision = 11;
-        pin.timestamp = Some(types::Time { seconds: NOW.seconds - 100, nanos: 0 });
-        pin
-    }
-
-    fn message(result: Result<Draft>) -> String {
-        let error = result.unwrap_err();
-        assert_eq!(error.code.http(), 500, "{error}");
-        error.message
-    }
-
-    #[test]
-    fn wrong_factors_are_refused_with_the_messages_of_ipfs_cluster() {
-        for (min, max, text) in [
-            (3, 2, "cluster.replication_factor_min is larger than max"),
-            (3, -1, "cluster.replication_factor_min is larger than max"),
-            (-2, 2, "cluster.replication_factor_min is wrong"),
-            (-3, -2, "cluster.replication_factor_min is wrong"),
-            (-1, 2, "cluster.replication_factor_min and max must be -1 when one of them is"),
-            (0, 3, "cluster.replication_factor_min and max must be -1 when one of them is"),
-        ] {
-            assert_eq!(message(decide(&with_factors(min, max), None, None)), text, "{min} {max}");
-        }
-        assert_eq!(Factors::new(0, 0, Factors { min: 2, max: 3 }).unwrap(), Factors { min: 2, max: 3 });
-        let unset = Factors::new(0, 0, Factors { min: 0, max: 0 }).unwrap_err();
-        assert_eq!(unset.message, "cluster.replication_factor_min and max must be set");
-    }
-
-    #[test]
-    fn the_first_failing_check_determines_the_error() {
-        let direct_and_expired = request(|request| {
-            request.max_depth = 0;
-            request.options.expire_at = Timestamp::from_seconds(NOW.seconds - 1);
-        });
-        let there = stored(&request(|_| {}), &[]);
-        assert_eq!(message(decide(&direct_and_expired, Some(&there), None)), "pin.ExpireAt set before current time");
-        let both_wrong = request(|request| {
-            request.options.replication_factor_min = -2;
-            request.options.expire_at = Timestamp::from_seconds(NOW.seconds - 1);
-        });
-        assert_eq!(message(decide(&both_wrong, None, None)), "cluster.replication_factor_min is wrong");
-        let direct = request(|request| request.max_depth = 0);
-        assert_eq!(
-            message(decide(&direct, Some(&there), None)),
-            "cannot repin a CID which is already pinned in recursive mode (new pin is pinned as direct). Unpin it first."
-        );
-        let shard = request(|request| {
-            request.kind = PinType::Shard;
-            request.max_depth = 1;
-        });
-        assert_eq!(
-            message(decide(&shard, Some(&there), None)),
-            "cannot repin CID with different tracking method, clear state with pin rm to proceed. \
-             New: shard-pin. Was: pin"
-        );
-        let direct_there = stored(&direct, &[]);
-        assert!(decide(&request(|_| {}), Some(&direct_there), None).is_ok());
-        // An expiry time of 0 (the Unix epoch) means "never", as in IPFS Cluster.
-        assert!(decide(&request(|request| request.options.expire_at = Timestamp::from_seconds(0)), None, None).is_ok());
-    }
-
-    #[test]
-    fn new_pins_of_an_impossible_type_are_refused() {
-        for (kind, depth, text) in [
-            (PinType::Shard, 0, "must pin shards go depth 1"),
-            (PinType::ClusterDag, -1, "must pin roots directly"),
-            (PinType::ClusterDag, 0, "clusterDAG pins should reference a Meta pin"),
-            (PinType::Meta, -1, "metaPins should reference a ClusterDAG"),
-            (PinType::Bad, -1, "unrecognized pin type"),
-        ] {
-            let asked = request(|request| {
-                request.kind = kind;
-                request.max_depth = depth;
-            });
-            assert_eq!(message(decide(&asked, None, None)), text);
-        }
-    }
-
-    #[test]
-    fn only_pins_with_replication_factors_need_the_allocator() {
-        let everywhere = decide(&request(|request| request.allocations = vec![peer(1)]), None, None).unwrap();
-        assert_eq!((everywhere.allocate, everywhere.pin.allocations.len()), (None, 0));
-
-        let mut asked = with_factors(1, 2);
-        asked.user_allocations = vec![peer(2)];
-        let there = stored(&with_factors(1, 2), &[peer(1)]);
-        let item = decide(&asked, Some(&there), None).unwrap().allocate.unwrap();
-        assert_eq!(item.current, vec![peer(1).to_bytes()]);
-        assert_eq!(item.priority, vec![peer(2).to_bytes()]);
-        assert_eq!(item.exclude, vec![peer(3).to_bytes()], "the allocator must not choose a peer that is away");
-        assert_eq!(item.growth, monitor::item::Growth::ToMax as i32);
-    }
-
-    #[test]
-    fn the_allocations_of_an_upload_are_kept_except_for_peers_that_are_away() {
-        let mut asked = with_factors(2, 3);
-        asked.allocations = vec![peer(1)];
-        let draft = decide(&asked, None, None).unwrap();
-        assert_eq!((draft.pin.allocations, draft.allocate), (vec![peer(1).to_bytes()], None));
-        asked.allocations = vec![peer(1), peer(3)];
-        let draft = decide(&asked, None, None).unwrap();
-        assert_eq!(draft.allocate.unwrap().current, vec![peer(1).to_bytes()]);
-    }
-
-    /// An upload or a copied pin may have fewer peers than another user of the pin needs.
-    #[test]
-    fn uploads_and_updates_do_not_reduce_the_copies_of_other_users() {
-        let holders = [peer(1), peer(2)];
-        let there = types::Pin { owners: vec!["ann".to_owned()], ..stored(&with_factors(2, 2), &holders) };
-        let requester = Some(types::Requester { user: "bob".to_owned(), is_admin: false });
-        let added = PinRequest { allocations: vec![peer(2)], requester: requester.clone(), ..with_factors(1, 1) };
-        let from_b = request(|request| (request.options.pin_update, request.requester) = (Some(cid(B)), requester));
-        let source = types::Pin { cid: cid(B).to_bytes(), ..stored(&with_factors(1, 1), &[peer(2)]) };
-        for asked in [added, from_b] {
-            let item = decide(&asked, Some(&there), Some(&source)).unwrap().allocate.expect("one more peer is needed");
-            assert_eq!((item.replication_factor_min, item.current), (2, vec![peer(2).to_bytes()]));
-            assert_eq!(item.priority, holders.map(|peer| peer.to_bytes()), "they have the content");
-        }
-    }
-
-    /// Pinning again with the same options changes nothing, even if the allocations are in another order. Leaving out
-    /// an option counts as a change.
-    #[test]
-    fn an_identical_repin_is_recognised() {
-        let asked = request(|request| {
-            request.options.replication_factor_min = 1;
-            request.options.replication_factor_max = 2;
-            request.options.name = "name".into();
-            request.options.metadata = [("b".to_owned(), "1".to_owned()), ("a".to_owned(), "2".to_owned())].into();
-        });
-        let there = stored(&asked, &[peer(1), peer(2)]);
-        let mut draft = decide(&asked, Some(&there), None).unwrap();
-        draft.set_allocations(vec![peer(2).to_bytes(), peer(1).to_bytes()]);
-        assert!(draft.unchanged().is_some());
-        draft.set_allocations(vec![peer(2).to_bytes()]);
-        assert!(draft.unchanged().is_none(), "other allocations count as a change");
-        let mut nameless = decide(&with_factors(1, 2), Some(&there), None).unwrap();
-        nameless.set_allocations(there.allocations.clone());
-        assert!(nameless.unchanged().is_none());
-        assert_eq!(nameless.pin.options.unwrap().metadata, vec![], "options that the request omits are erased");
-    }
-
-    #[test]
-    fn a_request_can_change_only_the_options_it_names() {
-        let rich = request(|request| {
-            request.max_depth = 0;
-            request.options = PinOptions {
-                replication_factor_min: 1,
-                replication_factor_max: 2,
-                name: "name".into(),
-                metadata: [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())].into(),
-                expire_at: Timestamp::from_seconds(NOW.seconds + 100),
-                origins: vec!["/ip4/192.0.2.1/tcp/4001".parse().unwrap()],
-                ..PinOptions::default()
-            };
-        });
-        let there = stored(&rich, &[peer(1), peer(2)]);
-        let asked = |change: fn(&mut api::PinRequest)| {
-            let mut request = api::PinRequest { cid: cid(A).to_bytes(), ..api::PinRequest::default() };
-            change(&mut request);
-            PinRequest::try_from(request).unwrap()
-        };
-        let changed = |change| decide(&asked(change), Some(&there), None).unwrap().pin;
-        let expected = |change: fn(&mut types::PinOptions)| {
-            let mut options = there.options.clone().unwrap();
-            change(&mut options);
-            Some(options)
-        };
-
-        let mut nothing = decide(&asked(|_| {}), Some(&there), None).unwrap();
-        nothing.set_allocations(there.allocations.clone());
-        assert!(nothing.unchanged().is_some());
-        let more = changed(|request| request.replication_factor_max = Some(3));
-        assert_eq!((more.options, more.max_depth), (expected(|options| options.replication_factor_max = 3), 0));
-        let key = |value: &str| types::KeyValue { key: "b".into(), value: value.into() };
-        let another = changed(|request| {
-            request.metadata = vec![types::KeyValue { key: "b".into(), value: "3".into() }];
-        });
-        assert_eq!(another.options.unwrap().metadata[1], key("3"), "the other keys stay");
-        let cleared = changed(|request| {
-            (request.name, request.expire_at_seconds, request.clear_metadata) = (Some(String::new()), Some(0), true);
-            request.origins = Some(api::Origins::default());
-        });
-        let bare =
-            types::PinOptions { replication_factor_min: 1, replication_factor_max: 2, ..types::PinOptions::default() };
-        assert_eq!(cleared.options, Some(bare));
-
-        let new = decide(&asked(|_| {}), None, None).unwrap().pin;
-        assert_eq!((new.max_depth, new.options.unwrap().replication_factor_min), (-1, DEFAULTS.min));
-    }
-
-    #[test]
-    fn a_replaced_holder_keeps_its_copy_for_now() {
-        let there = stored(&with_factors(1, 2), &[peer(1), peer(3)]);
-        let mut draft = decide(&with_factors(1, 2), Some(&there), None).unwrap();
-        draft.set_allocations(vec![peer(1).to_bytes(), peer(2).to_bytes()]);
-        assert_eq!(draft.pin.leaving, vec![peer(3).to_bytes()]);
-        draft.set_allocations(vec![peer(1).to_bytes()]);
-        assert_eq!(draft.pin.leaving, vec![peer(3).to_bytes()]);
-        let there = stored(&with_factors(-1, -1), &[]);
-        let mut draft = decide(&with_factors(1, 1), Some(&there), None).unwrap();
-        draft.set_allocations(vec![peer(2).to_bytes()]);
-        assert_eq!(draft.pin.leaving, vec![peer(1).to_bytes(), peer(3).to_bytes()]);
-        let mut draft = decide(&with_factors(-1, -1), Some(&draft.pin), None).unwrap();
-        draft.set_allocations(Vec::new());
-        assert_eq!(draft.pin.leaving, Vec::<Vec<u8>>::new());
-    }
-
-    #[test]
-    fn an_update_copies_all_options_but_the_name_and_the_expiry() {
-        let mut asked = request(|request| {
-            request.options.pin_update = Some(cid(B));
-            request.options.replication_factor_min = 9;
-        });
-        assert_eq!(decide(&asked, None, None).unwrap_err(), Error::not_in_pinset());
-        let mut source = stored(&with_factors(1, 2), &[peer(1), peer(2)]);
-        source.cid = cid(B).to_bytes();
-        source.options.as_mut().unwrap().name = "old".into();
-        let draft = decide(&asked, None, Some(&source)).unwrap();
-        let options = draft.pin.options.clone().unwrap();
-        assert_eq!((options.name.as_str(), options.expire_at_seconds, options.replication_factor_min), ("old", 0, 1));
-        assert_eq!((options.pin_update, draft.pin.cid), (cid(B).to_bytes(), cid(A).to_bytes()));
-        assert_eq!((draft.pin.allocations, draft.allocate), (source.allocations.clone(), None));
-        asked.options.name = "new".into();
-        asked.options.expire_at = Timestamp::from_seconds(NOW.seconds + 5);
-        let options = decide(&asked, None, Some(&source)).unwrap().pin.options.unwrap();
-        assert_eq!((options.name.as_str(), options.expire_at_seconds), ("new", NOW.seconds + 5));
-        source.r#type = types::PinType::Shard as i32;
-        assert_eq!(message(decide(&asked, None, Some(&source))), "this pin type cannot be updated");
-    }
-
-    /// If the request sets no expiry time, the new pin gets that of its source. The Unix epoch counts as "not set".
-    #[test]
-    fn an_update_refuses_an_expiry_in_the_past() {
-        let mut source = stored(&with_factors(1, 2), &[peer(1)]);
-        source.cid = cid(B).to_bytes();
-        let later = NOW.seconds + 100;
-        source.options.as_mut().unwrap().expire_at_seconds = later;
-        let expiring = |at: Timestamp| {
-            let asked = request(|request| {
-                request.options.pin_update = Some(cid(B));
-                request.options.expire_at = at;
-            });
-            decide(&asked, None, Some(&source))
-        };
-        for past in [NOW.seconds - 1, NOW.seconds, 1] {
-            assert_eq!(message(expiring(Timestamp::from_seconds(past))), "pin.ExpireAt set before current time");
-        }
-        for unset in [Timestamp::default(), Timestamp::from_seconds(0)] {
-            assert_eq!(expiring(unset).unwrap().pin.options.unwrap().expire_at_seconds, later);
-        }
-    }
-
-    #[test]
-    fn depths_other_than_recursive_and_direct_are_refused() {
-        let mut source = stored(&with_factors(1, 2), &[peer(1)]);
-        source.cid = cid(B).to_bytes();
-        for depth in [1, 5, -2, i32::MAX, i32::MIN] {
-            for from in [None, Some(cid(B))] {
-                let asked = request(|request| {
-                    request.max_depth = depth;
-                    request.options.pin_update = from;
-                });
-                let error = decide(&asked, None, Some(&source)).unwrap_err();
-                assert_eq!(
-                    (error.code.http(), error.message),
-                    (400, format!("max_depth: {depth} is neither -1 nor 0"))
-                );
-            }
-        }
-        for depth in [-1, 0] {
-            assert_eq!(decide(&request(|request| request.max_depth = depth), None, None).unwrap().pin.max_depth, depth);
-        }
-    }
-
-    #[test]
-    fn a_pin_keeps_its_type_and_never_changes_from_recursive_to_direct() {
-        let (recursive, direct) = (request(|_| {}), request(|request| request.max_depth = 0));
-        let there = |asked: &PinRequest| stored(asked, &[]);
-        assert_eq!(decide(&recursive, Some(&there(&direct)), None).unwrap().pin.max_depth, -1);
-        assert_eq!(decide(&direct, Some(&there(&direct)), None).unwrap().pin.max_depth, 0);
-        let narrower = "cannot repin a CID which is already pinned in recursive mode (new pin is pinned as direct). Unpin it first.";
-        assert_eq!(message(decide(&direct, Some(&there(&recursive)), None)), narrower);
-
-        let from_b = request(|request| request.options.pin_update = Some(cid(B)));
-        let source = |asked: &PinRequest| types::Pin { cid: cid(B).to_bytes(), ..there(asked) };
-        assert_eq!(message(decide(&from_b, Some(&there(&recursive)), Some(&source(&direct)))), narrower);
-        assert_eq!(decide(&from_b, Some(&there(&direct)), Some(&source(&recursive))).unwrap().pin.max_depth, -1);
-
-        for kind in [types::PinType::Meta, types::PinType::ClusterDag, types::PinType::Shard] {
-            let other = types::Pin { r#type: kind as i32, ..there(&recursive) };
-            for asked in [&recursive, &from_b] {
-                let text = message(decide(asked, Some(&other), Some(&source(&recursive))));
-                assert!(text.starts_with("cannot repin CID with different tracking method, clear state"), "{text}");
-            }
-        }
-        let shard = request(|request| (request.kind, request.max_depth) = (PinType::Shard, 1));
-        let deep = request(|request| (request.kind, request.max_depth) = (PinType::Shard, 3));
-        let a_shard = there(&shard);
-        assert!(decide(&shard, Some(&a_shard), None).is_ok());
-        assert_eq!(message(decide(&deep, Some(&a_shard), None)), "must pin shards go depth 1");
-    }
-
-    /// When a user pins a CID again, the allocator adds copies up to the maximum. If an upload or an update has lost
-    /// one of its peers, the allocator adds copies only if the pin is below its minimum.
-    #[test]
-    fn only_a_users_pin_request_grows_to_its_maximum() {
-        let growth = |draft: Draft| draft.allocate.map(|item| (item.growth, item.current.len()));
-        let there = stored(&with_factors(1, 3), &[peer(1), peer(2)]);
-        let (to_max, if_below) = (monitor::item::Growth::ToMax as i32, monitor::item::Growth::IfBelowMin as i32);
-        assert_eq!(growth(decide(&with_factors(1, 3), None, None).unwrap()), Some((to_max, 0)));
-        assert_eq!(growth(decide(&with_factors(1, 3), Some(&there), None).unwrap()), Some((to_max, 2)));
-        let added = PinRequest { allocations: vec![peer(1), peer(3)], ..with_factors(2, 3) };
-        assert_eq!(growth(decide(&added, None, None).unwrap()), Some((if_below, 1)), "peer 3 is away");
-        let enough = PinRequest { allocations: vec![peer(1), peer(3)], ..with_factors(1, 3) };
-        assert_eq!(growth(decide(&enough, None, None).unwrap()), None);
-        let from_b = request(|request| request.options.pin_update = Some(cid(B)));
-        let source = types::Pin { cid: cid(B).to_bytes(), ..stored(&with_factors(2, 3), &[peer(1), peer(3)]) };
-        assert_eq!(growth(decide(&from_b, None, Some(&source)).unwrap()), Some((if_below, 1)));
-    }
-
-    #[test]
-    fn pinning_again_after_an_update_ignores_and_drops_the_source() {
-        let from_b = request(|request| request.options.pin_update = Some(cid(B)));
-        let source = types::Pin { cid: cid(B).to_bytes(), ..stored(&with_factors(1, 2), &[peer(1)]) };
-        let updated = decide(&from_b, None, Some(&source)).unwrap().pin;
-        assert_eq!(updated.options.as_ref().unwrap().pin_update, source.cid);
-        let there = types::Pin { revision: 12, ..updated };
-        for source in [Some(&source), None] {
-            let draft = decide(&with_factors(1, 2), Some(&there), source).unwrap();
-            assert!(draft.allocate.is_some() && draft.pin.options.unwrap().pin_update.is_empty());
-        }
-        let itself = request(|request| request.options.pin_update = Some(cid(A)));
-        assert!(decide(&itself, Some(&there), None).unwrap().pin.options.unwrap().pin_update.is_empty());
-    }
-
-    #[test]
-    fn unpinning_fails_with_the_messages_of_ipfs_cluster() {
-        let mut pin = stored(&request(|_| {}), &[]);
-        assert_eq!(unpin(&pin).unwrap(), vec![pin.cid.clone()]);
-        for (kind, text) in [
-            (types::PinType::Shard, "cannot unpin a shard directly. Unpin content root CID instead"),
-            (types::PinType::ClusterDag, "cannot unpin a Cluster DAG directly. Unpin content root CID instead"),
-            (types::PinType::Bad, "unrecognized pin type"),
-        ] {
-            pin.r#type = kind as i32;
-            assert_eq!(unpin(&pin).unwrap_err(), Error::rejected(text));
-        }
-        pin.r#type = types::PinType::Meta as i32;
-        pin.reference = cid(B).to_bytes();
-        assert_eq!(unpin(&pin).unwrap().len(), 2);
-    }
-}
+mod shared_tests;
+#[cfg(test)]
+mod tests;

@@ -1,30 +1,15 @@
-//! Chooses the peers that receive the blocks of an upload, and handles the pin request that follows the upload. If the
-//! content is already pinned, the peers that hold it keep the pin, so that the content does not move.
+//! Chooses the peers that receive the blocks of an upload, and handles the pin request that follows the upload.
 
-use std::time::Duration;
-
-use futures::future::join_all;
 use pinfold_common::channel::call;
 use pinfold_common::factors::Factors;
-use pinfold_common::ids::peers_from_bytes;
-use pinfold_common::pin::{PinMode, PinRequest};
-use pinfold_common::{Code, Error, PeerId, Result};
-use pinfold_proto::connector::holdings_reply::Answer;
+use pinfold_common::pin::PinRequest;
+use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::{AllocateCall, AllocateReply};
 use pinfold_proto::{monitor, types};
-use tokio::time::timeout;
 
 use crate::allocation::{Allocator, shortage};
-use crate::cluster::{Cluster, FORWARD_DEADLINE, Leader, Origin, Route, unreadable, with_size};
-use crate::holdings;
-
-/// Deadline for a holder to report whether it has the content.
-const HOLDER_DEADLINE: Duration = Duration::from_secs(2);
-
-/// Maximum number of leaders to ask, one after the other.
-const MAX_LEADERS: usize = 3;
-/// Maximum time to wait for a new leader if the current one does not answer.
-const NEXT_LEADER_DEADLINE: Duration = Duration::from_secs(1);
+use crate::cluster::{Cluster, FORWARD_DEADLINE, Origin, Route, with_size};
+use crate::pinset::versions;
 
 /// Chooses the peers that receive the blocks of an upload. A follower forwards the request to the leader.
 pub(super) async fn allocate(
@@ -33,23 +18,20 @@ pub(super) async fn allocate(
     request: AllocateCall,
     origin: Origin,
 ) -> Result<AllocateReply> {
-    let mut leadership = cluster.leadership.clone();
-    let mut attempts = 0;
-    while let Route::Remote(leader) = cluster.route(origin).await? {
-        let mut client = cluster.forward_client(&leader)?;
-        let allocated = client.allocate_for_add(with_size(request.clone()));
-        let answer = call("ask the leader to choose peers for an upload", FORWARD_DEADLINE, allocated).await;
-        let has_failed = |error: &Error| matches!(error.code, Code::Unavailable | Code::OutcomeUnknown);
-        if !answer.as_ref().is_err_and(has_failed) {
-            return answer;
+    let attempt = |route, _| {
+        let request = request.clone();
+        async move {
+            // The leader's own errors are final.
+            let Route::Remote(leader) = route else { return Ok(choose(cluster, allocator, request).await) };
+            let mut client = cluster.forward_client(&leader)?;
+            let allocated = client.allocate_for_add(with_size(request));
+            call("ask the leader to choose peers for an upload", FORWARD_DEADLINE, allocated).await.map(Ok)
         }
-        // The leader may be stopping. Ask the next one, because the request changes nothing.
-        attempts += 1;
-        let next = leadership.wait_for(|now| now.leader != Leader::Other(leader));
-        if attempts == MAX_LEADERS || timeout(NEXT_LEADER_DEADLINE, next).await.is_err() {
-            return answer;
-        }
-    }
+    };
+    cluster.at_leader(origin, attempt).await?
+}
+
+async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall) -> Result<AllocateReply> {
     let options = request.options.unwrap_or_default();
     let chosen = Factors::new(options.replication_factor_min, options.replication_factor_max, cluster.config.factors)?;
     let item = monitor::Item {
@@ -74,45 +56,30 @@ pub(super) async fn allocate(
     }
 }
 
-/// If the content is already pinned on enough peers, keeps it there instead of on the peers that received the upload.
-/// Does nothing if the user has chosen the peers.
-pub(super) async fn keep_holders(cluster: &Cluster, request: &mut PinRequest) {
-    if request.allocations.is_empty() || !request.user_allocations.is_empty() {
+/// Removes from a pin request what a leader with an older release would refuse.
+pub(super) async fn adapt_to_older_members(cluster: &Cluster, request: &mut PinRequest) {
+    let facts = cluster.state.facts();
+    let has_new_fields = request.upload.is_some() || request.kept.inherit;
+    if !has_new_fields || versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok() {
         return;
     }
-    match holders(cluster, request).await {
-        Ok(Some(holders)) => request.allocations = holders,
-        Ok(None) => {}
-        Err(error) => {
-            tracing::debug!(%error, cid = %request.cid, "cannot check whether uploaded content is already pinned")
-        }
+    (request.upload, request.kept.inherit) = (None, false);
+    // The peers were chosen before the root was known. An older leader would give an existing pin exactly these peers,
+    // however many copies it needs.
+    let is_pinned = matches!(cluster.state.get(&request.cid.to_bytes()).await, Ok(Some(_)));
+    if is_pinned && request.user_allocations.is_empty() {
+        request.allocations.clear();
     }
 }
 
-/// Returns the holders of the existing pin, if there are enough of them for the request.
-async fn holders(cluster: &Cluster, request: &PinRequest) -> Result<Option<Vec<PeerId>>> {
-    let index = cluster.read_index(Origin::Own).await?;
-    cluster.wait_applied(index).await?;
-    let pin = cluster.state.get(&request.cid.to_bytes()).await.map_err(unreadable)?;
-    // Ignore a direct pin, because its holders have only the root block.
-    let Some(pin) = pin.filter(|pin| PinMode::of_depth(pin.max_depth) == PinMode::Recursive) else { return Ok(None) };
-    let options = &request.options;
-    let wanted = Factors::new(options.replication_factor_min, options.replication_factor_max, cluster.config.factors)?;
-    let satisfies = |copies: usize| (wanted.min..=wanted.max).contains(&i32::try_from(copies).unwrap_or(i32::MAX));
-    if !satisfies(pin.allocations.len()) || !satisfies(confirmed_copies(cluster, &pin).await) {
-        return Ok(None);
+/// Returns the receivers of an upload that were being removed when `pin` was committed at `index`. Their removal may
+/// have passed its last check before the pin existed. Peers in the pin's allocations are safe, because `apply` allocates
+/// nothing to a peer that is being removed.
+pub async fn departing(cluster: &Cluster, mut receivers: Vec<Vec<u8>>, pin: &types::Pin, index: u64) -> Vec<Vec<u8>> {
+    receivers.retain(|peer| !pin.allocations.contains(peer));
+    if !receivers.is_empty() && cluster.wait_applied(index).await.is_ok() {
+        let facts = cluster.state.facts();
+        receivers.retain(|peer| facts.peers.member(peer).is_none_or(|row| row.removing));
     }
-    peers_from_bytes(&pin.allocations).map(Some)
-}
-
-/// Returns how many holders confirm that they have the content.
-async fn confirmed_copies(cluster: &Cluster, pin: &types::Pin) -> usize {
-    let facts = cluster.state.facts();
-    let asked = pin.allocations.iter().map(|peer| {
-        let about = [pin];
-        let peers = &facts.peers;
-        async move { timeout(HOLDER_DEADLINE, holdings::ask(cluster, peers, peer, &about)).await }
-    });
-    let answers = join_all(asked).await;
-    answers.iter().filter(|answer| matches!(answer, Ok(Ok(answers)) if answers[..] == [Answer::Held])).count()
+    receivers
 }

@@ -117,7 +117,8 @@ fn commands(expired: &[types::Pin]) -> Vec<Kind> {
     let (kept, removed): (Vec<&types::Pin>, Vec<&types::Pin>) = expired.iter().partition(|pin| pin.objects > 0);
     let puts = kept.into_iter().map(|pin| {
         let options = types::PinOptions { expire_at_seconds: 0, ..pin.options.clone().unwrap_or_default() };
-        let without_owners = types::Pin { owners: Vec::new(), options: Some(options), ..pin.clone() };
+        let mut without_owners = types::Pin { owners: Vec::new(), options: Some(options), ..pin.clone() };
+        without_owners.owner_options.retain(|entry| entry.for_objects);
         let put =
             storage::Put { pin: Some(without_owners), expected_revision: pin.revision, ..storage::Put::default() };
         (put.encoded_len(), put)

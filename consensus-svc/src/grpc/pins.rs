@@ -19,6 +19,7 @@ use super::{Services, pin_many_reply};
 use crate::changes;
 use crate::cluster::{Cluster, Origin, unreadable};
 use crate::coordinator::single;
+use crate::repin::counts::Group;
 use crate::store::Chunk;
 
 /// Number of pins in one read from the database.
@@ -80,17 +81,21 @@ impl Pins for Services {
 
     async fn replication(&self, request: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {
         let counted = self.repin.counted().await.map_err(unreadable)?;
-        let counts = counted.counts;
-        let listed = |cids: &Vec<Vec<u8>>| if request.get_ref().list { cids.clone() } else { Vec::new() };
+        let listed = |group: &Group| if request.get_ref().list { group.cids.clone() } else { Vec::new() };
         Ok(Response::new(ReplicationReply {
             pins: self.cluster.state.pin_count(),
-            under_replicated: counts.under_replicated,
-            over_replicated: counts.over_replicated,
-            lost: counts.lost,
-            partial: counts.is_partial,
-            index: counts.index,
+            under_replicated: counted.under_replicated.count,
+            over_replicated: counted.over_replicated,
+            lost: counted.lost.count,
+            unavailable: counted.unavailable.count,
+            damaged: counted.damaged.count,
+            copying: counted.copying,
+            partial: counted.is_partial,
+            index: counted.index,
             under_replicated_cids: listed(&counted.under_replicated),
             lost_cids: listed(&counted.lost),
+            unavailable_cids: listed(&counted.unavailable),
+            damaged_cids: listed(&counted.damaged),
         }))
     }
 }
@@ -99,10 +104,12 @@ impl Services {
     pub(super) async fn pin_one(&self, call: PinCall) -> Result<PinReply, Error> {
         let asked = call.request.ok_or_else(|| Error::invalid("request: missing"))?;
         let (user_allocations, wants_object) = (asked.user_allocations.clone(), asked.object.is_some());
+        let receivers = asked.upload.as_ref().map(|upload| upload.receivers.clone()).unwrap_or_default();
         let answer = self.coordinator.pin(vec![asked], call.request_key, Origin::Own).await?;
         let (pin, index) = single(answer)?;
         let object = if wants_object { Some(self.new_object(&pin, index).await?) } else { None };
-        Ok(PinReply { pin: Some(pin), index, user_allocations, object })
+        let departing = crate::coordinator::departing(&self.cluster, receivers, &pin, index).await;
+        Ok(PinReply { pin: Some(pin), index, user_allocations, object, departing })
     }
 
     /// Returns the pin object that was added by the same log entry as this version of the pin.

@@ -1,5 +1,6 @@
 //! Before a peer is removed, checks the pins that are replicated to all peers. For each such pin, a remaining peer
-//! must confirm that it has the content. Re-pinning ignores these pins, because they have no allocations.
+//! must have hashed its copy. Re-pinning ignores these pins, because they have no allocations. While re-pinning is
+//! disabled, the peer's other pins are checked in the same way.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use pinfold_proto::types;
 use super::Membership;
 use crate::changes;
 use crate::cluster::{Cluster, unreadable};
-use crate::holdings;
+use crate::holdings::{self, Proof};
 use crate::pinset::PeerTable;
 use crate::repin::plan::settle::outlives;
 use crate::repin::plan::{HolderState, factors};
@@ -33,6 +34,8 @@ pub(super) struct EverywhereCheck {
     /// The last CID that was checked.
     after: Vec<u8>,
     checked: u64,
+    /// The log index at which the check began. Copies count if they were hashed since then.
+    began_at: Option<u64>,
     /// The changes of all log entries up to this index have been checked. `None` before the check begins.
     index: Option<u64>,
     /// The last log entry whose changes are being checked, and when it was the newest one. It stays the same until all
@@ -124,9 +127,12 @@ impl EverywhereCheck {
         removed: &types::Peer,
         mut pins: Vec<types::Pin>,
     ) -> Result<()> {
-        pins.retain(|pin| factors(pin).is_none());
+        let names_peer =
+            |pin: &types::Pin| pin.allocations.iter().chain(&pin.leaving).any(|peer| *peer == removed.peer_id);
+        pins.retain(|pin| factors(pin).is_none() || names_peer(pin));
+        let began_at = *self.began_at.get_or_insert(membership.cluster.state.applied_index());
         for page in pins.chunks(PAGE) {
-            if let Err(error) = check_copies(membership, peers, removed, page).await {
+            if let Err(error) = check_copies(membership, peers, removed, page, began_at).await {
                 self.paused = Some((Instant::now() + PAUSE, error.clone()));
                 self.last = self.last.filter(|(_, since)| since.elapsed() < MAX_LAG);
                 return Err(error);
@@ -142,23 +148,27 @@ async fn check_copies(
     peers: &PeerTable,
     removed: &types::Peer,
     pins: &[types::Pin],
+    began_at: u64,
 ) -> Result<()> {
     let Membership { cluster, repin, .. } = membership;
     let holders = repin.holders(peers);
     let mut unconfirmed: Vec<&types::Pin> = pins.iter().collect();
     let stays = |peer: &&Vec<u8>| **peer != removed.peer_id && peers.member(peer).is_some_and(|row| !row.removing);
+    // The copies of a failed peer could not replace damaged ones, so there is no need to look for damage.
+    let has_copies = holders.state_of(&removed.peer_id).has_copies();
+    let proof = if has_copies { Proof::HashedSince(began_at) } else { Proof::Pinned };
     for peer in holders.live().filter(stays) {
         if unconfirmed.is_empty() {
             return Ok(());
         }
-        unconfirmed = without_confirmed(cluster, peers, peer, unconfirmed).await;
+        unconfirmed = without_confirmed(cluster, peers, peer, unconfirmed, proof).await?;
     }
     if unconfirmed.is_empty() {
         return Ok(());
     }
     let own = match holders.state_of(&removed.peer_id) {
         HolderState::Live | HolderState::IpfsDown | HolderState::Draining => {
-            holdings::ask(cluster, peers, &removed.peer_id, &unconfirmed).await.unwrap_or_default()
+            holdings::ask(cluster, peers, &removed.peer_id, &unconfirmed, Proof::Pinned).await.unwrap_or_default()
         }
         HolderState::Away | HolderState::Gone => Vec::new(),
     };
@@ -167,27 +177,33 @@ async fn check_copies(
     match lost {
         None => Ok(()),
         Some((pin, _)) => Err(Error::unavailable(format!(
-            "{} is pinned everywhere, but no remaining peer has confirmed that it has the content",
-            cid_from_bytes(&pin.cid)?
+            "{} is pinned {}, but no remaining peer has confirmed that it has the content",
+            cid_from_bytes(&pin.cid)?,
+            if factors(pin).is_none() { "everywhere" } else { "on this peer" }
         ))),
     }
 }
 
-/// Returns the pins for which `peer` does not confirm that it has the content.
+/// Returns the pins for which `peer` does not confirm that it has the content. Fails while the peer is hashing copies,
+/// so that no further peer starts to hash the same content.
 async fn without_confirmed<'a>(
     cluster: &Cluster,
     peers: &PeerTable,
     peer: &[u8],
     pins: Vec<&'a types::Pin>,
-) -> Vec<&'a types::Pin> {
-    match holdings::ask(cluster, peers, peer, &pins).await {
+    proof: Proof,
+) -> Result<Vec<&'a types::Pin>> {
+    match holdings::ask(cluster, peers, peer, &pins, proof).await {
+        Ok(copies) if copies.contains(&Answer::Verifying) => {
+            Err(Error::unavailable(format!("{} is verifying its copies of the peer's pins", peers.name(peer))))
+        }
         Ok(copies) => {
             let answered = pins.into_iter().zip(copies);
-            answered.filter(|(_, answer)| *answer != Answer::Held).map(|(pin, _)| pin).collect()
+            Ok(answered.filter(|(_, answer)| *answer != Answer::Held).map(|(pin, _)| pin).collect())
         }
         Err(error) => {
             tracing::debug!(%error, "cannot ask a peer which pins it holds");
-            pins
+            Ok(pins)
         }
     }
 }

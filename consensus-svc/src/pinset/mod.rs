@@ -155,6 +155,7 @@ pub fn cids_of(command: &storage::Command) -> Vec<&[u8]> {
         }
         Some(Kind::Reallocate(many)) => many.moves.iter().map(|change| change.cid.as_slice()).collect(),
         Some(Kind::SettleMany(many)) => many.settles.iter().map(|settle| settle.cid.as_slice()).collect(),
+        Some(Kind::MarkStored(many)) => many.pins.iter().map(|pin| pin.cid.as_slice()).collect(),
         Some(
             Kind::PeerJoin(_)
             | Kind::PeerAway(_)
@@ -191,6 +192,7 @@ pub fn keys_of(command: &storage::Command) -> BTreeSet<&[u8]> {
         Some(
             Kind::Reallocate(_)
             | Kind::SettleMany(_)
+            | Kind::MarkStored(_)
             | Kind::PeerJoin(_)
             | Kind::PeerAway(_)
             | Kind::PeerBack(_)
@@ -227,6 +229,7 @@ pub fn apply(view: &mut View, index: u64, command: &storage::Command) -> Result<
         }
         Kind::Reallocate(many) => apply_items(view, &entry, &many.moves, reallocate),
         Kind::SettleMany(many) => apply_items(view, &entry, &many.settles, settle),
+        Kind::MarkStored(many) => apply_items(view, &entry, &many.pins, mark_stored),
         Kind::PeerJoin(join) if versions::is_too_old(view, join) => Ok(Outcome::Refused(Refusal::TooOld)),
         Kind::PeerJoin(join) => peers::join(view, index, join),
         Kind::PeerAway(away) => Ok(peers::away(view, index, away)),
@@ -321,6 +324,9 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
         objects::add(view, entry, object.as_ref().clone());
     }
     if let Some(replaced) = &put.replaced {
+        if let Some(predecessor) = put.predecessor.as_deref().filter(|pin| pin.cid == replaced.cid) {
+            view.put(entry.index, predecessor.clone(), NO_CAUSE);
+        }
         objects::remove(view, entry, &replaced.cid, replaced.object);
     }
     Ok(ItemOutcome::Written(entry.index))
@@ -387,6 +393,17 @@ fn settle(view: &mut View, entry: &Entry, change: &storage::Settle) -> Result<It
     pin.leaving.retain(|peer| !change.drop.contains(peer));
     view.put(entry.index, pin, NO_CAUSE);
     Ok(ItemOutcome::Written(entry.index))
+}
+
+/// Unlike all other changes of a pin, this one keeps the revision. The mark does not concern any holder, and a decision
+/// that overwrites it does no harm, because the leader sets it again.
+fn mark_stored(view: &mut View, _: &Entry, change: &storage::Stored) -> Result<ItemOutcome, Halt> {
+    let Some(existing) = row(view, &change.cid).filter(|pin| pin.revision == change.expected_revision) else {
+        return Ok(ItemOutcome::Stale(Stale::Moved));
+    };
+    view.pins.insert(change.cid.clone(), Some(Arc::new(types::Pin { stored: true, ..existing.as_ref().clone() })));
+    view.dirty.pins.insert(change.cid.clone());
+    Ok(ItemOutcome::Written(existing.revision))
 }
 
 fn change_setting(view: &mut View, setting: &storage::Setting) -> Outcome {

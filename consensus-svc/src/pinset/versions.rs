@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use pinfold_common::ids::shorten;
 use pinfold_common::wire_version::minor;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{PeerJoin, RequireVersion};
 use pinfold_proto::{WIRE_VERSION, types};
@@ -30,9 +31,18 @@ pub const PIN_OBJECTS: u32 = 1;
 /// Minor version of the field `Accounts.ended_sessions`.
 const ENDED_SESSIONS: u32 = 1;
 
+/// Minor version of `MarkStored`, `Put.predecessor`, `Pin.stored` and `Pin.owner_options`.
+pub const CONTENT: u32 = 2;
+
+fn has_content_fields(put: &storage::Put) -> bool {
+    put.predecessor.is_some() || put.pin.as_ref().is_some_and(|pin| pin.stored || !pin.owner_options.is_empty())
+}
+
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
+        Kind::MarkStored(_) => CONTENT,
+        Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_content_fields) => CONTENT,
         Kind::PutObjects(_) | Kind::RemoveObjects(_) => PIN_OBJECTS,
         Kind::RequireVersion(require) => require.minor,
         Kind::SetAccounts(change) if change.accounts.as_ref().is_some_and(|new| !new.ended_sessions.is_empty()) => {

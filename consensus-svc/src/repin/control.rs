@@ -40,6 +40,8 @@ pub async fn status(repin: &Repin, request: RepinStatusCall, origin: Origin) -> 
     match repin.cluster.route(origin).await? {
         Route::Local { .. } => {
             let mut reply = local_status(repin);
+            // The scan sees only allocations, and not whether the copies are complete.
+            reply.lost = repin.latest_lost().max(reply.lost);
             if request.loads {
                 reply.loads = loads(repin).await?;
             }

@@ -1,9 +1,9 @@
 //! Detects failed peers and re-replicates their pins.
 //!
-//! The leader runs three loops. The first one reads the monitors' reports and marks failed peers as away. The second
+//! The leader runs four loops. The first one reads the monitors' reports and marks failed peers as away. The second
 //! one finds pins with too few copies and allocates them to other peers. The third one waits until the new holders have
-//! the content, and then allows the former holders to delete their copies. All decisions are pure functions in
-//! [`plan`].
+//! the content, and then allows the former holders to delete their copies. The fourth one counts the complete copies,
+//! and replaces holders that cannot complete theirs. All decisions are pure functions in [`plan`].
 //!
 //! Each loop compares the replicated state with the desired one, so a new leader continues where the last one stopped.
 //! Every command contains the expected revision of the pin, so two leaders cannot move the same pin twice. See
@@ -11,10 +11,11 @@
 
 mod balancing;
 pub mod control;
-mod counts;
+pub mod counts;
 mod monitors;
 mod moving;
 pub mod plan;
+mod replacing;
 mod scan;
 mod settling;
 mod status;
@@ -34,7 +35,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
-use self::counts::Counted;
+use self::counts::Counter;
 use self::plan::Holders;
 use self::plan::away::{Assessment, AwayDetector, Observations, Rules};
 use self::plan::budget;
@@ -48,6 +49,8 @@ use crate::raft::ProposeError;
 
 /// Interval between checks for failed members.
 const DETECTION_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a peer that does not lead counts the copies for its metrics.
+const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The state of re-pinning on this peer, which its loops and `control` share.
 pub struct Repin {
@@ -57,9 +60,9 @@ pub struct Repin {
     status: parking_lot::Mutex<Status>,
     /// Mean size of a pin, as last reported by the local monitor. 0: unknown.
     mean_item_bytes: AtomicU64,
-    /// The last counts of pins with too few or too many copies, the time of these counts, and the states of the peers
-    /// at that time.
-    counted: tokio::sync::Mutex<Option<(tokio::time::Instant, Holders, Arc<Counted>)>>,
+    counter: tokio::sync::Mutex<Counter>,
+    /// Number of lost pins in the last count.
+    lost: AtomicU64,
 }
 
 impl Repin {
@@ -70,7 +73,8 @@ impl Repin {
             assessment: watch::Sender::new(Arc::default()),
             status: parking_lot::Mutex::default(),
             mean_item_bytes: AtomicU64::new(0),
-            counted: tokio::sync::Mutex::default(),
+            counter: tokio::sync::Mutex::default(),
+            lost: AtomicU64::new(0),
         }
     }
 
@@ -90,6 +94,10 @@ impl Repin {
     /// nodes are down.
     pub fn holders(&self, peers: &PeerTable) -> Holders {
         Holders::new(peers, &self.assessment().ipfs_down)
+    }
+
+    fn latest_lost(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed)
     }
 
     fn mean_item_bytes(&self) -> u64 {
@@ -142,9 +150,28 @@ impl Repin {
 /// Runs all loops until `shutdown`.
 pub async fn run(repin: Arc<Repin>, shutdown: Shutdown) {
     let work = async {
-        tokio::join!(detect_failures(&repin), moving::run(&repin), settling::run(&repin), repin.report_counts());
+        tokio::join!(detect_failures(&repin), moving::run(&repin), settling::run(&repin), watch_copies(&repin));
     };
     shutdown.race(work).await;
+}
+
+/// Counts the copies regularly, which updates the metrics. The leader also replaces holders that are stuck.
+async fn watch_copies(repin: &Repin) {
+    loop {
+        match (repin.counted().await, repin.cluster.leading_term()) {
+            (Ok(counted), Some(term)) => {
+                if let Err(error) = replacing::move_batch(repin, term, &counted).await {
+                    tracing::warn!(%error, "cannot move pins away from peers that cannot complete their copies");
+                }
+            }
+            (Ok(_), None) => {}
+            (Err(error), _) => tracing::warn!(%error, "cannot count the copies of pins"),
+        }
+        tokio::time::sleep(replacing::INTERVAL).await;
+        if repin.cluster.leading_term().is_none() {
+            tokio::time::sleep(METRICS_INTERVAL - replacing::INTERVAL).await;
+        }
+    }
 }
 
 async fn detect_failures(repin: &Repin) {

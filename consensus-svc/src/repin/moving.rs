@@ -123,8 +123,8 @@ impl Mover {
             }
             if !scan.is_surveying() {
                 let mut status = repin.status.lock();
-                status.under_replicated = scan.counts.under_replicated;
-                status.lost = scan.counts.lost;
+                status.under_replicated = scan.under_replicated;
+                status.lost = scan.lost;
                 status.report();
             }
             let pause_factor = match gate {

@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use pinfold_proto::types;
 
-use super::counts::Counts;
 use super::plan::Holders;
-use super::plan::moves::{Need, need};
+use super::plan::moves::{Need, is_lost, need};
 use super::walk::{PinWalk, Relation};
 use crate::store::{self, State};
 
@@ -46,7 +45,9 @@ pub(super) struct Scan {
     live_counts: BTreeSet<usize>,
     /// Whether there are pins that have enough copies but must leave a peer.
     vacates: bool,
-    pub counts: Counts,
+    /// Number of pins with too few allocations on available peers, and how many of them have none.
+    pub under_replicated: u64,
+    pub lost: u64,
     started: Instant,
     /// Duration of the survey, which shows how long it takes to read all pins. Later passes take longer, because they
     /// wait for the rate limit.
@@ -69,7 +70,8 @@ impl Scan {
             found: VecDeque::new(),
             live_counts: BTreeSet::new(),
             vacates: false,
-            counts: Counts::default(),
+            under_replicated: 0,
+            lost: 0,
             started: Instant::now(),
             cost: Duration::ZERO,
             ended: None,
@@ -122,7 +124,8 @@ impl Scan {
         let needed = need(&pin, &self.holders);
         match (self.pass, needed) {
             (Pass::Survey, Need::Refill { live }) => {
-                self.counts.add_allocated(&pin, &self.holders);
+                self.under_replicated += 1;
+                self.lost += u64::from(is_lost(&pin, &self.holders));
                 self.live_counts.insert(live);
             }
             (Pass::Survey, Need::Vacate) => self.vacates = true,

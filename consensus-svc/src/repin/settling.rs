@@ -18,7 +18,7 @@ use super::Repin;
 use super::plan::Holders;
 use super::plan::settle::{self, HolderChange};
 use super::walk::{PinWalk, Relation};
-use crate::holdings;
+use crate::holdings::{self, Proof};
 use crate::pinset::PeerTable;
 use crate::store;
 
@@ -121,7 +121,7 @@ impl Round<'_> {
                     for peer in pin.allocations.iter().filter(|peer| answer(peer) != Answer::Held) {
                         *self.unconfirmed.entry(peer.clone()).or_default() += 1;
                     }
-                    if !pin.allocations.iter().any(|peer| answer(peer) == Answer::Held) {
+                    if !pin.allocations.iter().any(|peer| matches!(answer(peer), Answer::Held | Answer::Verifying)) {
                         without_copy.push(pin);
                     }
                 }
@@ -189,7 +189,7 @@ impl Round<'_> {
         }
         let this = &*self;
         let asked = wanted.into_iter().map(|(peer, about)| async move {
-            (peer, holdings::ask(&this.repin.cluster, this.peers, peer, &about).await, about)
+            (peer, holdings::ask(&this.repin.cluster, this.peers, peer, &about, Proof::HashedSince(0)).await, about)
         });
         let answers = join_all(asked).await;
         let mut known = HashMap::new();

@@ -41,20 +41,32 @@ use crate::cli::{
     Backup, Cli, Command, Config, Debug, Global, Health, Ipfs, Log, Peers, PinCommand, Secret, State, Token, User,
 };
 use crate::client::{self, Client, Outcome};
+use crate::output::Stdout;
 use crate::output::{self, Style};
 
 /// Runs one command, prints its failure if there is one, and returns the exit code.
 pub async fn run(cli: Cli) -> u8 {
     let global = cli.global.clone();
     output::set_style(Style::of(global.format));
-    exit_code(&global, dispatch(cli).await).await
+    let stdout = stdout_of(&cli.command);
+    exit_code(&global, stdout, dispatch(cli).await).await
+}
+
+fn stdout_of(command: &Command) -> Stdout {
+    let has_content = match command {
+        Command::Cat { .. } => true,
+        Command::Export(arguments) => arguments.output.is_none(),
+        Command::State(State::Export(arguments)) => arguments.file.is_none(),
+        _ => false,
+    };
+    if has_content { Stdout::Content } else { Stdout::Results }
 }
 
 /// Returns the exit code for the result of a command. Prints the failure, if there is one.
-async fn exit_code(global: &Global, result: Outcome) -> u8 {
+async fn exit_code(global: &Global, stdout: Stdout, result: Outcome) -> u8 {
     match result {
         Ok(()) => 0,
-        Err(failure) => output::report(global.encoding(), &client::explain(global, failure).await),
+        Err(failure) => output::report(global.encoding(), stdout, &client::explain(global, failure).await),
     }
 }
 
@@ -112,6 +124,7 @@ async fn dispatch(cli: Cli) -> Outcome {
                 PinCommand::Update(update) => pin::update::run(&client, encoding, update).await,
                 PinCommand::Ls(ls) => pin::ls::run(&client, encoding, *ls).await,
                 PinCommand::Explain(explain) => pin::explain::run(&client, encoding, explain).await,
+                PinCommand::Verify { cid } => pin::verify::run(&client, encoding, cid.0).await,
             }
         }
         Command::Status(arguments) => status::run(&Client::connect(&global).await?, encoding, arguments).await,

@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use pinfold_common::Cid;
 use pinfold_common::status::TrackerStatus;
+use pinfold_common::status::explanation;
+use pinfold_proto::api::PeerStatus;
 use pinfold_proto::api::{GlobalPinInfo, StatusRequest};
 
 use crate::cli::Wait;
@@ -11,6 +13,9 @@ use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Maximum number of peers whose failures are explained.
+const MAX_EXPLAINED: usize = 5;
 
 /// The status to wait for.
 #[derive(Clone, Copy)]
@@ -59,18 +64,33 @@ pub async fn until(
             return Err(Failure::local("waiting for pin status", message));
         }
         if statuses.iter().any(failed) {
-            let word = match target {
-                Target::Pinned { .. } => "pinned",
-                Target::Unpinned => "unpinned",
-            };
-            let message = format!("error has occurred while attempting to reach status: {word}");
-            return Err(Failure::local("waiting for pin status", message));
+            let peers = info.peers.iter().filter(|peer| failed(&TrackerStatus::from_proto(peer.status)));
+            return Err(Failure::local("waiting for pin status", failure_text(cid, target, peers)));
         }
         if !wait.wait_timeout.is_zero() && started.elapsed() >= wait.wait_timeout {
             return Err(Failure::WaitTimedOut);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Says why the peers have failed.
+fn failure_text<'a>(cid: &Cid, target: Target, peers: impl Iterator<Item = &'a PeerStatus>) -> String {
+    let word = match target {
+        Target::Pinned { .. } => "pinned",
+        Target::Unpinned => "unpinned",
+    };
+    // Scripts for IPFS Cluster may look for its message.
+    let mut text = match output::is_original() {
+        true => format!("error has occurred while attempting to reach status: {word}"),
+        false => format!("{cid} is not {word} yet; see `ctl pin explain {cid}`"),
+    };
+    for peer in peers.take(MAX_EXPLAINED) {
+        let why = explanation(TrackerStatus::from_proto(peer.status), peer.reason(), peer.next_try.is_some());
+        let error = if peer.error.is_empty() { String::new() } else { format!(" ({})", peer.error) };
+        text += &format!("\n  {}", output::one_line(&format!("{}: {why}{error}", peer.peername)));
+    }
+    text
 }
 
 fn is_reached(statuses: &[TrackerStatus], target: Target, limit: i32) -> bool {

@@ -293,7 +293,8 @@ mod tests {
             caught_up: watch::channel(false).1,
             shutdown: Shutdown::new(),
         });
-        Tracker { store, queue, health, node, own: OWN.into(), unfinished_pins: UnfinishedPins::default() }
+        let (verifier, _) = crate::tracker::verifier::create(store.clone(), queue.clone(), node.clone());
+        Tracker { store, queue, verifier, health, node, own: OWN.into(), unfinished_pins: UnfinishedPins::default() }
     }
 
     #[tokio::test]

@@ -4,20 +4,23 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use pinfold_common::ids::optional_cid;
+use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_proto::connector::holdings_server::Holdings;
-use pinfold_proto::connector::{HoldingsCall, HoldingsReply, LacksCall, LacksReply, ProvidesCall, ProvidesReply};
+use pinfold_proto::connector::{
+    HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply, ProvidesCall, ProvidesReply,
+    VerifyCall,
+};
+use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
+use crate::tracker::holdings::PARALLEL;
 
 /// Maximum number of CIDs per message.
 const MAX_ITEMS: usize = 1000;
-/// Maximum number of concurrent requests to the IPFS node.
-const PARALLEL: usize = 16;
 /// Maximum number of replies that are buffered for a slow caller.
 const REPLIES: usize = 4;
 
@@ -42,6 +45,30 @@ impl Holdings for HoldingsService {
                     if replies.send(reply).await.is_err() || failed {
                         return;
                     }
+                }
+            };
+            shared.shutdown.race(work).await;
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn incomplete(&self, request: Request<IncompleteCall>) -> Result<Response<IncompleteReply>, Status> {
+        Ok(Response::new(self.0.tracker.incomplete(request.into_inner().min_index).await?))
+    }
+
+    type VerifyStream = ReceiverStream<Result<Verification, Status>>;
+
+    async fn verify(&self, request: Request<VerifyCall>) -> Result<Response<Self::VerifyStream>, Status> {
+        let VerifyCall { cid, min_index } = request.into_inner();
+        cid_from_bytes(&cid)?;
+        let shared = self.0.clone();
+        let (replies, stream) = mpsc::channel(REPLIES);
+        tokio::spawn(async move {
+            let work = async {
+                shared.tracker.wait_for_index(min_index).await;
+                tokio::select! {
+                    result = shared.tracker.verify(&cid, &replies) => drop(replies.send(result.map_err(Status::from)).await),
+                    () = replies.closed() => {}
                 }
             };
             shared.shutdown.race(work).await;
@@ -83,13 +110,6 @@ fn check_count(items: usize) -> Result<(), ConnectorError> {
 
 async fn answer(shared: &Shared, call: HoldingsCall) -> Result<HoldingsReply, ConnectorError> {
     check_count(call.items.len())?;
-    let cids: Vec<Vec<u8>> = call.items.iter().map(|item| item.cid.clone()).collect();
-    let items = shared.tracker.store.get(&cids).await?;
-    let asked = call.items.into_iter().map(|held| {
-        let (tracker, item) = (shared.tracker.clone(), items.get(&held.cid).cloned());
-        async move { tracker.holds(item.as_ref(), held.revision).await as i32 }
-    });
-    // Collect the futures first, so that the stream does not borrow `items`.
-    let asked: Vec<_> = asked.collect();
-    Ok(HoldingsReply { answers: stream::iter(asked).buffered(PARALLEL).collect().await })
+    let answers = shared.tracker.holdings(&call.items).await?;
+    Ok(HoldingsReply { answers: answers.into_iter().map(i32::from).collect() })
 }

@@ -18,17 +18,21 @@ use pinfold_proto::connector::node_server::NodeServer;
 use pinfold_proto::connector::tracker_server::TrackerServer;
 use tonic::service::Routes;
 
+use crate::collection::Collector;
 use crate::health::Health;
 use crate::informer::Trigger;
 use crate::node::IpfsNode;
 use crate::routers::Routers;
 use crate::tracker::Tracker;
+use crate::upload::Uploads;
 
 pub use followers::ChangedStatuses;
 
 /// State that all handlers share.
 pub struct Shared {
     pub tracker: Tracker,
+    pub uploads: Uploads,
+    pub collector: Collector,
     pub changed_statuses: ChangedStatuses,
     pub node: Arc<dyn IpfsNode>,
     pub health: Health,

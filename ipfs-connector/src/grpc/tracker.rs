@@ -284,7 +284,10 @@ async fn fail(replies: &Replies, error: ConnectorError) {
 }
 
 async fn collect(shared: &Shared, replies: &mpsc::Sender<Result<GcReply, Status>>) {
-    let mut events = shared.node.gc().ready_chunks(CHUNK);
+    let mut events = match shared.collector.collect().await {
+        Ok(events) => events.ready_chunks(CHUNK),
+        Err(error) => return drop(replies.send(Err(error.into())).await),
+    };
     while let Some(chunk) = events.next().await {
         let mut keys = Vec::with_capacity(chunk.len());
         let mut failure = None;

@@ -7,6 +7,7 @@ use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Metric;
 
+use super::refusal;
 use super::{DiskMetric, Informer};
 use crate::health::Health;
 use crate::node::{IpfsNode, RepoStat};
@@ -17,6 +18,9 @@ const STAT_DEADLINE: Duration = Duration::from_secs(10);
 const MAX_RESERVE_BYTES: u64 = 10 << 30;
 /// The same for the free space of the file system, which logs and growing databases need too.
 const MAX_DISK_RESERVE_BYTES: u64 = 2 << 30;
+
+/// The same for the free inodes of the file system.
+const MAX_RESERVE_INODES: u64 = 10_000;
 
 /// Returns the current metrics of an informer, or `None` if the measurement failed. The caller sets the peer and the
 /// TTL.
@@ -35,7 +39,11 @@ pub async fn metrics(informer: &Informer, node: &dyn IpfsNode, health: &Health, 
                     return None;
                 }
             };
-            Some(vec![disk(*kind, *watermark, stat, store.counts().of(TrackerStatus::Pinned))])
+            let why_full = match full_reason(*watermark, stat) {
+                Some(why) => Some(why),
+                None => refusal::current(node, health).await.map(|error| format!("its disk refuses blocks: {error}")),
+            };
+            Some(vec![disk(*kind, why_full, stat, store.counts().of(TrackerStatus::Pinned))])
         }
         Informer::PinQueue { bucket } => Some(vec![pin_queue(store.counts().of(TrackerStatus::PinQueued), *bucket)]),
         Informer::Tags(tags) => Some(
@@ -52,7 +60,7 @@ pub async fn metrics(informer: &Informer, node: &dyn IpfsNode, health: &Health, 
 
 /// Returns the disk metric. If the disk is full, the metric is marked as invalid and contains an explanation. Without
 /// the metric, the connector would seem to be down.
-fn disk(kind: DiskMetric, watermark: f64, stat: RepoStat, pinned_items: u64) -> Metric {
+fn disk(kind: DiskMetric, why_full: Option<String>, stat: RepoStat, pinned_items: u64) -> Metric {
     let free = stat.free_bytes();
     let measured = match kind {
         DiskMetric::Freespace => metric(FREESPACE.to_owned(), free.to_string(), signed(free)),
@@ -62,7 +70,6 @@ fn disk(kind: DiskMetric, watermark: f64, stat: RepoStat, pinned_items: u64) -> 
         DiskMetric::Freespace => free as f64,
         DiskMetric::Reposize => stat.size_bytes as f64,
     });
-    let why_full = full_reason(watermark, stat);
     metrics::gauge!("pinfold_connector_disk_full").set(if why_full.is_some() { 1.0 } else { 0.0 });
     let capacity_bytes = stat.size_bytes.saturating_add(free);
     Metric {
@@ -86,7 +93,12 @@ fn full_reason(watermark: f64, stat: RepoStat) -> Option<String> {
     }
     let disk = stat.disk?;
     let is_full = disk.free_bytes == 0 || disk.free_bytes < reserve(disk.size_bytes, MAX_DISK_RESERVE_BYTES);
-    is_full.then(|| format!("the file system has {} of {} bytes left", disk.free_bytes, disk.size_bytes))
+    if is_full {
+        return Some(format!("the file system has {} of {} bytes left", disk.free_bytes, disk.size_bytes));
+    }
+    let inodes = disk.inodes?;
+    let is_full = inodes.free == 0 || inodes.free < reserve(inodes.total, MAX_RESERVE_INODES);
+    is_full.then(|| format!("the file system has {} of {} inodes left", inodes.free, inodes.total))
 }
 
 fn pin_queue(queued: u64, bucket: u64) -> Metric {
@@ -120,11 +132,11 @@ mod tests {
     }
 
     fn beside(stat: RepoStat, free_bytes: u64, size_bytes: u64) -> RepoStat {
-        RepoStat { disk: Some(Disk { free_bytes, size_bytes }), ..stat }
+        RepoStat { disk: Some(Disk { free_bytes, size_bytes, inodes: None }), ..stat }
     }
 
     fn free_space(stat: RepoStat) -> Metric {
-        disk(DiskMetric::Freespace, 0.85, stat, 3)
+        disk(DiskMetric::Freespace, full_reason(0.85, stat), stat, 3)
     }
 
     /// All values are the same as in IPFS Cluster, except that the metric `numpin` has no weight there.
@@ -133,7 +145,7 @@ mod tests {
         let free = free_space(stat(30, 100));
         assert_eq!((free.name.as_str(), free.value.as_str(), free.weight, free.valid), ("freespace", "70", 70, true));
         assert_eq!((free.capacity_bytes, free.used_bytes, free.pinned_items), (100, 30, 3));
-        let used = disk(DiskMetric::Reposize, 0.85, stat(30, 100), 3);
+        let used = disk(DiskMetric::Reposize, full_reason(0.85, stat(30, 100)), stat(30, 100), 3);
         assert_eq!((used.name.as_str(), used.value.as_str(), used.weight), ("reposize", "30", -30));
         assert_eq!((used.used_bytes, used.pinned_items), (30, 3));
         let queue = pin_queue(250_000, 100_000);
@@ -158,11 +170,11 @@ mod tests {
         assert!(free_space(beside(stat(1, 1000 * GIB), 3 * GIB, 1000 * GIB)).valid);
         assert!(!free_space(beside(stat(1, 1000 * GIB), GIB, 1000 * GIB)).valid);
         // With a watermark of 1, only a completely full disk counts as full.
-        assert!(disk(DiskMetric::Freespace, 1.0, stat(99, 100), 0).valid);
+        assert!(disk(DiskMetric::Freespace, full_reason(1.0, stat(99, 100)), stat(99, 100), 0).valid);
         for over in [stat(100, 100), stat(101, 100), beside(stat(1, 100), 0, 100)] {
-            assert!(!disk(DiskMetric::Freespace, 1.0, over, 0).valid);
+            assert!(!disk(DiskMetric::Freespace, full_reason(1.0, over), over, 0).valid);
         }
         // The watermark also applies to `reposize`.
-        assert!(!disk(DiskMetric::Reposize, 0.85, stat(86, 100), 0).valid);
+        assert!(!disk(DiskMetric::Reposize, full_reason(0.85, stat(86, 100)), stat(86, 100), 0).valid);
     }
 }

@@ -3,6 +3,7 @@
 //! certain number of pins and uploads, and after a restart of monitor-svc.
 
 mod measure;
+mod refusal;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! The errors of an IPFS node. There is one variant for each case that callers treat differently.
 
+use std::io;
+
 use pinfold_common::unixfs::InvalidBlock;
 use pinfold_common::{Code, Error};
 use pinfold_proto::types::Reason;
@@ -22,6 +24,12 @@ pub enum NodeError {
     /// No source has a block.
     #[error("{0}")]
     NoProviders(String),
+    /// A source is overloaded, or limits the rate of requests. It may have the block.
+    #[error("{0}")]
+    Busy(String),
+    /// A block of a pinned DAG is missing or has the wrong content, and cannot be replaced.
+    #[error("{0}")]
+    Damaged(String),
     /// The disk is full, or the node's storage limit is reached.
     #[error("{0}")]
     DiskFull(String),
@@ -38,12 +46,19 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    /// Converts an error of the disk. `doing` begins the message.
+    pub fn of_disk(doing: &str, error: &io::Error) -> NodeError {
+        let text = format!("{doing}: {error}");
+        if is_full(error) { NodeError::DiskFull(text) } else { NodeError::Other(text) }
+    }
+
     /// Returns the machine-readable reason that is shown in a pin's status.
     pub fn reason(&self) -> Reason {
         match self {
             NodeError::Down(_) => Reason::NodeDown,
             NodeError::Timeout(_) => Reason::NodeTimeout,
-            NodeError::Stalled(_) => Reason::Stalled,
+            NodeError::Stalled(_) | NodeError::Busy(_) => Reason::Stalled,
+            NodeError::Damaged(_) => Reason::Damaged,
             NodeError::NoProviders(_) => Reason::NoProviders,
             NodeError::DiskFull(_) => Reason::DiskFull,
             NodeError::Refused(_) => Reason::Refused,
@@ -56,6 +71,8 @@ impl NodeError {
         match self {
             NodeError::Down(_) | NodeError::Timeout(_) | NodeError::DiskFull(_) => true,
             NodeError::Stalled(_)
+            | NodeError::Busy(_)
+            | NodeError::Damaged(_)
             | NodeError::NoProviders(_)
             | NodeError::Refused(_)
             | NodeError::NotFound(_)
@@ -70,12 +87,19 @@ impl NodeError {
             NodeError::Timeout(text) => NodeError::Timeout(format!("{doing}: {text}")),
             NodeError::Stalled(text) => NodeError::Stalled(format!("{doing}: {text}")),
             NodeError::NoProviders(text) => NodeError::NoProviders(format!("{doing}: {text}")),
+            NodeError::Busy(text) => NodeError::Busy(format!("{doing}: {text}")),
+            NodeError::Damaged(text) => NodeError::Damaged(format!("{doing}: {text}")),
             NodeError::DiskFull(text) => NodeError::DiskFull(format!("{doing}: {text}")),
             NodeError::Refused(text) => NodeError::Refused(format!("{doing}: {text}")),
             NodeError::NotFound(text) => NodeError::NotFound(format!("{doing}: {text}")),
             NodeError::Other(text) => NodeError::Other(format!("{doing}: {text}")),
         }
     }
+}
+
+/// Whether there is no space left, or the user's quota is used up.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 impl From<InvalidBlock> for NodeError {
@@ -87,9 +111,9 @@ impl From<InvalidBlock> for NodeError {
 impl From<NodeError> for Error {
     fn from(error: NodeError) -> Error {
         let code = match &error {
-            NodeError::Down(_) => Code::Unavailable,
+            NodeError::Down(_) | NodeError::Busy(_) => Code::Unavailable,
             NodeError::Timeout(_) | NodeError::Stalled(_) => Code::OutcomeUnknown,
-            NodeError::NoProviders(_) | NodeError::NotFound(_) => Code::NotFound,
+            NodeError::NoProviders(_) | NodeError::Damaged(_) | NodeError::NotFound(_) => Code::NotFound,
             NodeError::DiskFull(_) => Code::StorageFull,
             NodeError::Refused(_) => Code::Rejected,
             NodeError::Other(_) => Code::Internal,

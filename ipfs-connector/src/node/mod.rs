@@ -4,9 +4,11 @@
 //! This module knows nothing about pinsets, allocations or retries. Each method makes one attempt and reports why it
 //! failed. All methods can be cancelled safely by dropping the future or stream.
 
+mod dag;
 pub mod embedded;
 mod error;
 pub mod kubo;
+mod sources;
 mod task_stream;
 
 use std::time::Duration;
@@ -37,6 +39,14 @@ pub type Blocks = BoxStream<'static, Result<Block>>;
 /// The events of one pin: any number of `PinEvent::Progress`, followed by one `PinEvent::Done` or one error. Dropping
 /// the stream cancels the pin. Blocks that were already fetched may stay on the node's disk.
 pub type PinEvents = BoxStream<'static, Result<PinEvent>>;
+
+/// The events of one verification: any number of `VerifyEvent::Progress`, followed by one `VerifyEvent::Done` or one
+/// error. Dropping the stream cancels the verification.
+pub type VerifyEvents = BoxStream<'static, Result<VerifyEvent>>;
+
+/// The roots of DAGs that a garbage collection must keep, as far as they are on disk. An error in the stream ends the
+/// collection before it removes anything.
+pub type Roots = BoxStream<'static, Result<Cid>>;
 
 /// The node's pins, in no particular order. If the stream ends with an error, the list is incomplete.
 pub type PinList = BoxStream<'static, Result<(Cid, PinMode)>>;
@@ -84,11 +94,60 @@ pub struct PinProgress {
     pub bytes: u64,
 }
 
+impl PinProgress {
+    fn add_block(&mut self, bytes: u64) {
+        self.blocks += 1;
+        self.bytes += bytes;
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PinEvent {
     Progress(PinProgress),
-    /// The pin is recorded, and all of its blocks are on the node's disk.
+    /// The pin is recorded, and all of its blocks are on the node's disk and have been hashed.
     Done(PinProgress),
+}
+
+/// How thoroughly a copy is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// Look for a missing block, and end at the first one. Leaves need not be hashed.
+    Presence,
+    /// Hash every block, and end at the first one that is missing or damaged.
+    Hashes,
+    /// Hash every block, and fetch those that are missing or damaged.
+    Repair,
+    /// Like `Repair`, but also name the files that need blocks which cannot be fetched.
+    RepairAndName,
+}
+
+/// What a verification has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// The intact blocks, including repaired ones.
+    pub progress: PinProgress,
+    /// Number of blocks that were fetched.
+    pub repaired: u64,
+    /// Number of blocks that are missing or damaged. Blocks below them are not counted.
+    pub missing: u64,
+    pub first_missing: Option<MissingBlock>,
+    /// The paths of files and directories that need the missing blocks.
+    pub files: Vec<String>,
+    /// Whether `files` is incomplete.
+    pub more_files: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingBlock {
+    pub cid: Cid,
+    /// A message that names the block, and says why it could not be fetched.
+    pub why: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VerifyEvent {
+    Progress(Findings),
+    Done(Findings),
 }
 
 /// Whether a CID is pinned on the node. Indirect pins count as not pinned, because finding them means searching all
@@ -208,17 +267,26 @@ pub trait IpfsNode: Send + Sync + 'static {
     /// unknown.
     async fn gateway(&self) -> Option<String>;
 
-    /// Stores the blocks of an upload under the given CIDs. The last block is the root. On success, all blocks are on
-    /// disk. Fails with `Refused` if a block does not match its CID or is too large.
+    /// Stores the blocks of an upload under the given CIDs, and replaces damaged ones. On success, all blocks are on
+    /// disk. Garbage collection leaves them alone until `blocks` has ended, unless the report says otherwise. Fails with
+    /// `Refused` if a block does not match its CID or is too large.
     async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport>;
 
-    /// Returns a block from the node's own disk, or `None`. Never fetches the block from other nodes.
+    /// Returns a block from the node's own disk, or `None` if it is missing or damaged. Never fetches the block from
+    /// other nodes.
     async fn get_block_local(&self, cid: &Cid) -> Result<Option<Bytes>>;
 
-    /// Fetches missing blocks and pins the DAG. Ends with `Stalled` if there is no progress for the configured time. If
-    /// the CID is already pinned in the requested mode, ends with `Done` at once. A direct pin can be changed to a
-    /// recursive one. The reverse change fails with `Refused`.
+    /// Fetches missing and damaged blocks and pins the DAG, even if it is pinned already. Ends with `Stalled` if there
+    /// is no progress for the configured time. A direct pin can be changed to a recursive one. The reverse change fails
+    /// with `Refused`.
     fn pin_add(&self, request: PinAdd) -> PinEvents;
+
+    /// Verifies the blocks of a DAG on the node's disk. Changes no pin.
+    fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents;
+
+    /// Waits until the node has found a bad block that it cannot replace at once. The node does not know which pins
+    /// need the block. Only one task may wait.
+    async fn damage_found(&self);
 
     /// Removes a direct or recursive pin. Succeeds even if the pin does not exist.
     async fn pin_rm(&self, cid: &Cid) -> Result<()>;
@@ -230,8 +298,9 @@ pub trait IpfsNode: Send + Sync + 'static {
     /// All pins of the given mode.
     fn pin_ls(&self, mode: PinMode) -> PinList;
 
-    /// Removes blocks that no pin needs. Fails with `Refused` if a collection is already running.
-    fn gc(&self) -> GcEvents;
+    /// Removes blocks that neither a pin nor `keep` needs. The node reads `keep` before its own pins, and only when
+    /// the uploads that have not ended yet are safe. Fails with `Refused` if a collection is already running.
+    fn gc(&self, keep: Roots) -> GcEvents;
 
     /// The node's garbage collection mode; `Unknown` after an error. This call is cheap.
     async fn gc_mode(&self) -> GcMode;

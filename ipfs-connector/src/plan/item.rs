@@ -11,7 +11,8 @@ pub enum Assignment {
     Removed,
     /// This peer must have a copy.
     Local,
-    /// The pin was moved to other peers. This peer keeps its copy until the other peers have theirs.
+    /// The pin was moved to other peers, or this peer has received its upload. This peer needs a copy until the other
+    /// peers have theirs.
     Leaving,
     /// Other peers hold the copies, and this peer needs none.
     Remote,
@@ -92,6 +93,18 @@ pub struct Item {
     pub changed_ms: i64,
     /// The pin as stored in the pinset: an encoded `types::Pin`.
     pub pin: Vec<u8>,
+}
+
+impl Item {
+    /// Whether this peer has a copy that counts.
+    pub fn is_complete(&self) -> bool {
+        self.status == TrackerStatus::Pinned && self.pending.is_none()
+    }
+
+    /// Whether the copy waits for a repair. This stays true until the repair has succeeded, whatever makes it fail.
+    pub fn is_damaged(&self) -> bool {
+        self.pending == Some(Operation::Pin) && self.reason == Reason::Damaged
+    }
 }
 
 /// The parts of a pinset entry that matter to the tracker.

@@ -65,19 +65,16 @@ pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -
     let mut item = existing.cloned().unwrap_or_else(|| new_item(entry.cid));
     let created_s = entry.created_s;
     let same_mode = item.mode == entry.mode;
-    let previous = item.assignment;
     item.revision = entry.revision;
     item.assignment = entry.assignment;
     item.mode = entry.mode;
     item.pin = entry.pin;
     match entry.assignment {
-        Assignment::Local => {
-            let settled = item.pending.is_none() && item.status == TrackerStatus::Pinned && same_mode;
-            if !settled {
+        Assignment::Local | Assignment::Leaving => {
+            if !(item.is_complete() && same_mode) {
                 queue_pin(&mut item, created_s, rules);
             }
         }
-        Assignment::Leaving => keep_existing_copy(&mut item, previous, created_s, rules),
         Assignment::Remote => unpin_if_claimed(&mut item, TrackerStatus::Remote, rules),
         Assignment::Meta => unpin_if_claimed(&mut item, TrackerStatus::Sharded, rules),
         Assignment::Removed => unpin_if_claimed(&mut item, TrackerStatus::UnpinQueued, rules),
@@ -134,7 +131,12 @@ fn new_item(cid: Vec<u8>) -> Item {
 fn is_caused_by_node(reason: Reason) -> bool {
     match reason {
         Reason::NodeDown | Reason::NodeTimeout | Reason::DiskFull => true,
-        Reason::None | Reason::NoProviders | Reason::Stalled | Reason::QueueFull | Reason::Refused => false,
+        Reason::None
+        | Reason::NoProviders
+        | Reason::Stalled
+        | Reason::QueueFull
+        | Reason::Refused
+        | Reason::Damaged => false,
     }
 }
 
@@ -153,7 +155,9 @@ fn queue_pin(item: &mut Item, created_s: i64, rules: &Rules) {
     item.hold = None;
     item.priority = rules.is_priority(created_s, item.attempts);
     item.changed_ms = rules.now_ms;
-    if rules.queue_has_capacity || item.status == TrackerStatus::PinQueued {
+    if item.is_damaged() {
+        item.next_try_ms = Some(rules.now_ms);
+    } else if rules.queue_has_capacity || item.status == TrackerStatus::PinQueued {
         item.status = TrackerStatus::PinQueued;
         item.reason = Reason::None;
         item.error.clear();
@@ -163,22 +167,6 @@ fn queue_pin(item: &mut Item, created_s: i64, rules: &Rules) {
         item.reason = Reason::QueueFull;
         item.error = "the pin queue is full: raise pin_tracker.stateless.max_pin_queue_size".to_owned();
         item.next_try_ms = Some(rules.now_ms + QUEUE_FULL_RETRY_MS);
-    }
-}
-
-/// Keeps an existing copy, because the new peers of the pin may not have a copy yet. A missing copy is not fetched.
-fn keep_existing_copy(item: &mut Item, previous: Assignment, created_s: i64, rules: &Rules) {
-    match item.pending {
-        None if item.status == TrackerStatus::Pinned => {}
-        // The CID may already be unpinned, so pin it again.
-        Some(Operation::Unpin) => queue_pin(item, created_s, rules),
-        None | Some(Operation::Pin) => {
-            let was_fetching = previous == Assignment::Local && item.pending == Some(Operation::Pin);
-            finish_work(item, TrackerStatus::Remote);
-            if was_fetching {
-                item.changed_ms = rules.now_ms;
-            }
-        }
     }
 }
 
@@ -273,6 +261,8 @@ pub enum Outcome {
     Refused(String),
     /// A check found that the node has lost the pin.
     Lost,
+    /// A check found that a block of a pinned copy is missing or damaged.
+    Damaged(String),
 }
 
 /// Applies the outcome of an attempt, and returns the new state of the item. `jitter` is from 0 to 1.
@@ -295,6 +285,7 @@ pub fn apply_outcome(before: &Item, outcome: Outcome, rules: &Rules, jitter: f64
             let settled = if item.assignment == Assignment::Removed { TrackerStatus::Unpinned } else { settled };
             finish_work(&mut item, settled);
         }
+        Outcome::NodeDown(_) if item.is_damaged() => item.next_try_ms = Some(rules.now_ms + NODE_DOWN_RETRY_MS),
         Outcome::NodeDown(error) => {
             item.reason = Reason::NodeDown;
             item.error = shorten(error);
@@ -326,21 +317,44 @@ pub fn apply_outcome(before: &Item, outcome: Outcome, rules: &Rules, jitter: f64
                 Ownership::Unknown | Ownership::Foreign | Ownership::Adopted => Ownership::Unknown,
             };
             item.attempts = 0;
+            item.reason = Reason::Damaged;
             item.error = "the IPFS node lost this pin; pinning it again".to_owned();
             item.next_try_ms = Some(rules.now_ms);
+            item.fetched = Fetched::default();
+        }
+        Outcome::Damaged(error) => {
+            item.status = TrackerStatus::PinError;
+            item.pending = Some(Operation::Pin);
+            item.attempts = 0;
+            item.reason = Reason::Damaged;
+            item.error = shorten(error);
+            item.next_try_ms = Some(rules.now_ms);
+            item.fetched = Fetched::default();
         }
     }
     item.changed_ms = rules.now_ms;
     item
 }
 
-/// Whether a failed pin has used up its attempts. Unpin operations, and pins that fail because of the node, are retried
-/// forever.
+/// Records what an attempt to pin has fetched. If it got further than all earlier attempts, these no longer count, so
+/// the back-off starts again.
+pub fn record_progress(item: &mut Item, fetched: Fetched) {
+    if fetched.blocks > item.fetched.blocks {
+        item.attempts = 0;
+    }
+    if fetched.blocks >= item.fetched.blocks || item.attempts == 0 {
+        item.fetched = fetched;
+    }
+}
+
+/// Whether a failed pin has used up its attempts. Unpin operations, repairs, and pins that fail because of the node are
+/// retried forever.
 fn is_last_attempt(item: &Item, rules: &Rules) -> bool {
     item.pending == Some(Operation::Pin)
         && rules.max_attempts != 0
         && item.attempts >= rules.max_attempts
         && !is_caused_by_node(item.reason)
+        && !item.is_damaged()
 }
 
 /// Unix time at which the pin was created; 0 if the stored entry cannot be decoded.
@@ -351,7 +365,9 @@ fn created_s(item: &Item) -> i64 {
 
 fn fail(item: &mut Item, reason: Reason, error: String) {
     item.attempts = item.attempts.saturating_add(1);
-    item.reason = reason;
+    if !item.is_damaged() {
+        item.reason = reason;
+    }
     item.error = shorten(error);
     match (item.pending, item.assignment) {
         (Some(Operation::Pin), _) => item.status = TrackerStatus::PinError,
@@ -413,8 +429,10 @@ pub fn recover(item: &Item, rules: &Rules) -> Option<Item> {
         None => return None,
     }
     again.next_try_ms = Some(rules.now_ms);
-    again.reason = Reason::None;
-    again.error.clear();
+    if !item.is_damaged() {
+        again.reason = Reason::None;
+        again.error.clear();
+    }
     again.changed_ms = rules.now_ms;
     Some(again)
 }

@@ -85,7 +85,7 @@ pub fn compare_with_list(item: &Item, listed: bool, recent_ms: &RangeInclusive<i
             let said_pinned = item.status == TrackerStatus::Pinned && !recent_ms.contains(&item.changed_ms);
             if said_pinned && !listed { Finding::Missing } else { Finding::Consistent }
         }
-        Some(Operation::Pin) if !listed => Finding::Consistent,
+        Some(Operation::Pin) if !listed || item.is_damaged() => Finding::Consistent,
         Some(Operation::Pin) => match item.ownership {
             Ownership::Inherited => Finding::AlreadyPinned(Ownership::Claimed),
             Ownership::Unknown if item.revision <= rebuilt_index => Finding::AlreadyPinned(Ownership::Adopted),

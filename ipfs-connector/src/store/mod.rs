@@ -26,6 +26,7 @@ use pinfold_common::status::TrackerStatus;
 use pinfold_common::tasks::finite;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::Cursor;
+use pinfold_proto::types::Reason;
 use sqlx::SqlitePool;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -88,6 +89,15 @@ pub enum Source {
     /// A full comparison with the pinset. Rows are replaced regardless of their revision. Unpin operations stay on hold
     /// until the comparison ends.
     Comparison,
+}
+
+/// The columns of an [`Item`] that tell why its copy is not complete.
+#[derive(Debug)]
+pub struct IncompleteRow {
+    pub cid: Vec<u8>,
+    pub attempts: u32,
+    pub reason: Reason,
+    pub blocks: u64,
 }
 
 /// The result of one call of [`Store::sweep`].
@@ -403,6 +413,12 @@ impl Store {
     pub async fn unfinished(&self, limit: usize) -> Result<Vec<Vec<u8>>> {
         let mut connection = self.reader().await?;
         rows::unfinished(&mut connection, limit).await
+    }
+
+    /// Returns the copies that are not complete, the failed ones first.
+    pub async fn incomplete(&self, limit: usize) -> Result<Vec<IncompleteRow>> {
+        let mut connection = self.reader().await?;
+        rows::incomplete(&mut connection, limit).await
     }
 
     pub async fn count_held(&self, reason: HoldReason) -> Result<u64> {

@@ -10,7 +10,7 @@ use sqlx::query::QueryScalar;
 use sqlx::sqlite::{Sqlite, SqliteArguments, SqliteRow};
 use sqlx::{AssertSqlSafe, Row as _, SqliteConnection};
 
-use super::{RowUpdate, store_error};
+use super::{IncompleteRow, RowUpdate, store_error};
 use crate::error::{ConnectorError, Result};
 use crate::plan::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PriorityClass};
 
@@ -265,6 +265,23 @@ pub(super) async fn unfinished(connection: &mut SqliteConnection, limit: usize) 
     query.fetch_all(connection).await.map_err(store_error("read unfinished pins"))
 }
 
+/// Returns the failed pins, followed by the queued ones (status 512).
+pub(super) async fn incomplete(connection: &mut SqliteConnection, limit: usize) -> Result<Vec<IncompleteRow>> {
+    let sql = "SELECT cid, attempts, reason, blocks FROM items INDEXED BY items_in_error \
+               WHERE status & 4108 <> 0 AND todo = ?1 \
+               UNION ALL SELECT cid, attempts, reason, blocks FROM items INDEXED BY items_planned \
+               WHERE next_try IS NOT NULL AND todo = ?1 AND status = 512 LIMIT +?2";
+    let query = sqlx::query(sql).bind(Operation::Pin.number()).bind(limit as i64);
+    let rows = query.fetch_all(connection).await.map_err(store_error("read incomplete copies"))?;
+    let incomplete = |row: &SqliteRow| IncompleteRow {
+        cid: row.get(0),
+        attempts: u32::try_from(row.get::<i64, _>(1)).unwrap_or(u32::MAX),
+        reason: reason(row.get(2)),
+        blocks: unsigned(row.get(3)),
+    };
+    Ok(rows.iter().map(incomplete).collect())
+}
+
 pub(super) async fn count_held(connection: &mut SqliteConnection, reason: HoldReason) -> Result<u64> {
     let count: i64 = sqlx::query_scalar("SELECT count(*) FROM items WHERE hold = ? AND hold > 0")
         .bind(reason.number())
@@ -463,7 +480,7 @@ fn item(row: &SqliteRow) -> Result<Item> {
         priority: [PriorityClass::New, PriorityClass::EarlyRetry].map(PriorityClass::number).contains(&priority_class),
         next_try_ms: row.get(10),
         attempts: u32::try_from(row.get::<i64, _>(11)).unwrap_or(u32::MAX),
-        reason: i32::try_from(row.get::<i64, _>(12)).ok().and_then(|n| Reason::try_from(n).ok()).unwrap_or_default(),
+        reason: reason(row.get(12)),
         error: row.get(13),
         changed_ms: row.get(14),
         pin: row.get(15),
@@ -474,6 +491,10 @@ fn item(row: &SqliteRow) -> Result<Item> {
 /// Reads a column in which 0 means `None`.
 fn optional<T>(number: i64, from_number: fn(i64) -> Option<T>, column: &str) -> Result<Option<T>> {
     if number == 0 { Ok(None) } else { from_number(number).map(Some).ok_or_else(|| bad_row(column)) }
+}
+
+fn reason(number: i64) -> Reason {
+    i32::try_from(number).ok().and_then(|number| Reason::try_from(number).ok()).unwrap_or_default()
 }
 
 fn unsigned(number: i64) -> u64 {

@@ -28,7 +28,7 @@ async fn wait_for_warning(connector: &Connector, warned: bool) {
 /// Stores one block. Returns whether the reply warns that the block may be removed before it is pinned.
 async fn put(connector: &Connector, number: u32) -> bool {
     let block = Block { cid: cid(number).to_bytes(), data: number.to_be_bytes().to_vec().into() };
-    let put = PutBlocks { blocks: vec![block] };
+    let put = PutBlocks { roots: Vec::new(), blocks: vec![block] };
     connector.blocks().put(stream::iter([put])).await.unwrap().into_inner().unheld
 }
 
@@ -67,22 +67,43 @@ async fn an_automatic_gc_of_the_node_causes_a_warning() {
     connector.stop().await;
 }
 
-/// Blocks that arrive during a garbage collection may be removed. An upload is then safe only when it is pinned.
 #[tokio::test]
-async fn an_upload_during_a_requested_gc_is_reported_as_unprotected() {
+async fn a_requested_gc_waits_for_a_running_upload() {
     let sim = KuboSim::start().await;
     let node = sim.node(Duration::from_secs(20));
     let block = |number: u32| node::Block { cid: cid(number), data: number.to_be_bytes().to_vec().into() };
-    let (last, collecting) = (block(2), node.clone());
-    let collected_meanwhile = async move {
-        let removed: Vec<_> = collecting.gc().collect().await;
-        assert_eq!(removed, []);
-        Ok(last)
+    let (blocks, receiver) = tokio::sync::mpsc::channel(1);
+    let uploading = node.put_blocks(tokio_stream::wrappers::ReceiverStream::new(receiver).boxed());
+    let collecting = async {
+        // The channel has room for the second block once the node has taken the first one.
+        blocks.send(Ok(block(1))).await.unwrap();
+        blocks.send(Ok(block(2))).await.unwrap();
+        let events = node.gc(stream::empty().boxed());
+        for number in 3..100 {
+            blocks.send(Ok(block(number))).await.unwrap();
+        }
+        assert!(sim.journal("files/rm").is_empty() && sim.journal("repo/gc").is_empty());
+        drop(blocks);
+        events.collect::<Vec<_>>().await
     };
-    let blocks = stream::iter([Ok(block(1))]).chain(stream::once(collected_meanwhile));
-    assert!(node.put_blocks(blocks.boxed()).await.unwrap().may_be_collected);
-    let later = node.put_blocks(stream::iter([Ok(block(3))]).boxed()).await.unwrap();
-    assert!(!later.may_be_collected);
+    let (report, events) = tokio::join!(uploading, collecting);
+    assert!(!report.unwrap().may_be_collected);
+    assert!(events.iter().all(Result::is_ok) && sim.journal("repo/gc").len() == 1, "{events:?}");
+}
+
+/// Blocks that arrive during a garbage collection may be removed. An upload is then safe only when it is pinned.
+#[tokio::test]
+async fn an_upload_during_a_long_gc_is_reported_as_unprotected() {
+    let sim = KuboSim::start().await;
+    sim.set_gc_time(Duration::from_secs(3600));
+    let node = sim.node(Duration::from_secs(20));
+    let _collecting = node.gc(stream::empty().boxed());
+    eventually("the garbage collection runs", async || {
+        if sim.journal("repo/gc").is_empty() { Err(String::new()) } else { Ok(()) }
+    })
+    .await;
+    let block = node::Block { cid: cid(1), data: 1_u32.to_be_bytes().to_vec().into() };
+    assert!(node.put_blocks(stream::iter([Ok(block)]).boxed()).await.unwrap().may_be_collected);
 }
 
 /// A pin that fails with `NoProviders` is given up after some attempts, and its attempts become less and less frequent.
@@ -91,7 +112,7 @@ async fn a_pin_that_waits_for_a_gc_does_not_fail_because_of_its_content() {
     let sim = KuboSim::start().await;
     sim.set_gc_time(Duration::from_secs(3600));
     let node = sim.node(Duration::from_millis(100));
-    let _collecting = node.gc();
+    let _collecting = node.gc(futures::stream::empty().boxed());
     eventually("the garbage collection runs", async || {
         if sim.journal("repo/gc").is_empty() { Err(String::new()) } else { Ok(()) }
     })

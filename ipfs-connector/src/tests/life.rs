@@ -295,7 +295,7 @@ async fn holdings_show_what_the_node_really_has() {
     // again.
     node.plan(&cid(2), Plan::Hang);
     node.lose(&cid(2));
-    let held = |n: u32, revision| Held { cid: cid(n).to_bytes(), revision };
+    let held = |n: u32, revision| Held { hashed_since: 0, cid: cid(n).to_bytes(), revision };
     let items = vec![held(1, 1), held(2, 2), held(3, 3), held(4, 4), held(1, 99), held(9, index), held(9, 99)];
     let call = HoldingsCall { items };
     let mut stream = connector.holdings().check(futures::stream::iter([call])).await.unwrap().into_inner();
@@ -314,16 +314,18 @@ async fn the_embedded_node_stores_pins_and_serves_blocks() {
     let node = Arc::new(EmbeddedNode::open(config, Vec::new()).await.unwrap());
     let connector = peer.start(node.clone()).await;
     let (one, data) = (cid(1), 1_u32.to_be_bytes().to_vec());
-    let message = PutBlocks { blocks: vec![Block { cid: one.to_bytes(), data: data.clone().into() }] };
+    let message =
+        PutBlocks { roots: Vec::new(), blocks: vec![Block { cid: one.to_bytes(), data: data.clone().into() }] };
     let put = connector.blocks().put(futures::stream::iter([message])).await.unwrap().into_inner();
     assert_eq!((put.blocks, put.bytes), (1, 4));
-    let wrong = PutBlocks { blocks: vec![Block { cid: cid(2).to_bytes(), data: data.clone().into() }] };
+    let wrong =
+        PutBlocks { roots: Vec::new(), blocks: vec![Block { cid: cid(2).to_bytes(), data: data.clone().into() }] };
     assert!(connector.blocks().put(futures::stream::iter([wrong])).await.is_err());
 
     peer.pinset.put([peer.local_pin(&one)]);
     connector.until(&one, TrackerStatus::Pinned).await;
     assert_eq!(node.pin_state(&one).await.unwrap(), PinState::Recursive);
-    let ask = GetBlocks { cids: vec![one.to_bytes(), cid(2).to_bytes()] };
+    let ask = GetBlocks { root: Vec::new(), cids: vec![one.to_bytes(), cid(2).to_bytes()] };
     let mut stream = connector.blocks().get(futures::stream::iter([ask])).await.unwrap().into_inner();
     let first = stream.message().await.unwrap().unwrap();
     assert_eq!((first.found, first.data.as_ref()), (true, data.as_slice()));

@@ -182,7 +182,15 @@ impl IpfsNode for TestNode {
         stream::iter(pins).boxed()
     }
 
-    fn gc(&self) -> GcEvents {
+    fn verify(&self, _: Cid, _: PinMode, _: Check) -> VerifyEvents {
+        stream::iter([self.check().map(|()| VerifyEvent::Done(Findings::default()))]).boxed()
+    }
+
+    async fn damage_found(&self) {
+        std::future::pending().await
+    }
+
+    fn gc(&self, _: Roots) -> GcEvents {
         stream::empty().boxed()
     }
 

@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use multiaddr::Multiaddr;
 use pinfold_common::Cid;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
+use pinfold_common::phrases::count;
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types::{self, Reason};
@@ -21,7 +22,7 @@ use super::LOOK_UP_DEADLINE;
 use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
-use crate::node::{NodeError, PinAdd, PinEvent, PinProgress, PinState};
+use crate::node::{Check, NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState, VerifyEvent};
 use crate::plan::item::{Fetched, Item, Operation, Ownership};
 use crate::plan::operation::Outcome;
 
@@ -63,10 +64,14 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
             (_, Err(error)) => Outcome::Refused(error.to_string()),
             (Operation::Pin, Ok(cid)) => {
                 worker.trigger.hit();
-                let outcome = match prepare(&worker, &item, &cid, is_uncertain).await {
-                    Some(outcome) => outcome,
-                    None => fetch(&worker, &item, cid, &mut fetched).await,
+                let index = item.revision.max(*worker.store.position().borrow());
+                let outcome = match start_pin(&worker, &item, cid).await {
+                    Ok(events) => follow(&worker, &item, events, &mut fetched).await,
+                    Err(error) => worker.failure(error).await,
                 };
+                if outcome == Outcome::Pinned && has_former_holders(&item) {
+                    worker.hashed.record(&item.cid, index);
+                }
                 worker.trigger.hit();
                 outcome
             }
@@ -90,31 +95,45 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
     worker.report(Event::AttemptEnded(ended)).await;
 }
 
-/// Prepares a call of `pin/add`. Returns an outcome if the call is not needed or not possible.
-async fn prepare(worker: &Worker, item: &Item, cid: &Cid, is_uncertain: bool) -> Option<Outcome> {
-    // There are two reasons to ask the node. An earlier call was cancelled, but may have taken effect. Or the CID may
-    // be pinned recursively: nodes refuse to change a recursive pin to a direct one, so the recursive pin must be
-    // removed first.
-    let is_narrowing = item.mode == PinMode::Direct;
-    if !is_uncertain && !is_narrowing {
-        return None;
-    }
-    match worker.node.pin_state(cid).await {
-        Ok(state) if state.is(item.mode) => Some(Outcome::Pinned),
-        Ok(PinState::Recursive) if item.ownership == Ownership::Claimed => match remove(worker, cid).await {
-            Ok(()) => None,
-            Err(error) => Some(worker.failure(error).await),
-        },
-        Ok(PinState::Recursive) => Some(Outcome::AlreadyPinned(item.ownership)),
-        Ok(PinState::NotPinned | PinState::Direct) => None,
-        Err(error) => Some(worker.failure(error).await),
-    }
+/// Whether other peers wait for this copy before they delete theirs.
+fn has_former_holders(item: &Item) -> bool {
+    types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| !pin.leaving.is_empty())
 }
 
-/// Pins the CID. Tells the scheduler when blocks stop arriving and when they arrive again, because stalled attempts do
-/// not count towards the limit on concurrent pins.
-async fn fetch(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> Outcome {
-    let mut events = worker.node.pin_add(request(item, cid));
+/// Starts to pin the CID. If the node has the pin already, but its copy is damaged, starts a repair instead.
+async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, NodeError> {
+    if item.mode == PinMode::Direct || item.is_damaged() {
+        let state = worker.node.pin_state(&cid).await?;
+        // Nodes refuse to change a recursive pin to a direct one, so the recursive pin must be removed first.
+        let is_narrowing = item.mode == PinMode::Direct && state == PinState::Recursive;
+        if is_narrowing && item.ownership == Ownership::Claimed {
+            remove(worker, &cid).await?;
+        } else if is_narrowing || item.is_damaged() && state.is(item.mode) {
+            return Ok(repair(worker, item, cid));
+        }
+    }
+    Ok(worker.node.pin_add(request(item, cid)))
+}
+
+/// Unlike a pin, a repair continues after a block that nobody has. Two copies with different gaps then complete each
+/// other.
+fn repair(worker: &Worker, item: &Item, cid: Cid) -> PinEvents {
+    let (wanted, pin) = (worker.wanted.clone(), item.cid.clone());
+    let events = worker.node.verify(cid, item.mode, Check::Repair).map(move |event| match event? {
+        VerifyEvent::Progress(findings) => Ok(PinEvent::Progress(findings.progress)),
+        VerifyEvent::Done(findings) => {
+            let Some(block) = findings.first_missing else { return Ok(PinEvent::Done(findings.progress)) };
+            wanted.add(&block.cid, &pin);
+            let missing = count(findings.missing, "block");
+            Err(NodeError::Damaged(format!("{missing} of this copy cannot be repaired: {}", block.why)))
+        }
+    });
+    events.boxed()
+}
+
+/// Waits for the end of a pin. Tells the scheduler when blocks stop arriving and when they arrive again, because stalled
+/// attempts do not count towards the limit on concurrent pins.
+async fn follow(worker: &Worker, item: &Item, mut events: PinEvents, fetched: &mut Fetched) -> Outcome {
     let mut seen = PinProgress::default();
     let mut stalled_at = Instant::now() + FIRST_BLOCK;
     let mut is_stalled = false;

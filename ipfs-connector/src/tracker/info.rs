@@ -83,8 +83,10 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
             info.attempt_count = info.attempt_count.saturating_add(1);
             info.timestamp = Some(time(running.started_ms));
             info.next_try = None;
-            info.error.clear();
-            info.reason = Reason::None as i32;
+            if !item.is_damaged() {
+                info.error.clear();
+                info.reason = Reason::None as i32;
+            }
             info.blocks = running.fetched.blocks;
             info.bytes = running.fetched.bytes;
             info.last_block = running.fetched.last_block_ms.map(time);
@@ -92,7 +94,7 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
         None => {
             let waits =
                 matches!(status, TrackerStatus::PinQueued | TrackerStatus::UnpinQueued) && info.next_try.is_some();
-            if let Some(down) = context.node_down.as_ref().filter(|_| waits) {
+            if let Some(down) = context.node_down.as_ref().filter(|_| waits && !item.is_damaged()) {
                 info.reason = Reason::NodeDown as i32;
                 info.error = down.clone();
             }

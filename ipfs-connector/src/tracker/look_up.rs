@@ -95,6 +95,8 @@ async fn look_up(worker: &Worker, item: Item, rebuilt_index: u64, cancel: &Cance
     };
     let outcome = match (state, item.mode) {
         (Ok(PinState::NotPinned), _) => Some(Outcome::Claim(Ownership::Claimed)),
+        // The pin exists, but its blocks must be repaired.
+        (Ok(PinState::Recursive | PinState::Direct), _) if item.is_damaged() => Some(Outcome::Claim(owner_if_pinned)),
         (Ok(PinState::Recursive), _) | (Ok(PinState::Direct), PinMode::Direct) => {
             Some(Outcome::AlreadyPinned(owner_if_pinned))
         }

@@ -6,6 +6,8 @@ mod attempt;
 pub mod causes;
 pub mod check;
 pub mod gc_mode;
+mod hashed;
+pub mod holdings;
 pub mod identity;
 mod info;
 mod listing;
@@ -14,9 +16,13 @@ pub mod node_failures;
 mod pin_list_cache;
 pub mod probe;
 pub mod queue;
+mod repair;
 mod running;
 pub mod scheduler;
+pub mod survey;
 mod unfinished;
+pub mod verifier;
+mod wanted;
 mod worker;
 
 use std::sync::Arc;
@@ -25,19 +31,19 @@ use std::time::Duration;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_proto::connector::UnfinishedPin;
-use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::types::PinInfo;
 
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::{IpfsNode, PinState};
-use crate::plan::item::{ChangedRow, HoldReason, Item, Operation};
+use crate::plan::item::{HoldReason, Item};
 use crate::plan::operation::{self, Outcome};
 use crate::store::{RowUpdate, Store};
 
 use info::Context;
-use queue::Queue;
+use queue::{Queue, update_rows};
 pub use unfinished::UnfinishedPins;
+use verifier::Verifier;
 
 /// Maximum time that a status request waits until the table has reached the requested log index.
 const FOLLOW_DEADLINE: Duration = Duration::from_secs(5);
@@ -55,6 +61,7 @@ pub const PAGE: usize = 512;
 pub struct Tracker {
     pub store: Store,
     pub queue: Queue,
+    pub verifier: Verifier,
     pub health: Health,
     pub node: Arc<dyn IpfsNode>,
     pub own: Arc<[u8]>,
@@ -168,7 +175,7 @@ impl Tracker {
     /// Asks the node about a pin that the table shows as pinned. Returns `None` for any other pin, and if the node does
     /// not answer.
     async fn node_state(&self, item: &Item) -> Option<PinState> {
-        if item.status != TrackerStatus::Pinned || item.pending.is_some() || !self.health.is_up() {
+        if !item.is_complete() || !self.health.is_up() {
             return None;
         }
         let cid = cid_from_bytes(&item.cid).ok()?;
@@ -236,50 +243,4 @@ impl Tracker {
         let done = update_rows(&self.store, &self.queue, updates).await?;
         Ok(done.into_iter().filter(|done| *done).count() as u64)
     }
-
-    /// Whether this peer's IPFS node has the pin. The answer is `Unknown` if the table has not reached `revision` yet.
-    /// The node itself is asked, because other peers delete their copies after a positive answer.
-    pub async fn holds(&self, item: Option<&Item>, revision: u64) -> Answer {
-        let Some(item) = item else {
-            // A CID without a row is no longer in the pinset if the table has reached `revision`.
-            return if *self.store.position().borrow() >= revision { Answer::No } else { Answer::Unknown };
-        };
-        if item.revision < revision {
-            return Answer::Unknown;
-        }
-        if item.status != TrackerStatus::Pinned || item.pending.is_some() {
-            // Uploaded content is on the node before the tracker pins it.
-            let is_new = item.pending == Some(Operation::Pin) && item.attempts == 0;
-            return if is_new && !self.lacks(&item.cid).await { Answer::Unfinished } else { Answer::No };
-        }
-        match self.node_state(item).await {
-            None => Answer::Unknown,
-            Some(state) if state.covers(item.mode) => Answer::Held,
-            Some(PinState::NotPinned | PinState::Direct | PinState::Recursive) => {
-                let lost = operation::apply_outcome(item, Outcome::Lost, &self.store.rules(), 0.0);
-                let update = vec![RowUpdate::new(item, lost)];
-                if let Err(error) = update_rows(&self.store, &self.queue, update).await {
-                    tracing::warn!(%error, "failed to record that the node lost a pin; the next check will retry");
-                }
-                Answer::No
-            }
-        }
-    }
-
-    /// Whether the root block is missing on the node. Returns false if the node does not answer.
-    pub async fn lacks(&self, cid: &[u8]) -> bool {
-        let Ok(cid) = cid_from_bytes(cid) else { return false };
-        let asked = tokio::time::timeout(ASK_DEADLINE, self.node.get_block_local(&cid));
-        matches!(asked.await, Ok(Ok(None)))
-    }
-}
-
-/// Updates rows outside of attempts, and informs the scheduler. Returns for each update whether it had an effect.
-async fn update_rows(store: &Store, queue: &Queue, updates: Vec<RowUpdate>) -> Result<Vec<bool>> {
-    let rows: Vec<ChangedRow> = updates.iter().map(RowUpdate::changed_row).collect();
-    let updated = store.update(updates).await?;
-    queue
-        .rows_changed(rows.into_iter().zip(&updated).filter_map(|(row, updated)| updated.then_some(row)).collect())
-        .await;
-    Ok(updated)
 }

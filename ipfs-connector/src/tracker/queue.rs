@@ -13,11 +13,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::causes::Causes;
+use super::hashed::Hashed;
 use super::pin_list_cache::PinListCache;
 use super::running::{RunningAttempts, StopReason};
 use super::scheduler::{Action, Event, Latency, PauseReason, Read, Scheduler, Written};
+use super::wanted::WantedBlocks;
 use super::worker::{Message, Worker};
 use super::{attempt, look_up};
+use crate::error::Result;
 use crate::health::Health;
 use crate::informer::Trigger;
 use crate::node::IpfsNode;
@@ -42,6 +45,8 @@ const STOP_DEADLINE: Duration = Duration::from_secs(2);
 pub struct Queue {
     messages: mpsc::Sender<Message>,
     running: RunningAttempts,
+    hashed: Hashed,
+    wanted: WantedBlocks,
 }
 
 pub struct Dependencies {
@@ -63,6 +68,14 @@ impl Queue {
         &self.running
     }
 
+    pub fn hashed(&self) -> &Hashed {
+        &self.hashed
+    }
+
+    pub fn wanted(&self) -> &WantedBlocks {
+        &self.wanted
+    }
+
     /// Informs the scheduler about new and changed rows. Must be called after every change that is not the result of an
     /// attempt.
     pub async fn rows_changed(&self, rows: Vec<ChangedRow>) {
@@ -76,11 +89,22 @@ impl Queue {
         // Both calls fail only during a shutdown, when no operation starts any more.
         let _ = self.messages.send(Message::Pause { reason, reply }).await;
         let _ = is_idle.await;
+        self.hashed.clear();
     }
 
     pub async fn resume(&self, after: PauseReason) {
         let _ = self.messages.send(Message::Event(Event::Resume(after))).await;
     }
+}
+
+/// Updates rows outside of attempts, and informs the scheduler. Returns for each update whether it had an effect.
+pub(super) async fn update_rows(store: &Store, queue: &Queue, updates: Vec<RowUpdate>) -> Result<Vec<bool>> {
+    let rows: Vec<ChangedRow> = updates.iter().map(RowUpdate::changed_row).collect();
+    let updated = store.update(updates).await?;
+    queue
+        .rows_changed(rows.into_iter().zip(&updated).filter_map(|(row, updated)| updated.then_some(row)).collect())
+        .await;
+    Ok(updated)
 }
 
 pub struct QueueTask {
@@ -107,7 +131,9 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         dependencies;
     let (sender, messages) = mpsc::channel(MESSAGE_QUEUE);
     let running = RunningAttempts::new(store.status_changes().clone());
-    let queue = Queue { messages: sender.clone(), running: running.clone() };
+    let (hashed, wanted) = (Hashed::default(), WantedBlocks::default());
+    let queue =
+        Queue { messages: sender.clone(), running: running.clone(), hashed: hashed.clone(), wanted: wanted.clone() };
     let latency = health.latency();
     let pin_list = PinListCache::new(store.clone(), node.clone(), health.clone());
     let look_ups = Semaphore::new(look_up::MAX_LOOK_UPS);
@@ -121,6 +147,8 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         pin_list,
         look_ups,
         running,
+        hashed,
+        wanted,
         messages: sender,
         shutdown,
     };
@@ -311,7 +339,7 @@ fn count(item: &Item, outcome: &Outcome) {
             let cid = cid_from_bytes(&item.cid).map(|cid| cid.to_string()).unwrap_or_default();
             tracing::debug!(cid, ?operation, attempts = item.attempts + 1, error, "attempt failed");
         }
-        (Outcome::NodeDown(_) | Outcome::Unpinned | Outcome::Claim(_) | Outcome::Lost, _) => {}
+        (Outcome::NodeDown(_) | Outcome::Unpinned | Outcome::Claim(_) | Outcome::Lost | Outcome::Damaged(_), _) => {}
     }
 }
 
@@ -331,7 +359,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), Policy::UNLIMITED, Shutdown::new()).await.unwrap();
         let (messages, mut received) = mpsc::channel(1);
-        let queue = Queue { messages, running: RunningAttempts::new(store.status_changes().clone()) };
+        let running = RunningAttempts::new(store.status_changes().clone());
+        let queue = Queue { messages, running, hashed: Hashed::default(), wanted: WantedBlocks::default() };
         let health = Health::default();
         let identity = NodeIdentity { store: store.clone(), queue, health: health.clone() };
         let node = || NodeId { peer_id: Identity::generate().peer_id, addresses: Vec::new(), agent: String::new() };

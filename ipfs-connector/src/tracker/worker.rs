@@ -7,9 +7,11 @@ use pinfold_common::shutdown::Shutdown;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::causes::Causes;
+use super::hashed::Hashed;
 use super::pin_list_cache::PinListCache;
 use super::running::RunningAttempts;
 use super::scheduler::{Event, PauseReason};
+use super::wanted::WantedBlocks;
 use crate::health::Health;
 use crate::informer::Trigger;
 use crate::node::{IpfsNode, NodeError};
@@ -41,6 +43,8 @@ pub struct Worker {
     /// Limits the number of concurrent requests that ask the node whether a CID is pinned.
     pub look_ups: Semaphore,
     pub running: RunningAttempts,
+    pub hashed: Hashed,
+    pub wanted: WantedBlocks,
     pub messages: mpsc::Sender<Message>,
     pub shutdown: Shutdown,
 }
@@ -65,6 +69,8 @@ impl Worker {
             }
             NodeError::Timeout(_)
             | NodeError::Stalled(_)
+            | NodeError::Busy(_)
+            | NodeError::Damaged(_)
             | NodeError::NoProviders(_)
             | NodeError::DiskFull(_)
             | NodeError::NotFound(_)

@@ -297,7 +297,7 @@ fn gc(shared: Arc<Shared>, engine: EmbeddedNode) -> Answer {
         let time = shared.state.lock().gc;
         let _alone = shared.pin_lock.write().await;
         tokio::time::sleep(time).await;
-        let events: Vec<_> = engine.gc().collect().await;
+        let events: Vec<_> = engine.gc(futures::stream::empty().boxed()).collect().await;
         stream::iter(events).map(|event| match event {
             Ok(GcEvent::Removed(cid)) => Ok(json!({"Key": {"/": cid.to_string()}})),
             Ok(GcEvent::Failed(error)) => Ok(json!({"Error": error})),

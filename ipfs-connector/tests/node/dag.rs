@@ -122,7 +122,7 @@ pub async fn count_here(node: &dyn IpfsNode, blocks: &[Block]) -> usize {
 
 /// Runs a garbage collection and returns the CIDs of the removed blocks.
 pub async fn gc(node: &dyn IpfsNode) -> Vec<Cid> {
-    let events: Vec<_> = node.gc().collect().await;
+    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     let mut removed = Vec::new();
     for event in events {
         match event.unwrap() {

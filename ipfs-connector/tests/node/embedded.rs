@@ -327,13 +327,13 @@ async fn only_one_gc_runs_at_a_time() {
     let leaves: Vec<_> = (0..500).map(|_| leaf(20)).collect();
     put(&node, &leaves).await;
     // The test reads no events of this garbage collection, so the collection pauses before its end.
-    let mut first = node.gc();
+    let mut first = node.gc(futures::stream::empty().boxed());
     assert!(matches!(first.next().await, Some(Ok(GcEvent::Removed(_)))));
-    let second: Vec<_> = node.gc().collect().await;
+    let second: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     assert!(matches!(second.as_slice(), [Err(NodeError::Refused(_))]), "{second:?}");
     drop(first);
     loop {
-        let events: Vec<_> = node.gc().collect().await;
+        let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
         if !matches!(events.as_slice(), [Err(NodeError::Refused(_))]) {
             break;
         }
@@ -353,7 +353,7 @@ async fn gc_removes_nothing_if_a_pinned_dag_is_incomplete() {
     put(&node, &blocks).await;
     pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
     std::fs::remove_file(crate::crash::file_of(&folder, &blocks[1])).unwrap();
-    let events: Vec<_> = node.gc().collect().await;
+    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     assert!(
         matches!(events.as_slice(), [Ok(GcEvent::Failed(text)), Err(_)] if text.contains("is not on disk")),
         "{events:?}"
@@ -380,7 +380,7 @@ async fn an_unfinished_pin_does_not_hide_that_a_complete_pin_lacks_a_block() {
     put(&node, std::slice::from_ref(&unfinished)).await;
     pin(&node, unfinished.cid, PinMode::Recursive).await.unwrap_err();
     std::fs::remove_file(crate::crash::file_of(&folder, &blocks[1])).unwrap();
-    let events: Vec<_> = node.gc().collect().await;
+    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     assert!(matches!(events.last(), Some(Err(_))), "{events:?}");
     assert_eq!(count_here(&node, &blocks).await, blocks.len() - 1);
 }
@@ -393,7 +393,7 @@ async fn gc_fetches_missing_and_damaged_blocks_of_pinned_dags_again() {
     pin(&pair.node, blocks[0].cid, PinMode::Recursive).await.unwrap();
     std::fs::remove_file(crate::crash::file_of(&pair.folders[0], &blocks[1])).unwrap();
     std::fs::write(crate::crash::file_of(&pair.folders[0], &blocks[2]), b"damaged").unwrap();
-    let events: Vec<_> = pair.node.gc().map(Result::unwrap).collect().await;
+    let events: Vec<_> = pair.node.gc(futures::stream::empty().boxed()).map(Result::unwrap).collect().await;
     assert!(events.iter().all(|event| matches!(event, GcEvent::Failed(_))), "{events:?}");
     assert_eq!(count_here(&pair.node, &blocks).await, blocks.len());
 }

@@ -24,7 +24,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::unixfs::Verified;
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
-use pinfold_proto::connector::{BlockReply, GetBlocks, PutBlocks, PutBlocksReply};
+use pinfold_proto::connector::{BlockReply, GetBlocks, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::ServiceAddresses;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming};
@@ -45,6 +45,10 @@ impl Blocks for Serving {
     type GetStream = BoxStream<'static, Result<BlockReply, Status>>;
 
     async fn put(&self, _: Request<Streaming<PutBlocks>>) -> Result<Response<PutBlocksReply>, Status> {
+        Err(Status::unimplemented("this peer only returns blocks"))
+    }
+
+    async fn pinned(&self, _: Request<PinnedCall>) -> Result<Response<PinnedReply>, Status> {
         Err(Status::unimplemented("this peer only returns blocks"))
     }
 

@@ -245,11 +245,11 @@ async fn errors_in_trailers_are_detected_for_all_calls() {
     let gone = format!("{{\"Key\":{{\"/\":\"{cid}\"}}}}\n{{\"Error\":\"could not delete\"}}\n");
     let answer = Answer::new(200).body(gone.as_bytes());
     let node = kubo_with("repo/gc", answer.clone().trailer("encountered errors during gc run")).await;
-    let events: Vec<_> = node.gc().collect().await;
+    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     assert_eq!(events.len(), 2, "{events:?}");
     assert!(events.iter().all(Result::is_ok));
     let node = kubo_with("repo/gc", answer.trailer("context canceled")).await;
-    let events: Vec<_> = node.gc().collect().await;
+    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     assert!(matches!(events.last(), Some(Err(NodeError::Other(_)))), "{events:?}");
 
     let node = kubo_with("repo/stat", Answer::new(200).body(b"{\"RepoSize\":1,").trailer("failed")).await;
@@ -280,7 +280,7 @@ async fn a_kubo_that_never_responds_is_a_timeout() {
     assert!(matches!(node.put_blocks(stream(&[leaf(10)])).await, Err(NodeError::Timeout(_))));
     let listed: Vec<_> = node.pin_ls(PinMode::Direct).collect().await;
     assert!(matches!(listed.as_slice(), [Err(NodeError::Timeout(_))]), "{listed:?}");
-    let events: Vec<_> = node.gc().collect().await;
+    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     assert!(matches!(events.as_slice(), [Err(NodeError::Timeout(_))]), "{events:?}");
     assert!(matches!(pin(&node, cid, PinMode::Recursive).await, Err(NodeError::Timeout(_))));
 }

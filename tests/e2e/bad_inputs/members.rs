@@ -55,7 +55,10 @@ fn bad_requests() -> Vec<Row> {
     let allocate = |item| monitor::AllocateRequest { items: vec![item] };
     let item =
         || monitor::Item { cid: cid(), replication_factor_min: 1, replication_factor_max: 2, ..Default::default() };
-    let put = |cid, data: Vec<u8>| connector::PutBlocks { blocks: vec![connector::Block { cid, data: data.into() }] };
+    let put = |cid, data: Vec<u8>| connector::PutBlocks {
+        roots: Vec::new(),
+        blocks: vec![connector::Block { cid, data: data.into() }],
+    };
     let unpin = |cid, request_key| consensus::UnpinCall { cid, request_key, ..Default::default() };
     let pin = || types::PinRequest { cid: cid(), ..Default::default() };
     vec![
@@ -103,10 +106,15 @@ fn bad_requests() -> Vec<Row> {
         row(
             "257 blocks at once",
             "connector.v1.Blocks/Get",
-            connector::GetBlocks { cids: vec![cid(); 257] },
+            connector::GetBlocks { root: Vec::new(), cids: vec![cid(); 257] },
             "257 CIDs given",
         ),
-        row("a block without a CID", "connector.v1.Blocks/Get", connector::GetBlocks { cids: vec![vec![]] }, "cid"),
+        row(
+            "a block without a CID",
+            "connector.v1.Blocks/Get",
+            connector::GetBlocks { root: Vec::new(), cids: vec![vec![]] },
+            "cid",
+        ),
         row(
             "the status of 1,001 CIDs",
             "connector.v1.Tracker/Status",

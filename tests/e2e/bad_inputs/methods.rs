@@ -83,7 +83,7 @@ async fn read_blocks(cluster: &TestCluster, checks: &mut RefusalChecks<'_>) {
         ("an invalid CID", vec![cid.clone(), vec![1]], Vec::new(), "cid"),
         ("blocks of an invalid peer", vec![cid], vec![9; 9], "first_peer"),
     ] {
-        let answer = content.read_blocks(api::ReadBlocksRequest { cids, first_peer }).await;
+        let answer = content.read_blocks(api::ReadBlocksRequest { cids, first_peer, root: Vec::new() }).await;
         checks.record(&format!("read {what}"), refusal(answer, INVALID, "invalid_argument", message));
     }
     let answer = content.find_providers(api::FindProvidersRequest { cid: vec![0xff; 200] }).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use consensus_svc::coordinator::rules::{Draft, is_everywhere};
+use consensus_svc::coordinator::{Draft, is_everywhere};
 use consensus_svc::pinset::{ItemOutcome, Outcome};
 use consensus_svc::repin::plan::away::Assessment;
 use consensus_svc::repin::plan::moves::{self, Need};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use consensus_svc::coordinator::rules::is_everywhere;
+use consensus_svc::coordinator::is_everywhere;
 use consensus_svc::repin::plan::away::AwayDetector;
 use consensus_svc::repin::plan::gate::VerdictWait;
 use pinfold_common::PeerId;

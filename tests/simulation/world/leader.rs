@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus_svc::coordinator::rules::is_everywhere;
+use consensus_svc::coordinator::is_everywhere;
 use consensus_svc::pinset::Outcome;
 use consensus_svc::repin::plan::away::{self, Assessment, MonitorReport, Observations};
 use consensus_svc::repin::plan::gate::{self, Gate};

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use consensus_svc::coordinator::rules::{self, Draft, RuleContext, is_everywhere};
+use consensus_svc::coordinator::rules::{self, RuleContext};
+use consensus_svc::coordinator::{Draft, is_everywhere};
 use consensus_svc::repin::plan::factors;
 use pinfold_common::factors::Factors;
 use pinfold_common::pin::{PinRequest, PinType};

@@ -109,6 +109,7 @@ fn pin_options(options: api::RootPinOptions) -> Result<(PinOptions, types::Kept)
     let kept = types::Kept {
         // An upload is always pinned recursively.
         max_depth: false,
+        inherit: false,
         replication_factor_min: options.replication_factor_min.is_none(),
         replication_factor_max: options.replication_factor_max.is_none(),
         name: options.name.is_none(),

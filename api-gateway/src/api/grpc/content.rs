@@ -24,7 +24,7 @@ impl content_server::Content for ContentApi {
         request: Request<api::ReadBlocksRequest>,
     ) -> Result<Response<Self::ReadBlocksStream>, Status> {
         let user = user_of(&request)?;
-        let api::ReadBlocksRequest { cids, first_peer } = request.into_inner();
+        let api::ReadBlocksRequest { cids, first_peer, root } = request.into_inner();
         if !(1..=MAX_CIDS).contains(&cids.len()) {
             let message = format!("cids: {} given, but 1 to {MAX_CIDS} are allowed", cids.len());
             return Err(Error::invalid(message).into());
@@ -34,7 +34,8 @@ impl content_server::Content for ContentApi {
             [] => None,
             peer => Some(ids::peer_from_bytes(peer).map_err(|error| error.context("first_peer"))?),
         };
-        let blocks = self.0.read_blocks(&user, cids, first_peer).await?.map(|found| {
+        let root = ids::optional_cid(&root).map_err(|error| error.context("root"))?;
+        let blocks = self.0.read_blocks(&user, cids, first_peer, root).await?.map(|found| {
             let (peer, block) = found?;
             Ok(api::ReadBlocksReply { cid: block.cid().to_bytes(), peer: peer.to_bytes(), data: block.into_data() })
         });

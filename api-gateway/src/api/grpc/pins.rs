@@ -75,6 +75,7 @@ impl pins_server::Pins for PinsApi {
     type StatusAllStream = Stream<api::StatusAllReply>;
     type WatchStream = Stream<api::WatchReply>;
     type RecoverAllStream = Stream<api::StatusAllReply>;
+    type VerifyStream = Stream<api::VerifyReply>;
     type HeldStream = Stream<api::HeldReply>;
     type ApproveStream = Stream<api::ApproveReply>;
 
@@ -214,6 +215,12 @@ impl pins_server::Pins for PinsApi {
         let user = user_of(&request)?;
         let scope = Scope::of(request.into_inner().local);
         Ok(Response::new(replies(self.0.recover_all(&user, scope).await?)))
+    }
+
+    async fn verify(&self, request: Request<api::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
+        let user = user_of(&request)?;
+        let cid = cid_from_bytes(&request.into_inner().cid)?;
+        Ok(Response::new(self.0.verify(&user, &cid).await?.map(Ok).boxed()))
     }
 
     async fn held(&self, request: Request<api::HeldRequest>) -> Result<Response<Self::HeldStream>, Status> {

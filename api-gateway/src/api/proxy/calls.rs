@@ -84,7 +84,7 @@ pub static CALLS: [Entry; 23] = [
 ];
 
 /// Read-only calls that the proxy forwards to Kubo. Embedded nodes do not support them.
-pub const KUBO_READS: [&str; 27] = [
+pub const KUBO_READS: [&str; 26] = [
     "bitswap/ledger",
     "bitswap/stat",
     "bitswap/wantlist",
@@ -99,7 +99,6 @@ pub const KUBO_READS: [&str; 27] = [
     "files/read",
     "files/stat",
     "name/resolve",
-    "ping",
     "refs",
     "refs/local",
     "routing/findpeer",
@@ -113,6 +112,10 @@ pub const KUBO_READS: [&str; 27] = [
     "swarm/addrs/local",
     "swarm/peers",
 ];
+
+/// Calls that make Kubo dial an address that the client names. They could probe the ports of other machines, so only
+/// administrators may use them.
+pub const KUBO_DIALS: [&str; 1] = ["ping"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -143,6 +146,7 @@ pub fn route(name: &str, kind: NodeKind, allowed: &[String]) -> Result<(Route, P
     match kind {
         NodeKind::Embedded => Err(Refused::NeedsKubo),
         NodeKind::Kubo if KUBO_READS.contains(&name) => Ok((Route::Kubo, Permission::Read)),
+        NodeKind::Kubo if KUBO_DIALS.contains(&name) => Ok((Route::Kubo, Permission::Admin)),
         NodeKind::Kubo if allowed.iter().any(|pattern| matches(pattern, name)) => Ok((Route::Kubo, Permission::Admin)),
         NodeKind::Kubo => Err(Refused::NotAllowed),
     }

@@ -69,6 +69,7 @@ pub(super) fn kept(query: &Query<'_>) -> Kept {
         metadata: true,
         expire_at: is_missing(&["expire-at", "expire-in"]),
         origins: is_missing(&["origins"]),
+        inherit: false,
     }
 }
 
@@ -109,7 +110,7 @@ impl Call<'_> {
         Ok(respond::json(&Pins { pins }))
     }
 
-    /// Pins the second argument with the options of the first, and then unpins the first.
+    /// Pins the second argument with the options of the first, and unpins the first once the second is complete.
     pub(super) async fn pin_update(&self) -> Result<Answer> {
         let [from, to] = self.arguments.as_slice() else {
             return Err(Error::invalid("arguments \"from-path\" and \"to-path\" are required"));
@@ -120,7 +121,7 @@ impl Call<'_> {
             let options = PinOptions { pin_update: Some(from), ..PinOptions::default() };
             self.operations.pin(&self.user, PinRequest { options, ..PinRequest::new(to) }, Vec::new()).await?;
             if self.query.flag("unpin", true)? {
-                self.operations.unpin(&self.user, &from, Vec::new()).await?;
+                self.operations.unpin_when_replaced(&self.user, &from, &to).await?;
             }
         }
         Ok(respond::json(&Pins { pins: vec![from.to_string(), to.to_string()] }))

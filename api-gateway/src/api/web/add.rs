@@ -127,6 +127,7 @@ fn params(form: &Form) -> Result<AddParams> {
     // If the content is already pinned, the pin keeps all options that the user has not chosen.
     params.kept = Kept {
         max_depth: false,
+        inherit: false,
         replication_factor_min: choices.factors.is_none(),
         replication_factor_max: choices.factors.is_none(),
         name: choices.name.is_none(),

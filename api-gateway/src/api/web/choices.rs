@@ -73,6 +73,13 @@ impl Choices {
         request.try_into()
     }
 
+    /// Like [`Choices::request`], but what was not chosen stays as it is even if the pin belongs to other users.
+    pub fn change(&self, cid: &Cid) -> Result<PinRequest> {
+        let mut request = self.request(cid)?;
+        request.kept.inherit = true;
+        Ok(request)
+    }
+
     /// The hidden field that passes the chosen number of copies on to the next form.
     pub fn copies_field(&self) -> Option<(&'static str, String)> {
         self.factors.map(|(min, max)| (COPIES, factors_value(min, max)))

@@ -49,12 +49,16 @@ fn figures(picture: &Picture) -> Markup {
     let few = of(summary.map(|summary| summary.under_replicated));
     let lost = of(summary.map(|summary| summary.lost));
     let text = |text: &str| html! { (text) };
+    let failures = match summary.map_or(0, |summary| summary.unavailable) {
+        0 => text("will be retried"),
+        pins => text(&format!("{} never available", number(pins))),
+    };
     html! {
         ul.figures {
             (figure("pins", pins, "pins", Tone::Plain, &space))
             (figure("pins?show=few", few, "too few copies", Tone::Warning, &text("below their minimum")))
-            (figure("pins?show=lost", lost, "out of reach", Tone::Bad, &text("no peer with a copy responds")))
-            (figure("pins?show=failed", picture.resources.failed, "failed", Tone::Warning, &text("will be retried")))
+            (figure("pins?show=lost", lost, "lost", Tone::Bad, &text("no complete copy is in reach")))
+            (figure("pins?show=failed", picture.resources.failed, "failed", Tone::Warning, &failures))
         }
     }
 }

@@ -118,13 +118,20 @@ impl Picture {
         };
         let silent = self.silent_peers();
         if summary.lost > 0 {
-            (Tone::Bad, pins_have(summary.lost, "no reachable copy"))
-        } else if summary.under_replicated > 0 {
-            (Tone::Warning, pins_have(summary.under_replicated, "too few copies"))
+            (Tone::Bad, pins_have(summary.lost, "no complete copy in reach"))
+        } else if summary.damaged > 0 {
+            (Tone::Warning, pins_have(summary.damaged, "a damaged copy"))
+        } else if summary.under_replicated > summary.copying + summary.unavailable {
+            (
+                Tone::Warning,
+                pins_have(summary.under_replicated - summary.copying - summary.unavailable, "too few copies"),
+            )
         } else if let [peer] = silent.as_slice() {
             (Tone::Warning, format!("{peer} does not respond"))
         } else if !silent.is_empty() {
             (Tone::Warning, format!("{} do not respond", count(silent.len() as u64, "peer")))
+        } else if summary.unavailable > 0 {
+            (Tone::Warning, pins_have(summary.unavailable, "never been available"))
         } else if let Some(failed) = self.resources.failed.text() {
             (Tone::Warning, capitalized(&format!("{failed} could not be copied yet")))
         } else if let Some(unfinished) = self.resources.unfinished.text() {

@@ -27,18 +27,20 @@ const PARALLEL_REQUESTS: usize = 3;
 pub type FoundBlock = (PeerId, Verified);
 
 /// Streams blocks from one peer that has at least the first of them. Asks `first_peer` before all others. The stream
-/// may end before the last block. To get the remaining blocks, call this function again.
+/// may end before the last block. To get the remaining blocks, call this function again. `root` is a DAG that contains
+/// the blocks.
 pub async fn read_blocks(
     cluster: &Cluster,
     cids: Vec<Cid>,
     first_peer: PeerId,
+    root: Option<Cid>,
 ) -> Result<BoxStream<'static, Result<FoundBlock>>> {
     let Some(wanted) = cids.first().copied() else { return Err(Error::invalid("cids: at least one is required")) };
     let peers = in_order(members(&cluster.view(), cluster.own, Scope::AllPeers), first_peer);
     let (first, others) = peers.split_at(peers.len().min(1));
     let mut failures = Vec::new();
     for (group, cids) in [(first, cids), (others, vec![wanted])] {
-        let requests = group.iter().map(|peer| ask(cluster.streams().blocks(peer), peer, cids.clone()));
+        let requests = group.iter().map(|peer| ask(cluster.streams().blocks(peer), peer, cids.clone(), root));
         let mut answers = stream::iter(requests.collect::<Vec<_>>()).buffer_unordered(PARALLEL_REQUESTS);
         while let Some(answer) = answers.next().await {
             match answer {
@@ -68,9 +70,11 @@ async fn ask(
     mut client: BlocksClient<Channel>,
     peer: &PeerInfo,
     cids: Vec<Cid>,
+    root: Option<Cid>,
 ) -> Result<Option<BoxStream<'static, Result<FoundBlock>>>> {
     let (peer_id, name) = (peer.peer_id, peer.name.clone());
-    let request = stream::iter([GetBlocks { cids: cids.iter().map(Cid::to_bytes).collect() }]);
+    let root = root.map(|root| root.to_bytes()).unwrap_or_default();
+    let request = stream::iter([GetBlocks { cids: cids.iter().map(Cid::to_bytes).collect(), root }]);
     let asked = async {
         let mut replies = call(WHAT, BLOCK_DEADLINE, client.get(request)).await?;
         let first = next(&mut replies, cids[0]).await?;

@@ -13,6 +13,7 @@ mod peers;
 mod repo_stat;
 mod single_pin;
 mod unfinished;
+mod verify;
 
 use pinfold_common::PeerId;
 use pinfold_common::address::has_public_host;
@@ -35,6 +36,7 @@ pub use peers::{departures, describe_added, id, peers};
 pub use repo_stat::{RepoStat, repo_stat};
 pub use single_pin::{Asked, add_progress, recover_one, status_one};
 pub use unfinished::{SharedUnfinished, unfinished};
+pub use verify::verify;
 
 /// The peers to which a request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
 //! Waits until an upload is pinned on the IPFS nodes that run garbage collection automatically, or have run it during
-//! the upload.
+//! the upload. The same applies to holders that replace a destination which is being removed.
 //!
 //! These nodes may remove stored blocks before they are pinned. A successful pin proves that all blocks are still
 //! there: pinning reads the whole DAG, and garbage collection cannot run at the same time.
@@ -31,7 +31,8 @@ enum PinProgress {
 fn progress_of(info: &PinInfo) -> PinProgress {
     let status = TrackerStatus::from_proto(info.status);
     match status {
-        TrackerStatus::Pinned => PinProgress::Pinned,
+        // A destination that only had to keep the content for the holders becomes remote once they have verified it.
+        TrackerStatus::Pinned | TrackerStatus::Remote => PinProgress::Pinned,
         TrackerStatus::PinQueued | TrackerStatus::Pinning => {
             PinProgress::InProgress { blocks: info.blocks, bytes: info.bytes }
         }
@@ -43,7 +44,6 @@ fn progress_of(info: &PinInfo) -> PinProgress {
         | TrackerStatus::Unpinning
         | TrackerStatus::UnpinQueued
         | TrackerStatus::UnpinError
-        | TrackerStatus::Remote
         | TrackerStatus::Sharded => PinProgress::Failed(format!("its status is {status}")),
     }
 }

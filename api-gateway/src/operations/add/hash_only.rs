@@ -1,17 +1,25 @@
 //! An upload target that stores nothing, for computing the CIDs of an upload.
 
-use pinfold_common::pin::{Pin, PinOptions, PinRequest};
+use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::connector::{PutBlocks, PutBlocksReply};
+use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
 
-use super::target::{Allocation, Target};
+use super::target::{Allocation, Pinned, Target};
 
 pub struct HashOnly;
 
 #[tonic::async_trait]
 impl Target for HashOnly {
+    fn members(&self) -> Vec<PeerId> {
+        Vec::new()
+    }
+
+    async fn report_pinned(&self, _: PeerId, _: PinnedCall) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns a random peer, because an upload needs a destination.
     async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
         Ok(Allocation { peers: vec![PeerId::random()], everywhere: true, replication_factor_min: -1 })
@@ -29,7 +37,7 @@ impl Target for HashOnly {
         Err(Error::internal(format!("{cid} was only hashed, so it has no status")))
     }
 
-    async fn pin(&self, request: PinRequest, _: Vec<u8>) -> Result<(Pin, u64)> {
+    async fn pin(&self, request: PinRequest, _: Vec<u8>) -> Result<Pinned> {
         Err(Error::internal(format!("{} was only hashed, so it cannot be pinned", request.cid)))
     }
 }

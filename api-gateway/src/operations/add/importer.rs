@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use pinfold_common::ids::shorten;
+use pinfold_common::unixfs::MAX_UPLOAD_ROOTS;
 use pinfold_common::unixfs::{Attributes, Block, CidFormat, DirectoryEntries, FileBuilder, Node, Splitter, symlink};
 use pinfold_common::{Cid, Error, Result};
 
@@ -39,20 +40,28 @@ where
     }
 }
 
-/// Reads all input. Returns the CID of the wrapping directory, or of the last top-level entry if the upload is not
+/// Reads all input. Returns the CID of the wrapping directory, or those of all top-level entries if the upload is not
 /// wrapped.
 pub(super) async fn import<S>(
     params: &AddParams,
     format: CidFormat,
     input: &mut S,
     upload: &mut Upload<'_>,
-) -> Result<Cid>
+) -> Result<Vec<Cid>>
 where
     S: Stream<Item = Result<Input>> + Unpin,
 {
     let memory = upload.budget().reservation();
-    let mut importer =
-        Importer { params, format, tree: Tree::default(), file: None, root: None, blocks: Vec::new(), memory, upload };
+    let mut importer = Importer {
+        params,
+        format,
+        tree: Tree::default(),
+        file: None,
+        roots: Vec::new(),
+        blocks: Vec::new(),
+        memory,
+        upload,
+    };
     loop {
         importer.reserve_memory().await?;
         let Some(next) = next_input(input).await? else { break };
@@ -73,9 +82,8 @@ struct Importer<'a, 'u> {
     /// Files and directories within the current top-level entry.
     tree: Tree,
     file: Option<OpenFile>,
-    /// The CID of the last complete entry. At the end of an upload, this is the wrapping directory or the last
-    /// top-level entry.
-    root: Option<Cid>,
+    /// The complete top-level entries, or the wrapping directory.
+    roots: Vec<Cid>,
     /// A buffer for blocks that are about to be sent. It is empty between two inputs, and kept only to reuse its
     /// memory.
     blocks: Vec<Block>,
@@ -94,7 +102,18 @@ struct OpenFile {
 impl Importer<'_, '_> {
     async fn reserve_memory(&mut self) -> Result<()> {
         let file_bytes = self.file.as_ref().map_or(0, |file| file.splitter.memory_bytes());
-        self.memory.resize(QUEUE_BYTES + self.tree.memory_bytes() + file_bytes).await
+        let roots_bytes = self.roots.capacity() * size_of::<Cid>();
+        self.memory.resize(QUEUE_BYTES + self.tree.memory_bytes() + file_bytes + roots_bytes).await
+    }
+
+    fn add_root(&mut self, cid: Cid) -> Result<()> {
+        if self.roots.len() == MAX_UPLOAD_ROOTS {
+            return Err(Error::invalid(format!(
+                "add: more than {MAX_UPLOAD_ROOTS} top-level entries; wrap them in a directory, or send several requests"
+            )));
+        }
+        self.roots.push(cid);
+        Ok(())
     }
 
     async fn directory(&mut self, path: &str, attributes: Attributes) -> Result<()> {
@@ -190,7 +209,9 @@ impl Importer<'_, '_> {
     /// Adds a complete file or symlink to the tree, and reports it to the client.
     async fn insert(&mut self, path: String, node: Node) -> Result<()> {
         self.tree.add_file(&path, &node).map_err(|error| error.context(shorten(&path)))?;
-        self.root = Some(node.cid);
+        if !self.params.wrap_with_directory && !path.contains('/') {
+            self.add_root(node.cid)?;
+        }
         self.upload.added(path, &node).await
     }
 
@@ -238,16 +259,19 @@ impl Importer<'_, '_> {
         if let Some(parent) = open.last_mut() {
             parent.entries.push(&name, &node.cid.to_bytes(), node.dag_bytes);
         }
-        self.root = Some(node.cid);
+        // The first open directory wraps the top-level entries.
+        if open.len() == usize::from(!self.params.wrap_with_directory) {
+            self.add_root(node.cid)?;
+        }
         self.upload.added(path, &node).await
     }
 
-    async fn finish(mut self) -> Result<Cid> {
+    async fn finish(mut self) -> Result<Vec<Cid>> {
         if let Some(file) = &self.file {
             return Err(Error::invalid(format!("add: {} is incomplete", shorten(&file.path))));
         }
         self.finish_top_entry().await?;
-        self.root.ok_or_else(|| Error::invalid("add: nothing to add"))
+        if self.roots.is_empty() { Err(Error::invalid("add: nothing to add")) } else { Ok(self.roots) }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Adds content: splits an upload into blocks like Kubo, sends the blocks to the peers that will hold them, and pins
-//! the root. consensus-svc chooses the peers.
+//! each top-level entry. consensus-svc chooses the peers.
 
 mod car;
 mod confirm;
@@ -7,6 +7,7 @@ mod hash_only;
 mod importer;
 mod memory;
 mod params;
+mod pinning;
 mod sink;
 mod target;
 mod tree;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use pinfold_common::pin::Pin;
+use pinfold_common::unixfs::is_leaf;
 use pinfold_common::unixfs::{Attributes, Block};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::{Permission, types};
@@ -28,10 +30,10 @@ use tokio_util::task::AbortOnDropHandle;
 pub use importer::MAX_TARGET_BYTES;
 pub use memory::{Budget, MemoryLimits, Reservation};
 pub use params::{AddParams, Format, hash_of_name};
-pub use target::{Allocation, Target};
+pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 
-use self::upload::Upload;
+use self::upload::{Dag, Upload};
 use super::{Operations, audit};
 use crate::auth::User;
 use crate::cluster::Cluster;
@@ -79,8 +81,9 @@ pub enum Event {
 /// The result of a successful upload.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Done {
+    /// The last top-level entry.
     pub root: Cid,
-    /// The committed pin; `None` with `no_pin`.
+    /// Its committed pin; `None` with `no_pin`.
     pub pin: Option<Pin>,
     /// Log index at which the pin was committed; 0 with `no_pin`.
     pub index: u64,
@@ -189,8 +192,9 @@ impl Operations {
         let root = block.cid;
         let stored = async {
             let mut upload = Upload::new(&context, &params, output);
+            let dag = if is_leaf(&root) { Dag::Complete } else { Dag::Unknown };
             upload.put(block).await?;
-            upload.finish(root).await
+            upload.finish(vec![root], dag).await
         };
         let stored = stored.await;
         audit::record(user, "add block", &root, &stored);
@@ -218,7 +222,7 @@ where
 
 /// Runs one upload.
 ///
-/// The root is pinned only after the whole input has been read and stored. If the input fails or the client
+/// The roots are pinned only after the whole input has been read and stored. If the input fails or the client
 /// disconnects, the pinset does not change. The last event names the root, and must not be sent before the root is
 /// pinned. Each event is therefore sent only when the next event is known.
 pub async fn add<S: Stream<Item = Result<Input>> + Send + Unpin>(
@@ -228,12 +232,12 @@ pub async fn add<S: Stream<Item = Result<Input>> + Send + Unpin>(
     output: mpsc::Sender<Event>,
 ) -> Result<Done> {
     let mut upload = Upload::new(context, &params, output);
-    let root = match params.format {
+    let roots = match params.format {
         Format::Unixfs => importer::import(&params, params.cid_format()?, &mut input, &mut upload).await?,
         Format::Car if params.wrap_with_directory => return Err(Error::invalid("cannot wrap a CAR file upload")),
-        Format::Car => car::import(&mut input, &mut upload).await?,
+        Format::Car => vec![car::import(&mut input, &mut upload).await?],
     };
-    upload.finish(root).await
+    upload.finish(roots, Dag::Complete).await
 }
 
 #[cfg(test)]

@@ -25,6 +25,8 @@ pub(super) const BATCH_BYTES: usize = 256 * 1024;
 const MAX_COPIED_BYTES: usize = 64 * 1024;
 /// Maximum number of blocks in a batch.
 const BATCH_BLOCKS: usize = 4096;
+/// Maximum number of roots in a message.
+const BATCH_ROOTS: usize = 4096;
 /// Maximum number of batches waiting for one destination. When a slow destination has reached this limit, all others
 /// wait.
 pub(super) const QUEUE_BATCHES: usize = 16;
@@ -39,7 +41,7 @@ pub(super) struct Sink {
     batch: Vec<connector::Block>,
     batch_bytes: usize,
     /// CID of the last block. If this block repeats, as in long runs of identical data, it is not sent again. Other
-    /// blocks are always sent, because the last block that a destination receives must be the root.
+    /// blocks are always sent, because a destination with an older release takes the last block for the root.
     last: Option<Cid>,
     sent_blocks: u64,
     /// Timeout for a destination whose queue stays full.
@@ -53,8 +55,16 @@ pub(super) struct Sink {
 pub(super) struct Stored {
     /// Peers that did not store all blocks.
     pub failed: Vec<(PeerId, Error)>,
-    /// Peers that stored all blocks, but whose garbage collection may remove them before they are pinned.
-    pub unprotected: Vec<PeerId>,
+    pub receivers: Vec<Receiver>,
+}
+
+/// A peer that has stored all blocks.
+pub(super) struct Receiver {
+    pub peer: PeerId,
+    /// Protects the blocks from garbage collection until they are pinned.
+    pub lease: u64,
+    /// Whether garbage collection may remove the blocks in spite of the lease.
+    pub is_unprotected: bool,
 }
 
 struct Destination {
@@ -109,9 +119,13 @@ impl Sink {
             return Ok(());
         }
         self.sent_blocks += blocks.len() as u64;
+        self.send(connector::PutBlocks { blocks, roots: Vec::new() }).await
+    }
+
+    async fn send(&mut self, batch: connector::PutBlocks) -> Result<()> {
         let sending = std::mem::take(&mut self.destinations)
             .into_iter()
-            .map(|destination| destination.send(connector::PutBlocks { blocks: blocks.clone() }, self.stall_deadline));
+            .map(|destination| destination.send(batch.clone(), self.stall_deadline));
         for outcome in join_all(sending).await {
             match outcome {
                 Ok(destination) => self.destinations.push(destination),
@@ -121,24 +135,30 @@ impl Sink {
         self.check_enough(self.destinations.len())
     }
 
-    /// Sends the remaining blocks, and waits until all destinations have stored everything or failed.
-    pub async fn finish(mut self) -> Result<Stored> {
+    /// Sends the remaining blocks and the roots, and waits until all destinations have stored everything or failed.
+    pub async fn finish(mut self, roots: &[Cid]) -> Result<Stored> {
         self.flush().await?;
+        // Without roots, the destinations take the last block.
+        if roots != self.last.as_slice() {
+            for roots in roots.chunks(BATCH_ROOTS) {
+                let roots = roots.iter().map(Cid::to_bytes).collect();
+                self.send(connector::PutBlocks { blocks: Vec::new(), roots }).await?;
+            }
+        }
         let sent_blocks = self.sent_blocks;
         let finishing =
             std::mem::take(&mut self.destinations).into_iter().map(|destination| destination.finish(sent_blocks));
-        let (mut succeeded, mut unprotected) = (0_usize, Vec::new());
+        let mut receivers = Vec::new();
         for outcome in join_all(finishing).await {
             match outcome {
                 Ok((peer, reply)) => {
-                    succeeded += 1;
-                    unprotected.extend(reply.unheld.then_some(peer));
+                    receivers.push(Receiver { peer, lease: reply.lease, is_unprotected: reply.unheld })
                 }
                 Err((peer, error)) => self.drop_destination(peer, error),
             }
         }
-        self.check_enough(succeeded)?;
-        Ok(Stored { failed: self.failed, unprotected })
+        self.check_enough(receivers.len())?;
+        Ok(Stored { failed: self.failed, receivers })
     }
 
     fn drop_destination(&mut self, peer: PeerId, error: Error) {

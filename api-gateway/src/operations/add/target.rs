@@ -1,16 +1,22 @@
 //! The calls that an upload makes to the cluster, as a trait that tests can implement.
 
+use std::time::Duration;
+
 use pinfold_common::channel::{call, explain, traced};
 use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
+use pinfold_common::peerset::PeerState;
 use pinfold_common::pin::{Pin, PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::connector::{PutBlocks, PutBlocksReply, TrackerStatusCall};
-use pinfold_proto::consensus::{AllocateCall, Consistency, PinCall};
+use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall};
+use pinfold_proto::consensus::{AllocateCall, PinCall};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster::{Cluster, PEER_DEADLINE, READ_DEADLINE};
+
+/// Timeout for telling a peer about the pins of an upload. It is short, because the upload succeeds anyway.
+const REPORT_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The peers that will hold an upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,19 +28,44 @@ pub struct Allocation {
     pub replication_factor_min: i32,
 }
 
+/// A committed pin.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Pinned {
+    pub pin: Pin,
+    /// Log index of the change.
+    pub index: u64,
+    /// Receivers of the upload that are being removed from the cluster.
+    pub departing: Vec<PeerId>,
+}
+
 #[tonic::async_trait]
 pub trait Target: Send + Sync + 'static {
+    /// The members that have not failed and are not being drained.
+    fn members(&self) -> Vec<PeerId>;
+
+    /// Tells a peer that the roots of an upload are pinned.
+    async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()>;
+
     async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId]) -> Result<Allocation>;
     /// Sends blocks to one peer until the channel closes. Success means that all blocks are on the peer's disk.
     async fn put(&self, peer: PeerId, batches: mpsc::Receiver<PutBlocks>) -> Result<PutBlocksReply>;
     /// Waits until the peer has applied the log up to `min_index`, and returns the status of a CID on this peer.
     async fn status(&self, peer: PeerId, cid: &Cid, min_index: u64) -> Result<PinInfo>;
-    /// Pins content, and returns the committed pin with its log index.
-    async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<(Pin, u64)>;
+    async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<Pinned>;
 }
 
 #[tonic::async_trait]
 impl Target for Cluster {
+    fn members(&self) -> Vec<PeerId> {
+        let view = self.view();
+        view.peerset.peers.iter().filter(|peer| peer.state == PeerState::Healthy).map(|peer| peer.peer_id).collect()
+    }
+
+    async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()> {
+        let mut blocks = self.blocks(&self.member(&peer)?);
+        call("report the pins of an upload", REPORT_DEADLINE, blocks.pinned(traced(report))).await.map(drop)
+    }
+
     async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId]) -> Result<Allocation> {
         const WHAT: &str = "allocate peers for the upload";
         let request =
@@ -65,33 +96,9 @@ impl Target for Cluster {
         infos.into_iter().next().ok_or_else(|| Error::internal(format!("{WHAT}: the reply is empty")))
     }
 
-    async fn pin(&self, mut request: PinRequest, request_key: Vec<u8>) -> Result<(Pin, u64)> {
-        if request.kept.replication_factor_min || request.kept.replication_factor_max {
-            keep_replication_factors(self, &mut request).await?;
-        }
+    async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<Pinned> {
         let reply = Cluster::pin(self, PinCall { request: Some(request.into()), request_key }).await?;
         let pin = reply.pin.ok_or_else(|| Error::internal("the reply of consensus-svc contains no pin"))?;
-        Ok((pin.try_into()?, reply.index))
+        Ok(Pinned { pin: pin.try_into()?, index: reply.index, departing: peers_from_bytes(&reply.departing)? })
     }
-}
-
-/// If the content is already pinned and the request lacks a replication factor, uses that of the existing pin.
-///
-/// The peers of an upload are chosen before its root is known, so the choice uses the default factors. If the existing
-/// pin needs more or fewer peers, the chosen peers are removed from the request, and consensus-svc chooses new ones.
-async fn keep_replication_factors(cluster: &Cluster, request: &mut PinRequest) -> Result<()> {
-    let existing = cluster.get(request.cid.to_bytes(), Consistency::Local).await?.pin;
-    let Some(existing) = existing.and_then(|pin| pin.options) else { return Ok(()) };
-    let options = &mut request.options;
-    if std::mem::take(&mut request.kept.replication_factor_min) {
-        options.replication_factor_min = existing.replication_factor_min;
-    }
-    if std::mem::take(&mut request.kept.replication_factor_max) {
-        options.replication_factor_max = existing.replication_factor_max;
-    }
-    let copies = i32::try_from(request.allocations.len()).unwrap_or(i32::MAX);
-    if !(options.replication_factor_min..=options.replication_factor_max).contains(&copies) {
-        request.allocations.clear();
-    }
-    Ok(())
 }

@@ -1,21 +1,33 @@
 //! The state of one upload: chooses the destinations when the first block arrives, sends the blocks, reports events to
-//! the client, and pins the root at the end.
+//! the client, and pins the roots at the end.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use futures::future::join_all;
 use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::unixfs::{Block, Node, is_identity};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
+use pinfold_proto::types;
 use tokio::sync::mpsc;
 
 use super::memory::Budget;
-use super::sink::{self, Sink, Stored};
+use super::pinning::Pinning;
+use super::sink::{Sink, Stored};
 use super::target::Allocation;
-use super::{AddContext, AddParams, Done, Event, confirm};
+use super::{AddContext, AddParams, Done, Event};
 
 /// Timeout for a client that accepts no events.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
+
+/// Number of disks on which content for all peers must be before its upload succeeds, if so many peers can take it.
+const MIN_COPIES_IF_EVERYWHERE: usize = 2;
+
+/// Whether an upload contains every block below its roots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Dag {
+    Complete,
+    Unknown,
+}
 
 pub(super) struct Upload<'a> {
     context: &'a AddContext,
@@ -102,9 +114,9 @@ impl<'a> Upload<'a> {
     }
 
     /// Stores and pins the content, then sends the last event.
-    pub async fn finish(mut self, root: Cid) -> Result<Done> {
+    pub async fn finish(mut self, roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let (last, output) = (self.pending_event.take(), self.output.clone());
-        let done = self.store_and_pin(root).await?;
+        let done = self.store_and_pin(roots, dag).await?;
         if let Some(last) = last {
             // The upload has succeeded, even if the client has disconnected.
             let _ = output.send_timeout(last, OUTPUT_DEADLINE).await;
@@ -112,35 +124,41 @@ impl<'a> Upload<'a> {
         Ok(done)
     }
 
-    /// Waits until the destinations have stored the blocks on disk, and pins the root. The garbage collection of some
-    /// IPFS nodes may remove blocks that are not pinned yet, so this function also waits until these nodes have pinned
-    /// the content.
-    async fn store_and_pin(self, root: Cid) -> Result<Done> {
+    /// Waits until the destinations have stored the blocks on disk, and pins the roots.
+    async fn store_and_pin(self, mut roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let options = self.options();
-        let Some((placement, sink)) = self.open else {
+        let Some(((placement, sink), root)) = self.open.zip(roots.pop()) else {
             return Err(Error::invalid("add: nothing to store"));
         };
-        let Stored { mut failed, unprotected } = sink.finish().await?;
-        let allocations = placement.allocations(&failed.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
+        let mut seen = HashSet::from([root]);
+        roots.retain(|other| seen.insert(*other));
+        let Stored { mut failed, receivers } = sink.finish(&[&roots[..], &[root]].concat()).await?;
         if self.params.no_pin {
             return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed) });
         }
-        let (kept, user_allocations) = (self.params.kept, self.params.user_allocations.clone());
-        let requester = self.context.requester.clone();
-        let request = PinRequest { options, kept, user_allocations, allocations, requester, ..PinRequest::new(root) };
-        let (pin, index) = self.context.target.pin(request, self.params.request_key.clone()).await?;
-        let target = self.context.target.as_ref();
-        // Content that was pinned before stays on its previous holders, so the other destinations do not pin it.
-        let pinning = unprotected.into_iter().filter(|peer| !pin.is_remote_for(peer));
-        let confirming = pinning.map(|peer| async move {
-            confirm::wait_until_pinned(target, peer, &root, index).await.map_err(|error| (peer, error))
-        });
-        failed.extend(join_all(confirming).await.into_iter().filter_map(Result::err));
-        placement.check_copies(
-            &failed,
-            "the content is in the pinset, but too many destinations may have lost its blocks",
-        )?;
-        Ok(Done { root, pin: Some(pin), index, failed: with_messages(failed) })
+        let upload = types::Upload {
+            receivers: receivers.iter().map(|receiver| receiver.peer.to_bytes()).collect(),
+            complete: dag == Dag::Complete,
+        };
+        let request = PinRequest {
+            options,
+            kept: self.params.kept,
+            user_allocations: self.params.user_allocations.clone(),
+            allocations: placement.allocations(&failed.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
+            upload: Some(upload),
+            requester: self.context.requester.clone(),
+            ..PinRequest::new(root)
+        };
+        let pinning = Pinning {
+            target: self.context.target.as_ref(),
+            request,
+            request_key: self.params.request_key.clone(),
+            receivers: &receivers,
+            min_copies: placement.min_destinations(),
+        };
+        let pinned = pinning.run(&roots, root).await?;
+        failed.extend(pinned.failed);
+        Ok(Done { root, pin: Some(pinned.pin), index: pinned.index, failed: with_messages(failed) })
     }
 }
 
@@ -180,21 +198,10 @@ impl Placement {
         }
     }
 
-    /// Fails if too few destinations have all blocks.
-    fn check_copies(&self, failed: &[(PeerId, Error)], what: &str) -> Result<()> {
-        let (total, needed) = (self.destinations.len(), self.min_destinations());
-        let stored = total - failed.len();
-        if stored >= needed {
-            return Ok(());
-        }
-        Err(sink::reasons(failed)
-            .context(format!("{what}: {stored} of {total} destinations have all blocks, {needed} are needed")))
-    }
-
-    /// Minimum number of destinations that must store all blocks. One is enough if the other peers fetch them later:
-    /// after a local upload, and for content that is pinned everywhere.
+    /// Minimum number of destinations that must store all blocks. A local upload has only one.
     fn min_destinations(&self) -> usize {
-        if self.is_everywhere { 1 } else { self.min_copies.clamp(1, self.destinations.len().max(1)) }
+        let wanted = if self.is_everywhere { MIN_COPIES_IF_EVERYWHERE } else { self.min_copies };
+        wanted.clamp(1, self.destinations.len().max(1))
     }
 
     /// The allocations of the pin: all holders that did not fail, or none for content that is pinned everywhere.
@@ -223,25 +230,23 @@ mod tests {
         Allocation { peers: peers.to_vec(), everywhere: min < 0, replication_factor_min: min }
     }
 
-    /// If all destinations failed with the same error code, the upload has this code too.
     #[test]
-    fn failed_destinations_get_no_pin_and_too_few_copies_fail_the_upload() {
+    fn failed_destinations_get_no_pin() {
         let peers: Vec<PeerId> = (0..3).map(|_| PeerId::random()).collect();
-        let full = |peer: &PeerId| (*peer, Error::new(Code::StorageFull, "the disk is full"));
         let two = Placement::on_all_holders(allocation(&peers, 2));
         assert_eq!(two.allocations(&[]), peers);
         assert_eq!(two.allocations(&[peers[0]]), [peers[1], peers[2]]);
-        assert!(two.check_copies(&[full(&peers[0])], "put").is_ok());
-        let error = two.check_copies(&[full(&peers[0]), full(&peers[2])], "put").unwrap_err();
-        assert_eq!(error.code, Code::StorageFull);
-        assert!(error.message.contains("1 of 3 destinations have all blocks, 2 are needed"), "{error}");
-        let mixed = [full(&peers[0]), (peers[1], Error::unavailable("away"))];
-        assert_eq!(two.check_copies(&mixed, "put").unwrap_err().code, Code::Unavailable);
         let everywhere = Placement::on_all_holders(allocation(&peers, -1));
         assert_eq!(everywhere.destinations, peers);
         assert!(everywhere.allocations(&[peers[0]]).is_empty());
-        assert!(everywhere.check_copies(&[full(&peers[0]), full(&peers[1])], "put").is_ok());
-        assert!(Placement::on_one_peer(allocation(&peers, 2), peers[0]).check_copies(&[], "put").is_ok());
+    }
+
+    #[test]
+    fn content_for_all_peers_needs_two_disks_if_there_are_two() {
+        let peers: Vec<PeerId> = (0..3).map(|_| PeerId::random()).collect();
+        let needed = |count: usize, min| Placement::on_all_holders(allocation(&peers[..count], min)).min_destinations();
+        assert_eq!([needed(1, -1), needed(2, -1), needed(3, -1), needed(3, 1), needed(3, 3)], [1, 2, 2, 1, 3]);
+        assert_eq!(Placement::on_one_peer(allocation(&peers, -1), peers[0]).min_destinations(), 1);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! - [`away`] detects failed members, and creates the commands `PeerAway` and `PeerBack`.
 //! - [`gate`] decides whether any pin may move now.
 //! - [`moves`] decides whether a pin needs more copies, and creates the command that moves it.
+//! - [`copies`] judges a pin by its complete copies, and decides whether a holder must be replaced.
 //! - [`settle`] decides when a former holder of a pin may delete its copy.
 //! - [`balance`] chooses pins to move from full peers to emptier ones.
 //! - [`budget`] limits the rate of moves.
@@ -11,6 +12,7 @@
 pub mod away;
 pub mod balance;
 pub mod budget;
+pub mod copies;
 pub mod gate;
 pub mod moves;
 pub mod settle;

@@ -1,8 +1,8 @@
 //! Decides when the former holders of a pin may delete their copies, and when a returned peer gets the pin back.
 //! Contains only pure functions.
 //!
-//! A former holder is a peer from which the pin was moved away. It keeps its copy until enough new holders have the
-//! content.
+//! A former holder is a peer from which the pin was moved away. It keeps its copy until enough holders have hashed
+//! theirs.
 
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::{storage, types};
@@ -35,7 +35,7 @@ pub fn next_change(pin: &types::Pin, holders: &Holders, answer: impl Fn(&[u8]) -
     let Some((min, max)) = factors(pin) else { return Some(HolderChange::Release(release_all(pin))) };
     let mut returned = pin.leaving.iter().filter(|peer| holders.has_returned(peer, pin)).peekable();
     let has_room = pin.allocations.len() < max;
-    if has_room && returned.peek().is_some_and(|peer| answer(peer) == Answer::Unknown) {
+    if has_room && returned.peek().is_some_and(|peer| matches!(answer(peer), Answer::Unknown | Answer::Verifying)) {
         // Wait, because the peer has just returned and its connector will answer soon.
         return None;
     }

@@ -65,6 +65,8 @@ pub use session_key::rescue as rescue_session_key;
 pub use snapshot::{IncomingSnapshot, Reading, ReplacedState, StateSnapshot};
 use writer::Writer;
 
+/// Maximum time that a query waits for changes that this peer has acknowledged.
+const ANSWERED_DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
 /// Maximum number of queued operations.
 const MAX_QUEUED_OPS: usize = 1024;
 /// Maximum total size of queued commands. Each log entry counts as at least [`MIN_RECORD_BYTES`].
@@ -331,8 +333,11 @@ impl State {
         });
         self.queue(records, 0, Some(done)).await?;
         let outcomes = applied.await.map_err(|_| self.closed())??;
-        self.wait_for_answered().await?;
-        Ok(outcomes)
+        // A slow disk must not end the process. Queries wait for these changes by themselves.
+        match self.wait_for_answered().await {
+            Ok(()) | Err(Error::Slow(_)) => Ok(outcomes),
+            Err(error) => Err(error),
+        }
     }
 
     /// Queues committed entries. Waits while the queue is full, but does not wait until the entries are applied.
@@ -399,6 +404,7 @@ impl State {
             biased;
             () = self.wait_applied(self.shared.answered.load(Ordering::Acquire)) => Ok(()),
             () = self.queue.closed() => Err(self.closed()),
+            () = tokio::time::sleep(ANSWERED_DEADLINE) => Err(Error::Slow(ANSWERED_DEADLINE)),
         }
     }
 

@@ -21,10 +21,14 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(60);
 
 pub async fn run(global: &Global) -> Outcome {
     let (args, folder) = (args(global), folder(global)?);
-    let problems = problems(&Programs::find(), &folder)
+    let mut problems = problems(&Programs::find(), &folder)
         .await
         .map_err(|error| Failure::local("checking the configuration", error))?;
-    let ignored = File::load_valid_part(&args).map(|(file, _)| file.ignored().to_vec()).unwrap_or_default();
+    let file = File::load_valid_part(&args).ok().map(|(file, _)| file);
+    let ignored = file.as_ref().map(|file| file.ignored().to_vec()).unwrap_or_default();
+    // A peer starts in spite of these problems, so the services do not report them.
+    let repeated = file.iter().flat_map(File::repeated).filter(|repeated| repeated.dropped_protection.is_none());
+    problems.extend(repeated.map(|repeated| format!("{repeated}; merge the two")));
     match global.encoding() {
         Encoding::Json => {
             let ignored: Vec<_> =

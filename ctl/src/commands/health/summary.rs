@@ -26,9 +26,18 @@ fn text(summary: &SummaryReply) -> Outcome<String> {
     };
     if summary.pins_error.is_empty() {
         line("Pins:", &output::number_text(summary.pins));
-        line("Under-replicated:", &format_args!("{least}{}", output::number_text(summary.under_replicated)));
+        let copying = match summary.copying {
+            0 => String::new(),
+            pins => format!(", {} of them being copied", output::number_text(pins)),
+        };
+        line("Under-replicated:", &format_args!("{least}{}{copying}", output::number_text(summary.under_replicated)));
         line("Over-replicated:", &format_args!("{least}{}", output::number_text(summary.over_replicated)));
         line("Lost:", &format_args!("{least}{}", output::number_text(summary.lost)));
+        for (name, pins) in [("Never available:", summary.unavailable), ("Damaged copies:", summary.damaged)] {
+            if pins > 0 {
+                line(name, &format_args!("{least}{}", output::number_text(pins)));
+            }
+        }
     } else {
         line("Pins:", &format_args!("unknown: {}", summary.pins_error));
     }
@@ -48,6 +57,9 @@ fn text(summary: &SummaryReply) -> Outcome<String> {
     }
     for alert in &summary.firing {
         let _ = writeln!(text, "  ! {}", alert.what);
+    }
+    for cid in &summary.lost_cids {
+        let _ = writeln!(text, "  ! lost: see `ctl pin explain {}`", ids::cid_from_bytes(cid)?);
     }
     Ok(text)
 }
@@ -84,12 +96,18 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
             }))
         })
         .collect::<Outcome<_>>()?;
+    let lost_cids = summary.lost_cids.iter().map(|cid| Ok(ids::cid_from_bytes(cid)?.to_string()));
+    let lost_cids: Vec<String> = lost_cids.collect::<Outcome<_>>()?;
     let firing: Vec<AlertJson> = summary.firing.iter().map(AlertJson::try_from).collect::<Result<_, _>>()?;
     Ok(serde_json::json!({
         "pins": summary.pins,
         "under_replicated": summary.under_replicated,
         "over_replicated": summary.over_replicated,
         "lost": summary.lost,
+        "lost_cids": lost_cids,
+        "unavailable": summary.unavailable,
+        "damaged": summary.damaged,
+        "copying": summary.copying,
         "at_least": summary.at_least,
         "pins_error": summary.pins_error,
         "peers": peers,

@@ -14,6 +14,7 @@ use super::{add, pins, words};
 use crate::cli::{self, CidArg, DEFAULT_HOST, Encoding, Format, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::{exit_code, health, id, ipfs, peers, pin, recover, version};
+use crate::output::Stdout;
 use crate::output::{self, Style};
 
 /// Exit code for unknown commands.
@@ -29,7 +30,7 @@ pub async fn run(arguments: &[OsString]) -> u8 {
     };
     let global = match settings(&flags) {
         Ok(global) => global,
-        Err(failure) => return output::report(Encoding::Text, &failure),
+        Err(failure) => return output::report(Encoding::Text, Stdout::Results, &failure),
     };
     let result = match find(&flags) {
         Found::Help(text) => return print(&text),
@@ -43,7 +44,7 @@ pub async fn run(arguments: &[OsString]) -> u8 {
             Err(error) => return misuse(&error, &CTL.command_help(command)),
         },
     };
-    exit_code(&global, result).await
+    exit_code(&global, Stdout::Results, result).await
 }
 
 fn print(text: &str) -> u8 {

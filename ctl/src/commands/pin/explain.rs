@@ -40,10 +40,49 @@ struct Explanation {
     in_pinset: bool,
     /// Describes the pin as a whole.
     summary: String,
+    /// Why there is no complete copy.
+    shortage: Shortage,
     peers: Vec<PeerExplanation>,
     /// Number of peers that have no copy of the pin and need none.
     remote_peers: usize,
     outside: Outside,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Shortage {
+    /// There is a complete copy, or a peer that may have or get one.
+    None,
+    Lost,
+    Unavailable,
+}
+
+impl Shortage {
+    fn of(pin: &types::Pin, peers: &[api::PeerStatus]) -> Shortage {
+        let holders = || peers.iter().filter(|peer| TrackerStatus::from_proto(peer.status) != TrackerStatus::Remote);
+        let is_damaged = |peer: &api::PeerStatus| peer.reason() == Reason::Damaged;
+        let has_failed = |peer: &api::PeerStatus| {
+            let is_node_at_fault = [Reason::NodeTimeout, Reason::DiskFull, Reason::QueueFull].contains(&peer.reason());
+            is_damaged(peer) || TrackerStatus::from_proto(peer.status) == TrackerStatus::PinError && !is_node_at_fault
+        };
+        match (holders().count() > 0 && holders().all(has_failed), pin.stored || holders().any(is_damaged)) {
+            (false, _) => Shortage::None,
+            (true, true) => Shortage::Lost,
+            (true, false) => Shortage::Unavailable,
+        }
+    }
+
+    fn advice(self) -> &'static str {
+        match self {
+            Shortage::None => "",
+            Shortage::Lost => {
+                "\nLOST: the cluster had this content, but no holder has a complete copy. Upload it again to repair the pin."
+            }
+            Shortage::Unavailable => {
+                "\nUnavailable: the cluster has never had all of this content, and cannot fetch it."
+            }
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -78,11 +117,13 @@ impl Explanation {
             peers.push(PeerExplanation::new(&cid, peer)?);
         }
         let pinned = info.peers.iter().filter(|peer| status(peer) == TrackerStatus::Pinned).count();
+        let shortage = entry.map_or(Shortage::None, |pin| Shortage::of(pin, &info.peers));
         Ok(Explanation {
             cid: cid.to_string(),
             name: info.name.clone(),
             in_pinset: entry.is_some(),
-            summary: summary(entry, pinned),
+            summary: summary(entry, pinned) + shortage.advice(),
+            shortage,
             remote_peers: info.peers.len() - peers.len(),
             peers,
             outside: Outside::default(),
@@ -129,7 +170,9 @@ fn summary(entry: Option<&types::Pin>, pinned: usize) -> String {
         0 => String::new(),
         objects => format!(" Needed by {} of the Pinning Service API.", count(objects, "pin object")),
     };
-    format!("In the pinset, pinned {kind}: {wanted} wanted, {pinned} complete.{owners}{objects}{leaving}")
+    let successor = entry.owner_options.iter().find_map(|own| ids::cid_from_bytes(&own.successor).ok());
+    let successor = successor.map_or(String::new(), |cid| format!(" Replaced by {cid} once that is complete."));
+    format!("In the pinset, pinned {kind}: {wanted} wanted, {pinned} complete.{owners}{objects}{leaving}{successor}")
 }
 
 impl PeerExplanation {
@@ -202,6 +245,9 @@ fn advice(status: TrackerStatus, reason: Reason) -> &'static str {
         Reason::QueueFull => "wait, or raise pin_tracker.stateless.max_pin_queue_size",
         Reason::Refused => {
             "see the error: the IPFS node does not support the codec or hash of the CID, or the pin options"
+        }
+        Reason::Damaged => {
+            "check the disk of that peer; `ctl pin verify <cid>` repairs now, or names the files that must be uploaded again"
         }
         Reason::None => match status {
             TrackerStatus::ClusterError => {

@@ -8,6 +8,7 @@ mod outside;
 pub mod rm;
 pub mod set;
 pub mod update;
+pub mod verify;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

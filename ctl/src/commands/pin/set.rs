@@ -28,7 +28,7 @@ async fn change_all(mut selection: Selection, change: &api::PinRequest, run: Run
                 Run::Dry => pin.options.map(|options| options.name),
                 Run::Real => change.name.clone(),
             };
-            bulk.pin(api::PinRequest { cid: pin.cid, name, ..change.clone() }).await?;
+            bulk.pin(api::PinRequest { cid: pin.cid, name, inherit: true, ..change.clone() }).await?;
         }
     }
     bulk.flush().await

@@ -28,6 +28,7 @@ use super::index::now;
 use super::journal::Journal;
 use super::key::Key;
 use super::recent::{FileVersion, VerifiedFiles};
+use crate::node::error::is_full;
 
 const BLOCKS: &str = "blocks";
 const INCOMING: &str = "incoming";
@@ -74,6 +75,13 @@ pub struct Damage {
     /// The file that was read. `None` if it could not be opened.
     file: Option<FileVersion>,
     pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    Absent,
+    Intact,
+    Damaged,
 }
 
 /// A file that is being stored. It is deleted on drop, unless [`keep`](StagedFile::keep) was called.
@@ -259,6 +267,21 @@ impl BlockFiles {
         }
     }
 
+    /// Compares the file of a block with the data that it should contain.
+    pub fn compare(&self, key: &Key, data: &[u8]) -> io::Result<Comparison> {
+        let is_equal = match self.size(key) {
+            Ok(None) => return Ok(Comparison::Absent),
+            Ok(Some(size)) if size != data.len() as u64 => Ok(false),
+            Ok(Some(_)) => self.read(key).map(|found| found.as_deref() == Some(data)),
+            Err(error) => Err(error),
+        };
+        match is_equal {
+            Ok(true) => Ok(Comparison::Intact),
+            Err(error) if !is_unreadable(&error) => Err(error),
+            Ok(false) | Err(_) => Ok(Comparison::Damaged),
+        }
+    }
+
     /// Writes a file under a temporary name.
     fn write(&self, key: &Key, data: &[u8]) -> io::Result<(File, StagedFile)> {
         let path = self.incoming.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
@@ -268,7 +291,7 @@ impl BlockFiles {
         Ok((file, staged))
     }
 
-    /// Stores new blocks. Two calls must not store the same block at the same time. After an error, some of the blocks
+    /// Stores new blocks, or replaces damaged ones. Two calls must not store the same block at the same time. After an error, some of the blocks
     /// may be on disk.
     pub fn store(&self, blocks: &[(Key, Bytes)]) -> io::Result<()> {
         let has_journal = self.journal.failure().is_none();
@@ -426,14 +449,15 @@ impl BlockFiles {
         Verified::check(*cid, data.into()).ok()
     }
 
-    /// Records that the file of a block is missing, by adding an empty file to the damaged ones. Returns `false` if the
-    /// block exists.
-    pub fn record_missing(&self, key: &Key) -> io::Result<bool> {
-        if self.size(key)?.is_some() {
-            return Ok(false);
+    /// Records that the files of these blocks are missing, by adding empty files to the damaged ones.
+    pub fn record_missing(&self, keys: &[Key]) -> io::Result<()> {
+        // The files may return, for example if their disk was not mounted.
+        self.expect_missing_rows();
+        for key in keys {
+            File::options().create(true).append(true).open(self.damaged.join(key.name()))?;
         }
-        File::options().create(true).append(true).open(self.damaged.join(key.name()))?;
-        Ok(true)
+        self.count_damaged();
+        Ok(())
     }
 
     /// Returns at most `limit` blocks that must be replaced, because their files were damaged or missing. They follow the
@@ -476,11 +500,6 @@ impl BlockFiles {
         }
         Ok(keys)
     }
-}
-
-/// Whether there is no space left, or the user's quota is used up.
-pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Whether the disk cannot read a file. Other errors, such as too many open files, say nothing about the file.

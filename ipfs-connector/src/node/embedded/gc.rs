@@ -1,4 +1,4 @@
-//! Garbage collection in two phases: marks all blocks that pins and stored uploads need, then removes all others in small
+//! Garbage collection in two phases: marks all blocks that pins and the caller's roots need, then removes all others in small
 //! batches. Pins and uploads continue during the collection; the documentation of `store` explains how their blocks are
 //! protected.
 //!
@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use tokio::sync::mpsc;
 
 use pinfold_common::Cid;
@@ -20,10 +21,11 @@ use super::exchange::Want;
 use super::heal::BLOCK_DEADLINE;
 use super::index::{PinRow, now};
 use super::key::Key;
-use super::keyset::KeySet;
-use crate::node::{GcEvent, NodeError, Result};
+use crate::node::dag::{CidStack, KeySet};
+use crate::node::{GcEvent, NodeError, Result, Roots};
 
-/// Time for which the blocks of an unfinished pin are kept after the last attempt.
+/// Time after the last attempt for which an unfinished pin protects its blocks. The pins of the cluster do not depend on
+/// this, because the tracker names them as roots of each collection.
 const UNFINISHED_PIN_EXPIRY: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Number of pins that are read at a time.
 const PINS_AT_ONCE: u32 = 1000;
@@ -54,11 +56,11 @@ impl Drop for GcGuard<'_> {
 }
 
 /// Runs a garbage collection, and sends the results to `events`.
-pub async fn collect(inner: &Inner, events: Events) -> Result<()> {
+pub async fn collect(inner: &Inner, keep: Roots, events: Events) -> Result<()> {
     let _guard = GcGuard::begin(inner).await?;
-    let unpinned = inner.uploads.unpinned();
-    let live = mark(inner, &unpinned.roots, &events).await?;
-    sweep(inner, live, unpinned.since, &events).await
+    let uploading_since = inner.uploads.since();
+    let live = mark(inner, keep, &events).await?;
+    sweep(inner, live, uploading_since, &events).await
 }
 
 /// Sends an event. The collection continues even if nobody reads the events.
@@ -66,10 +68,12 @@ async fn send(events: &Events, event: GcEvent) {
     let _ = events.send(Ok(event)).await;
 }
 
-/// Returns the keys of all blocks that must be kept: those of pins, and those of the stored uploads with the roots
-/// `uploaded`.
-async fn mark(inner: &Inner, uploaded: &[Cid], events: &Events) -> Result<KeySet> {
+/// Returns the keys of all blocks that must be kept: those below the roots in `keep`, and those of pins.
+async fn mark(inner: &Inner, mut keep: Roots, events: &Events) -> Result<KeySet> {
     let mut live = KeySet::new(inner.store.scratch());
+    while let Some(root) = keep.next().await {
+        mark_dag(inner, &mut live, &root?, Missing::Ignore).await?;
+    }
     let mut after: Option<Cid> = None;
     loop {
         let rows = inner.store.index().pins_after(after.as_ref(), PINS_AT_ONCE).await?;
@@ -78,9 +82,6 @@ async fn mark(inner: &Inner, uploaded: &[Cid], events: &Events) -> Result<KeySet
         for row in rows {
             mark_pin(inner, &mut live, &row, events).await?;
         }
-    }
-    for root in uploaded {
-        mark_dag(inner, &mut live, root, Missing::Ignore).await?;
     }
     Ok(live)
 }
@@ -114,8 +115,9 @@ enum Missing<'a> {
 
 /// Marks all blocks of a DAG that are on disk. The walk is depth-first, so that few links are pending at a time.
 async fn mark_dag(inner: &Inner, live: &mut KeySet, root: &Cid, missing: Missing<'_>) -> Result<()> {
-    let mut pending = vec![*root];
-    while let Some(cid) = pending.pop() {
+    let mut pending = CidStack::new(inner.store.scratch());
+    pending.push(*root).await?;
+    while let Some(cid) = pending.pop().await? {
         if !is_leaf(&cid) && !visit(live, &cid, missing).await? {
             continue;
         }
@@ -134,7 +136,11 @@ async fn mark_dag(inner: &Inner, live: &mut KeySet, root: &Cid, missing: Missing
             }
         };
         match (links(&cid, &data), missing) {
-            (Ok(links), _) => pending.extend(links.into_iter().rev()),
+            (Ok(links), _) => {
+                for link in links.into_iter().rev() {
+                    pending.push(link).await?;
+                }
+            }
             (Err(error), Missing::Restore(_)) => return Err(NodeError::from(error).context(nothing_removed(root))),
             // Ignore invalid links, because an attempt to complete the pin cannot follow them either.
             (Err(_), Missing::Ignore) => {}
@@ -214,7 +220,6 @@ async fn sweep(inner: &Inner, mut live: KeySet, keep_since: i64, events: &Events
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt as _;
     use multihash_codetable::{Code, MultihashDigest as _};
     use pinfold_common::unixfs::codec;
     use sqlx::{ConnectOptions as _, sqlite::SqliteConnectOptions};
@@ -224,7 +229,7 @@ mod tests {
     use crate::node::{Block, IpfsNode, PinAdd};
 
     #[tokio::test]
-    async fn blocks_of_an_unfinished_pin_are_kept_for_a_week() {
+    async fn blocks_of_an_unfinished_pin_are_kept_for_a_week_and_while_the_caller_needs_them() {
         let folder = tempfile::tempdir().unwrap();
         let config = EmbeddedConfig { protection: Duration::ZERO, ..EmbeddedConfig::new(folder.path()) };
         let node = EmbeddedNode::open(config, Vec::new()).await.unwrap();
@@ -235,12 +240,13 @@ mod tests {
         node.put_blocks(futures::stream::iter([Ok(block)]).boxed()).await.unwrap();
         let events: Vec<_> = node.pin_add(PinAdd::new(cid, PinMode::Recursive)).collect().await;
         assert!(matches!(events.last(), Some(Err(NodeError::NoProviders(_)))), "{events:?}");
-        assert_eq!(node.gc().collect::<Vec<_>>().await, []);
+        assert_eq!(node.gc(futures::stream::empty().boxed()).collect::<Vec<_>>().await, []);
 
         let mut direct = SqliteConnectOptions::new().filename(folder.path().join("index.db")).connect().await.unwrap();
         let week_ago = now() - i64::try_from(UNFINISHED_PIN_EXPIRY.as_secs()).unwrap() - 1;
         sqlx::query("UPDATE pins SET touched_at = ?").bind(week_ago).execute(&mut direct).await.unwrap();
-        let removed: Vec<_> = node.gc().map(|event| event.unwrap()).collect().await;
+        assert_eq!(node.gc(futures::stream::iter([Ok(cid)]).boxed()).collect::<Vec<_>>().await, []);
+        let removed: Vec<_> = node.gc(futures::stream::empty().boxed()).map(|event| event.unwrap()).collect().await;
         assert!(matches!(removed.as_slice(), [GcEvent::Removed(block)] if block.hash() == cid.hash()), "{removed:?}");
         assert_eq!(node.0.store.index().pin(&cid).await.unwrap(), None);
     }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use pinfold_common::Cid;
 use pinfold_common::unixfs::Verified;
@@ -32,28 +32,47 @@ const FETCH_PAUSE: Duration = Duration::from_secs(1);
 /// Number of damaged blocks that are listed at a time.
 const BLOCKS_AT_ONCE: usize = 100;
 
+/// Minimum interval between two searches for blocks whose files have vanished.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after such a search is at least this many times as long as the search.
+const SEARCH_PAUSE_FACTOR: u32 = 200;
+
+/// Searches for blocks whose files have vanished, for as long as the node exists.
+pub async fn search_missing(inner: Weak<Inner>) {
+    while let Some(node) = inner.upgrade() {
+        let started = Instant::now();
+        if let Err(error) = node.store.find_missing().await {
+            tracing::error!(%error, "cannot compare the index with the files of the blocks");
+            node.store.report_lasting_damage();
+        }
+        drop(node);
+        sleep(SEARCH_INTERVAL.max(started.elapsed() * SEARCH_PAUSE_FACTOR)).await;
+    }
+}
+
 /// Replaces damaged blocks for as long as the node exists. `found` signals that another damaged block was found.
 pub async fn run(inner: Weak<Inner>, found: Arc<Notify>) {
     let (mut last, mut interval) = (None, MIN_RETRY_INTERVAL);
+    // Whether there may be damage that the tracker has not heard of.
+    let mut is_new = true;
     loop {
         let Some(node) = inner.upgrade() else { return };
-        last = replace_after(&node, last).await.unwrap_or_else(|error| {
+        last = replace_after(&node, last, &mut is_new).await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot replace damaged blocks");
             None
         });
         drop(node);
         if last.is_none() {
             // The next attempt starts after a signal, or at the end of the interval.
-            interval = match timeout(interval, found.notified()).await {
-                Ok(()) => MIN_RETRY_INTERVAL,
-                Err(_) => (2 * interval).min(MAX_RETRY_INTERVAL),
-            };
+            is_new = timeout(interval, found.notified()).await.is_ok();
+            interval = if is_new { MIN_RETRY_INTERVAL } else { (2 * interval).min(MAX_RETRY_INTERVAL) };
         }
     }
 }
 
 /// Replaces the next damaged blocks that follow the key `after`. Returns the last one, or `None` if there were no more.
-async fn replace_after(inner: &Inner, after: Option<Key>) -> Result<Option<Key>> {
+/// While `is_new` is set, the first failure is reported.
+async fn replace_after(inner: &Inner, after: Option<Key>, is_new: &mut bool) -> Result<Option<Key>> {
     let mut keys = inner.store.damaged_after(after, BLOCKS_AT_ONCE).await?;
     for key in &keys {
         match replace(inner, key).await {
@@ -61,7 +80,12 @@ async fn replace_after(inner: &Inner, after: Option<Key>) -> Result<Option<Key>>
                 inner.store.forget_damaged(key.clone()).await?;
                 tracing::info!(block = key.name(), "replaced a damaged block");
             }
-            Err(error) => tracing::error!(block = key.name(), %error, "no intact copy of a damaged block found"),
+            Err(error) => {
+                tracing::error!(block = key.name(), %error, "no intact copy of a damaged block found");
+                if std::mem::take(is_new) {
+                    inner.store.report_lasting_damage();
+                }
+            }
         }
     }
     Ok(keys.pop())
@@ -97,7 +121,6 @@ mod tests {
     use multihash_codetable::{Code, MultihashDigest as _};
     use pinfold_common::unixfs::codec;
     use tokio::sync::mpsc;
-    use tokio::time::Instant;
 
     use super::*;
     use crate::node::embedded::exchange::BlockExchange;

@@ -1,9 +1,6 @@
 //! The key of a block in the embedded node: its multihash. Different CIDs of the same block, such as CIDv0 and CIDv1,
 //! therefore share one file and one index entry.
 
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher as _;
-
 use cid::multibase::Base;
 use pinfold_common::Cid;
 use pinfold_common::unixfs::codec;
@@ -47,17 +44,6 @@ impl Key {
     /// The key as a CIDv1 with the codec `raw`. Kubo's garbage collection reports blocks in the same way.
     pub fn to_cid(&self) -> Option<Cid> {
         multihash::Multihash::from_bytes(&self.0).ok().map(|hash| Cid::new_v1(codec::RAW, hash))
-    }
-}
-
-/// Shortens keys to 16-byte hashes, for sets that have to fit into memory. The hash functions have random seeds, so
-/// nobody can construct collisions.
-#[derive(Clone, Debug, Default)]
-pub struct KeyHasher(RandomState, RandomState);
-
-impl KeyHasher {
-    pub fn hash(&self, bytes: &[u8]) -> u128 {
-        (u128::from(self.0.hash_one(bytes)) << 64) | u128::from(self.1.hash_one(bytes))
     }
 }
 

@@ -9,7 +9,7 @@ mod heal;
 mod index;
 mod journal;
 mod key;
-mod keyset;
+mod local;
 mod pin;
 mod reader;
 mod recent;
@@ -45,8 +45,8 @@ use pinfold_common::{Cid, PeerId};
 
 use super::task_stream::task_stream;
 use super::{
-    Block, Blocks, Capabilities, DEFAULT_PROTECTION, Disk, GcEvents, GcMode, IpfsNode, NodeError, NodeId, PinAdd,
-    PinEvents, PinList, PinState, PutReport, RepoStat, Result,
+    Block, Blocks, Capabilities, Check, DEFAULT_PROTECTION, Disk, GcEvents, GcMode, IpfsNode, NodeError, NodeId,
+    PinAdd, PinEvents, PinList, PinState, PutReport, RepoStat, Result, Roots, VerifyEvents, dag,
 };
 use crate::routers::Routers;
 use exchange::{BlockExchange, Gateways, Providers, Sources};
@@ -131,7 +131,7 @@ struct Inner {
     outside: Sources,
     /// All sources: first the other peers, then those in `outside`.
     sources: Sources,
-    /// The uploads that no pin protects yet.
+    /// The running uploads.
     uploads: Uploads,
     /// Whether a garbage collection is running.
     collecting: AtomicBool,
@@ -139,7 +139,7 @@ struct Inner {
     running: Mutex<HashMap<Cid, usize>>,
     /// The task that repairs the index after a crash.
     repairing: Mutex<Option<JoinHandle<()>>>,
-    /// The task that replaces damaged blocks.
+    /// The task that finds missing blocks, and replaces them and damaged ones.
     healing: Mutex<Option<AbortOnDropHandle<()>>>,
     /// Prevents other processes from using the folder.
     _lock: File,
@@ -192,7 +192,8 @@ impl EmbeddedNode {
             let repairing = finite("the repair of the embedded node", repair(Arc::downgrade(&inner)), shutdown.clone());
             *inner.repairing.lock() = Some(tokio::spawn(repairing));
         }
-        let healing = heal::run(Arc::downgrade(&inner), inner.store.found_damage());
+        let replacing = heal::run(Arc::downgrade(&inner), inner.store.found_damage());
+        let healing = futures::future::join(replacing, heal::search_missing(Arc::downgrade(&inner))).map(drop);
         let healing = tokio::spawn(finite("the replacement of damaged blocks", healing, shutdown.clone()));
         *inner.healing.lock() = Some(AbortOnDropHandle::new(healing));
         Ok(EmbeddedNode(inner))
@@ -333,15 +334,11 @@ impl IpfsNode for EmbeddedNode {
     }
 
     async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
-        let upload = self.0.uploads.begin();
+        let _running = self.0.uploads.begin();
         let mut groups = blocks.ready_chunks(GROUP_BLOCKS);
         let mut total = PutReport::default();
         let mut storing = FuturesUnordered::new();
-        let mut root = None;
         while let Some(group) = groups.next().await {
-            if let Some(Ok(block)) = group.last() {
-                root = Some(block.cid);
-            }
             let (report, group) = self.0.enqueue(group).await?;
             total.blocks += report.blocks;
             total.bytes += report.bytes;
@@ -353,9 +350,6 @@ impl IpfsNode for EmbeddedNode {
         }
         while let Some(stored) = storing.next().await {
             stored?;
-        }
-        if let Some(root) = root {
-            upload.stored(root, self.0.config.protection);
         }
         Ok(total)
     }
@@ -370,6 +364,17 @@ impl IpfsNode for EmbeddedNode {
     fn pin_add(&self, request: PinAdd) -> PinEvents {
         let inner = self.0.clone();
         task_stream(move |events| async move { pin::add(&inner, request, events).await })
+    }
+
+    fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents {
+        let inner = self.0.clone();
+        task_stream(move |events| async move {
+            dag::verify(&local::DiskBlocks::for_verification(&inner), cid, mode, check, &events).await.map(drop)
+        })
+    }
+
+    async fn damage_found(&self) {
+        self.0.store.lasting_damage().await;
     }
 
     async fn pin_rm(&self, cid: &Cid) -> Result<()> {
@@ -397,9 +402,9 @@ impl IpfsNode for EmbeddedNode {
         })
     }
 
-    fn gc(&self) -> GcEvents {
+    fn gc(&self, keep: Roots) -> GcEvents {
         let inner = self.0.clone();
-        task_stream(move |events| async move { gc::collect(&inner, events).await })
+        task_stream(move |events| async move { gc::collect(&inner, keep, events).await })
     }
 
     async fn max_connections(&self) -> Result<Option<u64>> {

@@ -9,9 +9,10 @@
 //!   possible because a pin is recorded before its walk begins, and the walk only follows links of blocks on disk.
 //! - Blocks that an upload stored or found on disk before the collection started: while the upload is running, the
 //!   index shows that they were used after the start of the upload. Once the upload is complete, the mark phase finds
-//!   them, starting from its root.
+//!   them, starting from the roots that the caller of the collection wants to keep.
 
 mod batch;
+mod damage;
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -24,9 +25,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, RwLock, Semaphore, mpsc, oneshot
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::files::{BlockFiles, Damage, is_full};
+use super::files::{BlockFiles, Damage};
 use super::index::{BlockRow, Index, now};
-use super::key::{Key, KeyHasher};
+use super::key::Key;
+use crate::node::dag::KeyHasher;
 use pinfold_common::Cid;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
@@ -62,6 +64,8 @@ struct Shared {
     planning: tokio::sync::Mutex<()>,
     in_flight: watch::Sender<BlocksInFlight>,
     found_damage: Arc<Notify>,
+    /// Signals damage that is not repaired at once.
+    lasting_damage: Notify,
     /// Separates accesses to blocks (read lock) from removals (write lock). See the module documentation.
     removal_lock: RwLock<()>,
     /// The touched blocks; `None` if no garbage collection is running.
@@ -113,6 +117,7 @@ impl Store {
             planning: tokio::sync::Mutex::new(()),
             in_flight: watch::Sender::default(),
             found_damage: Arc::default(),
+            lasting_damage: Notify::new(),
             removal_lock: RwLock::new(()),
             touched: Mutex::new(None),
             hasher: KeyHasher::default(),
@@ -171,7 +176,7 @@ impl Store {
     /// fails if a damaged file cannot be moved to a separate folder. Such a file would look like a stored block, so no
     /// intact copy would be written.
     pub async fn get_or_clear(&self, cid: &Cid) -> Result<Option<Verified>> {
-        let Run { mut blocks, damaged } = self.read(vec![*cid]).await?;
+        let Run { mut blocks, damaged, absent: _ } = self.read(vec![*cid]).await?;
         if let Some((_, damage)) = damaged {
             self.quarantine(cid, damage).await?;
         }
@@ -181,7 +186,10 @@ impl Store {
     /// Reads blocks up to the first one that is missing, or until they have `READ_BYTES`. A damaged or unreadable block
     /// counts as missing, and is replaced.
     pub async fn get_run(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
-        let Run { blocks, damaged } = self.read(cids).await?;
+        let Run { blocks, damaged, absent } = self.read(cids).await?;
+        if let Some(cid) = absent {
+            self.note_absent(&cid).await;
+        }
         if let Some((cid, damage)) = damaged {
             // Only log an error, because the reader can get the block from another source.
             if let Err(error) = self.quarantine(&cid, damage).await {
@@ -199,69 +207,12 @@ impl Store {
         Ok(run)
     }
 
-    /// Moves the file of a damaged block to a separate folder, so that an intact copy can be stored, and requests a
-    /// replacement.
-    async fn quarantine(&self, cid: &Cid, damage: Damage) -> Result<()> {
-        metrics::counter!("pinfold_blocks_damaged_total").increment(1);
-        let (key, reason) = (Key::of(cid), damage.reason.clone());
-        // Prevents an upload from replacing the block at the same time.
-        let _no_access = self.shared.removal_lock.write().await;
-        let damaged = key.clone();
-        let is_moved =
-            self.blocking("move a damaged block aside", move |files| files.quarantine(&damaged, &damage)).await?;
-        if is_moved {
-            tracing::error!(%cid, reason, "a block on disk is damaged or unreadable; fetching it again");
-            self.index().lost(key).await?;
-            self.shared.found_damage.notify_one();
-        }
-        Ok(())
-    }
-
-    /// Signals that a block was found to be damaged or missing.
-    pub fn found_damage(&self) -> Arc<Notify> {
-        self.shared.found_damage.clone()
-    }
-
-    /// Returns at most `limit` damaged and missing blocks that follow the key `after`, ordered by key.
-    pub async fn damaged_after(&self, after: Option<Key>, limit: usize) -> Result<Vec<Key>> {
-        self.blocking("list damaged blocks", move |files| files.damaged_after(after.as_ref(), limit)).await
-    }
-
-    /// Whether so many blocks are damaged that the whole disk may be failing.
-    pub fn has_much_damage(&self) -> bool {
-        self.shared.files.has_much_damage()
-    }
-
-    /// Reads a damaged block again. It is intact if the disk had only a temporary problem.
-    pub async fn read_damaged(&self, cid: Cid) -> Result<Option<Verified>> {
-        self.blocking("read a damaged block", move |files| Ok(files.read_damaged(&cid))).await
-    }
-
-    pub async fn forget_damaged(&self, key: Key) -> Result<()> {
-        self.blocking("delete a damaged block", move |files| files.forget_damaged(&key)).await
-    }
-
     /// Reads a block for the garbage collection: the block does not become touched. A damaged block counts as missing,
     /// because its links may be wrong.
     pub async fn peek(&self, cid: &Cid) -> Result<Option<Bytes>> {
         let wanted = *cid;
         let block = self.blocking("read a block", move |files| files.read_verified(&wanted)).await?;
         Ok(block.and_then(std::result::Result::ok).map(Verified::into_data))
-    }
-
-    /// The size of each block, or `None` if it is not on disk.
-    pub async fn sizes(&self, keys: Vec<Key>) -> Result<Vec<Option<u64>>> {
-        let _reading = self.shared.removal_lock.read().await;
-        let (keys, sizes) = self
-            .blocking("look up blocks", move |files| {
-                let sizes = keys.iter().map(|key| files.size(key)).collect::<std::io::Result<Vec<_>>>()?;
-                Ok((keys, sizes))
-            })
-            .await?;
-        let here: Vec<Key> =
-            keys.into_iter().zip(&sizes).filter(|(_, size)| size.is_some()).map(|(key, _)| key).collect();
-        self.shared.touch(&here);
-        Ok(sizes)
     }
 
     /// Starts to record touched blocks. Recording ends with `end_gc`.
@@ -317,33 +268,7 @@ impl Store {
                 repaired += 1;
             }
         }
-        let mut after = None;
-        loop {
-            let rows = self.index().blocks_after(after.as_ref(), 500).await?;
-            let Some(last) = rows.last() else { return Ok(repaired) };
-            after = Some(last.key.clone());
-            let keys: Vec<Key> = rows.into_iter().map(|row| row.key).collect();
-            let sizes = self.sizes(keys.clone()).await?;
-            for (key, _) in keys.into_iter().zip(sizes).filter(|(_, size)| size.is_none()) {
-                repaired += u64::from(self.remove_row_without_file(key).await?);
-            }
-        }
-    }
-
-    /// Removes the row of a block whose file is missing, and requests a replacement. Returns `false` if the block has been
-    /// stored or removed in the meantime.
-    async fn remove_row_without_file(&self, key: Key) -> Result<bool> {
-        let _no_access = self.shared.removal_lock.write().await;
-        let missing = key.clone();
-        if !self.index().knows(&key).await?
-            || !self.blocking("record a missing block", move |files| files.record_missing(&missing)).await?
-        {
-            return Ok(false);
-        }
-        tracing::warn!(key = key.name(), "a block is in the index, but has no file");
-        self.index().lost(key).await?;
-        self.shared.found_damage.notify_one();
-        Ok(true)
+        Ok(repaired + self.find_missing().await?)
     }
 
     /// Waits for the queued blocks, and closes the index. Also empties the journal, so that the next start is faster.
@@ -369,10 +294,6 @@ impl Store {
 }
 
 impl Shared {
-    fn touch(&self, keys: &[Key]) {
-        self.touch_with(|| keys.to_vec());
-    }
-
     /// Records keys as touched if a garbage collection is running. Otherwise, `keys` is not called.
     fn touch_with(&self, keys: impl FnOnce() -> Vec<Key>) {
         let mut touched = self.touched.lock();
@@ -412,8 +333,7 @@ where
 }
 
 fn on_disk(doing: &str, error: &std::io::Error) -> NodeError {
-    let text = format!("embedded node: cannot {doing}: {error}");
-    if is_full(error) { NodeError::DiskFull(text) } else { NodeError::Other(text) }
+    NodeError::of_disk(&format!("embedded node: cannot {doing}"), error)
 }
 
 /// The result of [`read_run`].
@@ -421,6 +341,8 @@ struct Run {
     blocks: Vec<Verified>,
     /// The damaged block at which the read ended, if any.
     damaged: Option<(Cid, Damage)>,
+    /// The block without a file at which the read ended, if any.
+    absent: Option<Cid>,
 }
 
 /// Reads blocks up to the first one that is missing or damaged, or until they have `READ_BYTES`.
@@ -435,14 +357,14 @@ fn read_run(files: &BlockFiles, cids: Vec<Cid>) -> std::io::Result<Run> {
                 bytes += block.data().len();
                 blocks.push(block);
             }
-            Ok(Some(Err(damage))) => return Ok(Run { blocks, damaged: Some((cid, damage)) }),
-            Ok(None) => break,
+            Ok(Some(Err(damage))) => return Ok(Run { blocks, damaged: Some((cid, damage)), absent: None }),
+            Ok(None) => return Ok(Run { blocks, damaged: None, absent: Some(cid) }),
             // Return the blocks that were read. The next call begins with the block that failed.
             Err(_) if !blocks.is_empty() => break,
             Err(error) => return Err(error),
         }
     }
-    Ok(Run { blocks, damaged: None })
+    Ok(Run { blocks, damaged: None, absent: None })
 }
 
 #[cfg(test)]

@@ -85,6 +85,14 @@ pub fn is_not_local(error: &NodeError) -> bool {
     matches!(error, NodeError::NoProviders(_))
 }
 
+/// Whether Kubo's disk cannot read a block, or Kubo has hashed it and found the wrong content.
+pub fn is_damaged(error: &NodeError) -> bool {
+    let text = error.to_string();
+    ["input/output error", "structure needs cleaning", "bad message", "different hash than requested"]
+        .iter()
+        .any(|words| text.contains(words))
+}
+
 fn classify(message: &str, text: String) -> NodeError {
     let message = message.to_lowercase();
     let says = |words: &[&str]| words.iter().any(|word| message.contains(word));

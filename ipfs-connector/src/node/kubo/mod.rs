@@ -4,42 +4,48 @@
 //! progress.
 //!
 //! Kubo's garbage collection removes all blocks that no pin needs, even those of an upload that is not pinned yet.
-//! Automatic garbage collection must therefore be off. If an upload runs during a requested garbage collection, it is
-//! reported as unprotected.
+//! Automatic garbage collection must therefore be off. `gc` makes a requested one safe.
 
 mod address;
 mod circuit_breaker;
 mod classify;
 mod forward;
 mod gateway;
+mod gc;
 mod gc_mode;
 mod lines;
+mod local;
 mod pin;
 mod put;
 mod rpc;
 mod stall;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use moka::sync::Cache;
 use multiaddr::Multiaddr;
-use parking_lot::Mutex;
+use multihash::Multihash;
 use serde::Deserialize;
-use tokio::sync::mpsc;
-use tokio::time::{timeout, timeout_at};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
 
 use pinfold_common::ids::{parse_cid, parse_peer_id};
 use pinfold_common::pin::PinMode;
-use pinfold_common::unixfs::{MAX_BLOCK_BYTES, Verified, inline_data};
+use pinfold_common::unixfs::{MAX_BLOCK_BYTES, check_bounds, inline_data};
 use pinfold_common::{Cid, PeerId};
 
+use super::sources::{BlockExchange, Sources};
 use super::task_stream::task_stream;
 use super::{
-    Blocks, Capabilities, Disk, ForwardedCall, ForwardedReply, GcEvent, GcEvents, GcMode, IpfsNode, NodeError, NodeId,
-    PinAdd, PinEvents, PinList, PinState, PutReport, RepoStat, Result,
+    Blocks, Capabilities, Check, Disk, ForwardedCall, ForwardedReply, GcEvents, GcMode, IpfsNode, NodeError, NodeId,
+    PinAdd, PinEvents, PinList, PinState, PutReport, RepoStat, Result, Roots, VerifyEvents, dag,
 };
+use local::{KuboBlocks, Stored};
 use rpc::{Call, Rpc};
 
 /// Kubo's default of `Swarm.ConnMgr.HighWater`.
@@ -47,6 +53,9 @@ const DEFAULT_MAX_CONNECTIONS: u64 = 96;
 /// Timeout for querying the capacity of the file system. It is short, because the connector can work without this
 /// information.
 const DISK_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Maximum number of bad blocks that are remembered, so that each is reported only once.
+const MAX_REPORTED: u64 = 10_000;
 
 /// The settings in `ipfs_connector.ipfshttp`.
 #[derive(Clone, Debug)]
@@ -59,6 +68,8 @@ pub struct KuboConfig {
     pub unpin_timeout: Duration,
     /// Timeout of a whole garbage collection.
     pub gc_timeout: Duration,
+    /// An existing folder for the temporary files that the verification of a very large DAG needs.
+    pub scratch: PathBuf,
 }
 
 impl KuboConfig {
@@ -70,6 +81,7 @@ impl KuboConfig {
             pin_timeout: Duration::from_secs(2 * 60),
             unpin_timeout: Duration::from_secs(3 * 3600),
             gc_timeout: Duration::from_secs(24 * 3600),
+            scratch: std::env::temp_dir(),
         }
     }
 }
@@ -81,22 +93,40 @@ pub struct KuboNode(Arc<Shared>);
 struct Shared {
     config: KuboConfig,
     rpc: Arc<Rpc>,
-    collections: Mutex<Collections>,
+    collections: gc::Collections,
+    /// The other peers of the cluster, from which damaged blocks are replaced.
+    peers: Sources,
+    /// The bad blocks that `damage` has signalled.
+    reported: Cache<Multihash<64>, ()>,
+    damage: Notify,
 }
 
-/// The garbage collections that this process has requested.
-#[derive(Clone, Copy, Default)]
-struct Collections {
-    /// Number of garbage collections that have begun.
-    begun: u64,
-    is_running: bool,
+impl Shared {
+    fn report_damage(&self, cid: &Cid) {
+        if self.reported.entry(*cid.hash()).or_insert(()).is_fresh() {
+            metrics::counter!("pinfold_blocks_damaged_total").increment(1);
+            tracing::error!(%cid, "a block of the IPFS node is damaged or missing");
+            self.damage.notify_one();
+        }
+    }
 }
 
 impl KuboNode {
     /// Creates a client for the daemon. The client connects on first use. Fails if the address is invalid.
     pub fn new(config: KuboConfig) -> Result<KuboNode> {
-        let rpc = Arc::new(Rpc::new(&config.api)?);
-        Ok(KuboNode(Arc::new(Shared { config, rpc, collections: Mutex::default() })))
+        KuboNode::with_peers(config, Vec::new())
+    }
+
+    /// Like [`KuboNode::new`], but damaged blocks are replaced by those of `peers`.
+    pub fn with_peers(config: KuboConfig, peers: Vec<Arc<dyn BlockExchange>>) -> Result<KuboNode> {
+        Ok(KuboNode(Arc::new(Shared {
+            rpc: Arc::new(Rpc::new(&config.api)?),
+            config,
+            collections: gc::Collections::default(),
+            peers: Sources::new(peers),
+            reported: Cache::new(MAX_REPORTED),
+            damage: Notify::new(),
+        })))
     }
 
     /// Returns the capacity of the repository's file system. Kubo reports only the free space, so the size is assumed
@@ -107,6 +137,7 @@ impl KuboNode {
             Ok(answer) => answer.diskinfo.map(|DiskAnswer { available_bytes }| Disk {
                 free_bytes: available_bytes,
                 size_bytes: repo_size_bytes.saturating_add(available_bytes),
+                inodes: None,
             }),
             Err(error) => {
                 tracing::debug!(%error, "cannot query the file system of the ipfs node");
@@ -185,21 +216,6 @@ struct PinLine {
     kind: String,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct GcLine {
-    key: Option<Link>,
-    #[serde(default)]
-    error: String,
-}
-
-/// A CID in DAG-JSON.
-#[derive(Deserialize)]
-struct Link {
-    #[serde(rename = "/")]
-    cid: String,
-}
-
 #[async_trait]
 impl IpfsNode for KuboNode {
     fn name(&self) -> &'static str {
@@ -226,27 +242,46 @@ impl IpfsNode for KuboNode {
     }
 
     async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
-        let before = *self.0.collections.lock();
+        let turn = self.0.collections.exclude().await;
+        let reported = self.0.reported.clone();
+        let blocks = blocks.inspect_ok(move |block| reported.invalidate(block.cid.hash())).boxed();
         let report = put::put(&self.0.rpc, blocks, self.0.config.request_timeout).await?;
-        let may_be_collected = before.is_running || self.0.collections.lock().begun > before.begun;
-        Ok(PutReport { may_be_collected, ..report })
+        Ok(PutReport { may_be_collected: turn.is_none(), ..report })
     }
 
     async fn get_block_local(&self, cid: &Cid) -> Result<Option<Bytes>> {
         if let Some(data) = inline_data(cid) {
             return Ok(Some(Bytes::copy_from_slice(data)));
         }
-        let call = Call::new("block/get").arg(cid).option("offline", true);
-        match self.0.rpc.ask_bytes(call, MAX_BLOCK_BYTES, self.0.config.request_timeout).await {
-            Ok(data) => Ok(Some(Verified::check(*cid, data)?.into_data())),
-            Err(error) if classify::is_not_local(&error) => Ok(None),
-            Err(error) => Err(error),
+        match local::read(&self.0, cid, MAX_BLOCK_BYTES).await? {
+            Stored::Intact(data) => Ok(check_bounds(cid, &data).map(|()| Some(data))?),
+            Stored::Missing => Ok(None),
+            Stored::Damaged => {
+                self.0.report_damage(cid);
+                Ok(None)
+            }
         }
     }
 
     fn pin_add(&self, request: PinAdd) -> PinEvents {
         let shared = self.0.clone();
         task_stream(move |events| async move { pin::add(&shared, request, events).await })
+    }
+
+    fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents {
+        let shared = self.0.clone();
+        task_stream(move |events| async move {
+            let missing = dag::verify(&KuboBlocks::new(&shared), cid, mode, check, &events).await?;
+            // Other pins may need a block that cannot be replaced.
+            if let Some(block) = missing.filter(|_| check == Check::Repair) {
+                shared.report_damage(&block);
+            }
+            Ok(())
+        })
+    }
+
+    async fn damage_found(&self) {
+        self.0.damage.notified().await;
     }
 
     async fn pin_rm(&self, cid: &Cid) -> Result<()> {
@@ -266,12 +301,9 @@ impl IpfsNode for KuboNode {
         task_stream(move |pins| async move { list(&shared, mode, pins).await })
     }
 
-    fn gc(&self) -> GcEvents {
+    fn gc(&self, keep: Roots) -> GcEvents {
         let shared = self.0.clone();
-        task_stream(move |events| async move {
-            let _guard = GcGuard::begin(&shared)?;
-            collect(&shared, events).await
-        })
+        task_stream(move |events| async move { gc::collect(&shared, keep, events).await })
     }
 
     async fn gc_mode(&self) -> GcMode {
@@ -365,52 +397,4 @@ async fn list(shared: &Shared, mode: PinMode, pins: mpsc::Sender<Result<(Cid, Pi
         }
     }
     Ok(())
-}
-
-async fn collect(shared: &Shared, events: mpsc::Sender<Result<GcEvent>>) -> Result<()> {
-    let gc_timeout = shared.config.gc_timeout;
-    let deadline = tokio::time::Instant::now() + gc_timeout;
-    let late = |_| NodeError::Timeout(format!("ipfs node: repo/gc: not finished within {gc_timeout:?}"));
-    let mut lines = timeout_at(deadline, shared.rpc.open(Call::new("repo/gc").option("stream-errors", true)))
-        .await
-        .map_err(late)??;
-    let mut had_failures = false;
-    loop {
-        let line = match timeout_at(deadline, lines.next::<GcLine>()).await.map_err(late)? {
-            Ok(Some(line)) => line,
-            Ok(None) => return Ok(()),
-            // This final error only says that there were errors. All of them have already been returned.
-            Err(error) if had_failures && error.to_string().contains("encountered errors during gc") => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        let event = match line.key.map(|key| parse_cid(&key.cid)) {
-            Some(Ok(cid)) => GcEvent::Removed(cid),
-            Some(Err(error)) => GcEvent::Failed(format!("ipfs response (repo/gc): {error}")),
-            None => GcEvent::Failed(line.error),
-        };
-        had_failures |= matches!(event, GcEvent::Failed(_));
-        if events.send(Ok(event)).await.is_err() {
-            return Ok(());
-        }
-    }
-}
-
-/// Ensures that only one garbage collection runs at a time.
-struct GcGuard<'a>(&'a Shared);
-
-impl GcGuard<'_> {
-    fn begin(shared: &Shared) -> Result<GcGuard<'_>> {
-        let mut collections = shared.collections.lock();
-        if collections.is_running {
-            return Err(NodeError::Refused("ipfs node: another gc is running".into()));
-        }
-        *collections = Collections { begun: collections.begun + 1, is_running: true };
-        Ok(GcGuard(shared))
-    }
-}
-
-impl Drop for GcGuard<'_> {
-    fn drop(&mut self) {
-        self.0.collections.lock().is_running = false;
-    }
 }

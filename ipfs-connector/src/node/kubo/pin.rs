@@ -1,4 +1,5 @@
-//! Pins a CID on Kubo, and monitors the progress.
+//! Pins a CID on Kubo, and monitors the progress. Kubo trusts the blocks that are already on its disk, so the connector
+//! hashes all blocks afterwards.
 
 use std::time::Duration;
 
@@ -13,9 +14,11 @@ use pinfold_common::Cid;
 use pinfold_common::ids::parse_cid;
 use pinfold_common::pin::PinMode;
 
+use super::local::KuboBlocks;
 use super::rpc::{Call, Rpc};
 use super::{Shared, is_pinned};
-use crate::node::{MAX_ORIGINS_DIALED, NodeError, PinAdd, PinEvent, PinProgress, Result};
+use crate::node::dag::{Purpose, Walk};
+use crate::node::{Findings, MAX_ORIGINS_DIALED, NodeError, PinAdd, PinEvent, PinProgress, Result};
 
 /// Timeout of the health check after a pin without any progress.
 const PROBE_DEADLINE: Duration = Duration::from_secs(5);
@@ -37,18 +40,48 @@ struct UpdateAnswer {
     pins: Vec<String>,
 }
 
-/// Pins a CID. Sends progress and the result to `events`. If the CID is already pinned, `pin/add` succeeds at once.
+/// Pins a CID. Sends progress and the result to `events`. If the CID is already pinned, it is only verified.
 /// Kubo itself changes an existing direct pin to a recursive one, and refuses the reverse change.
 pub async fn add(shared: &Shared, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {
     let _connecting = connect_to_origins(shared, &request.origins);
-    let done = if update(shared, &request).await? {
-        PinProgress::default()
-    } else {
-        fetch_and_pin(shared, &request, &events).await?
+    let pinned = match update(shared, &request).await? {
+        true => Ok(PinProgress::default()),
+        false => fetch_and_pin(shared, &request, &events).await,
     };
+    let fetched = match pinned {
+        Ok(fetched) => fetched,
+        // A damaged block on Kubo's disk causes these errors: Kubo cannot decode it, or waits for a wrong link.
+        Err(error @ (NodeError::Other(_) | NodeError::Stalled(_))) => {
+            match hash_all(shared, &request, PinProgress::default(), &events).await {
+                Ok(findings) if findings.repaired > 0 => fetch_and_pin(shared, &request, &events).await?,
+                Ok(_) | Err(_) => return Err(error),
+            }
+        }
+        Err(error) => return Err(error),
+    };
+    let findings = hash_all(shared, &request, fetched, &events).await.map_err(|error| match error {
+        NodeError::NoProviders(text) => NodeError::Damaged(format!("pin {}: {text}", request.cid)),
+        other => other,
+    })?;
     // Ignore the error, because the pin exists even if nobody reads the events.
-    let _ = events.send(Ok(PinEvent::Done(done))).await;
+    let _ = events.send(Ok(PinEvent::Done(at_least(findings.progress, fetched)))).await;
     Ok(())
+}
+
+/// Hashes all blocks, and replaces those that are missing or damaged. The reported progress starts at `fetched`.
+async fn hash_all(
+    shared: &Shared,
+    request: &PinAdd,
+    fetched: PinProgress,
+    events: &mpsc::Sender<Result<PinEvent>>,
+) -> Result<Findings> {
+    let report = |now: &Findings| drop(events.try_send(Ok(PinEvent::Progress(at_least(now.progress, fetched)))));
+    let purpose = Purpose::Pin { stall_timeout: shared.config.pin_timeout };
+    Walk::new(&KuboBlocks::new(shared), request.cid, purpose, &report).run(request.mode).await
+}
+
+fn at_least(progress: PinProgress, minimum: PinProgress) -> PinProgress {
+    PinProgress { blocks: progress.blocks.max(minimum.blocks), bytes: progress.bytes.max(minimum.bytes) }
 }
 
 /// Connects to the origins in the background, until the returned set is dropped. Failures are ignored.
@@ -166,7 +199,7 @@ async fn fetch_and_pin(
 /// the node is at fault. During a garbage collection, which can take hours, Kubo starts no pins.
 async fn no_progress_error(shared: &Shared, request: &PinAdd) -> NodeError {
     let pin_timeout = shared.config.pin_timeout;
-    if shared.collections.lock().is_running {
+    if shared.collections.is_running() {
         let cid = request.cid;
         return NodeError::Timeout(format!("pin {cid}: waiting while the ipfs node is collecting garbage"));
     }

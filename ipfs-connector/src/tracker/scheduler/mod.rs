@@ -14,7 +14,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use crate::plan::item::{ChangedRow, Fetched, Item, Operation, Ownership, PriorityClass};
-use crate::plan::operation::Outcome;
+use crate::plan::operation::{Outcome, record_progress};
 
 use ready_queues::{ReadyQueue, ReadyQueues};
 use slots::Slots;
@@ -381,11 +381,12 @@ impl Scheduler {
             | Outcome::Unpinned
             | Outcome::Failed { .. }
             | Outcome::Refused(_)
-            | Outcome::Lost => {}
+            | Outcome::Lost
+            | Outcome::Damaged(_) => {}
         }
         let Some(current) = self.in_flight.get_mut(&cid) else { return };
         if current.operation == Operation::Pin {
-            current.item.fetched = fetched;
+            record_progress(&mut current.item, fetched);
         }
         current.phase = Phase::Writing;
         self.results.push((current.item.clone(), outcome));

@@ -26,6 +26,9 @@ pub fn advice(peer: &PeerStatus) -> &'static str {
         Reason::Refused => {
             "The IPFS node does not support this CID or these options. See the error message for details."
         }
+        Reason::Damaged => {
+            "Check the disk of this peer. If no other peer has a complete copy, add the same files again to repair it."
+        }
         Reason::None => match status_of(peer) {
             TrackerStatus::ClusterError => {
                 "Start this peer. If it stays down, the cluster makes new copies on other peers."

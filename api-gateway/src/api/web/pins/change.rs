@@ -30,7 +30,7 @@ pub async fn change(web: &Web, visitor: &Visitor, text: &str, form: &Query<'_>) 
     // The form contains the current name. If the field is empty, the user has deleted the name.
     let name = Some(form.get("name").trim().to_owned());
     let choices = Choices { name, ..Choices::parse(form, Timestamp::now())? };
-    web.operations.pin(&visitor.user, choices.request(&cid)?, Vec::new()).await?;
+    web.operations.pin(&visitor.user, choices.change(&cid)?, Vec::new()).await?;
     Ok(redirect(&format!("{ROOT}pins/{cid}?done=changed")))
 }
 

@@ -355,7 +355,7 @@ impl Run {
             return Ok(());
         }
         let request =
-            |pin: &types::Pin| -> Result<types::PinRequest> { Ok(choices.request(&cid_from_bytes(&pin.cid)?)?.into()) };
+            |pin: &types::Pin| -> Result<types::PinRequest> { Ok(choices.change(&cid_from_bytes(&pin.cid)?)?.into()) };
         let requests: Vec<types::PinRequest> = pins.iter().map(request).collect::<Result<_>>()?;
         let request_key = rand::random::<u128>().to_be_bytes().to_vec();
         let operations = &self.web.operations;

@@ -29,16 +29,26 @@ pub enum Show {
     Failed,
     /// Pins with fewer copies than their minimum.
     Few,
-    /// Pins whose copies are all on peers that do not respond.
+    /// Pins whose copies are all damaged, or on peers that do not respond.
     Lost,
+    /// Pins whose content has never arrived.
+    Unavailable,
     /// Pins with a copy on a peer that does not respond. They may have enough other copies.
     Unreachable,
     Removing,
 }
 
 impl Show {
-    pub const ALL: [Show; 7] =
-        [Show::All, Show::Unfinished, Show::Failed, Show::Few, Show::Lost, Show::Unreachable, Show::Removing];
+    pub const ALL: [Show; 8] = [
+        Show::All,
+        Show::Unfinished,
+        Show::Failed,
+        Show::Few,
+        Show::Lost,
+        Show::Unavailable,
+        Show::Unreachable,
+        Show::Removing,
+    ];
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -47,6 +57,7 @@ impl Show {
             Show::Failed => "failed",
             Show::Few => "few",
             Show::Lost => "lost",
+            Show::Unavailable => "unavailable",
             Show::Unreachable => "unreachable",
             Show::Removing => "removing",
         }
@@ -58,7 +69,8 @@ impl Show {
             Show::Unfinished => "being copied",
             Show::Failed => "could not be copied yet",
             Show::Few => "with too few copies",
-            Show::Lost => "without a reachable copy",
+            Show::Lost => "lost",
+            Show::Unavailable => "never available",
             Show::Unreachable => "with an unreachable copy",
             Show::Removing => "being removed",
         }
@@ -66,7 +78,7 @@ impl Show {
 
     const fn statuses(self) -> Filter {
         match self {
-            Show::All | Show::Few | Show::Lost => Filter::ALL,
+            Show::All | Show::Few | Show::Lost | Show::Unavailable => Filter::ALL,
             Show::Unfinished => UNFINISHED,
             Show::Failed => FAILED,
             Show::Unreachable => Filter(TrackerStatus::ClusterError.bit()),
@@ -79,6 +91,7 @@ impl Show {
         match self {
             Show::Few => Some(Shortage::TooFewCopies),
             Show::Lost => Some(Shortage::Lost),
+            Show::Unavailable => Some(Shortage::Unavailable),
             Show::All | Show::Unfinished | Show::Failed | Show::Unreachable | Show::Removing => None,
         }
     }

@@ -17,7 +17,7 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::pin::{Pin, PinOptions, PinRequest};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::connector::{PutBlocks, PutBlocksReply};
+use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
 
@@ -35,6 +35,8 @@ pub(super) struct FakeCluster {
     pub gc_peers: HashMap<PeerId, Vec<PinInfo>>,
     /// Peers that already hold the root because of an earlier pin. Empty if the root was not pinned before.
     pub holders: Vec<PeerId>,
+    /// Receivers that are being removed.
+    pub departing: Vec<PeerId>,
     pub rejects_pins: bool,
     pub keep_blocks: bool,
     pub calls: Mutex<Calls>,
@@ -48,6 +50,7 @@ pub(super) struct Calls {
     /// Peers whose block stream ended normally.
     pub completed: Vec<PeerId>,
     pub pins: Vec<(PinRequest, Vec<u8>)>,
+    pub reports: Vec<(PeerId, PinnedCall)>,
     /// Number of status requests by peer.
     pub status_requests: HashMap<PeerId, usize>,
 }
@@ -60,6 +63,7 @@ impl FakeCluster {
             stuck: Vec::new(),
             gc_peers: HashMap::new(),
             holders: Vec::new(),
+            departing: Vec::new(),
             rejects_pins: false,
             keep_blocks: true,
             calls: Mutex::default(),
@@ -69,6 +73,15 @@ impl FakeCluster {
 
 #[tonic::async_trait]
 impl Target for FakeCluster {
+    fn members(&self) -> Vec<PeerId> {
+        self.allocation.peers.clone()
+    }
+
+    async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()> {
+        self.calls.lock().reports.push((peer, report));
+        Ok(())
+    }
+
     async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
         self.calls.lock().allocate_calls += 1;
         Ok(self.allocation.clone())
@@ -105,7 +118,7 @@ impl Target for FakeCluster {
         Ok(statuses[(*requests - 1).min(statuses.len() - 1)].clone())
     }
 
-    async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<(Pin, u64)> {
+    async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<Pinned> {
         if self.rejects_pins {
             return Err(Error::unavailable("no majority"));
         }
@@ -114,7 +127,7 @@ impl Target for FakeCluster {
         if !self.holders.is_empty() {
             pin.allocations.clone_from(&self.holders);
         }
-        Ok((pin, 7))
+        Ok(Pinned { pin, index: 7, departing: self.departing.clone() })
     }
 }
 
@@ -130,6 +143,8 @@ pub(super) fn pin_of(request: PinRequest) -> Pin {
         timestamp: Timestamp::default(),
         revision: 7,
         owners: Vec::new(),
+        owner_options: Vec::new(),
+        stored: false,
     }
 }
 

@@ -11,6 +11,7 @@ use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
 use pinfold_common::server;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
+use pinfold_proto::connector::PinnedReply;
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
 use pinfold_proto::connector::{BlockReply, GetBlocks};
 use pinfold_proto::consensus::pins_server::{Pins, PinsServer};
@@ -54,6 +55,10 @@ impl Drop for OpenStream {
 #[tonic::async_trait]
 impl Blocks for Connector {
     type GetStream = stream::Empty<Result<BlockReply, Status>>;
+
+    async fn pinned(&self, _: Request<PinnedCall>) -> Result<Response<PinnedReply>, Status> {
+        Ok(Response::new(PinnedReply {}))
+    }
 
     async fn put(&self, request: Request<tonic::Streaming<PutBlocks>>) -> Result<Response<PutBlocksReply>, Status> {
         self.open_streams.send_modify(|open| *open += 1);

@@ -1,10 +1,10 @@
 //! A trustless HTTP gateway, with a measure of its speed. Blocks are fetched with `GET {gateway}/ipfs/{cid}?format=raw`.
 //! Redirects are not followed, so a gateway that redirects to subdomains does not work.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::BytesMut;
-use http::{StatusCode, header};
+use http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
 use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
@@ -27,6 +27,10 @@ const MISS_PENALTY: Duration = Duration::from_secs(1);
 /// Time for which other gateways are preferred after a failure.
 const LAST_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
+/// Minimum and maximum pause after a gateway has answered that it is busy. The minimum also applies if it names no time.
+const MIN_BUSY_PAUSE: Duration = Duration::from_secs(1);
+const MAX_BUSY_PAUSE: Duration = Duration::from_secs(3600);
+
 pub struct Endpoint {
     base: Url,
     requests: Semaphore,
@@ -40,6 +44,8 @@ struct Speed {
     /// Number of requests that are running or queued.
     pending: u32,
     failed_at: Option<Instant>,
+    /// The gateway gets no request before this time, because it has answered that it is busy.
+    busy_until: Option<Instant>,
 }
 
 /// Decides which gateway gets the next request: the one with the smallest rank.
@@ -74,6 +80,13 @@ impl Endpoint {
         Rank { has_failed, expected_time: self.expected_time() }
     }
 
+    /// Fails while the gateway must not be asked.
+    fn check_not_busy(&self) -> Result<()> {
+        let left = self.speed.lock().busy_until.and_then(|until| until.checked_duration_since(Instant::now()));
+        let Some(left) = left else { return Ok(()) };
+        Err(NodeError::Busy(format!("{}: too many requests; waiting for {} s", self.host(), left.as_secs() + 1)))
+    }
+
     /// Returns the verified block, or `None` if the gateway does not have it.
     pub async fn get(&self, client: &Client, cid: &Cid) -> Result<Option<Verified>> {
         let mut measurement = Measurement::start(self);
@@ -93,6 +106,7 @@ impl Endpoint {
         let host = self.host();
         let failed = |error: &dyn std::fmt::Display| NodeError::Down(format!("{host}: {error}"));
         let _permit = self.requests.acquire().await.map_err(|error| failed(&error))?;
+        self.check_not_busy()?;
         measurement.started = Some(Instant::now());
         let mut url = self.base.join(&format!("ipfs/{cid}")).map_err(|error| failed(&error))?;
         url.set_query(Some("format=raw"));
@@ -101,7 +115,13 @@ impl Endpoint {
         match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS => return Ok(None),
-            status => return Err(failed(&format!("answered {status}"))),
+            status => {
+                let Some(pause) = busy_pause(status, response.headers()) else {
+                    return Err(failed(&format!("answered {status}")));
+                };
+                self.speed.lock().busy_until = Some(Instant::now() + pause);
+                return Err(NodeError::Busy(format!("{host}: answered {status}")));
+            }
         }
         let mut data = BytesMut::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| failed(&root_cause(&error)))? {
@@ -112,6 +132,18 @@ impl Endpoint {
         }
         Verified::check(*cid, data.freeze()).map(Some).map_err(|error| NodeError::from(error).context(host))
     }
+}
+
+/// Returns how long a gateway wants no requests, if its response says that it is busy. Without `Retry-After`, status
+/// 503 usually means that the gateway is broken.
+fn busy_pause(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
+    let asked = headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()).and_then(|text| {
+        let until_date = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
+        text.trim().parse().ok().map(Duration::from_secs).or_else(until_date)
+    });
+    let is_busy =
+        status == StatusCode::TOO_MANY_REQUESTS || status == StatusCode::SERVICE_UNAVAILABLE && asked.is_some();
+    is_busy.then(|| asked.unwrap_or_default().clamp(MIN_BUSY_PAUSE, MAX_BUSY_PAUSE))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

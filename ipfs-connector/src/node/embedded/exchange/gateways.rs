@@ -54,6 +54,7 @@ impl BlockExchange for Gateways {
             match gateway.get(&self.client, &want.cid).await {
                 Ok(Some(block)) => return Ok(Some(block)),
                 Ok(None) => {}
+                Err(_) if matches!(last_error, Some(NodeError::Busy(_))) => {}
                 Err(error) => last_error = Some(error),
             }
         }

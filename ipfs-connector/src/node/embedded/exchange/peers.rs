@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
+use tonic::transport::Channel;
 
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
 use pinfold_common::peerset::{PeerState, PeersHandle};
@@ -27,6 +28,8 @@ const BLOCK_DEADLINE: Duration = Duration::from_secs(10);
 const PARALLEL_REQUESTS: usize = 3;
 /// Time for which a peer is skipped after it failed to respond.
 const SKIP_AFTER_FAILURE: Duration = Duration::from_secs(5);
+/// Time for which a peer that has sent blocks of a DAG counts as busy, and not as down, if it fails.
+const HOLDER_PATIENCE: Duration = Duration::from_secs(60);
 /// Maximum number of entries in `holders`. When the limit is reached, all entries are deleted.
 const MAX_HOLDERS: usize = 1024;
 
@@ -39,9 +42,10 @@ pub struct PeerExchange {
 
 #[derive(Default)]
 struct History {
-    /// Maps the root of a DAG to the peer that last had a block of this DAG.
-    holders: HashMap<Cid, PeerId>,
-    failed_at: HashMap<PeerId, Instant>,
+    /// Maps the root of a DAG to the peer that last had a block of this DAG, and to the time of that block.
+    holders: HashMap<Cid, (PeerId, Instant)>,
+    /// The last failure of each peer.
+    failures: HashMap<PeerId, (Instant, NodeError)>,
 }
 
 impl PeerExchange {
@@ -53,7 +57,7 @@ impl PeerExchange {
     fn others(&self, root: &Cid) -> Vec<(PeerId, String)> {
         let view = self.peers.current();
         let own = self.channels.own();
-        let holder = self.history.lock().holders.get(root).copied();
+        let holder = self.history.lock().holders.get(root).map(|(peer, _)| *peer);
         let mut others: Vec<_> = view
             .peerset
             .peers
@@ -70,8 +74,20 @@ impl PeerExchange {
         others
     }
 
-    fn is_skipped(&self, peer: &PeerId) -> bool {
-        self.history.lock().failed_at.get(peer).is_some_and(|since| since.elapsed() < SKIP_AFTER_FAILURE)
+    /// Returns the error of a peer that has just failed, and is therefore not asked.
+    fn recent_failure(&self, peer: &PeerId) -> Option<NodeError> {
+        let history = self.history.lock();
+        history.failures.get(peer).filter(|(at, _)| at.elapsed() < SKIP_AFTER_FAILURE).map(|(_, error)| error.clone())
+    }
+
+    /// Turns a failure into `Busy` if the peer is worth waiting for: it is slow but has not failed for good, or it has
+    /// just sent blocks of this DAG.
+    fn judge(&self, peer: PeerId, root: &Cid, error: NodeError) -> NodeError {
+        let is_live = self.peers.current().peerset.get(&peer).is_some_and(|row| row.state != PeerState::Away);
+        let holder = self.history.lock().holders.get(root).copied();
+        let has_sent = holder.is_some_and(|(holder, at)| holder == peer && at.elapsed() < HOLDER_PATIENCE);
+        let is_busy = is_live && (has_sent || matches!(error, NodeError::Timeout(_)));
+        if is_busy { NodeError::Busy(error.to_string()) } else { error }
     }
 
     fn remember(&self, root: Cid, peer: PeerId) {
@@ -79,25 +95,26 @@ impl PeerExchange {
         if history.holders.len() >= MAX_HOLDERS && !history.holders.contains_key(&root) {
             history.holders.clear();
         }
-        history.holders.insert(root, peer);
+        history.holders.insert(root, (peer, Instant::now()));
     }
 
     async fn ask(&self, peer: PeerId, address: String, want: Want) -> Result<Option<Verified>> {
-        if self.is_skipped(&peer) {
-            return Err(NodeError::Down(format!("{peer}: skipped, because it did not respond recently")));
+        if let Some(error) = self.recent_failure(&peer) {
+            return Err(self.judge(peer, &want.root, error));
         }
-        let response = timeout(BLOCK_DEADLINE, self.request(&peer, &address, want.cid)).await;
-        let answer = match response {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(status)) => {
-                self.history.lock().failed_at.insert(peer, Instant::now());
-                return Err(NodeError::Down(format!("{peer}: {}", status.message())));
-            }
-            Err(_) => {
-                self.history.lock().failed_at.insert(peer, Instant::now());
-                return Err(NodeError::Timeout(format!("{peer}: no answer within {BLOCK_DEADLINE:?}")));
-            }
+        // The request runs to its end even if another peer is faster. HTTP/2 closes a connection on which too many
+        // requests are cancelled.
+        let channel = self.channels.to(ServiceKind::Connector, &peer, &address);
+        let answer = match tokio::spawn(timeout(BLOCK_DEADLINE, request(channel, want))).await {
+            Ok(Ok(Ok(answer))) => Ok(answer),
+            Ok(Ok(Err(status))) => Err(NodeError::Down(format!("{peer}: {}", status.message()))),
+            Ok(Err(_)) => Err(NodeError::Timeout(format!("{peer}: no answer within {BLOCK_DEADLINE:?}"))),
+            Err(error) => Err(NodeError::Other(format!("{peer}: {error}"))),
         };
+        let answer = answer.map_err(|error| {
+            self.history.lock().failures.insert(peer, (Instant::now(), error.clone()));
+            self.judge(peer, &want.root, error)
+        })?;
         let Some(data) = answer else { return Ok(None) };
         let block = Verified::check(want.cid, data).map_err(|error| {
             // Wrong data means that the peer has a fault, possibly on its disk.
@@ -107,16 +124,18 @@ impl PeerExchange {
         self.remember(want.root, peer);
         Ok(Some(block))
     }
+}
 
-    async fn request(&self, peer: &PeerId, address: &str, cid: Cid) -> Result<Option<Bytes>, tonic::Status> {
-        let channel = self.channels.to(ServiceKind::Connector, peer, address);
-        let mut client = BlocksClient::new(channel)
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let wanted = stream::iter([GetBlocks { cids: vec![cid.to_bytes()] }]);
-        let mut answers = client.get(wanted).await?.into_inner();
-        Ok(answers.message().await?.filter(|answer| answer.found).map(|answer| answer.data))
-    }
+async fn request(channel: Channel, want: Want) -> Result<Option<Bytes>, tonic::Status> {
+    let mut client = BlocksClient::new(channel)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let wanted = stream::iter([GetBlocks { cids: vec![want.cid.to_bytes()], root: want.root.to_bytes() }]);
+    let mut answers = client.get(wanted).await?.into_inner();
+    let answer = answers.message().await?;
+    // Read the end of the stream, because dropping it earlier would cancel the request.
+    answers.message().await?;
+    Ok(answer.filter(|answer| answer.found).map(|answer| answer.data))
 }
 
 #[async_trait]
@@ -138,6 +157,7 @@ impl BlockExchange for PeerExchange {
                 match answer {
                     Ok(Some(block)) => return Ok(Some(block)),
                     Ok(None) => {}
+                    Err(_) if matches!(last_error, Some(NodeError::Busy(_))) => {}
                     Err(error) => last_error = Some(error),
                 }
             }

@@ -66,6 +66,8 @@ struct Attempts {
     problems: Vec<String>,
     /// Whether a request has failed, so that the gateway may still have the block.
     has_failed: bool,
+    /// Whether a gateway has answered that it is busy.
+    is_busy: bool,
 }
 
 impl Providers {
@@ -141,6 +143,7 @@ impl Providers {
                         Ok(None) => attempts.problems.push(format!("{}: not found", endpoint.host())),
                         Err(error) => {
                             attempts.has_failed = true;
+                            attempts.is_busy |= matches!(error, NodeError::Busy(_));
                             attempts.problems.push(error.to_string());
                         }
                     }
@@ -166,6 +169,10 @@ impl BlockExchange for Providers {
         if let Some((_, block)) = self.ask(&root, &want.cid, &mut attempts).await {
             return Ok(Some(block));
         }
+        // A busy provider probably has the block, so there is no need to ask the routers for others.
+        if attempts.is_busy {
+            return Err(attempts.busy());
+        }
         let mut last = root.clone();
         if want.cid != want.root {
             last = self.search(&want.cid);
@@ -174,6 +181,9 @@ impl BlockExchange for Providers {
                 return Ok(Some(block));
             }
         }
+        if attempts.is_busy {
+            return Err(attempts.busy());
+        }
         // Forget the look-ups of the root and of the block, so that the next attempt asks the routers again.
         self.searches.lock().retain(|cid, _| *cid != want.root && *cid != want.cid);
         Err(attempts.explain(&last.look_up.complete().await))
@@ -181,6 +191,11 @@ impl BlockExchange for Providers {
 }
 
 impl Attempts {
+    fn busy(mut self) -> NodeError {
+        self.problems.truncate(MAX_PROBLEMS);
+        NodeError::Busy(self.problems.join("; "))
+    }
+
     /// Returns an error that summarises the answers of the routers and providers. It is `Down` if requests have failed,
     /// so that a retry may succeed, and `NoProviders` if nobody seems to have the block.
     fn explain(mut self, answers: &Answers) -> NodeError {

@@ -179,9 +179,9 @@ impl Index {
         self.change(|answer| Change::Blocks(BlockChange::Removed(keys, answer))).await
     }
 
-    /// Removes the row of a block whose file is missing.
-    pub async fn lost(&self, key: Key) -> Result<()> {
-        self.change(|answer| Change::Blocks(BlockChange::Lost(key, answer))).await
+    /// Removes the rows of blocks whose files are missing.
+    pub async fn lost(&self, keys: Vec<Key>) -> Result<()> {
+        self.change(|answer| Change::Blocks(BlockChange::Lost(keys, answer))).await
     }
 
     /// Ends the temporary protection of blocks that now belong to a pin. Does not wait until the change is written,

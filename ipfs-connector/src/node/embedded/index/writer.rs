@@ -30,7 +30,7 @@ pub enum Change {
 pub enum BlockChange {
     Stored(Vec<BlockRow>, Reply<()>),
     Removed(Vec<Key>, Reply<Vec<Key>>),
-    Lost(Key, Reply<()>),
+    Lost(Vec<Key>, Reply<()>),
     Released(Vec<Key>),
 }
 
@@ -282,8 +282,8 @@ async fn write_blocks(
             let outcome = removed(connection, &keys, now(), delta).await;
             reply_after_commit(pending, answer, outcome)
         }
-        BlockChange::Lost(key, answer) => {
-            let outcome = removed(connection, &[key], i64::MAX, delta).await.map(drop);
+        BlockChange::Lost(keys, answer) => {
+            let outcome = removed(connection, &keys, i64::MAX, delta).await.map(drop);
             reply_after_commit(pending, answer, outcome)
         }
         BlockChange::Released(keys) => protect(connection, &keys, Protection::Ended).await,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::{Incoming, Shared, blocking};
-use crate::node::embedded::files::BlockFiles;
+use crate::node::embedded::files::{BlockFiles, Comparison};
 use crate::node::embedded::index::BlockRow;
 use crate::node::embedded::key::Key;
 use crate::node::{NodeError, Result};
@@ -66,18 +66,19 @@ async fn write(shared: &Arc<Shared>, batch: Vec<Incoming>) {
     let keys: Vec<Key> = batch.iter().flat_map(|group| &group.blocks).map(|block| Key::of(block.cid())).collect();
     let planning = shared.planning.lock().await;
     wait_for_others(shared, &keys).await;
-    let wanted = keys.clone();
-    let sizes = blocking(shared, "look up blocks", move |files| {
-        wanted.iter().map(|key| files.size(key)).collect::<std::io::Result<Vec<_>>>()
+    let data = batch.iter().flat_map(|group| &group.blocks).map(|block| block.data().clone());
+    let wanted: Vec<(Key, Bytes)> = keys.iter().cloned().zip(data).collect();
+    let compared = blocking(shared, "look up blocks", move |files| {
+        wanted.iter().map(|(key, data)| files.compare(key, data)).collect::<std::io::Result<Vec<_>>>()
     });
-    let sizes = match sizes.await {
-        Ok(sizes) => sizes,
+    let compared = match compared.await {
+        Ok(compared) => compared,
         Err(error) => return answer_all(batch.into_iter().map(|incoming| incoming.answer), &Err(error)),
     };
     let batch_bytes = batch.iter().flat_map(|group| &group.blocks).map(|block| block.data().len() as u64).sum();
     let size_before = used_bytes(shared, batch_bytes).await;
     let mut plan = Plan { size_bytes: size_before, ..Plan::default() };
-    let mut found = keys.into_iter().zip(sizes).map(|(key, size)| (key, size.is_some()));
+    let mut found = keys.into_iter().zip(compared);
     for group in batch {
         plan.add(shared, group, &mut found);
     }
@@ -139,19 +140,21 @@ struct Plan {
 }
 
 impl Plan {
-    /// Adds a group. `found` contains the key of each of its blocks, and whether the block is on disk.
-    fn add(&mut self, shared: &Shared, group: Incoming, found: &mut impl Iterator<Item = (Key, bool)>) {
+    /// Adds a group. `found` contains the key of each of its blocks, and the state of its file.
+    fn add(&mut self, shared: &Shared, group: Incoming, found: &mut impl Iterator<Item = (Key, Comparison)>) {
         let (first_new, first_row, size_before) = (self.new.len(), self.rows.len(), self.size_bytes);
-        for (block, (key, is_here)) in group.blocks.into_iter().zip(found) {
+        for (block, (key, file)) in group.blocks.into_iter().zip(found) {
             let data = block.into_data();
             let size_bytes = data.len() as u64;
-            if !is_here && self.new_keys.insert(key.clone()) {
-                self.size_bytes = self.size_bytes.saturating_add(size_bytes);
+            if file != Comparison::Intact && self.new_keys.insert(key.clone()) {
+                // The size of the store already includes a damaged block.
+                let added_bytes = if file == Comparison::Absent { size_bytes } else { 0 };
+                self.size_bytes = self.size_bytes.saturating_add(added_bytes);
                 self.new.push((key.clone(), data));
             }
             self.rows.push(BlockRow { key, size_bytes, held_until: group.held_until });
         }
-        if self.size_bytes <= shared.storage_max_bytes || self.new.len() == first_new {
+        if self.size_bytes <= shared.storage_max_bytes || self.size_bytes == size_before {
             self.answers.push(group.answer);
             self.reservations.push(group.reservation);
             return;

@@ -4,18 +4,29 @@
 //! A walk through a DAG uses this set for visited links. Garbage collection uses it for blocks that must be kept.
 
 use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _, SqliteConnection};
 
-use super::key::KeyHasher;
 use crate::node::{NodeError, Result};
 
 /// Maximum number of keys in memory. This fills a hash table with 2^20 slots.
 const IN_MEMORY: usize = 900_000;
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
+
+/// Shortens keys to 16-byte hashes, for sets that have to fit into memory. The hash functions have random seeds, so
+/// nobody can construct collisions.
+#[derive(Clone, Debug, Default)]
+pub struct KeyHasher(RandomState, RandomState);
+
+impl KeyHasher {
+    pub fn hash(&self, bytes: &[u8]) -> u128 {
+        (u128::from(self.0.hash_one(bytes)) << 64) | u128::from(self.1.hash_one(bytes))
+    }
+}
 
 pub struct KeySet {
     hasher: KeyHasher,
@@ -103,7 +114,7 @@ impl KeySet {
 }
 
 async fn create(folder: &Path) -> Result<Spilled> {
-    let path = folder.join(format!("keys-{}.db", NEXT_FILE.fetch_add(1, Ordering::Relaxed)));
+    let path = folder.join(format!("keys-{}-{}.db", std::process::id(), NEXT_FILE.fetch_add(1, Ordering::Relaxed)));
     // The file is temporary, so it needs neither a journal nor flushes.
     let mut table = SqliteConnectOptions::new()
         .filename(&path)
@@ -118,7 +129,7 @@ async fn create(folder: &Path) -> Result<Spilled> {
 }
 
 fn failed(error: sqlx::Error) -> NodeError {
-    NodeError::Other(format!("embedded node: cannot use the temporary database of block keys: {error}"))
+    NodeError::Other(format!("cannot use the temporary database of block keys: {error}"))
 }
 
 #[cfg(test)]

@@ -1,0 +1,125 @@
+//! Pins the roots of an upload whose blocks have been stored, and returns only when enough copies are safe.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use futures::stream::{self, FuturesUnordered, StreamExt as _, TryStreamExt as _};
+
+use pinfold_common::pin::{Pin, PinRequest};
+use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_proto::connector::PinnedCall;
+
+use super::confirm::wait_until_pinned;
+use super::sink::{self, Receiver};
+use super::target::{Pinned, Target};
+
+/// Number of roots that are pinned at the same time.
+const PARALLEL_PINS: usize = 32;
+/// Maximum number of roots in one report to a connector.
+const ROOTS_PER_REPORT: usize = 1000;
+
+pub(super) struct Pinning<'a> {
+    pub target: &'a dyn Target,
+    /// The request for each root, apart from its CID.
+    pub request: PinRequest,
+    /// Applies only to the last root, because the results of one key are stored together. Repeating the requests for the
+    /// other roots does no harm.
+    pub request_key: Vec<u8>,
+    pub receivers: &'a [Receiver],
+    /// Number of peers that must keep the content.
+    pub min_copies: usize,
+}
+
+/// The result of pinning all roots.
+pub(super) struct Outcome {
+    /// The pin of the last root.
+    pub pin: Pin,
+    /// Log index at which the pinset contains all pins.
+    pub index: u64,
+    /// Receivers that may have lost blocks.
+    pub failed: Vec<(PeerId, Error)>,
+}
+
+impl Pinning<'_> {
+    /// `others` are the roots before `last`.
+    pub async fn run(&self, others: &[Cid], last: Cid) -> Result<Outcome> {
+        let (mut index, mut failed) = (0, Vec::<(PeerId, Error)>::new());
+        let (mut holders, mut left_out) = (BTreeSet::new(), BTreeSet::new());
+        let mut note = |(pinned, failures): (Pinned, Vec<(PeerId, Error)>)| {
+            index = index.max(pinned.index);
+            holders.extend(self.holders(&pinned.pin));
+            left_out.extend(self.receivers.iter().map(|to| to.peer).filter(|peer| pinned.pin.is_remote_for(peer)));
+            for failure in failures {
+                if failed.iter().all(|(peer, _)| *peer != failure.0) {
+                    failed.push(failure);
+                }
+            }
+            pinned.pin
+        };
+        let pins = stream::iter(others.to_vec()).map(|root| self.pin(root, Vec::new()));
+        let mut pins = pins.buffer_unordered(PARALLEL_PINS);
+        while let Some(pinned) = pins.try_next().await? {
+            note(pinned);
+        }
+        let pin = note(self.pin(last, self.request_key.clone()).await?);
+        holders.extend(self.receivers.iter().map(|receiver| receiver.peer));
+        let roots: Vec<Vec<u8>> = others.iter().chain([&last]).map(Cid::to_bytes).collect();
+        // A leader with an older release may leave out a receiver. Its lease then protects the blocks until it expires.
+        let lease = |peer: &PeerId| {
+            let receiver = self.receivers.iter().find(|receiver| receiver.peer == *peer && !left_out.contains(peer));
+            receiver.map_or(0, |receiver| receiver.lease)
+        };
+        join_all(holders.iter().map(|peer| self.report(*peer, &roots, index, lease(peer)))).await;
+        Ok(Outcome { pin, index, failed })
+    }
+
+    fn holders(&self, pin: &Pin) -> Vec<PeerId> {
+        if pin.options.is_everywhere() { self.target.members() } else { pin.allocations.clone() }
+    }
+
+    /// Pins one root, and returns the receivers that may have lost its blocks. Fails if too few copies are safe.
+    async fn pin(&self, root: Cid, request_key: Vec<u8>) -> Result<(Pinned, Vec<(PeerId, Error)>)> {
+        let pinned = self.target.pin(PinRequest { cid: root, ..self.request.clone() }, request_key).await?;
+        let Pinned { pin, index, departing } = &pinned;
+        let confirm = |peer: PeerId| async move {
+            wait_until_pinned(self.target, peer, &root, *index).await.map_err(|error| (peer, error))
+        };
+        let staying = || self.receivers.iter().filter(|receiver| !departing.contains(&receiver.peer));
+        let unprotected = staying().filter(|receiver| receiver.is_unprotected && !pin.is_remote_for(&receiver.peer));
+        let confirmed = join_all(unprotected.map(|receiver| confirm(receiver.peer))).await;
+        let mut failed: Vec<(PeerId, Error)> = confirmed.into_iter().filter_map(Result::err).collect();
+        let (mut safe, mut needed) = (staying().count() - failed.len(), self.min_copies);
+        if safe < needed && !departing.is_empty() {
+            // Peers that are being removed do not count, so wait until other holders have fetched the content.
+            let mut others = self.holders(pin);
+            others.retain(|peer| self.receivers.iter().all(|receiver| receiver.peer != *peer));
+            needed = needed.min(staying().count() + others.len()).max(1);
+            let mut fetching: FuturesUnordered<_> = others.into_iter().map(confirm).collect();
+            while safe < needed
+                && let Some(outcome) = fetching.next().await
+            {
+                safe += usize::from(outcome.is_ok());
+                failed.extend(outcome.err());
+            }
+            failed.extend(departing.iter().map(|peer| (*peer, Error::unavailable("the peer is being removed"))));
+        }
+        if safe < needed {
+            return Err(sink::reasons(&failed).context(format!(
+                "the content is in the pinset, but too many destinations may have lost its blocks: {safe} of {} \
+                 destinations have all blocks, {needed} are needed",
+                self.receivers.len()
+            )));
+        }
+        Ok((pinned, failed))
+    }
+
+    /// Tells a peer that the roots are pinned. If that fails, its lease expires, and its pins wait for their next attempt.
+    async fn report(&self, peer: PeerId, roots: &[Vec<u8>], index: u64, lease: u64) {
+        for cids in roots.chunks(ROOTS_PER_REPORT) {
+            if let Err(error) = self.target.report_pinned(peer, PinnedCall { cids: cids.to_vec(), index, lease }).await
+            {
+                return tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
+            }
+        }
+    }
+}

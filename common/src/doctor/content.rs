@@ -1,0 +1,81 @@
+//! Finds pins whose content is not safe.
+
+use pinfold_proto::consensus::ReplicationReply;
+
+use super::finding::{Finding, Severity, list};
+use crate::ids::cid_from_bytes;
+use crate::phrases::count;
+
+/// Maximum number of CIDs that a finding names.
+const MAX_NAMED: usize = 3;
+
+pub fn copies(counted: &ReplicationReply) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if counted.lost > 0 {
+        findings.push(Finding::new(
+            Severity::Failure,
+            "lost",
+            format!("No available peer has a complete copy of {}.", pins(counted.lost, &counted.lost_cids)),
+            "This content cannot be read in full.",
+            "Bring back a peer or a disk that had a copy, or upload the content again. `ctl pin verify <cid>` names the \
+             files that are affected.",
+        ));
+    }
+    if counted.damaged > 0 {
+        findings.push(Finding::new(
+            Severity::Risk,
+            "damaged",
+            format!("There are damaged copies of {}.", pins(counted.damaged, &counted.damaged_cids)),
+            "They are repaired from other copies, but the disk that damaged them may be failing.",
+            "`ctl pin explain <cid>` names the peer. Check its disk.",
+        ));
+    }
+    if counted.unavailable > 0 {
+        findings.push(Finding::new(
+            Severity::Risk,
+            "unavailable",
+            format!("The content of {} has never arrived.", pins(counted.unavailable, &counted.unavailable_cids)),
+            "No peer has a complete copy, and no reachable IPFS node provides one.",
+            "Upload the content, or start an IPFS node that has it and run `ctl recover`. To give up, run `ctl pin rm <cid>`.",
+        ));
+    }
+    let explained = counted.lost + counted.unavailable + counted.damaged + counted.copying;
+    if counted.under_replicated > explained {
+        findings.push(Finding::new(
+            Severity::Risk,
+            "under-replicated",
+            format!("There are too few complete copies of {}.", count(counted.under_replicated - explained, "pin")),
+            "This content survives fewer failures than its owners have asked for.",
+            "`ctl repin status` shows whether new copies are being made, and `ctl status --filter error` which ones fail.",
+        ));
+    }
+    findings
+}
+
+/// Returns a text such as "5 pins (A, B, C and 2 more)".
+fn pins(number: u64, cids: &[Vec<u8>]) -> String {
+    let named = cids.iter().take(MAX_NAMED).filter_map(|cid| cid_from_bytes(cid).ok());
+    let mut names: Vec<String> = named.map(|cid| cid.to_string()).collect();
+    let more = number.saturating_sub(names.len() as u64);
+    names.extend((more > 0).then(|| format!("{more} more")));
+    format!("{} ({})", count(number, "pin"), list(&names))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_pin_is_reported_with_its_own_problem_and_copying_is_none() {
+        let kinds =
+            |counted: ReplicationReply| copies(&counted).into_iter().map(|found| found.kind).collect::<Vec<_>>();
+        let one = ReplicationReply { under_replicated: 1, ..ReplicationReply::default() };
+        assert_eq!(kinds(one.clone()), ["under-replicated"]);
+        assert_eq!(kinds(ReplicationReply { lost: 1, ..one.clone() }), ["lost"]);
+        assert_eq!(kinds(ReplicationReply { unavailable: 1, ..one.clone() }), ["unavailable"]);
+        assert_eq!(kinds(ReplicationReply { damaged: 1, ..one.clone() }), ["damaged"]);
+        assert!(kinds(ReplicationReply { copying: 1, ..one }).is_empty());
+        let cid: crate::Cid = "bafkqaaa".parse().unwrap();
+        assert_eq!(pins(3, &[cid.to_bytes()]), "3 pins (bafkqaaa and 2 more)");
+    }
+}

@@ -1,0 +1,183 @@
+//! Acts on pins whose content has arrived, on the leader. It records that the cluster has had the content of a pin, so
+//! that a pin without copies can later be reported as lost. It also removes pins that were only waiting for their
+//! successors.
+//!
+//! The leader reads the whole pinset in rounds, so a new leader needs nothing from the old one.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use pinfold_common::pin::PinType;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::unixfs::{is_identity, is_leaf};
+use pinfold_common::{Result, ids};
+use pinfold_proto::connector::holdings_reply::Answer;
+use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::{storage, types};
+
+use crate::changes;
+use crate::cluster::{Cluster, unreadable};
+use crate::coordinator::{Draft, Requests};
+use crate::holdings::{self, Proof};
+use crate::pinset::{PeerTable, versions};
+use crate::repin::plan::{Holders, factors};
+
+/// Number of pins read at once.
+const PAGE: usize = 500;
+/// Minimum pause between two rounds.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two rounds is at least this many times as long as reading the pinset took.
+const ROUND_PAUSE_FACTOR: u32 = 50;
+/// After each page, pause for this many times its duration, so that client requests are not delayed.
+const PAGE_PAUSE_FACTOR: u32 = 3;
+const MAX_PAGE_PAUSE: Duration = Duration::from_secs(1);
+/// Number of copies that a successor needs if it is pinned on all peers, provided that so many are available.
+const COPIES_IF_EVERYWHERE: usize = 2;
+
+/// Runs until `shutdown`.
+pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
+    let work = async {
+        // The log index of the last round that left nothing to do.
+        let (mut settled_index, mut pause) = (None, MIN_PAUSE);
+        loop {
+            sleep(pause).await;
+            let (facts, index) = (cluster.state.facts(), cluster.state.applied_index());
+            let is_supported = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();
+            let Some(term) = cluster.leading_term().filter(|_| is_supported && settled_index != Some(index)) else {
+                continue;
+            };
+            let mut round = Round {
+                cluster: &cluster,
+                term,
+                peers: &facts.peers,
+                holders: Holders::new(&facts.peers, &Default::default()),
+                silent: HashSet::new(),
+                has_work: false,
+                reading: Duration::ZERO,
+            };
+            match round.run().await {
+                Ok(()) => settled_index = (!round.has_work).then_some(index),
+                Err(error) => tracing::debug!(%error, "cannot check which pins are complete; retrying"),
+            }
+            pause = MIN_PAUSE.max(round.reading * ROUND_PAUSE_FACTOR);
+        }
+    };
+    shutdown.race(work).await;
+}
+
+struct Round<'a> {
+    cluster: &'a Cluster,
+    term: u64,
+    peers: &'a PeerTable,
+    holders: Holders,
+    /// Peers whose connectors did not answer. They are not asked again in this round.
+    silent: HashSet<Vec<u8>>,
+    /// Whether a pin was waiting for content.
+    has_work: bool,
+    /// Time spent reading the pinset.
+    reading: Duration,
+}
+
+impl Round<'_> {
+    async fn run(&mut self) -> Result<()> {
+        let mut next = Some(Vec::new());
+        while let Some(after) = next.filter(|_| self.cluster.leading_term() == Some(self.term)) {
+            let started = Instant::now();
+            let chunk = self.cluster.state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
+            let pins = changes::decode(&chunk).map_err(unreadable)?;
+            self.reading += started.elapsed();
+            self.mark_stored(pins.iter().filter(|pin| needs_mark(pin)).collect()).await?;
+            self.end_predecessors(pins.into_iter().filter(|pin| successors(pin).next().is_some()).collect()).await?;
+            next = chunk.next;
+            sleep((started.elapsed() * PAGE_PAUSE_FACTOR).min(MAX_PAGE_PAUSE)).await;
+        }
+        Ok(())
+    }
+
+    async fn mark_stored(&mut self, pins: Vec<&types::Pin>) -> Result<()> {
+        let stored = self.with_copies(pins, |_| 1).await.into_iter();
+        let pins: Vec<_> =
+            stored.map(|pin| storage::Stored { cid: pin.cid.clone(), expected_revision: pin.revision }).collect();
+        if !pins.is_empty() {
+            self.cluster.propose(self.term, Kind::MarkStored(storage::MarkStored { pins })).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the owners whose successors are complete, or are no longer in the pinset.
+    async fn end_predecessors(&mut self, pins: Vec<types::Pin>) -> Result<()> {
+        if pins.is_empty() {
+            return Ok(());
+        }
+        self.has_work = true;
+        let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
+        let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
+        let found: BTreeMap<Vec<u8>, types::Pin> = found.into_iter().collect();
+        let everywhere = self.holders.live().count().clamp(1, COPIES_IF_EVERYWHERE);
+        let needed = |pin: &types::Pin| factors(pin).map_or(everywhere, |(min, _)| min);
+        let mut complete = HashSet::new();
+        for group in found.values().collect::<Vec<_>>().chunks(PAGE) {
+            let confirmed = self.with_copies(group.to_vec(), needed).await;
+            complete.extend(confirmed.into_iter().map(|pin| pin.cid.as_slice()));
+        }
+        for pin in pins {
+            let mut requests = Requests::of(&pin);
+            requests.end_succeeded(|cid| complete.contains(cid) || !found.contains_key(cid));
+            if requests != Requests::of(&pin) {
+                self.cluster.propose(self.term, command(pin, &requests, self.peers)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the pins for which at least `needed` holders confirm a copy. Asks one holder after the other.
+    async fn with_copies<'p>(
+        &mut self,
+        pins: Vec<&'p types::Pin>,
+        needed: impl Fn(&types::Pin) -> usize,
+    ) -> Vec<&'p types::Pin> {
+        self.has_work |= !pins.is_empty();
+        let mut missing: Vec<usize> = pins.iter().map(|pin| needed(pin)).collect();
+        for peer in self.peers.members().map(|row| &row.peer_id) {
+            let is_holder = |pin: &types::Pin| {
+                factors(pin).is_none() || pin.allocations.contains(peer) || pin.leaving.contains(peer)
+            };
+            let open: Vec<usize> = (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at])).collect();
+            if open.is_empty() || self.silent.contains(peer) || !self.holders.state_of(peer).has_copies() {
+                continue;
+            }
+            let about: Vec<&types::Pin> = open.iter().map(|at| pins[*at]).collect();
+            let Ok(answers) = holdings::ask(self.cluster, self.peers, peer, &about, Proof::Pinned).await else {
+                self.silent.insert(peer.clone());
+                continue;
+            };
+            open.into_iter().zip(answers).for_each(|(at, answer)| missing[at] -= usize::from(answer == Answer::Held));
+        }
+        pins.into_iter().zip(missing).filter_map(|(pin, missing)| (missing == 0).then_some(pin)).collect()
+    }
+}
+
+/// Meta pins have no content, and the content of an identity CID without links cannot be lost.
+fn needs_mark(pin: &types::Pin) -> bool {
+    !pin.stored
+        && PinType::from_proto(pin.r#type) != PinType::Meta
+        && ids::cid_from_bytes(&pin.cid).is_ok_and(|cid| !(is_identity(&cid) && is_leaf(&cid)))
+}
+
+fn successors(pin: &types::Pin) -> impl Iterator<Item = &Vec<u8>> {
+    pin.owner_options.iter().map(|entry| &entry.successor).filter(|cid| !cid.is_empty())
+}
+
+/// Returns the command that leaves only these requests of a pin. It has no effect if the pin has changed.
+fn command(pin: types::Pin, requests: &Requests, peers: &PeerTable) -> Kind {
+    let expected_revision = pin.revision;
+    if requests.is_empty() {
+        let unpin = storage::Unpin { cid: pin.cid, expected_revision, ..storage::Unpin::default() };
+        return Kind::UnpinMany(storage::UnpinMany { unpins: vec![unpin] });
+    }
+    let pin = Some(Draft::with_requests(Arc::new(pin), requests, peers).pin);
+    Kind::PutMany(storage::PutMany { puts: vec![storage::Put { pin, expected_revision, ..storage::Put::default() }] })
+}

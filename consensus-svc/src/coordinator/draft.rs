@@ -1,0 +1,193 @@
+//! A pin that is about to be proposed, and how it gets its peers. Contains only pure functions.
+
+use std::sync::Arc;
+
+use pinfold_common::factors::Factors;
+use pinfold_common::pin::PinMode;
+use pinfold_proto::{monitor, storage, types};
+
+use super::owners::Requests;
+use crate::pinset::PeerTable;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Draft {
+    /// The new pin. If `allocate` is set, its allocations are still missing. Its timestamp includes nanoseconds, as in
+    /// the replies of IPFS Cluster, but only whole seconds are stored.
+    pub pin: types::Pin,
+    pub existing: Option<Arc<types::Pin>>,
+    /// The request to the allocator, if the pin needs one.
+    pub allocate: Option<monitor::Item>,
+    /// The pin object to add. It does not have an ID yet.
+    pub object: Option<types::PinObject>,
+    /// The removal of the pin object that the new one replaces.
+    pub replaced: Option<storage::Unpin>,
+    /// The new version of the pin in `replaced`.
+    pub predecessor: Option<types::Pin>,
+    /// Peers that hold the existing pin.
+    holders: Vec<Vec<u8>>,
+    /// Members that have received the blocks of an upload.
+    pub receivers: Vec<Vec<u8>>,
+}
+
+/// Whether peers that were chosen earlier replace the holders of an existing pin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holders {
+    Stay,
+    /// A user has named the peers, and may move the pin.
+    Move,
+}
+
+impl Draft {
+    pub fn new(pin: types::Pin, existing: Option<Arc<types::Pin>>, peers: &PeerTable) -> Draft {
+        let holders = match &existing {
+            None => Vec::new(),
+            Some(existing) if is_everywhere(existing) => peers.members().map(|row| row.peer_id.clone()).collect(),
+            Some(existing) => existing.allocations.clone(),
+        };
+        let receivers = Vec::new();
+        Draft { pin, existing, allocate: None, object: None, replaced: None, predecessor: None, holders, receivers }
+    }
+
+    /// Changes an existing pin after some of its owners have left. If the others need fewer copies, the pin leaves some
+    /// of its peers. This needs no allocator, so it works even if all disks are full.
+    pub fn with_requests(existing: Arc<types::Pin>, requests: &Requests, peers: &PeerTable) -> Draft {
+        let mut pin = types::Pin { revision: 0, ..existing.as_ref().clone() };
+        requests.apply_to(&mut pin);
+        let (before, factors) = (factors_of(&existing), factors_of(&pin));
+        let mut draft = Draft::new(pin, Some(existing), peers);
+        let Some((min, max)) = counts(factors).filter(|_| factors != before) else { return draft };
+        let mut staying = able(draft.holders.clone(), peers);
+        if staying.len() < min {
+            // Keep all copies while so few peers are available.
+            let options = draft.pin.options.get_or_insert_default();
+            (options.replication_factor_min, options.replication_factor_max) = (before.min, before.max);
+            requests.record_in(&mut draft.pin);
+            return draft;
+        }
+        // The end of a CID is random, so such pins are spread over the peers.
+        let first = usize::from(draft.pin.cid.last().copied().unwrap_or(0)) % staying.len();
+        staying.rotate_left(first);
+        staying.truncate(max);
+        draft.set_allocations(staying);
+        draft
+    }
+
+    /// The revision that the existing pin must have when the new one is applied. 0: the CID must not be pinned yet.
+    pub fn expected_revision(&self) -> u64 {
+        self.existing.as_ref().map_or(0, |pin| pin.revision)
+    }
+
+    /// Sets the allocations. Other peers that have a copy are added to the pin's `leaving` list. They keep their copies
+    /// until the new holders have the content.
+    pub fn set_allocations(&mut self, allocations: Vec<Vec<u8>>) {
+        self.pin.allocations = allocations;
+        self.pin.leaving = Vec::new();
+        if is_everywhere(&self.pin) {
+            return;
+        }
+        let former = self.existing.iter().flat_map(|existing| &existing.leaving);
+        for peer in former.chain(&self.holders).chain(&self.receivers) {
+            if !self.pin.allocations.contains(peer) && !self.pin.leaving.contains(peer) {
+                self.pin.leaving.push(peer.clone());
+            }
+        }
+    }
+
+    /// Lets the allocator choose the peers. It keeps the present ones, and prefers those in `priority` to all others.
+    pub fn ask_allocator(&mut self, priority: Vec<Vec<u8>>, peers: &PeerTable) {
+        let current = self.existing.as_ref().map(|pin| pin.allocations.clone()).unwrap_or_default();
+        self.allocate = Some(self.question(current, priority, monitor::item::Growth::ToMax, peers));
+    }
+
+    /// Uses peers that were chosen earlier, for an upload or for the pin that the request copies. An existing pin does
+    /// not get fewer peers than it has, unless its maximum demands it. The allocator adds peers if there are too few.
+    pub fn use_preset(&mut self, preset: Vec<Vec<u8>>, holders: Holders, peers: &PeerTable) {
+        let (min, max) = counts(factors_of(&self.pin)).unwrap_or_default();
+        let (chosen, mut present) = (able(preset, peers), able(self.holders.clone(), peers));
+        let existing = self.existing.as_deref();
+        let is_move = holders == Holders::Move || existing.is_some_and(is_everywhere);
+        let copies = chosen.len().max(if is_move { min } else { present.len().max(min) }).min(max);
+        if present.len() > copies {
+            present.sort_by_key(|peer| !chosen.contains(peer));
+        }
+        // The holders of a direct pin have only the root block.
+        let was_direct = existing.is_some_and(|pin| PinMode::of_depth(pin.max_depth) == PinMode::Direct);
+        let (mut allocations, others) = if is_move || was_direct { (chosen, present) } else { (present, chosen) };
+        let others: Vec<Vec<u8>> = others.into_iter().filter(|peer| !allocations.contains(peer)).collect();
+        allocations.extend(others);
+        allocations.truncate(copies);
+        if allocations.len() < min {
+            let growth = monitor::item::Growth::IfBelowMin;
+            self.allocate = Some(self.question(allocations.clone(), self.receivers.clone(), growth, peers));
+        }
+        self.set_allocations(allocations);
+    }
+
+    fn question(
+        &self,
+        current: Vec<Vec<u8>>,
+        priority: Vec<Vec<u8>>,
+        growth: monitor::item::Growth,
+        peers: &PeerTable,
+    ) -> monitor::Item {
+        let factors = factors_of(&self.pin);
+        monitor::Item {
+            cid: self.pin.cid.clone(),
+            replication_factor_min: factors.min,
+            replication_factor_max: factors.max,
+            current,
+            priority,
+            // `apply` would reject these members.
+            exclude: peers.members().map(|row| row.peer_id.clone()).filter(|peer| !peers.can_take(peer)).collect(),
+            growth: growth as i32,
+            size_bytes: 0,
+        }
+    }
+
+    /// Removes the fields that members with an older release do not know. All owners then inherit the pin's options.
+    pub fn without_new_fields(&mut self) {
+        self.pin.stored = false;
+        self.pin.owner_options.clear();
+        self.predecessor = None;
+    }
+
+    /// Returns the existing pin if the new one differs only in its timestamp.
+    pub fn unchanged(&self) -> Option<&Arc<types::Pin>> {
+        let existing = self.existing.as_ref()?;
+        let mut same = self.pin.clone();
+        same.timestamp = existing.timestamp;
+        same.revision = existing.revision;
+        if same_peers(&same.allocations, &existing.allocations) {
+            same.allocations = existing.allocations.clone();
+        }
+        (same == **existing).then_some(existing)
+    }
+}
+
+fn same_peers(left: &[Vec<u8>], right: &[Vec<u8>]) -> bool {
+    left.len() == right.len() && left.iter().all(|peer| right.contains(peer))
+}
+
+/// Leaves out the peers that cannot take pins.
+fn able(mut list: Vec<Vec<u8>>, peers: &PeerTable) -> Vec<Vec<u8>> {
+    list.retain(|peer| peers.can_take(peer));
+    list
+}
+
+fn factors_of(pin: &types::Pin) -> Factors {
+    let factors = |options: &types::PinOptions| Factors {
+        min: options.replication_factor_min,
+        max: options.replication_factor_max,
+    };
+    pin.options.as_ref().map_or(Factors { min: 0, max: 0 }, factors)
+}
+
+/// The minimum and the maximum number of copies; `None` for all peers.
+fn counts(factors: Factors) -> Option<(usize, usize)> {
+    usize::try_from(factors.min).ok().zip(usize::try_from(factors.max).ok()).filter(|(min, _)| *min > 0)
+}
+
+/// Whether all peers hold this pin.
+pub fn is_everywhere(pin: &types::Pin) -> bool {
+    factors_of(pin) == Factors { min: -1, max: -1 }
+}

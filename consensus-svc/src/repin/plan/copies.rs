@@ -1,0 +1,158 @@
+//! Judges a pin by its complete copies. Contains only pure functions.
+//!
+//! Connectors report only the copies that are not complete. Every other copy on an available peer therefore counts.
+
+use pinfold_proto::connector::incomplete_copy::State;
+use pinfold_proto::{monitor, types};
+
+use super::{HolderState, Holders, factors, moves};
+
+/// What one peer has reported about its copy of a pin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub peer: Vec<u8>,
+    pub state: State,
+    /// Whether the peer cannot repair the copy, or has no room for it.
+    pub is_stuck: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// There are fewer complete copies than the minimum, but the others are being made.
+    Copying,
+    /// There are fewer complete copies than the minimum, and some of the others have failed or are not planned.
+    TooFew,
+    /// No available peer has a complete copy, but the cluster had one, or an unavailable peer may have one.
+    Lost,
+    /// The cluster has never had the content, and cannot fetch it.
+    Unavailable,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Judgement {
+    /// Number of complete copies on available peers.
+    pub copies: usize,
+    pub shortage: Option<Shortage>,
+    pub has_damaged_copy: bool,
+}
+
+/// `reports` contains the incomplete copies of this pin.
+pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgement {
+    let minimum = factors(pin).map(|(min, _)| min);
+    let named: Vec<&Vec<u8>> = match minimum {
+        Some(_) => pin.allocations.iter().chain(&pin.leaving).collect(),
+        None => holders.members.keys().collect(),
+    };
+    let available = || named.iter().copied().filter(|peer| holders.state_of(peer).has_copies());
+    let state_of = |peer: &Vec<u8>| reports.iter().find(|report| report.peer == *peer).map(|report| report.state);
+    let any_is = |state: State| available().any(|peer| state_of(peer) == Some(state));
+    let copies = available().filter(|peer| state_of(peer).is_none()).count();
+    let is_short = |is_enough: &dyn Fn(Option<State>) -> bool| match minimum {
+        Some(minimum) => {
+            let working = available().filter(|peer| holders.state_of(peer) != HolderState::IpfsDown);
+            working.filter(|peer| is_enough(state_of(peer))).count() < minimum
+        }
+        None => holders.live().any(|peer| !is_enough(state_of(peer))),
+    };
+    let is_stuck = reports.iter().any(|report| report.is_stuck && named.contains(&&report.peer));
+    let has_failures = is_stuck || is_short(&|state| state.is_none_or(|state| state == State::Pending));
+    let too_few = if has_failures { Shortage::TooFew } else { Shortage::Copying };
+    let has_missing_holder = minimum.is_some() && available().count() < named.len();
+    let has_damaged_copy = any_is(State::Damaged);
+    let shortage = if copies > 0 {
+        is_short(&|state| state.is_none()).then_some(too_few)
+    } else if any_is(State::Pending) && !has_missing_holder {
+        Some(too_few)
+    } else if pin.stored || has_damaged_copy || has_missing_holder {
+        Some(Shortage::Lost)
+    } else {
+        Some(Shortage::Unavailable)
+    };
+    Judgement { copies, shortage, has_damaged_copy }
+}
+
+/// Returns the request to the allocator that replaces the holders which are stuck. `None` if there is no such holder, or
+/// no complete copy from which another peer could fetch the content.
+pub fn replacement(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Option<monitor::Item> {
+    let stuck = || reports.iter().filter(|report| report.is_stuck).map(|report| &report.peer);
+    if !stuck().any(|peer| pin.allocations.contains(peer)) || judge(pin, holders, reports).copies == 0 {
+        return None;
+    }
+    let mut question = moves::question(pin, holders);
+    question.exclude.extend(stuck().cloned());
+    question.priority.retain(|peer| !question.exclude.contains(peer));
+    question.set_growth(monitor::item::Growth::ToMax);
+    Some(question)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Member;
+    use super::*;
+
+    /// Peers 1 to 3 are live, and peer 4 is away.
+    fn holders() -> Holders {
+        let state = |peer| if peer == 4 { HolderState::Away } else { HolderState::Live };
+        Holders { members: (1..=4).map(|peer| (vec![peer], Member { state: state(peer), back_index: 0 })).collect() }
+    }
+
+    fn pin(factor: i32, allocations: &[u8], leaving: &[u8]) -> types::Pin {
+        let options =
+            types::PinOptions { replication_factor_min: factor, replication_factor_max: factor, ..Default::default() };
+        let peers = |list: &[u8]| list.iter().map(|peer| vec![*peer]).collect();
+        let (allocations, leaving) = (peers(allocations), peers(leaving));
+        types::Pin { options: Some(options), allocations, leaving, ..types::Pin::default() }
+    }
+
+    fn reports(list: &[(u8, State)]) -> Vec<Report> {
+        let report = |(peer, state): &(u8, State)| Report {
+            peer: vec![*peer],
+            state: *state,
+            is_stuck: *state == State::Damaged,
+        };
+        list.iter().map(report).collect()
+    }
+
+    fn shortage(pin: &types::Pin, list: &[(u8, State)]) -> Option<Shortage> {
+        judge(pin, &holders(), &reports(list)).shortage
+    }
+
+    #[test]
+    fn only_complete_copies_count() {
+        let two = pin(2, &[1, 2], &[]);
+        assert_eq!(shortage(&two, &[]), None);
+        assert_eq!(shortage(&two, &[(3, State::Damaged)]), None, "peer 3 is not a holder");
+        for (state, expected) in
+            [(State::Pending, Shortage::Copying), (State::Failed, Shortage::TooFew), (State::Damaged, Shortage::TooFew)]
+        {
+            assert_eq!(shortage(&two, &[(1, state)]), Some(expected));
+            assert_eq!(shortage(&pin(2, &[1, 2], &[3]), &[(1, state)]), None, "the former holder has a copy");
+            assert_eq!(shortage(&pin(-1, &[], &[]), &[(1, state)]), Some(expected));
+        }
+        assert_eq!(shortage(&pin(2, &[1, 4], &[]), &[]), Some(Shortage::TooFew));
+        assert_eq!(shortage(&pin(-1, &[], &[]), &[]), None);
+    }
+
+    #[test]
+    fn content_that_the_cluster_has_had_is_lost_and_other_content_is_unavailable() {
+        let (new, failed) = (pin(1, &[1], &[]), [(1, State::Failed)]);
+        let stored = types::Pin { stored: true, ..new.clone() };
+        assert_eq!(shortage(&new, &failed), Some(Shortage::Unavailable));
+        assert_eq!(shortage(&stored, &failed), Some(Shortage::Lost));
+        assert_eq!(shortage(&new, &[(1, State::Damaged)]), Some(Shortage::Lost));
+        assert_eq!(shortage(&stored, &[(1, State::Pending)]), Some(Shortage::Copying), "an upload in the queue");
+        assert_eq!(shortage(&pin(1, &[4], &[]), &[]), Some(Shortage::Lost));
+        assert_eq!(shortage(&pin(1, &[1], &[4]), &[(1, State::Pending)]), Some(Shortage::Lost));
+        let nowhere = [1, 2, 3].map(|peer| (peer, State::Failed));
+        assert_eq!(shortage(&pin(-1, &[], &[]), &nowhere), Some(Shortage::Unavailable));
+    }
+
+    #[test]
+    fn a_stuck_holder_is_replaced_only_if_there_is_a_complete_copy() {
+        let two = pin(2, &[1, 2], &[]);
+        let question = replacement(&two, &holders(), &reports(&[(1, State::Damaged)])).unwrap();
+        assert_eq!(question.exclude, [[4], [1]]);
+        assert_eq!(replacement(&two, &holders(), &reports(&[(1, State::Damaged), (2, State::Damaged)])), None);
+        assert_eq!(replacement(&two, &holders(), &reports(&[(1, State::Pending)])), None);
+    }
+}

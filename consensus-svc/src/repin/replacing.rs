@@ -1,0 +1,57 @@
+//! Gives a pin to another peer if one of its holders cannot repair its copy, or has no room for it. Runs on the leader.
+
+use std::time::Duration;
+
+use pinfold_common::Result;
+use pinfold_proto::monitor::result::Result as Chosen;
+use pinfold_proto::storage;
+use pinfold_proto::storage::command::Command as Kind;
+
+use super::Repin;
+use super::counts::Counted;
+use super::moving::pins_per_second;
+use super::plan::gate::Gate;
+use super::plan::moves;
+
+/// Minimum interval between two batches.
+pub(super) const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Moves some of the pins with holders that are stuck.
+pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> Result<()> {
+    let saturated = {
+        let status = repin.status.lock();
+        if status.gate != Some(Gate::Open) || counted.stuck.is_empty() {
+            return Ok(());
+        }
+        status.saturated(repin.most_per_peer())
+    };
+    let facts = repin.cluster.state.facts();
+    let holders = repin.holders(&facts.peers);
+    let most = u64::from(pins_per_second(repin, &facts)) * INTERVAL.as_secs();
+    let batch = || counted.stuck.iter().take(usize::try_from(most).unwrap_or(usize::MAX));
+    let questions = batch().map(|(pin, question)| {
+        let mut question = question.clone();
+        question.exclude.extend(saturated.iter().filter(|peer| !pin.allocations.contains(peer)).cloned());
+        question
+    });
+    let answers = repin.allocator.choose(questions.collect()).await?;
+    let (mut planned, mut given) = (Vec::new(), Vec::new());
+    for ((pin, _), answer) in batch().zip(answers) {
+        let Some(Chosen::Peers(chosen)) = answer.result else { continue };
+        let new: Vec<Vec<u8>> = chosen.peers.iter().filter(|peer| !pin.allocations.contains(peer)).cloned().collect();
+        // If no other peer can take the pin, its holder keeps trying.
+        if !new.is_empty() {
+            planned.extend(moves::to(pin, chosen.peers, &holders));
+            given.extend(new);
+        }
+    }
+    let moved = repin.change_pins(term, planned, |moves| Kind::Reallocate(storage::Reallocate { moves })).await?;
+    if moved > 0 {
+        tracing::warn!(pins = moved, "moved pins away from peers that cannot complete their copies");
+        metrics::counter!("pinfold_consensus_repin_moved_total").increment(moved as u64);
+        let mut status = repin.status.lock();
+        status.moved += moved as u64;
+        status.moved_to(moved, given.iter());
+    }
+    Ok(())
+}

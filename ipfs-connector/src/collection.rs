@@ -1,0 +1,127 @@
+//! Tells a garbage collection what the cluster needs besides the IPFS node's own pins: the leases of uploads, and the
+//! pins that this peer has not finished. A block passes from a lease to the tracker's table, and from there to a pin of
+//! the node. A collection reads these three in the same order, so it cannot miss the block.
+
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use tokio::time::sleep;
+
+use pinfold_common::channel::{Channels, call};
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::status::TrackerStatus;
+use pinfold_common::tls::ServiceKind;
+use pinfold_common::unixfs::codec;
+use pinfold_common::{Cid, Error};
+use pinfold_proto::consensus::pins_client::PinsClient;
+use pinfold_proto::consensus::{Consistency, GetCall};
+
+use crate::error::Result;
+use crate::leases::{Lease, Leases};
+use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError};
+use crate::plan::item::Operation;
+use crate::tracker::{PAGE, Tracker};
+
+/// Interval at which leases are ended.
+const TIDY_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout for asking which log index is the latest.
+const INDEX_DEADLINE: Duration = Duration::from_secs(3);
+/// The statuses of pins that the node has not finished.
+const UNFINISHED: u32 =
+    TrackerStatus::PinQueued.bit() | TrackerStatus::PinError.bit() | TrackerStatus::UnexpectedlyUnpinned.bit();
+
+#[derive(Clone)]
+pub struct Collector {
+    pub tracker: Tracker,
+    pub leases: Leases,
+    pub channels: Channels,
+    /// Address (host:port) of this peer's consensus-svc.
+    pub consensus: String,
+}
+
+impl Collector {
+    /// Starts a garbage collection. It needs no leader, so that it can free a disk on which consensus-svc has failed.
+    pub async fn collect(&self) -> Result<GcEvents> {
+        self.catch_up().await;
+        let store = self.tracker.store.clone();
+        if store.cursor().is_none() {
+            let why = "gc: removed nothing, because this peer has not received the pinset yet; try again later";
+            return Err(Error::unavailable(why).into());
+        }
+        self.end_pinned().await?;
+        let leases = self.leases.clone();
+        let leased = stream::once(async move { leases.select(|_| true) })
+            .flat_map(stream::iter)
+            .flat_map(|lease| stream::iter(lease.roots.to_vec()))
+            .map(Ok);
+        let pages = stream::try_unfold(Vec::new(), move |after| {
+            let store = store.clone();
+            async move {
+                let cids: Vec<_> =
+                    store.page(&after, UNFINISHED, PAGE).await?.into_iter().map(|item| item.cid).collect();
+                Result::<_>::Ok(cids.last().cloned().map(|last| (stream::iter(cids).map(Ok), last)))
+            }
+        });
+        let roots = leased.chain(pages.try_flatten()).map(|cid: Result<Vec<u8>>| {
+            let cid = cid.and_then(|bytes| Ok(cid_from_bytes(&bytes)?));
+            cid.map_err(|error| NodeError::Other(format!("cannot list the unfinished pins: {error}")))
+        });
+        Ok(self.tracker.node.gc(roots.boxed()))
+    }
+
+    /// Ends leases that are no longer needed, until `shutdown`.
+    pub async fn tidy(self, shutdown: Shutdown) {
+        while shutdown.race(sleep(TIDY_INTERVAL)).await.is_some() {
+            let work = async {
+                self.end_pinned().await?;
+                self.end_expired().await
+            };
+            if let Some(Err(error)) = shutdown.race(work).await {
+                tracing::debug!(%error, "cannot end the leases of uploads; retrying");
+            }
+        }
+    }
+
+    async fn end_pinned(&self) -> Result<()> {
+        let position = *self.tracker.store.position().borrow();
+        self.end_unless_pending(self.leases.select(|lease| lease.pinned_at.is_some_and(|at| at <= position))).await
+    }
+
+    /// An old lease may belong to a pin that this peer has not heard of. It therefore ends only if the tracker is known
+    /// to be up to date.
+    async fn end_expired(&self) -> Result<()> {
+        let expired = self.leases.select(|lease| lease.pinned_at.is_none() && lease.age() >= DEFAULT_PROTECTION);
+        if expired.is_empty() || !self.catch_up().await {
+            return Ok(());
+        }
+        self.end_unless_pending(expired).await
+    }
+
+    /// Keeps the leases of pins that the node has not finished, because a power failure can make the table lose its
+    /// latest rows.
+    async fn end_unless_pending(&self, leases: Vec<Lease>) -> Result<()> {
+        for group in leases.chunks(PAGE) {
+            let roots: Vec<Vec<u8>> = group.iter().flat_map(|lease| lease.roots.iter().cloned()).collect();
+            let items = self.tracker.store.get(&roots).await?;
+            let is_pending = |root| items.get(root).is_some_and(|item| item.pending == Some(Operation::Pin));
+            let ended = group.iter().filter(|lease| !lease.roots.iter().any(is_pending)).map(|lease| lease.id);
+            self.leases.end(ended.collect()).await;
+        }
+        Ok(())
+    }
+
+    /// Waits briefly until the tracker's table has every committed change. Returns whether it has.
+    async fn catch_up(&self) -> bool {
+        let channel = self.channels.to(ServiceKind::Consensus, &self.channels.own(), &self.consensus);
+        // Only the index in the reply matters, so any CID will do.
+        let cid = Cid::new_v1(codec::RAW, multihash::Multihash::default()).to_bytes();
+        let request = GetCall { cid, consistency: Consistency::Linearizable.into(), min_index: 0 };
+        let Ok(reply) = call("read the latest log index", INDEX_DEADLINE, PinsClient::new(channel).get(request)).await
+        else {
+            return false;
+        };
+        self.tracker.wait_for_index(reply.index).await;
+        *self.tracker.store.position().borrow() >= reply.index
+    }
+}

@@ -1,0 +1,181 @@
+//! Leases protect the blocks of an upload from garbage collection until the IPFS node has pinned them. Each lease is a
+//! file in `tracker/leases/` that lists the roots of one upload, so it survives a restart.
+//!
+//! This module only stores leases. `collection` decides when they end.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+
+use pinfold_common::Cid;
+use pinfold_common::files::sync_folder;
+use pinfold_common::time::Timestamp;
+
+use crate::node::{NodeError, Result};
+
+const FOLDER: &str = "leases";
+/// Maximum number of roots in all leases. If there are more, the oldest leases end early.
+const MAX_ROOTS: usize = 250_000;
+
+#[derive(Clone, Debug)]
+pub struct Lease {
+    pub id: u64,
+    /// Binary CIDs.
+    pub roots: Arc<[Vec<u8>]>,
+    created: SystemTime,
+    /// The log index at which the pinset contains the roots. `None` until the gateway has reported it.
+    pub pinned_at: Option<u64>,
+}
+
+impl Lease {
+    pub fn age(&self) -> Duration {
+        self.created.elapsed().unwrap_or_default()
+    }
+}
+
+/// All clones share their state.
+#[derive(Clone)]
+pub struct Leases {
+    folder: Arc<Path>,
+    table: Arc<Mutex<Table>>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// Later leases have higher IDs.
+    leases: BTreeMap<u64, Lease>,
+    roots: usize,
+    last_id: u64,
+}
+
+impl Table {
+    fn insert(&mut self, lease: Lease) {
+        self.roots += lease.roots.len();
+        self.last_id = self.last_id.max(lease.id);
+        self.leases.insert(lease.id, lease);
+    }
+
+    fn remove(&mut self, id: u64) {
+        self.roots -= self.leases.remove(&id).map_or(0, |lease| lease.roots.len());
+    }
+}
+
+impl Leases {
+    /// Reads the leases in the connector's folder. Writes nothing, so that it succeeds on a full disk.
+    pub fn open(connector_folder: &Path) -> Result<Leases> {
+        let folder = connector_folder.join(FOLDER);
+        let table = read_all(&folder).map_err(|error| failed(&folder, &error))?;
+        Ok(Leases { folder: folder.into(), table: Arc::new(Mutex::new(table)) })
+    }
+
+    /// Returns an ID that no other lease has had, not even before a restart.
+    pub fn new_id(&self) -> u64 {
+        let mut table = self.table.lock();
+        table.last_id = (table.last_id + 1).max(u64::try_from(Timestamp::now().unix_nanos()).unwrap_or(0));
+        table.last_id
+    }
+
+    /// Begins a lease, and returns once it is on disk.
+    pub async fn add(&self, id: u64, roots: Vec<Vec<u8>>) -> Result<()> {
+        let bytes = roots.concat();
+        let mut evicted = Vec::new();
+        {
+            let mut table = self.table.lock();
+            table.insert(Lease { id, roots: roots.into(), created: SystemTime::now(), pinned_at: None });
+            while let Some(oldest) = table.leases.keys().next().copied().filter(|_| table.roots > MAX_ROOTS) {
+                table.remove(oldest);
+                evicted.push(oldest);
+            }
+        }
+        self.end(evicted).await;
+        let folder = self.folder.clone();
+        let written = spawn_blocking(move || write(&folder, id, &bytes)).await;
+        written.unwrap_or_else(|error| Err(error.into())).map_err(|error| failed(&self.folder, &error))
+    }
+
+    /// Records that the pinset contains the roots of a lease from this log index on.
+    pub fn set_pinned(&self, id: u64, index: u64) {
+        if let Some(lease) = self.table.lock().leases.get_mut(&id) {
+            lease.pinned_at = Some(index);
+        }
+    }
+
+    /// Returns the leases for which `is_wanted` is true, the oldest first.
+    pub fn select(&self, is_wanted: impl Fn(&Lease) -> bool) -> Vec<Lease> {
+        self.table.lock().leases.values().filter(|lease| is_wanted(lease)).cloned().collect()
+    }
+
+    pub async fn end(&self, ids: Vec<u64>) {
+        if ids.is_empty() {
+            return;
+        }
+        ids.iter().for_each(|id| self.table.lock().remove(*id));
+        let folder = self.folder.clone();
+        // A file that cannot be deleted becomes a lease again at the next start, and then expires.
+        let _ = spawn_blocking(move || ids.iter().for_each(|id| drop(fs::remove_file(path(&folder, *id))))).await;
+    }
+}
+
+fn path(folder: &Path, id: u64) -> PathBuf {
+    folder.join(id.to_string())
+}
+
+fn write(folder: &Path, id: u64, bytes: &[u8]) -> io::Result<()> {
+    if !folder.exists() {
+        fs::create_dir_all(folder)?;
+        folder.parent().map_or(Ok(()), sync_folder)?;
+    }
+    let mut file = File::create(path(folder, id))?;
+    file.write_all(bytes)?;
+    file.sync_data()?;
+    sync_folder(folder)
+}
+
+fn read_all(folder: &Path) -> io::Result<Table> {
+    let mut table = Table::default();
+    if !folder.exists() {
+        return Ok(table);
+    }
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let bytes = fs::read(entry.path())?;
+        // A crash can leave an incomplete file. Its upload was not acknowledged.
+        let mut rest = bytes.as_slice();
+        let roots = std::iter::from_fn(|| Cid::read_bytes(&mut rest).ok()).map(|cid| cid.to_bytes()).collect();
+        table.insert(Lease { id, roots, created: entry.metadata()?.modified()?, pinned_at: None });
+    }
+    Ok(table)
+}
+
+fn failed(folder: &Path, error: &io::Error) -> NodeError {
+    NodeError::of_disk(&format!("cannot use the leases of uploads in {}", folder.display()), error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn leases_survive_a_restart_until_they_end() {
+        let folder = tempfile::tempdir().unwrap();
+        let roots = ["bafkqaaa", "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn"];
+        let roots = roots.map(|text| text.parse::<Cid>().unwrap().to_bytes()).to_vec();
+        let leases = Leases::open(folder.path()).unwrap();
+        let (ended, kept) = (leases.new_id(), leases.new_id());
+        leases.add(ended, roots[..1].to_vec()).await.unwrap();
+        leases.add(kept, roots.clone()).await.unwrap();
+        leases.end(vec![ended]).await;
+
+        let leases = Leases::open(folder.path()).unwrap();
+        let found: Vec<_> = leases.select(|_| true).into_iter().map(|lease| (lease.id, lease.roots.to_vec())).collect();
+        assert_eq!(found, [(kept, roots)]);
+        assert!(leases.new_id() > kept);
+    }
+}

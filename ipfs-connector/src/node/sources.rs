@@ -1,0 +1,128 @@
+//! The sources from which a node fetches the blocks that it lacks, and how long it waits for them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use pinfold_common::Cid;
+use pinfold_common::unixfs::{Verified, check_hash_known};
+
+use crate::node::{NodeError, Result};
+
+/// A block to fetch, and the root of its DAG. A peer that had one block of a DAG probably has the other blocks too.
+#[derive(Clone, Copy, Debug)]
+pub struct Want {
+    pub cid: Cid,
+    pub root: Cid,
+}
+
+/// A source of blocks. All requests can be cancelled by dropping them.
+#[async_trait]
+pub trait BlockExchange: Send + Sync + 'static {
+    /// Name for error messages, such as "other peers".
+    fn name(&self) -> &'static str;
+
+    /// Returns the verified block, or `None` if no queried node has it. The error `NoProviders` has the same meaning as
+    /// `None`, but lists the queried nodes. After any other error, nodes that could not be queried may have the block.
+    /// `Busy` means that such a node is worth waiting for.
+    async fn fetch(&self, want: Want) -> Result<Option<Verified>>;
+}
+
+/// Pauses before retries. A request is repeated only if some sources could not be queried.
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
+
+/// Pause before a pin asks again while a source is busy. A source that must not be asked yet answers by itself.
+const BUSY_PAUSE: Duration = Duration::from_millis(250);
+
+/// What to do if a source is busy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfBusy {
+    Wait,
+    /// Treat it like any other source that could not be queried, because a client is waiting.
+    GiveUp,
+}
+
+/// All sources of a node, queried in order.
+#[derive(Clone)]
+pub struct Sources(Vec<Arc<dyn BlockExchange>>);
+
+impl Sources {
+    pub fn new(exchanges: Vec<Arc<dyn BlockExchange>>) -> Sources {
+        Sources(exchanges)
+    }
+
+    /// Fetches a block from any source. Fails with `NoProviders` if no source returns the block in time.
+    pub async fn fetch(&self, want: Want, deadline: Duration) -> Result<Verified> {
+        self.fetch_with(want, deadline, &RETRY_PAUSES, IfBusy::GiveUp).await
+    }
+
+    /// Like [`fetch`](Sources::fetch), but waits for busy sources. Fails with `Stalled` if they are still busy at the
+    /// deadline.
+    pub async fn fetch_patiently(&self, want: Want, deadline: Duration) -> Result<Verified> {
+        self.fetch_with(want, deadline, &RETRY_PAUSES, IfBusy::Wait).await
+    }
+
+    /// Like [`fetch`](Sources::fetch), but does not repeat the request if some sources could not be queried.
+    pub async fn fetch_once(&self, want: Want, deadline: Duration) -> Result<Verified> {
+        self.fetch_with(want, deadline, &[], IfBusy::GiveUp).await
+    }
+
+    async fn fetch_with(&self, want: Want, deadline: Duration, pauses: &[Duration], busy: IfBusy) -> Result<Verified> {
+        check_hash_known(&want.cid)?;
+        let end = Instant::now() + deadline;
+        let mut pauses = pauses.iter();
+        let reason = loop {
+            match timeout_at(end, self.ask_all(want)).await {
+                Ok(Answer::Found(block)) => return Ok(block),
+                Ok(Answer::NotFound(text)) => break text,
+                Ok(Answer::Busy(text)) if busy == IfBusy::Wait => {
+                    if Instant::now() + 2 * BUSY_PAUSE >= end {
+                        return Err(NodeError::Stalled(format!("block {}: a source is busy; {text}", want.cid)));
+                    }
+                    sleep(BUSY_PAUSE).await;
+                }
+                Ok(Answer::Busy(text) | Answer::Unknown(text)) => match pauses.next() {
+                    Some(pause) => sleep(*pause).await,
+                    None => break text,
+                },
+                Err(_) => break format!("no answer within {deadline:?}"),
+            }
+        };
+        Err(NodeError::NoProviders(format!("block {}: not on this node's disk; {reason}", want.cid)))
+    }
+
+    async fn ask_all(&self, want: Want) -> Answer {
+        let (mut reason, mut all_answered, mut is_busy) = (Vec::new(), true, false);
+        for exchange in &self.0 {
+            match exchange.fetch(want).await {
+                Ok(Some(block)) => return Answer::Found(block),
+                Ok(None) => reason.push(format!("{}: not found", exchange.name())),
+                Err(NodeError::NoProviders(text)) => reason.push(text),
+                Err(error) => {
+                    all_answered = false;
+                    is_busy |= matches!(error, NodeError::Busy(_));
+                    reason.push(format!("{}: {error}", exchange.name()));
+                }
+            }
+        }
+        let reason = if reason.is_empty() { "there are no other sources".to_owned() } else { reason.join("; ") };
+        match (all_answered, is_busy) {
+            (true, _) => Answer::NotFound(reason),
+            (false, true) => Answer::Busy(reason),
+            (false, false) => Answer::Unknown(reason),
+        }
+    }
+}
+
+/// The combined result of all sources.
+enum Answer {
+    Found(Verified),
+    /// No source has the block, so an immediate retry is useless.
+    NotFound(String),
+    /// A source that may have the block is busy.
+    Busy(String),
+    /// Some sources could not be queried.
+    Unknown(String),
+}

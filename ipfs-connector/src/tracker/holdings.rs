@@ -1,0 +1,115 @@
+//! Tells other peers which copies this peer really has. They delete their own copies because of these answers.
+
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt as _};
+
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_proto::connector::holdings_reply::Answer;
+use pinfold_proto::connector::incomplete_copy::State;
+use pinfold_proto::connector::{Held, IncompleteCopy, IncompleteReply};
+
+use super::queue::update_rows;
+use super::{ASK_DEADLINE, Tracker};
+use crate::error::Result;
+use crate::node::PinState;
+use crate::plan::copy::{self, Condition};
+use crate::plan::item::{Item, Operation};
+use crate::plan::operation::{self, Outcome};
+use crate::store::RowUpdate;
+
+/// Maximum number of concurrent requests to the IPFS node.
+pub const PARALLEL: usize = 16;
+/// Maximum time that an answer waits for copies that are being hashed.
+const HASH_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum time that the list of incomplete copies waits for the tracker to catch up.
+const CATCH_UP_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum length of that list. It fits into one message even if all CIDs have the maximum length.
+const MAX_INCOMPLETE: usize = 30_000;
+
+impl Tracker {
+    /// Answers for each pin whether this peer has it, in order.
+    pub async fn holdings(&self, asked: &[Held]) -> Result<Vec<Answer>> {
+        let mut answers = self.answer_all(asked).await?;
+        let open: Vec<usize> = (0..asked.len()).filter(|at| answers[*at] == Answer::Verifying).collect();
+        if open.is_empty() {
+            return Ok(answers);
+        }
+        // Small copies are hashed quickly, so the caller need not ask again.
+        let again: Vec<Held> = open.iter().map(|at| asked[*at].clone()).collect();
+        let cids: Vec<Vec<u8>> = again.iter().map(|held| held.cid.clone()).collect();
+        self.verifier.wait_for(&cids, HASH_DEADLINE).await;
+        for (at, answer) in open.into_iter().zip(self.answer_all(&again).await?) {
+            answers[at] = answer;
+        }
+        Ok(answers)
+    }
+
+    async fn answer_all(&self, asked: &[Held]) -> Result<Vec<Answer>> {
+        let cids: Vec<Vec<u8>> = asked.iter().map(|held| held.cid.clone()).collect();
+        let items = self.store.get(&cids).await?;
+        let answers: Vec<_> = asked.iter().map(|held| self.holds(items.get(&held.cid), held)).collect();
+        Ok(stream::iter(answers).buffered(PARALLEL).collect().await)
+    }
+
+    /// Whether this peer's IPFS node has the pin. The answer is `Unknown` if the table has not reached the revision yet.
+    async fn holds(&self, item: Option<&Item>, asked: &Held) -> Answer {
+        let position = *self.store.position().borrow();
+        let Some(item) = item else {
+            // A CID without a row is no longer in the pinset if the table has reached the revision.
+            return if position >= asked.revision { Answer::No } else { Answer::Unknown };
+        };
+        if item.revision < asked.revision {
+            return Answer::Unknown;
+        }
+        if !item.is_complete() {
+            // Uploaded content is on the node before the tracker pins it.
+            let may_have_blocks = item.pending == Some(Operation::Pin)
+                && copy::condition(item.attempts, item.reason) != Condition::Failed;
+            return if may_have_blocks && !self.lacks(&item.cid).await { Answer::Unfinished } else { Answer::No };
+        }
+        if asked.hashed_since > 0 && !self.queue.hashed().is_since(&item.cid, asked.hashed_since) {
+            if position.max(item.revision) >= asked.hashed_since {
+                self.verifier.request(&item.cid);
+            }
+            return Answer::Verifying;
+        }
+        match self.node_state(item).await {
+            None => Answer::Unknown,
+            Some(state) if state.covers(item.mode) => Answer::Held,
+            Some(PinState::NotPinned | PinState::Direct | PinState::Recursive) => {
+                let lost = operation::apply_outcome(item, Outcome::Lost, &self.store.rules(), 0.0);
+                let update = vec![RowUpdate::new(item, lost)];
+                if let Err(error) = update_rows(&self.store, &self.queue, update).await {
+                    tracing::warn!(%error, "failed to record that the node lost a pin; the next check will retry");
+                }
+                Answer::Unknown
+            }
+        }
+    }
+
+    /// Whether the root block is missing on the node. Returns false if the node does not answer.
+    pub async fn lacks(&self, cid: &[u8]) -> bool {
+        let Ok(cid) = cid_from_bytes(cid) else { return false };
+        let asked = tokio::time::timeout(ASK_DEADLINE, self.node.get_block_local(&cid));
+        matches!(asked.await, Ok(Ok(None)))
+    }
+
+    /// Lists the copies that this peer should have, but that are not complete.
+    pub async fn incomplete(&self, min_index: u64) -> Result<IncompleteReply> {
+        let is_current = tokio::time::timeout(CATCH_UP_DEADLINE, self.wait_for_index(min_index)).await.is_ok();
+        let rows = self.store.incomplete(MAX_INCOMPLETE).await?;
+        let running = self.queue.running().get(rows.iter().map(|row| row.cid.as_slice()));
+        let more = !is_current || rows.len() == MAX_INCOMPLETE;
+        let copies = rows.into_iter().zip(running).map(|(row, attempt)| {
+            let is_gaining = attempt.is_some_and(|attempt| attempt.fetched.blocks > row.blocks);
+            let state = match copy::condition(row.attempts, row.reason) {
+                Condition::Damaged => State::Damaged,
+                Condition::Failed if !is_gaining => State::Failed,
+                Condition::Failed | Condition::Pending => State::Pending,
+            };
+            IncompleteCopy { cid: row.cid, state: state.into(), stuck: copy::is_stuck(row.attempts, row.reason) }
+        });
+        Ok(IncompleteReply { copies: copies.collect(), more })
+    }
+}

@@ -1,0 +1,108 @@
+//! Repairs that somebody has asked for, with `ctl pin verify` or by uploading content again.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use pinfold_common::Error;
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::status::TrackerStatus;
+use pinfold_proto::types::Verification;
+
+use super::Tracker;
+use super::queue::update_rows;
+use crate::error::Result;
+use crate::node::{Check, Findings, NodeError, VerifyEvent};
+use crate::plan::item::{Assignment, Item};
+use crate::plan::operation::{self, Outcome};
+use crate::store::RowUpdate;
+
+/// Interval at which a retry checks whether the running attempt has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum time that a retry waits for a running attempt. An attempt that takes longer is making progress.
+const ATTEMPT_DEADLINE: Duration = Duration::from_secs(300);
+
+impl Tracker {
+    /// Hashes all blocks of this peer's copy, fetches the bad ones, and records the result in the table. Sends the
+    /// progress to `progress`, unless that channel is full.
+    pub async fn verify<E>(
+        &self,
+        cid: &[u8],
+        progress: &mpsc::Sender<Result<Verification, E>>,
+    ) -> Result<Verification> {
+        let item =
+            self.row(cid).await?.filter(|item| matches!(item.assignment, Assignment::Local | Assignment::Leaving));
+        let item = item.ok_or_else(|| Error::not_found("this peer does not hold the pin"))?;
+        let root = cid_from_bytes(cid)?;
+        let mut events = self.node.verify(root, item.mode, Check::RepairAndName);
+        let findings = loop {
+            match events.next().await.transpose()? {
+                Some(VerifyEvent::Progress(findings)) => drop(progress.try_send(Ok(verification(findings)))),
+                Some(VerifyEvent::Done(findings)) => break findings,
+                None => return Err(NodeError::Other("the verification ended without a result".into()).into()),
+            }
+        };
+        // Read the row again, because the verification may have taken hours.
+        match (self.row(cid).await?.filter(|now| now.mode == item.mode), &findings.first_missing) {
+            (Some(now), Some(block)) if now.is_complete() => {
+                self.verifier.mark_damaged(&now, block.why.clone()).await?
+            }
+            (Some(now), None) if now.is_damaged() && self.node.pin_state(&root).await?.covers(now.mode) => {
+                let repaired = operation::apply_outcome(&now, Outcome::Pinned, &self.store.rules(), 0.0);
+                update_rows(&self.store, &self.queue, vec![RowUpdate::new(&now, repaired)]).await?;
+            }
+            (Some(_), None) => drop(self.retry_failed(vec![cid.to_vec()]).await?),
+            (Some(_), Some(_)) | (None, _) => {}
+        }
+        Ok(Verification { done: true, ..verification(findings) })
+    }
+
+    async fn row(&self, cid: &[u8]) -> Result<Option<Item>> {
+        Ok(self.store.get(&[cid.to_vec()]).await?.remove(cid))
+    }
+
+    /// Starts the next attempt of those pins whose last one has failed. Returns the pins whose attempt is still running.
+    pub async fn retry_failed(&self, cids: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+        let (running, idle): (Vec<_>, Vec<_>) = cids.into_iter().partition(|cid| self.queue.running().contains(cid));
+        if idle.is_empty() {
+            return Ok(running);
+        }
+        let rules = self.store.rules();
+        let items = self.store.get(&idle).await?;
+        let failed = items.values().filter(|item| item.status == TrackerStatus::PinError);
+        let updates: Vec<RowUpdate> =
+            failed.filter_map(|item| Some(RowUpdate::new(item, operation::recover(item, &rules)?))).collect();
+        if !updates.is_empty() {
+            update_rows(&self.store, &self.queue, updates).await?;
+        }
+        Ok(running)
+    }
+
+    /// Waits for running attempts, and repeats those that fail. They may have looked for a block before it arrived.
+    pub async fn retry_after_attempts(&self, mut running: Vec<Vec<u8>>) {
+        let work = async {
+            while !running.is_empty() {
+                sleep(POLL_INTERVAL).await;
+                running = self.retry_failed(running).await?;
+            }
+            Result::<()>::Ok(())
+        };
+        if let Ok(Err(error)) = timeout(ATTEMPT_DEADLINE, work).await {
+            tracing::debug!(%error, "cannot retry pins after an upload; they wait for their next attempt");
+        }
+    }
+}
+
+fn verification(findings: Findings) -> Verification {
+    Verification {
+        blocks: findings.progress.blocks,
+        bytes: findings.progress.bytes,
+        repaired: findings.repaired,
+        missing: findings.missing,
+        done: false,
+        files: findings.files,
+        more_files: findings.more_files,
+    }
+}

@@ -1,0 +1,149 @@
+//! Verifies pinned copies in the background, without changing them. A copy with a bad block is marked as damaged, and
+//! the queue then repairs it.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt as _, StreamExt as _};
+use moka::sync::Cache;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::pin::PinMode;
+use pinfold_common::shutdown::Shutdown;
+
+use super::queue::{Queue, update_rows};
+use crate::error::Result;
+use crate::node::{Check, IpfsNode, NodeError, VerifyEvent};
+use crate::plan::item::Item;
+use crate::plan::operation::{self, Outcome};
+use crate::store::{RowUpdate, Store};
+
+/// Maximum number of copies that wait to be hashed. Further requests are dropped, and their senders repeat them.
+const MAX_WAITING: usize = 10_000;
+/// Number of copies that are hashed at the same time.
+const PARALLEL_COPIES: usize = 4;
+/// After a copy was hashed, readers cannot have it hashed again for this many times as long as that took.
+const SUSPICION_PAUSE_FACTOR: u32 = 20;
+
+/// Handle to the task, shared by all clones.
+#[derive(Clone)]
+pub struct Verifier {
+    store: Store,
+    queue: Queue,
+    node: Arc<dyn IpfsNode>,
+    requests: mpsc::Sender<Vec<u8>>,
+    /// The copies that wait or are being hashed.
+    requested: Arc<Mutex<HashSet<Vec<u8>>>>,
+    /// Signals that a copy has left `requested`.
+    finished: watch::Sender<()>,
+    /// The times until which suspicions about copies are ignored.
+    trusted_until: Cache<Vec<u8>, Instant>,
+}
+
+pub struct VerifierTask {
+    verifier: Verifier,
+    requests: mpsc::Receiver<Vec<u8>>,
+}
+
+/// Creates the task and its handle.
+pub fn create(store: Store, queue: Queue, node: Arc<dyn IpfsNode>) -> (Verifier, VerifierTask) {
+    let (sender, requests) = mpsc::channel(MAX_WAITING);
+    let verifier = Verifier {
+        store,
+        queue,
+        node,
+        requests: sender,
+        requested: Arc::default(),
+        finished: watch::Sender::new(()),
+        trusted_until: Cache::new(MAX_WAITING as u64),
+    };
+    (verifier.clone(), VerifierTask { verifier, requests })
+}
+
+impl VerifierTask {
+    pub async fn run(self, shutdown: Shutdown) {
+        let verifier = &self.verifier;
+        let work = ReceiverStream::new(self.requests).for_each_concurrent(PARALLEL_COPIES, |cid: Vec<u8>| async move {
+            if let Err(error) = verifier.hash(&cid).await {
+                tracing::debug!(%error, "cannot verify a copy");
+            }
+            verifier.requested.lock().remove(&cid);
+            verifier.finished.send_replace(());
+        });
+        shutdown.race(work.boxed()).await;
+    }
+}
+
+impl Verifier {
+    /// Has a copy hashed soon.
+    pub fn request(&self, cid: &[u8]) {
+        let mut requested = self.requested.lock();
+        if !requested.contains(cid) && self.requests.try_send(cid.to_vec()).is_ok() {
+            requested.insert(cid.to_vec());
+        }
+    }
+
+    /// Has a copy hashed, because a reader says that it needs a block which the node lacks. The reader may be wrong.
+    pub fn suspect(&self, cid: &[u8]) {
+        if self.trusted_until.get(cid).is_none_or(|until| until <= Instant::now()) {
+            self.request(cid);
+        }
+    }
+
+    /// Waits until none of these copies waits or is being hashed, but at most for `limit`.
+    pub async fn wait_for(&self, cids: &[Vec<u8>], limit: Duration) {
+        let is_done = |(): &()| {
+            let requested = self.requested.lock();
+            !cids.iter().any(|cid| requested.contains(cid))
+        };
+        // After a timeout, the caller reports that the copies are still being hashed.
+        let _ = tokio::time::timeout(limit, self.finished.subscribe().wait_for(is_done)).await;
+    }
+
+    async fn hash(&self, cid: &[u8]) -> Result<()> {
+        let (started, index) = (Instant::now(), *self.store.position().borrow());
+        let item = self.store.get(&[cid.to_vec()]).await?.remove(cid);
+        let Some(item) = item.filter(Item::is_complete) else {
+            return Ok(());
+        };
+        if self.check(&item, item.mode, Check::Hashes).await? {
+            self.queue.hashed().record(cid, index.max(item.revision));
+            self.trusted_until.insert(item.cid, Instant::now() + started.elapsed() * SUSPICION_PAUSE_FACTOR);
+        }
+        Ok(())
+    }
+
+    /// Verifies a pinned copy, or with `PinMode::Direct` only its root. Returns whether it is intact.
+    pub async fn check(&self, item: &Item, mode: PinMode, check: Check) -> Result<bool> {
+        let mut events = self.node.verify(cid_from_bytes(&item.cid)?, mode, check);
+        let why = loop {
+            match events.next().await {
+                Some(Ok(VerifyEvent::Progress(_))) => {}
+                Some(Ok(VerifyEvent::Done(findings))) => match findings.first_missing {
+                    Some(block) => break block.why,
+                    None => return Ok(true),
+                },
+                // A copy that cannot be read must not count.
+                Some(Err(NodeError::Damaged(why) | NodeError::Other(why))) => break why,
+                Some(Err(error)) => return Err(error.into()),
+                None => return Err(NodeError::Other("the verification ended without a result".into()).into()),
+            }
+        };
+        self.mark_damaged(item, why).await?;
+        Ok(false)
+    }
+
+    /// Makes a pinned copy stop counting, and queues its repair.
+    pub async fn mark_damaged(&self, item: &Item, why: String) -> Result<()> {
+        let damaged = operation::apply_outcome(item, Outcome::Damaged(why.clone()), &self.store.rules(), 0.0);
+        if update_rows(&self.store, &self.queue, vec![RowUpdate::new(item, damaged)]).await? == [true] {
+            tracing::error!(cid = %cid_from_bytes(&item.cid)?, why, "a copy is damaged; repairing it");
+        }
+        Ok(())
+    }
+}

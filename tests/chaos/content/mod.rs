@@ -1,0 +1,36 @@
+//! Checks the content under the pins. A seeded history (`history`) runs on a cluster (`world`), and a model (`model`)
+//! records what the users were promised. At the end, all of that must be there.
+
+mod history;
+mod model;
+mod run;
+mod world;
+
+use ctl::local::cluster::Ipfs;
+use pinfold_tests::needs::{Need, are_met};
+
+use crate::report::Report;
+use crate::scope::{scope, seed};
+
+async fn check_histories(name: &'static str, ipfs: impl Fn() -> Ipfs) {
+    let mut report = Report::new(name);
+    let (histories, steps) = scope().choose((1, 60), (5, 100));
+    for number in 0..histories {
+        let world = world::World::start(ipfs()).await;
+        let violations = run::run(world, &history::steps(seed() + number, steps), &mut report).await;
+        assert!(violations.is_empty(), "history {number}:\n{}", violations.join("\n"));
+    }
+    report.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_content_survives_on_embedded_nodes() {
+    check_histories("content on embedded nodes", || Ipfs::Embedded { gateways: Vec::new() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_content_survives_on_kubo() {
+    if are_met("acknowledged_content_survives_on_kubo", &[Need::Kubo]) {
+        check_histories("content on Kubo", || Ipfs::StartKubo).await;
+    }
+}

@@ -1,0 +1,58 @@
+//! Content whose blocks a test can find on the disks of the peers, and damage. This works with both kinds of IPFS node,
+//! because both store a raw block as a file with the same bytes.
+
+use std::path::{Path, PathBuf};
+
+use ctl::local::peer::Peer;
+
+use crate::content;
+
+/// Size of a piece.
+const PIECE_BYTES: usize = 4096;
+/// Options of an upload that make each piece a raw block.
+pub const AS_PIECES: &str = "raw-leaves=true&chunker=size-4096";
+
+/// A file that consists of numbered pieces. Pieces with the same number are equal.
+pub fn file(pieces: &[u64]) -> Vec<u8> {
+    pieces.iter().flat_map(|piece| content::bytes(*piece, PIECE_BYTES)).collect()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Damage {
+    FlipBit,
+    Empty,
+    Delete,
+}
+
+/// Damages the block of a piece. Returns false if the peer does not have it.
+pub fn damage(peer: &Peer, piece: u64, how: Damage) -> bool {
+    let mut data = file(&[piece]);
+    let Some((path, _)) = pieces_of(peer).into_iter().find(|(_, stored)| *stored == data) else { return false };
+    data[PIECE_BYTES / 2] ^= 1;
+    let damaged = match how {
+        Damage::FlipBit => std::fs::write(path, data),
+        Damage::Empty => std::fs::write(path, []),
+        Damage::Delete => std::fs::remove_file(path),
+    };
+    damaged.is_ok()
+}
+
+/// Whether all pieces are intact on the disk of the peer.
+pub fn has_all(peer: &Peer, pieces: &[u64]) -> bool {
+    let stored = pieces_of(peer);
+    pieces.iter().map(|piece| file(&[*piece])).all(|wanted| stored.iter().any(|(_, data)| *data == wanted))
+}
+
+/// The paths and contents of all blocks that have the size of a piece.
+fn pieces_of(peer: &Peer) -> Vec<(PathBuf, Vec<u8>)> {
+    let shards = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| entries(&peer.folder.join(blocks)));
+    let is_shard = |path: &PathBuf| path.file_name().is_some_and(|name| name.len() == 2);
+    let paths = shards.filter(is_shard).flat_map(|shard| entries(&shard));
+    let pieces = paths.filter(|path| path.metadata().is_ok_and(|file| file.len() == PIECE_BYTES as u64));
+    pieces.filter_map(|path| std::fs::read(&path).ok().map(|data| (path, data))).collect()
+}
+
+/// Ignores errors, because the peer may remove files at any time.
+fn entries(folder: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
