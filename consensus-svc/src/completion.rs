@@ -107,7 +107,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Removes the owners whose successors are complete, or are no longer in the pinset.
+    /// Removes the owners whose successors are complete.
     async fn end_predecessors(&mut self, pins: Vec<types::Pin>) -> Result<()> {
         if pins.is_empty() {
             return Ok(());
@@ -125,7 +125,8 @@ impl Round<'_> {
         }
         for pin in pins {
             let mut requests = Requests::of(&pin);
-            requests.end_succeeded(|cid| complete.contains(cid) || !found.contains_key(cid));
+            requests.end_succeeded(|cid| complete.contains(cid));
+            requests.forget_successors(|cid| !found.contains_key(cid));
             if requests != Requests::of(&pin) {
                 self.cluster.propose(self.term, command(pin, &requests, self.peers)).await?;
             }

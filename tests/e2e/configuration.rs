@@ -119,3 +119,30 @@ fn every_supported_key_is_read() {
     let unread: Vec<&str> = unread.map(|key| key.path).collect();
     assert!(unread.is_empty(), "{unread:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_section_fails_the_check_and_stops_a_peer_only_if_it_drops_passwords() {
+    let cluster = TestCluster::start(1).await;
+    let (peer, path) = (cluster.peer(0), cluster.peer(0).folder.join("service.json"));
+    let mut configuration: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    let append = |configuration: &Value, section: &str| {
+        let text = configuration.to_string();
+        let text = format!("{},\n\"{section}\": {{}}\n}}", text.strip_suffix('}').unwrap());
+        write_atomically(&path, text.as_bytes(), PRIVATE).unwrap();
+    };
+    peer.stop().await;
+    configuration["repin"] = json!({"grace": "5m"});
+    append(&configuration, "repin");
+    let (code, out) = ctl_config(&peer.folder, &["check"], &[]).await;
+    assert!(code == 1 && out.contains("repin appears twice, in line 1 and in line 2"), "{out}");
+    peer.resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    crate::doctor::reports(&peer.folder, "repeated-key", "repin appears twice").await;
+
+    peer.stop().await;
+    configuration["api"]["restapi"]["basic_auth_credentials"] = json!({"ann": "ann-password"});
+    append(&configuration, "api");
+    peer.resume().await;
+    let refusal = peer.wait_ready(TIMEOUT, |_| {}).await.unwrap_err().to_string();
+    assert!(refusal.contains("basic_auth_credentials would be dropped"), "{refusal}");
+}

@@ -78,6 +78,8 @@ async fn a_healthy_cluster_has_no_problems_and_a_stopped_peer_is_found_from_both
     // The remaining peer has no majority, so there is no leader.
     cluster.peer(1).kill().await;
     reports(&folder(0), "no-leader", "waiting for a majority").await;
+    let advice = ctl_at(&folder(0), &["doctor"]).await.1;
+    assert!(advice.contains("state recover") && !advice.contains("run `ctl peers rm`"), "{advice}");
 }
 
 /// Stops a peer, changes a setting in its service.json, and starts it again.

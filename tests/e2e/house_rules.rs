@@ -172,6 +172,7 @@ fn libraries_are_used_only_in_their_modules() {
             &[
                 "consensus-svc/src/store/",
                 "ipfs-connector/src/store",
+                "ipfs-connector/src/node/dag/keyset.rs",
                 "ipfs-connector/src/node/embedded/",
                 "api-gateway/src/index/store/",
             ],

@@ -187,3 +187,21 @@ async fn the_audit_log_names_user_operation_object_and_result() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_and_an_upload_succeed_across_an_election() {
+    let cluster = start(3).await;
+    as_ann(&cluster, 0, &["token", "create", "--role", "pin", "--name", "ci"], "").await;
+    let leader = cluster.leader(&[0, 1, 2]).await;
+    let at = (leader + 1) % 3;
+    let listed = eventually("the token", || async {
+        Some(as_ann(&cluster, at, &["token", "ls"], "").await).filter(|listed| listed.contains("| ci |"))
+    })
+    .await;
+    // A paused leader accepts the requests, but never answers.
+    let consensus = cluster.peer(leader).service(ServiceKind::Consensus).unwrap();
+    consensus.signal(rustix::process::Signal::STOP).unwrap();
+    let revoke = ["token", "revoke", listed.split(' ').next().unwrap()];
+    tokio::join!(as_ann(&cluster, at, &revoke, ""), as_ann(&cluster, at, &["add", "--local", "-"], "content"));
+    assert!(!as_ann(&cluster, at, &["token", "ls"], "").await.contains("| ci |"));
+}

@@ -45,14 +45,13 @@ pub fn has_all(peer: &Peer, pieces: &[u64]) -> bool {
 
 /// The paths and contents of all blocks that have the size of a piece.
 fn pieces_of(peer: &Peer) -> Vec<(PathBuf, Vec<u8>)> {
-    let shards = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| entries(&peer.folder.join(blocks)));
-    let is_shard = |path: &PathBuf| path.file_name().is_some_and(|name| name.len() == 2);
-    let paths = shards.filter(is_shard).flat_map(|shard| entries(&shard));
+    let paths = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| files_below(&peer.folder.join(blocks)));
     let pieces = paths.filter(|path| path.metadata().is_ok_and(|file| file.len() == PIECE_BYTES as u64));
     pieces.filter_map(|path| std::fs::read(&path).ok().map(|data| (path, data))).collect()
 }
 
 /// Ignores errors, because the peer may remove files at any time.
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }

@@ -22,7 +22,7 @@ pub use pinning::ROUTES as PINNING_ROUTES;
 pub use proxy::Proxy;
 
 #[cfg(test)]
-pub use proxy::{CALLS, KUBO_DIALS, KUBO_READS};
+pub use proxy::{CALLS, KUBO_READS};
 #[cfg(test)]
 pub use rest::ROUTES;
 

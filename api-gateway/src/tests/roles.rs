@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::net::TcpStream;
 
 use super::{CID, Gateway, header, send};
-use crate::api::{CALLS, KUBO_DIALS, KUBO_READS, PINNING_ROUTES, ROUTES};
+use crate::api::{CALLS, KUBO_READS, PINNING_ROUTES, ROUTES};
 
 /// The users of these tests, whose names and passwords are their roles.
 const ROLES: [(&str, Permission, Role); 3] = [
@@ -131,7 +131,7 @@ async fn every_call_of_the_ipfs_proxy_is_open_only_to_its_roles() {
     let gateway = start().await;
     let own = CALLS.iter().map(|entry| (entry.name, entry.permission));
     let forwarded = KUBO_READS.into_iter().map(|call| (call, Permission::Read));
-    let forwarded = forwarded.chain(KUBO_DIALS.map(|call| (call, Permission::Admin)));
+    let forwarded = forwarded.chain([("ping", Permission::Admin)]);
     for (call, permission) in own.chain(forwarded).chain([(ALLOWED_CALL, Permission::Admin)]) {
         for name in callers() {
             // With `stream-errors`, failures of the IPFS nodes do not break the connection.

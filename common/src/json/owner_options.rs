@@ -17,6 +17,7 @@ pub struct OwnerOptionsJson {
     expire_at_seconds: i64,
     successor: Option<String>,
     for_objects: bool,
+    was_object: bool,
 }
 
 impl OwnerOptionsJson {
@@ -29,6 +30,7 @@ impl OwnerOptionsJson {
             expire_at_seconds: entry.expire_at_seconds,
             successor: ids::optional_cid(&entry.successor)?.map(|cid| cid.to_string()),
             for_objects: entry.for_objects,
+            was_object: entry.was_object,
         })
     }
 
@@ -46,6 +48,7 @@ impl OwnerOptionsJson {
             expire_at_seconds: self.expire_at_seconds,
             successor: successor.map(|cid| cid.to_bytes()).unwrap_or_default(),
             for_objects: self.for_objects,
+            was_object: self.was_object,
         })
     }
 }

@@ -45,6 +45,7 @@ pub fn as_request(pin: &Pin, user: &str) -> OwnerOptions {
         expire_at_seconds: options.map_or(0, |options| options.expire_at_seconds),
         successor: Vec::new(),
         for_objects: false,
+        was_object: false,
     }
 }
 
@@ -69,6 +70,7 @@ fn strongest(one: &OwnerOptions, other: &OwnerOptions) -> OwnerOptions {
         },
         successor: Vec::new(),
         for_objects: one.for_objects,
+        was_object: false,
     }
 }
 
@@ -163,6 +165,7 @@ impl Requests {
                 user: user.to_owned(),
                 successor: successor.to_vec(),
                 for_objects: false,
+                was_object: true,
                 ..objects
             });
         }
@@ -171,6 +174,14 @@ impl Requests {
     /// Removes the owners whose successors satisfy `has_succeeded`.
     pub fn end_succeeded(&mut self, has_succeeded: impl Fn(&[u8]) -> bool) {
         self.owners.retain(|entry| entry.successor.is_empty() || !has_succeeded(&entry.successor));
+    }
+
+    /// Handles the owners whose successors were removed from the pinset. A failed update must not cost the old version,
+    /// so they stay. But users of the Pinning Service API cannot see the old version, and could never remove it.
+    pub fn forget_successors(&mut self, is_removed: impl Fn(&[u8]) -> bool) {
+        let is_affected = |entry: &OwnerOptions| !entry.successor.is_empty() && is_removed(&entry.successor);
+        self.owners.retain(|entry| !(entry.was_object && is_affected(entry)));
+        self.owners.iter_mut().filter(|entry| is_affected(entry)).for_each(|entry| entry.successor.clear());
     }
 
     /// Sets the owners of a pin, and gives it the strongest combination of all requests.

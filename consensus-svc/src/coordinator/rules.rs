@@ -252,7 +252,11 @@ fn update(
     let user = owners::name_of(request.requester.as_ref());
     // If several users share the source, copy what this user has asked for.
     let copied = earlier_request(&Requests::of(source), user, context.now).cloned();
-    let mut own = OwnerOptions { successor: Vec::new(), ..copied.unwrap_or_else(|| owners::as_request(source, user)) };
+    let mut own = OwnerOptions {
+        successor: Vec::new(),
+        was_object: false,
+        ..copied.unwrap_or_else(|| owners::as_request(source, user))
+    };
     if request.options.expire_at >= context.now {
         own.expire_at_seconds = request.options.expire_at.seconds;
     }

@@ -262,7 +262,9 @@ async fn the_number_of_running_pins_never_exceeds_concurrent_pins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_fails_if_a_gc_has_removed_its_blocks() {
     let (peer, sim, connector) = start().await;
-    store_blocks(&sim, 1..3).await;
+    store_blocks(&sim, 0..3).await;
+    peer.pinset.put([peer.local_pin(&cid(0))]);
+    connector.until_pinned(0..1).await;
     let mut removed = connector.tracker().gc(GcCall {}).await.unwrap().into_inner();
     let mut keys = Vec::new();
     while let Some(reply) = removed.message().await.unwrap() {

@@ -300,8 +300,9 @@ async fn holdings_show_what_the_node_really_has() {
     let call = HoldingsCall { items };
     let mut stream = connector.holdings().check(futures::stream::iter([call])).await.unwrap().into_inner();
     let answers = stream.message().await.unwrap().unwrap().answers;
+    // A node that has forgotten a pin may still have its blocks.
     let expected =
-        [Answer::Held, Answer::No, Answer::No, Answer::Unfinished, Answer::Unknown, Answer::No, Answer::Unknown];
+        [Answer::Held, Answer::Unknown, Answer::No, Answer::Unfinished, Answer::Unknown, Answer::No, Answer::Unknown];
     assert_eq!(answers, expected.map(|answer| answer as i32));
     connector.until(&cid(2), TrackerStatus::Pinning).await;
     connector.stop().await;

@@ -94,7 +94,9 @@ async fn pin_add(shared: Arc<Shared>, engine: EmbeddedNode, call: &Call) -> Answ
         Err(answer) => return answer,
     };
     let mode = if call.option("recursive") == "false" { PinMode::Direct } else { PinMode::Recursive };
-    let fault = shared.state.lock().pins.get(&cid).cloned();
+    // Kubo answers at once if it has the pin already.
+    let is_pinned = engine.pin_state(&cid).await.is_ok_and(|state| state.is(mode));
+    let fault = shared.state.lock().pins.get(&cid).cloned().filter(|_| !is_pinned);
     if let Some(PinFault::Fail(message)) = fault {
         return Answer::refusal(message);
     }

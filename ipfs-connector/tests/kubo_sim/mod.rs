@@ -150,7 +150,7 @@ impl KuboSim {
             request_timeout: Duration::from_secs(20),
             pin_timeout,
             unpin_timeout: Duration::from_secs(20),
-            gc_timeout: Duration::from_secs(20),
+            gc_timeout: Duration::from_secs(120),
             ..KuboConfig::new(self.api().parse().unwrap())
         };
         KuboNode::new(config).unwrap()

@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cid::Cid;
 use futures::StreamExt as _;
 use ipfs_connector::node::embedded::exchange::{BlockExchange, Want};
 use ipfs_connector::node::embedded::{EmbeddedConfig, EmbeddedNode, Reach};
-use ipfs_connector::node::{GcEvent, IpfsNode, NodeError, PinAdd, PinState, Result};
+use ipfs_connector::node::{Block, GcEvent, IpfsNode, NodeError, PinAdd, PinState, Result};
+use multihash::Multihash;
 use pinfold_common::content::read_block;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::pin::PinMode;
@@ -498,4 +500,30 @@ async fn ten_thousand_blocks_are_pinned_and_collected() {
     println!("embedded: gc that removes everything in {:?}", start.elapsed());
     let stat = pair.node.repo_stat().await.unwrap();
     assert_eq!((stat.size_bytes, stat.blocks), (0, Some(0)));
+}
+
+/// Nearly 300,000 links wait at the same time. The files are in their CIDs, so that the test need not write them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wide_folder_is_pinned_and_kept() {
+    let file = |number: u32| {
+        let node = [&[0x0a, 4][..], &number.to_be_bytes()].concat();
+        Block { cid: Cid::new_v1(DAG_PB, Multihash::wrap(0, &node).unwrap()), data: node.into() }
+    };
+    let mut blocks = Vec::new();
+    let mut folders = Vec::new();
+    for folder in 0..256 {
+        let files: Vec<Block> = (0..1150).map(|number| file(folder * 1150 + number)).chain([leaf(10)]).collect();
+        folders.push(dag_pb(&files.iter().map(|file| ("", file)).collect::<Vec<_>>(), None));
+        blocks.extend(files.last().cloned());
+    }
+    let root = dag_pb(&folders.iter().map(|folder| ("", folder)).collect::<Vec<_>>(), None);
+    blocks.extend(folders.into_iter().chain([root.clone()]));
+
+    let folder = tempfile::tempdir().unwrap();
+    let node = open(&folder, Vec::new()).await;
+    put(&node, &blocks).await;
+    pin(&node, root.cid, PinMode::Recursive).await.unwrap();
+    assert_eq!(gc(&node).await, []);
+    node.pin_rm(&root.cid).await.unwrap();
+    assert_eq!(gc(&node).await.len(), blocks.len());
 }

@@ -267,6 +267,29 @@ async fn node_with(folder: &tempfile::TempDir, routers: &[String], gateways: Vec
     EmbeddedNode::open(config, Vec::new()).await.unwrap()
 }
 
+#[tokio::test]
+async fn a_pin_waits_for_a_provider_or_gateway_that_limits_its_rate() {
+    for is_provider in [true, false] {
+        let blocks = tree(2, 5);
+        let (served, limited_since) = (blocks.clone(), std::sync::OnceLock::new());
+        let url = http_server(move |head| {
+            let asked = served.iter().position(|block| head.contains(&block.cid.to_string())).unwrap();
+            match asked > 0 && limited_since.get_or_init(std::time::Instant::now).elapsed() < Duration::from_secs(4) {
+                true => Answer::new(429).header("Retry-After", "1"),
+                false => Answer::new(200).body(&served[asked].data),
+            }
+        })
+        .await;
+        let folder = tempfile::tempdir().unwrap();
+        let node = match is_provider {
+            true => node_with(&folder, &[router(blocks[0].cid, &[provider(Some(&url))], STREAM).await], vec![]).await,
+            false => node_with(&folder, &[], vec![url]).await,
+        };
+        pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
+        assert_eq!(count_here(&node, &blocks).await, blocks.len());
+    }
+}
+
 /// Of the providers, one has no gateway, one accepts connections but never answers, one has only the root, one sends
 /// wrong data, one always fails, and one has all blocks. The configured gateway is not needed.
 #[tokio::test]

@@ -47,12 +47,28 @@ impl Pick {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Uploads files in one request. `then_collect` collects garbage right after the answer.
-    Upload { user: User, files: Vec<File>, wish: Wish, at: Pick, local: bool, then_collect: bool },
+    Upload {
+        user: User,
+        files: Vec<File>,
+        wish: Wish,
+        at: Pick,
+        local: bool,
+        then_collect: bool,
+    },
     /// Pins a file that a user has uploaded.
-    Pin { user: User, file: Pick, wish: Wish },
+    Pin {
+        user: User,
+        file: Pick,
+        wish: Wish,
+    },
     /// Replaces a pin by that of another file, or without `to` by one whose content never arrives.
-    Update { claim: Pick, to: Option<Pick> },
-    Unpin { claim: Pick },
+    Update {
+        claim: Pick,
+        to: Option<Pick>,
+    },
+    Unpin {
+        claim: Pick,
+    },
     Collect,
     /// Drains a peer, or ends the running drain.
     Drain(Pick),
@@ -60,7 +76,12 @@ pub enum Step {
     Remove(Pick),
     /// Kills a peer with its IPFS node, or starts the dead one again.
     Kill(Pick),
-    Damage { file: File, piece: usize, peer: Pick, how: Damage },
+    Damage {
+        file: File,
+        piece: usize,
+        peer: Pick,
+        how: Damage,
+    },
 }
 
 pub fn steps(seed: u64, count: usize) -> Vec<Step> {

@@ -136,7 +136,8 @@ impl Run<'_> {
             if reply.is_some() {
                 self.model.uploaded(*file);
                 if disks.len() < needed {
-                    self.violations.push(format!("file {file} was acknowledged with {wish:?}, but is only on {disks:?}"));
+                    self.violations
+                        .push(format!("file {file} was acknowledged with {wish:?}, but is only on {disks:?}"));
                 }
             }
         }

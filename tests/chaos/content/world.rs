@@ -101,7 +101,8 @@ impl World {
     pub async fn holders(&self, cid: &str) -> Vec<usize> {
         let get = async |path: &str| self.send(self.any(), None, Request::new("GET", &format!("/{path}/{cid}"))).await;
         let (Some(status), Some(pin)) = (get("pins").await, get("allocations").await) else { return Vec::new() };
-        let (status, allocations) = (status.parse::<PinStatus>(), pin.parse::<PinJson>().allocations.unwrap_or_default());
+        let (status, allocations) =
+            (status.parse::<PinStatus>(), pin.parse::<PinJson>().allocations.unwrap_or_default());
         let holds = |id: String| {
             (allocations.is_empty() || allocations.contains(&id))
                 && status.peer_map.get(&id).is_some_and(|copy| copy.status == "pinned")
@@ -139,7 +140,8 @@ impl World {
     pub async fn undrain(&mut self) {
         let Some(peer) = self.drained.take() else { return };
         let id = self.id(peer);
-        eventually("the end of the drain", || async { self.ctl(&["peers", "undrain", &id]).await.0.then_some(()) }).await;
+        eventually("the end of the drain", || async { self.ctl(&["peers", "undrain", &id]).await.0.then_some(()) })
+            .await;
     }
 
     /// Removes a peer without force, and returns whether it is gone. Otherwise, cancels the removal.

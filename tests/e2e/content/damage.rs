@@ -129,7 +129,7 @@ async fn a_restore_on_an_empty_machine_tells_lost_from_never_available() {
     upload(&cluster, 0, "", &[1, 2]).await;
     let absent = content::absent_cid(1).to_string();
     let (code, _, errors) = cluster.run_ctl(0, &["pin", "add", "--wait", &absent]).await;
-    assert!(code != 0 && errors.contains("no provider"), "--wait names the reason: {errors}");
+    assert!(code != 0 && errors.contains("No reachable IPFS node"), "--wait names the reason: {errors}");
     let summary = summary_when(&cluster, "an unavailable pin", |summary| summary.unavailable == 1).await;
     assert_eq!(summary.lost, 0);
     reports(&peer.folder, "unavailable", &absent).await;
@@ -139,7 +139,9 @@ async fn a_restore_on_an_empty_machine_tells_lost_from_never_available() {
     for data in ["ipfs", "tracker"] {
         std::fs::remove_dir_all(peer.folder.join(data)).unwrap();
     }
-    cluster.ctl_prints(0, &["--config", folder, "backup", "restore", "--force", backup["name"].as_str().unwrap()]).await;
+    cluster
+        .ctl_prints(0, &["--config", folder, "backup", "restore", "--force", backup["name"].as_str().unwrap()])
+        .await;
     peer.resume().await;
     peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
     summary_when(&cluster, "one pin of each kind", |summary| (summary.lost, summary.unavailable) == (1, 1)).await;
@@ -171,9 +173,11 @@ async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     assert!(stored::damage(cluster.peer(0), 1, Damage::Delete));
     let filled = Command::new("sh").args(["-c", "seq 3000 | xargs touch"]).current_dir(disk.folder()).output();
     assert!(!filled.unwrap().status.success(), "the disk has inodes left");
-    reports(&cluster.peer(0).folder, "disk-full", "").await;
-    eventually("a warning in health", || async { cluster.run_ctl(0, &["health"]).await.1.contains("inodes").then_some(()) })
-        .await;
+    reports(&cluster.peer(0).folder, "alert", "inodes").await;
+    eventually("a warning in health", || async {
+        cluster.run_ctl(0, &["health"]).await.1.contains("inodes").then_some(())
+    })
+    .await;
     let other = upload(&cluster, 1, "", &[3, 4]).await;
     assert!(!cluster.rest(1).allocations().await[&other].allocations.as_ref().unwrap().contains(&ids[0]));
     eventually("a copy on the third peer", || async { stored::has_all(cluster.peer(2), &[1, 2]).then_some(()) }).await;

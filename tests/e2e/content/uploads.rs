@@ -5,9 +5,9 @@ use pinfold_common::json::AddedJson;
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored::{self, AS_PIECES};
-use pinfold_tests::content;
 
 use super::{EMBEDDED, cat, upload, without_retries};
 use crate::pinning::settled;

@@ -54,9 +54,9 @@ async fn a_pin_keeps_its_copies_and_mode_until_their_user_leaves() {
     let other = upload(&cluster, EVE, one, "other").await;
     let copies = async || pin(&cluster, &cid).await.map(|pin| (pin.allocations.unwrap().len(), pin.mode));
     for request in [
+        Request::line(&format!("POST /pins/{cid}?{one}&mode=direct")),
         add(&format!("POST /add?{one}"), "shared"),
         Request::line(&format!("POST /pins/{cid}?pin-update={other}")),
-        Request::line(&format!("POST /pins/{cid}?{one}&mode=direct")),
     ] {
         let target = request.target.clone();
         assert_eq!(send(&cluster, EVE, request).await.status, 200, "{target}");

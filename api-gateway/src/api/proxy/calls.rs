@@ -115,7 +115,7 @@ pub const KUBO_READS: [&str; 26] = [
 
 /// Calls that make Kubo dial an address that the client names. They could probe the ports of other machines, so only
 /// administrators may use them.
-pub const KUBO_DIALS: [&str; 1] = ["ping"];
+const KUBO_DIALS: [&str; 1] = ["ping"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {

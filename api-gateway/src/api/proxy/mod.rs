@@ -15,7 +15,7 @@ mod respond;
 mod upload;
 
 #[cfg(test)]
-pub use calls::{CALLS, KUBO_DIALS, KUBO_READS};
+pub use calls::{CALLS, KUBO_READS};
 
 use std::sync::Arc;
 use std::time::Instant;

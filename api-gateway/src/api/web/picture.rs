@@ -331,7 +331,7 @@ pub mod tests {
         assert_eq!(with(5, 0, 0).headline(), (Tone::Good, "All copies are complete".to_owned()));
         assert_eq!(of(&with(5000, 1204, 0)), "1,204 pins have too few copies");
         assert_eq!(with(5000, 1204, 1).headline().0, Tone::Bad);
-        assert_eq!(of(&with(5000, 1204, 2)), "2 pins have no reachable copy");
+        assert_eq!(of(&with(5000, 1204, 2)), "2 pins have no complete copy in reach");
         let mut busy = with(5, 0, 0);
         let resources = |failed| Resources { failed, unfinished: PinCount::Exactly(3), ..Resources::default() };
         busy.resources = Arc::new(resources(PinCount::Unknown));

@@ -234,7 +234,11 @@ fn a_replaced_pin_stays_until_its_successor_is_complete_or_it_is_pinned_again() 
     requests.unpin(&updated, requester("ann").as_ref(), &successor).unwrap();
     requests.apply_to(&mut updated);
     let replaced = predecessor(&after(&[object(plain("ann"))]), "ann", &successor).unwrap();
-    for pin in [updated, types::Pin { objects: 0, ..replaced }] {
+    for (pin, survives_its_successor) in [(updated, true), (types::Pin { objects: 0, ..replaced }, false)] {
+        let mut requests = Requests::of(&pin);
+        requests.forget_successors(|cid| cid == successor);
+        requests.end_succeeded(|_| true);
+        assert_eq!(!requests.is_empty(), survives_its_successor);
         let is_gone = |pin: &types::Pin, is_complete: bool| {
             let mut requests = Requests::of(pin);
             requests.end_succeeded(|cid| is_complete && cid == successor);

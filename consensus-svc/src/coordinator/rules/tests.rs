@@ -156,9 +156,9 @@ fn only_pins_with_replication_factors_need_the_allocator() {
 #[test]
 fn the_allocations_of_an_upload_are_kept_except_for_peers_that_are_away() {
     let mut asked = with_factors(2, 3);
-    asked.allocations = vec![peer(1)];
+    asked.allocations = vec![peer(1), peer(2)];
     let draft = decide(&asked, None, None).unwrap();
-    assert_eq!((draft.pin.allocations, draft.allocate), (vec![peer(1).to_bytes()], None));
+    assert_eq!((draft.pin.allocations, draft.allocate), (vec![peer(1).to_bytes(), peer(2).to_bytes()], None));
     asked.allocations = vec![peer(1), peer(3)];
     let draft = decide(&asked, None, None).unwrap();
     assert_eq!(draft.allocate.unwrap().current, vec![peer(1).to_bytes()]);
@@ -174,9 +174,9 @@ fn uploads_and_updates_do_not_reduce_the_copies_of_other_users() {
     let from_b = request(|request| (request.options.pin_update, request.requester) = (Some(cid(B)), requester));
     let source = types::Pin { cid: cid(B).to_bytes(), ..stored(&with_factors(1, 1), &[peer(2)]) };
     for asked in [added, from_b] {
-        let item = decide(&asked, Some(&there), Some(&source)).unwrap().allocate.expect("one more peer is needed");
-        assert_eq!((item.replication_factor_min, item.current), (2, vec![peer(2).to_bytes()]));
-        assert_eq!(item.priority, holders.map(|peer| peer.to_bytes()), "they have the content");
+        let draft = decide(&asked, Some(&there), Some(&source)).unwrap();
+        assert_eq!(draft.pin.options.unwrap().replication_factor_min, 2);
+        assert_eq!((draft.pin.allocations, draft.allocate), (there.allocations.clone(), None));
     }
 }
 

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use multihash_codetable::Code;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::{RwLock, RwLockReadGuard, mpsc};
@@ -15,11 +14,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use pinfold_common::Cid;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::unixfs::{Attributes, CidFormat, DirectoryEntries, check_hash_known};
+use pinfold_common::unixfs::check_hash_known;
 
 use super::rpc::Call;
-use super::{Shared, put};
-use crate::node::{Block, GcEvent, NodeError, Result, Roots};
+use super::{Shared, directory, put};
+use crate::node::{GcEvent, NodeError, Result, Roots};
 
 const KEEP_PATH: &str = "/.pinfold-keep";
 /// Number of roots that one directory links to. Each directory also links to the previous one.
@@ -110,7 +109,7 @@ async fn link(shared: &Shared, keep: Roots) -> Result<bool> {
         let mut roots = group.into_iter().collect::<Result<Vec<Cid>>>()?;
         // Kubo ends a collection at a link with an insecure hash function. No upload has such a root.
         roots.retain(|root| check_hash_known(root).is_ok());
-        let blocks = directory(roots.into_iter().chain(previous))?;
+        let blocks = directory::of(roots.into_iter().chain(previous))?;
         previous = blocks.last().map(|block| block.cid);
         put::put(&shared.rpc, stream::iter(blocks).map(Ok).boxed(), deadline).await?;
     }
@@ -118,20 +117,6 @@ async fn link(shared: &Shared, keep: Roots) -> Result<bool> {
     let call = Call::new("files/cp").arg(format!("/ipfs/{top}")).arg(KEEP_PATH).option("offline", true);
     shared.rpc.ask_bytes(call, MAX_ANSWER_BYTES, deadline).await?;
     Ok(true)
-}
-
-/// Returns the blocks of a directory with these entries. The last block is its root.
-fn directory(cids: impl Iterator<Item = Cid>) -> Result<Vec<Block>> {
-    let mut entries = DirectoryEntries::default();
-    for (number, cid) in cids.enumerate() {
-        entries.push(&format!("{number:04}"), &cid.to_bytes(), 0);
-    }
-    let format = CidFormat { version: cid::Version::V1, hash: Code::Sha2_256, raw_leaves: true };
-    let blocks = entries.into_blocks(format, Attributes::default()).map(|next| match next {
-        Ok((block, _)) => Ok(Block { cid: block.cid, data: block.data }),
-        Err(error) => Err(NodeError::Other(error.message)),
-    });
-    blocks.collect()
 }
 
 /// Removes [`KEEP_PATH`]. If this fails, the entry keeps some garbage until the next collection.

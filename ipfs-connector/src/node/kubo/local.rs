@@ -1,12 +1,11 @@
 //! The blocks of a Kubo node, as one walk through a DAG uses them. Kubo does not hash the blocks that it reads from its
-//! disk, so the connector does. Storing a block replaces a damaged one.
+//! disk, so the connector does.
 
 use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::{self, StreamExt as _};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -16,13 +15,13 @@ use pinfold_common::ids::parse_cid;
 use pinfold_common::unixfs::{MAX_BLOCK_BYTES, Verified, check_bounds, links};
 
 use super::rpc::Call;
-use super::{Shared, classify, put};
+use super::{Shared, classify, replace};
 use crate::node::dag::LocalBlocks;
 use crate::node::sources::Want;
-use crate::node::{Block, NodeError, Result};
+use crate::node::{NodeError, Result};
 
-/// Number of calls that one walk sends to Kubo in parallel.
-const PARALLEL_CALLS: usize = 8;
+/// Number of calls that one walk or upload sends to Kubo in parallel.
+pub const PARALLEL_CALLS: usize = 8;
 /// Number of blocks that one walk fetches in parallel.
 const PARALLEL_FETCHES: usize = 16;
 /// Maximum size of a block in a walk. Kubo can store blocks that are too large for the IPFS network.
@@ -109,16 +108,8 @@ impl LocalBlocks for KuboBlocks<'_> {
             Ok(block) => block.into_data(),
             Err(error) => return self.fetch_from_network(want.cid).await.ok_or(error),
         };
-        let block = Block { cid: want.cid, data: data.clone() };
-        put::put(&self.shared.rpc, stream::iter([Ok(block)]).boxed(), self.shared.config.request_timeout).await?;
-        let Some(stored) = self.read(&want.cid).await? else {
-            return Err(NodeError::Damaged(format!(
-                "block {}: Kubo does not replace the damaged block; set its Datastore.WriteThrough to true",
-                want.cid
-            )));
-        };
-        self.shared.reported.invalidate(want.cid.hash());
-        Ok(stored)
+        replace::store(self.shared, want.cid, data.clone()).await?;
+        Ok(data)
     }
 
     async fn links(&self, cid: &Cid, data: &Bytes) -> Result<Vec<Cid>> {

@@ -9,6 +9,7 @@
 mod address;
 mod circuit_breaker;
 mod classify;
+mod directory;
 mod forward;
 mod gateway;
 mod gc;
@@ -17,6 +18,7 @@ mod lines;
 mod local;
 mod pin;
 mod put;
+mod replace;
 mod rpc;
 mod stall;
 
@@ -94,6 +96,7 @@ struct Shared {
     config: KuboConfig,
     rpc: Arc<Rpc>,
     collections: gc::Collections,
+    flushes: replace::Flushes,
     /// The other peers of the cluster, from which damaged blocks are replaced.
     peers: Sources,
     /// The bad blocks that `damage` has signalled.
@@ -123,6 +126,7 @@ impl KuboNode {
             rpc: Arc::new(Rpc::new(&config.api)?),
             config,
             collections: gc::Collections::default(),
+            flushes: replace::Flushes::default(),
             peers: Sources::new(peers),
             reported: Cache::new(MAX_REPORTED),
             damage: Notify::new(),
@@ -243,8 +247,15 @@ impl IpfsNode for KuboNode {
 
     async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
         let turn = self.0.collections.exclude().await;
-        let reported = self.0.reported.clone();
-        let blocks = blocks.inspect_ok(move |block| reported.invalidate(block.cid.hash())).boxed();
+        let shared = self.0.clone();
+        let checked = blocks.map_ok(move |block| {
+            let shared = shared.clone();
+            async move {
+                shared.reported.invalidate(block.cid.hash());
+                replace::if_damaged(&shared, &block).await.map(|()| block)
+            }
+        });
+        let blocks = checked.try_buffered(local::PARALLEL_CALLS).boxed();
         let report = put::put(&self.0.rpc, blocks, self.0.config.request_timeout).await?;
         Ok(PutReport { may_be_collected: turn.is_none(), ..report })
     }

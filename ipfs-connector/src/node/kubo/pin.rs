@@ -44,21 +44,23 @@ struct UpdateAnswer {
 /// Kubo itself changes an existing direct pin to a recursive one, and refuses the reverse change.
 pub async fn add(shared: &Shared, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {
     let _connecting = connect_to_origins(shared, &request.origins);
+    let mut fetched = PinProgress::default();
     let pinned = match update(shared, &request).await? {
-        true => Ok(PinProgress::default()),
-        false => fetch_and_pin(shared, &request, &events).await,
+        true => Ok(()),
+        false => fetch_and_pin(shared, &request, &mut fetched, &events).await,
     };
-    let fetched = match pinned {
-        Ok(fetched) => fetched,
+    match pinned {
+        Ok(()) => {}
         // A damaged block on Kubo's disk causes these errors: Kubo cannot decode it, or waits for a wrong link.
         Err(error @ (NodeError::Other(_) | NodeError::Stalled(_))) => {
-            match hash_all(shared, &request, PinProgress::default(), &events).await {
-                Ok(findings) if findings.repaired > 0 => fetch_and_pin(shared, &request, &events).await?,
-                Ok(_) | Err(_) => return Err(error),
+            if !hash_all(shared, &request, fetched, &events).await.is_ok_and(|findings| findings.repaired > 0) {
+                return Err(error);
             }
+            fetched = PinProgress::default();
+            fetch_and_pin(shared, &request, &mut fetched, &events).await?;
         }
         Err(error) => return Err(error),
-    };
+    }
     let findings = hash_all(shared, &request, fetched, &events).await.map_err(|error| match error {
         NodeError::NoProviders(text) => NodeError::Damaged(format!("pin {}: {text}", request.cid)),
         other => other,
@@ -138,18 +140,19 @@ async fn update(shared: &Shared, request: &PinAdd) -> Result<bool> {
     }
 }
 
+/// Records the progress in `seen`, even if the pin fails.
 async fn fetch_and_pin(
     shared: &Shared,
     request: &PinAdd,
+    seen: &mut PinProgress,
     events: &mpsc::Sender<Result<PinEvent>>,
-) -> Result<PinProgress> {
+) -> Result<()> {
     let pin_timeout = shared.config.pin_timeout;
     let call = Call::new("pin/add")
         .arg(request.cid)
         .option("recursive", request.mode == PinMode::Recursive)
         .option("progress", true);
     let mut last_progress = Instant::now();
-    let mut seen = PinProgress::default();
     let mut pinned = false;
     // Kubo sends the response headers together with the first progress report.
     let mut lines = match timeout_at(last_progress + pin_timeout, shared.rpc.open(call)).await {
@@ -159,7 +162,7 @@ async fn fetch_and_pin(
     loop {
         let line = match timeout_at(last_progress + pin_timeout, lines.next::<AddLine>()).await {
             Ok(line) => line?,
-            Err(_) if seen == PinProgress::default() => return Err(no_progress_error(shared, request).await),
+            Err(_) if *seen == PinProgress::default() => return Err(no_progress_error(shared, request).await),
             Err(_) => {
                 return Err(NodeError::Stalled(format!(
                     "pin {}: no progress for {pin_timeout:?} after {} blocks and {} bytes",
@@ -179,14 +182,14 @@ async fn fetch_and_pin(
             blocks: seen.blocks.max(u64::try_from(line.blocks).unwrap_or(0)),
             bytes: seen.bytes.max(u64::try_from(line.bytes).unwrap_or(0)),
         };
-        if now != seen {
-            (seen, last_progress) = (now, Instant::now());
+        if now != *seen {
+            (*seen, last_progress) = (now, Instant::now());
             // Skip this event if the reader is slow, because the pin does not wait for the reader.
-            let _ = events.try_send(Ok(PinEvent::Progress(seen)));
+            let _ = events.try_send(Ok(PinEvent::Progress(now)));
         }
     }
     if pinned {
-        Ok(seen)
+        Ok(())
     } else {
         Err(NodeError::Other(format!(
             "pin {}: the response ended without a confirmation that the CID is pinned",

@@ -139,18 +139,19 @@ fn a_pin_that_moves_to_another_peer_shows_remote_at_once() {
     assert!(!is_obsolete(&done));
 }
 
+/// A leaving peer may have received an upload that no other peer has yet.
 #[test]
-fn a_leaving_peer_keeps_its_copy_but_fetches_nothing() {
+fn a_leaving_peer_keeps_its_copy_or_completes_it() {
     let kept = apply_entry(Some(&pinned()), leaving(9), &rules()).unwrap();
     assert_eq!((kept.status, kept.pending), (TrackerStatus::Pinned, None));
     let not_fetched = apply_entry(Some(&claimed()), leaving(9), &rules()).unwrap();
-    assert_eq!((not_fetched.status, not_fetched.pending), (TrackerStatus::Remote, None));
+    assert_eq!((not_fetched.status, not_fetched.pending), (TrackerStatus::PinQueued, Some(Operation::Pin)));
     assert_eq!(not_fetched.ownership, Ownership::Claimed);
     let let_go = apply_entry(Some(&not_fetched), remote(10), &rules()).unwrap();
     assert_eq!(let_go.pending, Some(Operation::Unpin));
     let back = apply_entry(Some(&kept), local(10), &rules()).unwrap();
     assert_eq!((back.status, back.pending), (TrackerStatus::Pinned, None));
-    assert_eq!(apply_entry(None, leaving(9), &rules()).unwrap().pending, None);
+    assert_eq!(apply_entry(None, leaving(9), &rules()).unwrap().pending, Some(Operation::Pin));
 }
 
 #[test]
@@ -312,4 +313,14 @@ fn only_held_unpins_can_be_approved() {
 fn long_errors_are_cut_between_characters() {
     let cut = shorten("é".repeat(2 * MAX_ERROR_BYTES));
     assert!(cut.len() <= MAX_ERROR_BYTES && cut.chars().all(|c| c == 'é'));
+}
+
+#[test]
+fn only_an_attempt_that_gets_further_resets_the_back_off() {
+    let fetched = |blocks: u64| Fetched { blocks, bytes: 0, last_block_ms: None };
+    for (blocks, attempts, recorded) in [(9, 5, 10), (10, 5, 10), (11, 0, 11)] {
+        let mut item = Item { attempts: 5, fetched: fetched(10), ..claimed() };
+        record_progress(&mut item, fetched(blocks));
+        assert_eq!((item.attempts, item.fetched.blocks), (attempts, recorded));
+    }
 }

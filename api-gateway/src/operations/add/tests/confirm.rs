@@ -37,7 +37,7 @@ async fn with_automatic_gc_an_upload_is_complete_only_when_pinned() {
 async fn an_upload_fails_if_garbage_collection_leaves_too_few_copies() {
     let lost = vec![info(TrackerStatus::PinError, 0, "no block has arrived")];
     let stuck = vec![info(TrackerStatus::Pinning, 3, "")];
-    let gone = vec![info(TrackerStatus::Remote, 0, "")];
+    let gone = vec![info(TrackerStatus::Unpinned, 0, "")];
     for (min, second, third) in
         [(1, &lost, &stuck), (2, &lost, &stuck), (3, &lost, &lost), (2, &stuck, &stuck), (2, &gone, &gone)]
     {
@@ -75,4 +75,18 @@ async fn an_upload_does_not_wait_for_peers_that_do_not_hold_the_pin() {
     let (done, _) = run(cluster.clone(), peers[0], AddParams::default(), file("x", b"content")).await;
     assert_eq!(done.unwrap().failed, []);
     assert!(cluster.calls.lock().status_requests.is_empty());
+}
+
+/// A peer that is being removed may take the only copy with it.
+#[tokio::test(start_paused = true)]
+async fn a_destination_that_is_being_removed_does_not_count() {
+    let peers = peers(2);
+    for (departing, succeeds) in [(&peers[..0], true), (&peers[1..], false)] {
+        let cluster = Arc::new(FakeCluster { departing: departing.to_vec(), ..FakeCluster::new(&peers[1..], 1) });
+        let (done, _) = run(cluster.clone(), peers[0], AddParams::default(), file("x", b"content")).await;
+        match done {
+            Ok(_) => assert!(succeeds && cluster.calls.lock().reports.len() == 1),
+            Err(error) => assert!(!succeeds && error.message.contains("is being removed"), "{error}"),
+        }
+    }
 }

@@ -45,9 +45,8 @@ async fn every_destination_gets_every_block_and_the_root_is_pinned() {
     assert_eq!(done.pin.unwrap().allocations, destinations);
 }
 
-/// All top-level entries are added, as in IPFS Cluster.
 #[tokio::test]
-async fn without_a_wrapping_directory_the_last_top_level_entry_is_pinned() {
+async fn without_a_wrapping_directory_every_top_level_entry_is_pinned() {
     let cluster = Arc::new(FakeCluster::new(&peers(1), 1));
     let input =
         [file("a", b"1"), file("dir/b", b"2"), file("dir/c", b"3"), file("a", b"4"), file("a", b"5")].concat_all();
@@ -56,7 +55,8 @@ async fn without_a_wrapping_directory_the_last_top_level_entry_is_pinned() {
     assert_eq!(names, ["a", "dir/b", "dir/c", "dir", "a", "a"]);
     let root = done.unwrap().root;
     assert_eq!(&root, added(&events[5]).1);
-    assert_eq!(cluster.calls.lock().pins[0].0.cid, root);
+    let pinned: Vec<Cid> = cluster.calls.lock().pins.iter().map(|(request, _)| request.cid).collect();
+    assert_eq!(pinned, [0, 3, 4, 5].map(|event| *added(&events[event]).1));
 }
 
 trait ConcatAll {
