@@ -174,10 +174,15 @@ async fn without_repinning_a_peer_with_an_only_copy_is_removed_only_by_force() {
     let gone = force(&peers[stays], &peers[goes]).await.unwrap();
     assert_eq!((gone.phase(), gone.allocated), (Phase::Removed, 1));
     stops_as_removed(&mut peers[goes]).await;
-    // Each pin has two copies, so one of the two remaining peers can be removed.
+    // A second allocation lets the removal begin, but these peers have no connectors that could confirm a copy.
     sees(&peers[stays], 2).await;
     pin(&peers[stays], 2).await.unwrap();
     unpin(&peers[stays], 1).await;
+    until("the removal waits for a copy", || async {
+        order(&peers[stays], &peers[first]).await.unwrap().waits_for.contains("no remaining peer has confirmed")
+    })
+    .await;
+    unpin(&peers[stays], 2).await;
     assert_eq!(remove(&peers[stays], &peers[first]).await.unwrap().phase(), Phase::Removed);
 }
 

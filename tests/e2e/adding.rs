@@ -231,8 +231,8 @@ async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &data).unwrap();
     let (code, printed, errors) = finish(add(&peer.cluster, &["-Q", file.path().to_str().unwrap()]), b"").await;
-    assert!(code == 2 && printed.contains("Code: 507") && printed.contains(FULL), "{code} {printed:?} {errors}");
-    assert!(printed.split_whitespace().all(|word| parse_cid(word).is_err()), "{printed}");
+    assert!(code == 2 && errors.contains("Code: 507") && errors.contains(FULL), "{code} {printed:?} {errors}");
+    assert_eq!(printed, "");
     peer.assert_no_pins().await;
     drop(peer);
 

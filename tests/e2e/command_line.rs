@@ -58,8 +58,8 @@ async fn ctl_trusts_a_given_certificate_and_a_renewed_one_needs_no_restart() {
     ];
     let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, settings).await;
     let version = async |flags: &[&str]| {
-        let (code, out, _) = cluster.run_ctl(0, &[flags, &["--basic-auth", "ann:secret", "version"]].concat()).await;
-        (code, out)
+        let (code, _, errors) = cluster.run_ctl(0, &[flags, &["--basic-auth", "ann:secret", "version"]].concat()).await;
+        (code, errors)
     };
     let trusting = async |file: &Path| version(&["--ca-cert", file.to_str().unwrap()]).await;
     for (flags, message) in [(&[][..], "requires TLS; use --https"), (&["--https"], "pass it with --ca-cert")] {
@@ -106,6 +106,6 @@ async fn control_characters_in_names_do_not_reach_the_terminal() {
     let piped = cluster.ctl_prints(0, &["pin", "ls"]).await;
     assert!(piped.contains("\u{1b}[2Jgone\u{9b}\r\\nfake"), "{piped:?}");
 
-    let (code, out, _) = cluster.run_ctl(0, &["--https", "version"]).await;
-    assert!(code == 1 && out.contains("does not use TLS; omit --https"), "{code} {out}");
+    let (code, _, errors) = cluster.run_ctl(0, &["--https", "version"]).await;
+    assert!(code == 1 && errors.contains("does not use TLS; omit --https"), "{code} {errors}");
 }

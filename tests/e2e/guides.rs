@@ -9,12 +9,13 @@ use serde_json::json;
 use tokio::process::Command;
 
 /// The commands that this test runs, in this order.
-const EXAMPLES: [&str; 11] = [
+const EXAMPLES: [&str; 12] = [
     "ctl add --wait hello.txt",
     "ctl backup create",
     "ctl state export -f pinset.jsonl",
     "ctl status QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA",
     "ctl cat QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA",
+    "ctl pin verify QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA",
     "ctl add -r site",
     "ctl add picture.jpg",
     "ctl health metrics freespace",

@@ -102,8 +102,8 @@ async fn only_administrators_and_the_owner_of_the_folder_can_invite_peers() {
     eventually("the API knows Ann", || async { (invite(&credentials).await.0 == 0).then_some(()) }).await;
     assert!(invite(&credentials).await.1.contains("ctl join --ipfs embedded pinfold-invite-"));
     let token = cluster.ctl_prints(0, &[&credentials[..], &["token", "create", "--role", "pin"]].concat()).await;
-    let (code, out, _) = invite(&["--token", token.trim()]).await;
-    assert!(code == 2 && out.contains("needs the role admin"), "{code} {out}");
+    let (code, _, errors) = invite(&["--token", token.trim()]).await;
+    assert!(code == 2 && errors.contains("needs the role admin"), "{code} {errors}");
 }
 
 #[tokio::test]

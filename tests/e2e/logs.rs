@@ -194,8 +194,8 @@ async fn log_levels_change_on_all_peers_and_services_while_they_run() {
         (cluster.ctl_prints(0, &["log", "level"]).await.matches(" | info\n").count() == 2).then_some(())
     })
     .await;
-    let (code, out, _) = cluster.run_ctl(0, &["log", "level", "rfat:debug"]).await;
-    assert!(code == 2 && out.contains("no component"), "{code}: {out}");
+    let (code, _, errors) = cluster.run_ctl(0, &["log", "level", "rfat:debug"]).await;
+    assert!(code == 2 && errors.contains("no component"), "{code}: {errors}");
 }
 
 /// Each log component must consist of existing modules. Otherwise, setting its level would have no effect.

@@ -49,8 +49,8 @@ async fn a_peer_removed_by_ctl_stops_and_disappears_from_all_lists() {
     .await;
     let cid = content::identity_cid("on three peers").to_string();
     eventually("a refusal that names the peer and the reason", || async {
-        let (code, out, _) = cluster.run_ctl(0, &["pin", "add", "-r", "3", &cid]).await;
-        (code == 2 && out.contains("Not available: peer2 (draining).")).then_some(())
+        let (code, _, errors) = cluster.run_ctl(0, &["pin", "add", "-r", "3", &cid]).await;
+        (code == 2 && errors.contains("Not available: peer2 (draining).")).then_some(())
     })
     .await;
     let (code, out, _) = cluster.run_ctl(1, &["--enc", "json", "peers", "undrain", &gone]).await;

@@ -143,8 +143,8 @@ async fn an_interrupted_download_continues_and_never_shows_an_incomplete_file() 
 
     std::fs::write(&late, content::bytes(61, CHUNK_BYTES)).unwrap();
     let get = ["get", cid, "-o", text(&copy)];
-    let (code, out, _) = cluster.run_ctl(0, &get).await;
-    assert!(code == 2 && out.contains("no peer has this content"), "{code} {out}");
+    let (code, _, errors) = cluster.run_ctl(0, &get).await;
+    assert!(code == 2 && errors.contains("no peer has this content"), "{code} {errors}");
     assert!(!copy.join(cid).exists());
 
     std::fs::remove_file(&early).unwrap();

@@ -107,8 +107,8 @@ async fn users_and_tokens_apply_to_all_peers_until_they_are_revoked() {
     as_ann(&cluster, 1, &["user", "rm", "eve"], "").await;
     all_answer(&cluster, 401, EVE).await;
     assert_eq!(as_ann(&cluster, 0, &["user", "ls"], "").await.lines().count(), 2);
-    let (code, out, _) = cluster.run_ctl(0, &["--basic-auth", "ann:ann-password", "user", "rm", "ann"]).await;
-    assert!(code == 2 && out.contains("last administrator"), "{out}");
+    let (code, _, errors) = cluster.run_ctl(0, &["--basic-auth", "ann:ann-password", "user", "rm", "ann"]).await;
+    assert!(code == 2 && errors.contains("last administrator"), "{errors}");
 }
 
 /// The health checks of containers have no credentials, but can read the folder of the peer.

@@ -227,8 +227,7 @@ async fn gc_keeps_the_old_blocks_that_an_upload_needs() {
     let old = tree(2, 3);
     let (new, root) = (leaf(10), dag_pb(&[("old", &old[0])], None));
     put(&*node, &old).await;
-    // The pins also end the temporary protection that an upload has given to the old blocks.
-    let pin_unpin_and_collect = async || {
+    let pin_unpin_and_collect = async |leased: Option<Cid>| {
         let pins = [old[0].cid, v0(&old[0].cid)];
         for cid in pins {
             pin(&*node, cid, PinMode::Recursive).await.unwrap();
@@ -236,7 +235,8 @@ async fn gc_keeps_the_old_blocks_that_an_upload_needs() {
         for cid in pins {
             node.pin_rm(&cid).await.unwrap();
         }
-        gc(&*node).await;
+        let events = node.gc(futures::stream::iter(leased.map(Ok)).boxed());
+        assert!(events.all(async |event| event.is_ok()).await);
         assert_eq!(count_here(&*node, &old).await, old.len());
     };
 
@@ -251,11 +251,11 @@ async fn gc_keeps_the_old_blocks_that_an_upload_needs() {
     while !has(&*node, &new).await {
         tokio::task::yield_now().await;
     }
-    pin_unpin_and_collect().await;
+    pin_unpin_and_collect(None).await;
     sender.send(Ok(root.clone())).await.unwrap();
     drop(sender);
     uploading.await.unwrap().unwrap();
-    pin_unpin_and_collect().await;
+    pin_unpin_and_collect(Some(root.cid)).await;
 
     pin(&*node, root.cid, PinMode::Recursive).await.unwrap();
     assert_eq!(gc(&*node).await, []);

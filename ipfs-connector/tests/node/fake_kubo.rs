@@ -167,7 +167,8 @@ async fn pin_with(answer: Answer) -> Result<ipfs_connector::node::PinProgress, N
 }
 
 async fn pin_within(timeout: Duration, answer: Answer) -> Result<ipfs_connector::node::PinProgress, NodeError> {
-    let cid = leaf(10).cid;
+    // This CID needs no block, so that the connector does not ask for one when it hashes the content.
+    let cid: cid::Cid = "bafkqaaa".parse().unwrap();
     let answer = Answer {
         pieces: answer
             .pieces
@@ -261,7 +262,8 @@ async fn wrong_and_excessive_blocks_are_refused() {
     let block = leaf(100);
     let node = kubo_with("block/get", Answer::new(200).body(&block.data)).await;
     assert_eq!(node.get_block_local(&block.cid).await.unwrap(), Some(block.data.clone()));
-    assert!(matches!(node.get_block_local(&leaf(100).cid).await, Err(NodeError::Refused(_))));
+    assert_eq!(node.get_block_local(&leaf(100).cid).await, Ok(None));
+    tokio::time::timeout(LONG, node.damage_found()).await.unwrap();
     let node = kubo_with("block/get", Answer::new(200).body(&vec![0; 3_000_000])).await;
     assert!(matches!(node.get_block_local(&block.cid).await, Err(NodeError::Refused(_))));
 }
@@ -270,7 +272,8 @@ async fn wrong_and_excessive_blocks_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kubo_that_never_responds_is_a_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let node = client(&format!("/ip4/127.0.0.1/tcp/{}", listener.local_addr().unwrap().port()), SHORT);
+    let connect = || client(&format!("/ip4/127.0.0.1/tcp/{}", listener.local_addr().unwrap().port()), SHORT);
+    let node = connect();
     let cid = leaf(10).cid;
     assert!(matches!(node.id().await, Err(NodeError::Timeout(_))));
     assert!(matches!(node.repo_stat().await, Err(NodeError::Timeout(_))));
@@ -278,6 +281,8 @@ async fn a_kubo_that_never_responds_is_a_timeout() {
     assert!(matches!(node.pin_rm(&cid).await, Err(NodeError::Timeout(_))));
     assert!(matches!(node.get_block_local(&cid).await, Err(NodeError::Timeout(_))));
     assert!(matches!(node.put_blocks(stream(&[leaf(10)])).await, Err(NodeError::Timeout(_))));
+    // After so many failures, the first client sends no more requests.
+    let node = connect();
     let listed: Vec<_> = node.pin_ls(PinMode::Direct).collect().await;
     assert!(matches!(listed.as_slice(), [Err(NodeError::Timeout(_))]), "{listed:?}");
     let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;

@@ -1,7 +1,5 @@
 //! Tests that damaged copies stop counting and are repaired, and that lost content is reported as such.
 
-use std::process::Command;
-
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::ServiceKind;
@@ -171,8 +169,9 @@ async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     settled(&cluster, 0, &cid, 2).await;
 
     assert!(stored::damage(cluster.peer(0), 1, Damage::Delete));
-    let filled = Command::new("sh").args(["-c", "seq 3000 | xargs touch"]).current_dir(disk.folder()).output();
-    assert!(!filled.unwrap().status.success(), "the disk has inodes left");
+    // The node frees an inode now and then, for example that of its journal.
+    let fill = || while tempfile::NamedTempFile::new_in(disk.folder()).is_ok_and(|file| file.keep().is_ok()) {};
+    fill();
     reports(&cluster.peer(0).folder, "alert", "inodes").await;
     eventually("a warning in health", || async {
         cluster.run_ctl(0, &["health"]).await.1.contains("inodes").then_some(())
@@ -180,6 +179,10 @@ async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     .await;
     let other = upload(&cluster, 1, "", &[3, 4]).await;
     assert!(!cluster.rest(1).allocations().await[&other].allocations.as_ref().unwrap().contains(&ids[0]));
-    eventually("a copy on the third peer", || async { stored::has_all(cluster.peer(2), &[1, 2]).then_some(()) }).await;
+    eventually("a copy on the third peer", || async {
+        fill();
+        stored::has_all(cluster.peer(2), &[1, 2]).then_some(())
+    })
+    .await;
     summary_when(&cluster, "enough copies", |summary| summary.under_replicated == 0).await;
 }

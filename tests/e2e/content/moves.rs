@@ -1,5 +1,7 @@
 //! Tests that nothing is released before its successor is complete.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
@@ -44,13 +46,16 @@ async fn damaged_leftovers_in_kubo_do_not_replace_the_last_good_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removal_hashes_the_remaining_copy_of_a_pin_for_all_peers() {
-    let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
-    let cid = upload(&cluster, 0, "replication-min=-1&replication-max=-1", &[1, 2]).await;
-    settled(&cluster, 0, &cid, 2).await;
-    assert!(stored::damage(cluster.peer(0), 2, Damage::FlipBit));
-    remove(&cluster, 1).await;
-    assert!(stored::has_all(cluster.peer(0), &[1, 2]));
+async fn a_removal_hashes_the_remaining_copy_of_a_pin_that_does_not_move() {
+    for (factor, is_repinning_disabled) in [(-1, false), (2, true)] {
+        let settings = vec![("cluster.disable_repinning", is_repinning_disabled.into())];
+        let cluster = TestCluster::start_with(2, EMBEDDED, [settings, without_retries()].concat()).await;
+        let cid = upload(&cluster, 0, &format!("replication-min={factor}&replication-max={factor}"), &[1, 2]).await;
+        settled(&cluster, 0, &cid, 2).await;
+        assert!(stored::damage(cluster.peer(0), 2, Damage::FlipBit));
+        remove(&cluster, 1).await;
+        assert!(stored::has_all(cluster.peer(0), &[1, 2]), "factor {factor}");
+    }
 }
 
 /// The uploads are large, so that a removal that does not wait for them ends before they are copied.
@@ -62,7 +67,11 @@ async fn a_drained_peer_is_not_removed_with_the_only_copy_of_an_upload() {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let send_and_drain = async {
         sender.send(Ok(Bytes::from(stored::file(&slow_pieces[..1499])))).await.unwrap();
-        eventually("the first blocks", || async { stored::has_all(cluster.peer(1), &[0]).then_some(()) }).await;
+        eventually("the first blocks", || async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            stored::has_all(cluster.peer(1), &[0]).then_some(())
+        })
+        .await;
         cluster.ctl_prints(0, &["peers", "drain", &cluster.peer(1).peer_id.to_string()]).await;
         let local = upload(&cluster, 1, &format!("local=true&{ONE_COPY}"), &local_pieces).await;
         sender.send(Ok(Bytes::from(stored::file(&slow_pieces[1499..])))).await.unwrap();

@@ -12,10 +12,11 @@ use tokio::time::timeout;
 
 use pinfold_common::Cid;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::unixfs::{MAX_BLOCK_BYTES, Verified, check_bounds, links};
+use pinfold_common::unixfs::{MAX_BLOCK_BYTES, Verified, links};
 
 use super::rpc::Call;
-use super::{Shared, classify, replace};
+use super::stored::{Stored, read};
+use super::{Shared, replace};
 use crate::node::dag::LocalBlocks;
 use crate::node::sources::Want;
 use crate::node::{NodeError, Result};
@@ -30,25 +31,6 @@ const MAX_LOCAL_BYTES: usize = 16 * MAX_BLOCK_BYTES;
 const PEER_DEADLINE: Duration = Duration::from_secs(60);
 /// Time for which Kubo looks for a missing block on the IPFS network.
 const NETWORK_DEADLINE: &str = "5s";
-
-/// What Kubo has on its disk for a CID.
-pub enum Stored {
-    Intact(Bytes),
-    Damaged,
-    Missing,
-}
-
-/// Reads and hashes a block. A block that the connector cannot hash counts as intact.
-pub async fn read(shared: &Shared, cid: &Cid, max_bytes: usize) -> Result<Stored> {
-    let call = Call::new("block/get").arg(cid).option("offline", true);
-    match shared.rpc.ask_bytes(call, max_bytes, shared.config.request_timeout).await {
-        Ok(data) if check_bounds(cid, &data).is_err() => Ok(Stored::Intact(data)),
-        Ok(data) => Ok(Verified::check(*cid, data).map_or(Stored::Damaged, |block| Stored::Intact(block.into_data()))),
-        Err(error) if classify::is_not_local(&error) => Ok(Stored::Missing),
-        Err(error) if classify::is_damaged(&error) => Ok(Stored::Damaged),
-        Err(error) => Err(error),
-    }
-}
 
 pub struct KuboBlocks<'a> {
     shared: &'a Shared,

@@ -21,6 +21,7 @@ mod put;
 mod replace;
 mod rpc;
 mod stall;
+mod stored;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,8 +48,9 @@ use super::{
     Blocks, Capabilities, Check, Disk, ForwardedCall, ForwardedReply, GcEvents, GcMode, IpfsNode, NodeError, NodeId,
     PinAdd, PinEvents, PinList, PinState, PutReport, RepoStat, Result, Roots, VerifyEvents, dag,
 };
-use local::{KuboBlocks, Stored};
+use local::KuboBlocks;
 use rpc::{Call, Rpc};
+use stored::Stored;
 
 /// Kubo's default of `Swarm.ConnMgr.HighWater`.
 const DEFAULT_MAX_CONNECTIONS: u64 = 96;
@@ -264,7 +266,7 @@ impl IpfsNode for KuboNode {
         if let Some(data) = inline_data(cid) {
             return Ok(Some(Bytes::copy_from_slice(data)));
         }
-        match local::read(&self.0, cid, MAX_BLOCK_BYTES).await? {
+        match stored::read(&self.0, cid, MAX_BLOCK_BYTES).await? {
             Stored::Intact(data) => Ok(check_bounds(cid, &data).map(|()| Some(data))?),
             Stored::Missing => Ok(None),
             Stored::Damaged => {

@@ -11,8 +11,8 @@ use tokio::sync::Mutex;
 use pinfold_common::Cid;
 use pinfold_common::unixfs::{MAX_BLOCK_BYTES, check_bounds, inline_data};
 
-use super::local::{self, Stored};
 use super::rpc::Call;
+use super::stored::{self, Stored};
 use super::{Shared, directory, put};
 use crate::node::{Block, NodeError, Result};
 
@@ -24,9 +24,9 @@ const MAX_WRITES: usize = 4;
 const RAW: u64 = 0x55;
 const MAX_ANSWER_BYTES: usize = 64 * 1024;
 
-/// The time at which the latest successful flush of Kubo's cache began.
+/// The latest successful flush of Kubo's cache: the time at which it began, and the directory that it used.
 #[derive(Default)]
-pub struct Flushes(Mutex<Option<Instant>>);
+pub struct Flushes(Mutex<Option<(Instant, Cid)>>);
 
 /// Replaces the block if Kubo has a damaged one. If its file has vanished, reading it corrects Kubo's cache.
 pub async fn if_damaged(shared: &Shared, block: &Block) -> Result<()> {
@@ -34,7 +34,7 @@ pub async fn if_damaged(shared: &Shared, block: &Block) -> Result<()> {
     if check_bounds(&block.cid, &block.data).is_err() || inline_data(&block.cid).is_some() {
         return Ok(());
     }
-    match local::read(shared, &block.cid, MAX_BLOCK_BYTES).await? {
+    match stored::read(shared, &block.cid, MAX_BLOCK_BYTES).await? {
         Stored::Damaged => store(shared, block.cid, block.data.clone()).await,
         Stored::Intact(_) | Stored::Missing => Ok(()),
     }
@@ -48,7 +48,7 @@ pub async fn store(shared: &Shared, cid: Cid, data: Bytes) -> Result<()> {
         }
         let block = Block { cid, data: data.clone() };
         put::put(&shared.rpc, stream::iter([Ok(block)]).boxed(), shared.config.request_timeout).await?;
-        if let Stored::Intact(_) = local::read(shared, &cid, MAX_BLOCK_BYTES).await? {
+        if let Stored::Intact(_) = stored::read(shared, &cid, MAX_BLOCK_BYTES).await? {
             shared.reported.invalidate(cid.hash());
             return Ok(());
         }
@@ -63,17 +63,28 @@ pub async fn store(shared: &Shared, cid: Cid, data: Bytes) -> Result<()> {
 async fn flush(shared: &Shared) -> Result<()> {
     let asked = Instant::now();
     let mut latest = shared.flushes.0.lock().await;
-    if latest.is_some_and(|began| began >= asked) {
-        return Ok(());
-    }
     let began = Instant::now();
-    let (root, blocks) = absent_keys()?;
-    let deadline = shared.config.request_timeout;
-    put::put(&shared.rpc, stream::iter(blocks).map(Ok).boxed(), deadline).await?;
-    let call = Call::new("files/stat").arg(format!("/ipfs/{root}")).option("with-local", true).option("offline", true);
-    shared.rpc.ask_bytes(call, MAX_ANSWER_BYTES, deadline).await?;
-    *latest = Some(began);
+    // Kubo still has the directory, unless it has collected garbage since.
+    if let Some((earlier, root)) = latest.as_mut() {
+        if *earlier >= asked {
+            return Ok(());
+        }
+        if look_up_all(shared, root).await.is_ok() {
+            *earlier = began;
+            return Ok(());
+        }
+    }
+    let built = tokio::task::spawn_blocking(absent_keys).await;
+    let (root, blocks) = built.map_err(|error| NodeError::Other(format!("build a directory: {error}")))??;
+    put::put(&shared.rpc, stream::iter(blocks).map(Ok).boxed(), shared.config.request_timeout).await?;
+    look_up_all(shared, &root).await?;
+    *latest = Some((began, root));
     Ok(())
+}
+
+async fn look_up_all(shared: &Shared, root: &Cid) -> Result<()> {
+    let call = Call::new("files/stat").arg(format!("/ipfs/{root}")).option("with-local", true).option("offline", true);
+    shared.rpc.ask_bytes(call, MAX_ANSWER_BYTES, shared.config.request_timeout).await.map(drop)
 }
 
 /// Returns a directory of 3 MB with links to blocks that do not exist. It contains each group twice, because keys that
