@@ -58,8 +58,9 @@ async fn ctl_trusts_a_given_certificate_and_a_renewed_one_needs_no_restart() {
     ];
     let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, settings).await;
     let version = async |flags: &[&str]| {
-        let (code, _, errors) = cluster.run_ctl(0, &[flags, &["--basic-auth", "ann:secret", "version"]].concat()).await;
-        (code, errors)
+        let (code, out, errors) =
+            cluster.run_ctl(0, &[flags, &["--basic-auth", "ann:secret", "version"]].concat()).await;
+        (code, if code == 0 { out } else { errors })
     };
     let trusting = async |file: &Path| version(&["--ca-cert", file.to_str().unwrap()]).await;
     for (flags, message) in [(&[][..], "requires TLS; use --https"), (&["--https"], "pass it with --ca-cert")] {

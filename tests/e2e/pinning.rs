@@ -204,9 +204,9 @@ async fn ctl_commands_of_the_readme_work() {
     assert!(code == 0 && text.contains("Sees 2 other peers"), "{text}");
     let (code, text, errors) = ctl(&["pin", "rm", "--wait", &cid]).await;
     assert!(code == 0 && text.matches(": UNPINNED").count() == 3, "{text} {errors}");
-    let (code, text, _) = ctl(&["pin", "rm", &cid]).await;
+    let (code, _, text) = ctl(&["pin", "rm", &cid]).await;
     assert!(code == 2 && text.contains("Code: 404") && text.contains("pin is not part of the pinset"), "{text}");
-    let (code, text, _) = ctl_at("/ip4/127.0.0.1/tcp/1", &["id"]).await;
+    let (code, _, text) = ctl_at("/ip4/127.0.0.1/tcp/1", &["id"]).await;
     assert!(code == 1 && text.contains("Code: 0"), "{text}");
     let (code, _, errors) = ctl(&["add", "/nonexistent"]).await;
     assert!(code == 1 && errors.contains("/nonexistent"), "{errors}");

@@ -95,14 +95,15 @@ async fn a_pin_stays_until_its_last_object_and_its_last_owner_are_gone() {
     assert!(is_pinned(&cluster, 0, &first).await, "Eve's object needs it");
     assert_eq!(over_rest(&cluster, &format!("DELETE {rest}"), ANN).await, 403, "it belongs to objects only");
 
-    // Replacing a pin object also removes the old pin, because nothing else needs it.
+    // Replacing a pin object also removes the old pin once the new one is complete, because nothing else needs it.
     let replaced = add(&cluster, 0, &format!("/pins/{eves}"), EVE, &second, "new").await;
     assert_ne!(replaced, eves);
     eventually("all peers know that the object was replaced", || async {
         (status_code(&cluster, 2, &format!("GET /pins/{eves}"), EVE).await == 404).then_some(())
     })
     .await;
-    assert!(!is_pinned(&cluster, 2, &first).await && is_pinned(&cluster, 2, &second).await);
+    eventually("the old pin is removed", || async { (!is_pinned(&cluster, 2, &first).await).then_some(()) }).await;
+    assert!(is_pinned(&cluster, 2, &second).await);
     let body = json!({"cid": first});
     let stale = send(&cluster, 1, &format!("POST /pins/{eves}"), EVE, Some(body)).await;
     assert!(stale.status == 404 && !is_pinned(&cluster, 1, &first).await, "{}", stale.text());

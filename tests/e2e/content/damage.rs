@@ -165,13 +165,13 @@ async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     let cluster = TestCluster::start_prepared(3, EMBEDDED, settings, programs(), mount).await;
     let disk = disk.unwrap();
     let ids = [0, 1].map(|peer| cluster.peer(peer).peer_id.to_string());
-    let cid = upload(&cluster, 0, &format!("user-allocations={}", ids.join(",")), &[1, 2]).await;
+    let pieces: Vec<u64> = (10..30).collect();
+    let cid = upload(&cluster, 0, &format!("user-allocations={}", ids.join(",")), &pieces).await;
     settled(&cluster, 0, &cid, 2).await;
 
-    assert!(stored::damage(cluster.peer(0), 1, Damage::Delete));
-    // The node frees an inode now and then, for example that of its journal.
-    let fill = || while tempfile::NamedTempFile::new_in(disk.folder()).is_ok_and(|file| file.keep().is_ok()) {};
-    fill();
+    // The node can free a few inodes, such as that of its journal, so it must lack more blocks than that.
+    assert!(pieces.iter().all(|piece| stored::damage(cluster.peer(0), *piece, Damage::Delete)));
+    while tempfile::NamedTempFile::new_in(disk.folder()).is_ok_and(|file| file.keep().is_ok()) {}
     reports(&cluster.peer(0).folder, "alert", "inodes").await;
     eventually("a warning in health", || async {
         cluster.run_ctl(0, &["health"]).await.1.contains("inodes").then_some(())
@@ -179,10 +179,6 @@ async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     .await;
     let other = upload(&cluster, 1, "", &[3, 4]).await;
     assert!(!cluster.rest(1).allocations().await[&other].allocations.as_ref().unwrap().contains(&ids[0]));
-    eventually("a copy on the third peer", || async {
-        fill();
-        stored::has_all(cluster.peer(2), &[1, 2]).then_some(())
-    })
-    .await;
+    eventually("a copy on the third peer", || async { stored::has_all(cluster.peer(2), &pieces).then_some(()) }).await;
     summary_when(&cluster, "enough copies", |summary| summary.under_replicated == 0).await;
 }

@@ -299,9 +299,9 @@ async fn pins_follow_their_mode_invalid_options_are_refused_and_updates_copy_opt
 }
 
 /// By default, the response to an upload starts with status 200, so errors are reported in the trailer. If an upload
-/// contains several files, only the last top-level entry is pinned.
+/// contains several files, each top-level entry is pinned.
 #[tokio::test(flavor = "multi_thread")]
-async fn uploads_report_errors_in_the_trailer_and_pin_the_last_entry() {
+async fn uploads_report_errors_in_the_trailer_and_pin_every_entry() {
     let cluster = TestCluster::start(3).await;
     let upload = |query: &str| Request::line(&format!("POST /add?{query}"));
     let hello = [Part::file("hello.txt", b"hello\n")];
@@ -327,7 +327,6 @@ async fn uploads_report_errors_in_the_trailer_and_pin_the_last_entry() {
     }
     assert_eq!(ask(&cluster, "GET /allocations").await.status, 204, "a failed upload pins nothing");
 
-    // All top-level entries are added, but only the last one is pinned.
     let several = [Part::file("a.txt", b"a"), Part::file("b.txt", b"b")];
     let reply = send(&cluster, 1, &upload("name=several").multipart(&several)).await;
     assert!(
@@ -338,10 +337,12 @@ async fn uploads_report_errors_in_the_trailer_and_pin_the_last_entry() {
     let added = documents(&reply);
     assert_eq!(added.iter().map(|object| object["name"].as_str().unwrap()).collect::<Vec<_>>(), ["a.txt", "b.txt"]);
     let kept = documents(&ask(&cluster, "GET /allocations?consistent=true").await);
-    let [kept] = &kept[..] else { panic!("{kept:?}") };
-    assert_eq!((&kept["cid"], &kept["name"]), (&added[1]["cid"], &json!("several")));
-    assert_eq!(kept["mode"], json!("recursive"));
-    assert_eq!(kept["allocations"], added[1]["allocations"]);
+    assert_eq!(kept.len(), 2, "{kept:?}");
+    for added in &added {
+        let kept = kept.iter().find(|pin| pin["cid"] == added["cid"]).unwrap();
+        assert_eq!((&kept["name"], &kept["mode"]), (&json!("several"), &json!("recursive")));
+        assert_eq!(kept["allocations"], added["allocations"]);
+    }
 
     // The npm client needs a single JSON array. By default, the response has one JSON object per line.
     let reply = send(
