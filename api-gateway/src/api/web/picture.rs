@@ -161,6 +161,7 @@ impl Picture {
             Some(_) if !self.silent_peers().is_empty() => {
                 "If a peer does not return, the cluster copies its pins to others."
             }
+            Some(summary) if summary.lost > 0 => "The cluster cannot repair this by itself.",
             Some(_) if self.resources.failed.text().is_some() => {
                 "The peers retry automatically. Open a pin to see why it is stuck."
             }

@@ -1,6 +1,7 @@
 //! Lists what needs the attention of an operator. Pure functions.
 
 use pinfold_common::alert::REPIN;
+use pinfold_proto::api::SummaryReply;
 use pinfold_proto::types::repin_status_reply::Phase;
 
 use super::picture::Picture;
@@ -29,10 +30,26 @@ impl Remark {
     }
 }
 
+/// Remarks about content that the cluster cannot get by itself.
+fn content(summary: &SummaryReply) -> Vec<Remark> {
+    let mut remarks = Vec::new();
+    if summary.lost > 0 {
+        let text = "Bring back a peer or a disk that had a copy, or upload the content again.";
+        let heading = format!("The content of {} is lost", count(summary.lost, "pin"));
+        remarks.push(Remark::new(heading, text).with_link("pins?show=lost", "Show lost pins"));
+    }
+    if summary.unavailable > 0 {
+        let text = "Upload it, or start an IPFS node that has it.";
+        let heading = format!("The content of {} has never arrived", count(summary.unavailable, "pin"));
+        remarks.push(Remark::new(heading, text).with_link("pins?show=unavailable", "Show these pins"));
+    }
+    remarks
+}
+
 impl Picture {
     /// What needs attention, most urgent first.
     pub fn remarks(&self) -> Vec<Remark> {
-        let mut remarks = Vec::new();
+        let mut remarks = self.summary().map(content).unwrap_or_default();
         for service in self.resources.services.iter().filter(|service| !service.reason.is_empty()) {
             let heading = if service.ready { "Warning from" } else { "Not ready:" };
             remarks.push(Remark::new(format!("{heading} {} on this peer", service.name), service.reason.clone()));
@@ -78,7 +95,7 @@ mod tests {
     use std::sync::Arc;
 
     use pinfold_common::alert::FULL;
-    use pinfold_proto::api::{Alert, SummaryReply};
+    use pinfold_proto::api::Alert;
     use pinfold_proto::types::{self, Backup, RepinStatusReply};
 
     use super::*;
@@ -94,6 +111,7 @@ mod tests {
         if let Some(Ok(summary)) = &mut picture.summary {
             summary.firing.push(alert);
             summary.peers[0].held_unpins = 2;
+            (summary.lost, summary.unavailable) = (1, 2);
         }
         picture.repairs = Some(RepinStatusReply { unsatisfied: 7, ..RepinStatusReply::default() });
         let created = Some(types::Time { seconds: picture.now.seconds - 3 * DAY_SECONDS, nanos: 0 });
@@ -103,6 +121,8 @@ mod tests {
         assert_eq!(
             headings,
             [
+                "The content of 1 pin is lost",
+                "The content of 2 pins has never arrived",
                 "There are too few peers for 7 pins",
                 "2 copies wait for approval",
                 "No space",
