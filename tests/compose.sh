@@ -2,6 +2,7 @@
 # Tests docker-compose.yml: builds the image, starts the cluster, adds a file and reads its status. Pulls nothing from a
 # registry: debootstrap creates the base image, and the Rust toolchain of this machine is copied into the build image.
 # Skips the test if Docker is missing. Removes everything it started.
+# guarantees: B2, B3
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

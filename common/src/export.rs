@@ -181,6 +181,7 @@ mod tests {
         assert_eq!(read(shard).unwrap()[0].max_depth, 1);
     }
 
+    // guarantees: I6
     #[test]
     fn invalid_objects_are_reported_with_their_line() {
         let good = object("");

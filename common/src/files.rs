@@ -267,6 +267,7 @@ mod tests {
         lock_folder(&folder).unwrap();
     }
 
+    // guarantees: S14
     #[test]
     fn other_users_lose_access_to_a_folder_unless_it_is_shared() {
         let outer = tempfile::tempdir().unwrap();

@@ -381,6 +381,7 @@ mod tests {
     }
 
     /// A setting that is absent keeps its default. If timeouts contradict each other, the error names the setting.
+    // guarantees: C6
     #[test]
     fn raft_timeouts_are_converted_and_contradictory_ones_refused() {
         let (raft, defaults) = (config(&file()).unwrap().raft, RaftConfig::default());
@@ -406,6 +407,7 @@ mod tests {
         assert!(config(&tiny).unwrap_err().message.contains("consensus.raft.heartbeat_timeout"));
     }
 
+    // guarantees: F4
     #[test]
     fn the_maximum_number_of_voters_must_be_odd() {
         assert_eq!(config(&file()).unwrap().max_voters, 7);

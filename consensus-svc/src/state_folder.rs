@@ -263,6 +263,7 @@ mod tests {
 
     /// The newest folder gets the number 0. At most `keep` folders remain, even if the limit was higher before. Each
     /// folder contains a copy of the peer's membership.
+    // guarantees: I3
     #[test]
     fn old_state_folders_are_rotated_and_limited_in_number() {
         let folder = tempfile::tempdir().unwrap();
@@ -295,6 +296,7 @@ mod tests {
     }
 
     /// The error explains how to import the pinset of IPFS Cluster.
+    // guarantees: I9
     #[test]
     fn a_state_folder_of_ipfs_cluster_is_refused_and_left_unchanged() {
         for store in ["raft/raft.db", "raft/snapshots/1-2-3/meta.json", "pebble/MANIFEST"] {

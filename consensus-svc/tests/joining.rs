@@ -31,6 +31,7 @@ fn add(peer: &Peer, address: String) -> AddPeerCall {
 
 /// A new peer tries several addresses until one works. It receives the peerset and the pins. When it stops, it saves
 /// the addresses of the other members, so it can restart without `--bootstrap`.
+// guarantees: C16, F6, F8, F9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_joins_through_any_working_address_and_later_restarts_without_one() {
     let (cluster, peers) = Cluster::started(2).await;
@@ -56,6 +57,7 @@ async fn a_peer_joins_through_any_working_address_and_later_restarts_without_one
 }
 
 /// Peers with the same `init_peerset` create one cluster together, in whatever order they start.
+// guarantees: C16, F7
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_with_the_same_init_peerset_form_one_cluster() {
     let cluster = Cluster::new();
@@ -97,6 +99,7 @@ async fn a_founder_that_stops_before_the_others_start_keeps_their_addresses() {
 }
 
 /// If the addresses of all peers change while they are stopped, they find each other through `cluster.peer_addresses`.
+// guarantees: C16
 #[tokio::test(flavor = "multi_thread")]
 async fn members_whose_addresses_all_changed_find_each_other() {
     let (_cluster, mut peers) = Cluster::started(2).await;
@@ -126,6 +129,7 @@ async fn members_whose_addresses_all_changed_find_each_other() {
 
 /// If two peers have different lists in `init_peerset`, the error contains the name of the setting and the other peer's
 /// list.
+// guarantees: F7
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_with_different_init_peersets_report_the_difference() {
     let cluster = Cluster::new();
@@ -146,6 +150,7 @@ async fn founders_with_different_init_peersets_report_the_difference() {
 
 /// A member can add a running peer that has no pins, even if that peer has a cluster of its own. A peer that has pins
 /// or cannot be reached does not become a member, and the error says why.
+// guarantees: F11
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_can_add_a_running_peer_that_has_no_pins() {
     let (cluster, peers) = Cluster::started(1).await;
@@ -201,6 +206,7 @@ async fn a_member_can_add_a_running_peer_that_has_no_pins() {
 
 /// A peer with an empty cluster of its own joins another one when it is restarted with `--bootstrap`. A peer with pins
 /// keeps its own cluster.
+// guarantees: F6, F12
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_peer_without_pins_leaves_its_own_cluster_to_join_another() {
     let (cluster, peers) = Cluster::started(1).await;
@@ -229,6 +235,7 @@ async fn only_a_peer_without_pins_leaves_its_own_cluster_to_join_another() {
 
 /// Restarting a healthy member with `--bootstrap` ten times changes nothing. It keeps its node ID and its data, and
 /// does not move its data aside.
+// guarantees: F12
 #[tokio::test(flavor = "multi_thread")]
 async fn restarting_a_member_with_bootstrap_changes_nothing() {
     let (_cluster, mut peers) = Cluster::started(2).await;
@@ -246,6 +253,7 @@ async fn restarting_a_member_with_bootstrap_changes_nothing() {
     assert!(!peers[1].path().join("raft.old.0").exists());
 }
 
+// guarantees: F13
 #[tokio::test(flavor = "multi_thread")]
 async fn five_peers_that_join_at_the_same_moment_all_become_voters() {
     let (cluster, members) = Cluster::started(2).await;
@@ -267,6 +275,7 @@ async fn five_peers_that_join_at_the_same_moment_all_become_voters() {
 }
 
 /// If a new peer announces the address of a member, it is refused, and the error says which member has that address.
+// guarantees: F13
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joiner_that_announces_the_address_of_a_member_is_refused() {
     let (cluster, peers) = Cluster::started(2).await;
@@ -307,6 +316,7 @@ async fn a_joiner_with_the_identity_of_a_running_member_is_refused() {
     assert!(peerset(&peers[first]).await.removed.is_empty());
 }
 
+// guarantees: F14
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joiner_with_another_cluster_secret_is_told_so() {
     let (_cluster, peers) = Cluster::started(1).await;
@@ -319,6 +329,7 @@ async fn a_joiner_with_another_cluster_secret_is_told_so() {
 
 /// Peers with incompatible wire versions refuse each other, whether they are new or already members, and the error
 /// contains both versions. This does not disturb the cluster. Peers with different patch versions work together.
+// guarantees: A2, A3
 #[tokio::test(flavor = "multi_thread")]
 async fn other_wire_versions_are_refused_and_other_patch_versions_accepted() {
     let (cluster, mut peers) = Cluster::started(3).await;
@@ -369,6 +380,7 @@ async fn other_wire_versions_are_refused_and_other_patch_versions_accepted() {
 
 /// When there is the maximum number of voters, further peers become learners. They are ready, have all pins and accept
 /// requests. When a voter is removed, a learner replaces it.
+// guarantees: F4
 #[tokio::test(flavor = "multi_thread")]
 async fn learners_serve_requests_and_replace_removed_voters() {
     let (cluster, mut peers) = Cluster::started_with(1, &[("consensus.raft.max_voters", json!(3))]).await;

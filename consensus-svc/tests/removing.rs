@@ -72,6 +72,7 @@ async fn stops_as_removed(peer: &mut Peer) {
 
 /// Any peer can remove any other peer, even the leader, and also itself. The removed peer stops by itself, and the
 /// others continue without it. Removing a peer that is not a member succeeds.
+// guarantees: F15, F16
 #[tokio::test(flavor = "multi_thread")]
 async fn any_peer_can_remove_any_peer_including_itself() {
     let (cluster, mut peers) = Cluster::started(4).await;
@@ -109,6 +110,7 @@ async fn any_peer_can_remove_any_peer_including_itself() {
 
 /// A removal waits until other peers have copies of all pins, and reports how many pins are left. Meanwhile, the peer
 /// gets no new pins. The removal can be cancelled and requested again, and a new leader continues it.
+// guarantees: F16, F21
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_waits_until_other_peers_have_copies_of_all_pins() {
     let (cluster, mut peers) = Cluster::started(3).await;
@@ -158,6 +160,7 @@ async fn a_removal_can_be_requested_repeatedly_until_the_peer_is_removed() {
 
 /// If re-pinning is disabled, a peer that has the only copy of a pin can be removed only with `force`. Pins with
 /// another copy do not prevent the removal.
+// guarantees: F16, F21
 #[tokio::test(flavor = "multi_thread")]
 async fn without_repinning_a_peer_with_an_only_copy_is_removed_only_by_force() {
     let (_cluster, mut peers) = Cluster::started_with(3, &[("cluster.disable_repinning", json!(true))]).await;
@@ -188,6 +191,7 @@ async fn without_repinning_a_peer_with_an_only_copy_is_removed_only_by_force() {
 
 /// The last peer cannot be removed. A peer also cannot be removed if the remaining voters would have no running
 /// majority.
+// guarantees: F22, F23
 #[tokio::test(flavor = "multi_thread")]
 async fn removals_never_lose_the_quorum_or_the_last_peer() {
     let (_cluster, mut peers) = Cluster::started(4).await;
@@ -274,6 +278,7 @@ async fn concurrent_forced_removals_do_not_lose_the_majority() {
 }
 
 /// Removals that are requested at the same time are carried out one after the other. The last peer continues alone.
+// guarantees: F23
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_removals_are_carried_out_one_after_the_other() {
     let (cluster, mut peers) = Cluster::started(4).await;
@@ -291,6 +296,7 @@ async fn concurrent_removals_are_carried_out_one_after_the_other() {
 
 /// A removed peer refuses to start, even with `--bootstrap`. After `state clean`, it can join again as a new node with
 /// the same peer ID.
+// guarantees: F17, F18
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_peer_starts_only_after_its_state_is_cleaned() {
     let (_cluster, mut peers) = Cluster::started(3).await;
@@ -315,6 +321,7 @@ async fn a_removed_peer_starts_only_after_its_state_is_cleaned() {
 
 /// If a peer is removed while it is stopped, it learns about that at its next start, and does not disturb the other
 /// peers.
+// guarantees: F16, F17
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_removed_while_it_was_stopped_learns_that_when_it_starts() {
     let (_cluster, mut peers) = Cluster::started(3).await;
@@ -329,6 +336,7 @@ async fn a_peer_removed_while_it_was_stopped_learns_that_when_it_starts() {
 }
 
 /// Without a majority, a removal fails with a temporary error, and the peerset does not change.
+// guarantees: F5, F10
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_the_peerset_does_not_change() {
     let (cluster, mut peers) =
@@ -356,6 +364,7 @@ async fn without_a_majority_the_peerset_does_not_change() {
 
 /// With `leave_on_shutdown`, a peer leaves the cluster when it stops, and moves its state aside. If it has the only
 /// copy of a pin, it stays a member, keeps its data and reports that. The last peer never leaves.
+// guarantees: F20, F22
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_peer_leaves_unless_it_has_an_only_copy_or_is_the_last_one() {
     let keys = [("cluster.leave_on_shutdown", json!(true)), ("cluster.leave_timeout", json!("8s"))];
@@ -386,6 +395,7 @@ async fn a_stopped_peer_leaves_unless_it_has_an_only_copy_or_is_the_last_one() {
 }
 
 /// If a peer may not leave because a voter is missing, it tries again, and leaves when the voter has returned.
+// guarantees: F20, F22
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_may_not_leave_retries_until_it_may() {
     let (_cluster, mut peers) = Cluster::started(3).await;

@@ -12,6 +12,7 @@ async fn peerset(peer: &Peer) -> PeerSet {
 
 /// If one of two peers changes its address, the leader cannot commit the change alone. The peer with the new address
 /// cannot become the leader, because its log is shorter.
+// guarantees: F28
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_finds_the_new_address_of_a_peer_whose_vote_it_needs() {
     let (_cluster, mut peers) = Cluster::started(2).await;
@@ -28,6 +29,7 @@ async fn a_leader_finds_the_new_address_of_a_peer_whose_vote_it_needs() {
 }
 
 /// The returning peer knows neither the current members nor their addresses, so the leader has to contact it.
+// guarantees: F25
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_was_offline_hears_a_leader_that_joined_in_the_meantime() {
     let (cluster, mut peers) = Cluster::started(3).await;

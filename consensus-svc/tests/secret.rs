@@ -45,6 +45,7 @@ async fn restart(peer: &mut Peer) {
 
 /// No request fails while the secret is being changed. Afterwards, members can still restart, but a new peer can join
 /// only with the new secret.
+// guarantees: F27
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_secret_changes_while_the_cluster_accepts_pins() {
     let (mut cluster, mut peers) = started(3).await;
@@ -90,6 +91,7 @@ async fn the_cluster_secret_changes_while_the_cluster_accepts_pins() {
 
 /// Both secrets are accepted until an offline peer has received the new one. If the leader fails, the next one
 /// continues the change, even if only the failed leader had the new secret.
+// guarantees: F27
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offline_peer_or_a_lost_leader_delays_the_change_but_does_not_stop_it() {
     let (cluster, mut peers) = started(3).await;
@@ -123,6 +125,7 @@ async fn an_offline_peer_or_a_lost_leader_delays_the_change_but_does_not_stop_it
     assert_ne!(secret_on_disk(&peers[0]), cluster.secret.to_hex());
 }
 
+// guarantees: F27
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_changes_if_a_peer_cannot_write_the_new_secret() {
     let (cluster, peers) = Cluster::started(2).await;

@@ -132,6 +132,7 @@ async fn another_voters_monitor_replaces_the_one_of_the_leader() {
 }
 
 /// While the leader stops, clients of other peers see no error, and no acknowledged pin is lost.
+// guarantees: E3, E5
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_other_peers_see_no_error_while_the_leader_restarts() {
     let (_cluster, mut peers) = Cluster::started(3).await;
@@ -200,6 +201,7 @@ async fn a_request_that_changes_nothing_needs_a_majority() {
 }
 
 /// Without a majority, writes fail with a temporary error, and local reads are marked as stale.
+// guarantees: C4, F2
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_writes_fail_and_local_reads_are_marked_as_stale() {
     let (_cluster, mut peers) = Cluster::started(3).await;
@@ -328,6 +330,7 @@ async fn strangers_other_versions_and_forged_requests_are_refused() {
 
 /// A member can change only its own row in the peerset, and only through the leader. Other members only answer with the
 /// leader's address.
+// guarantees: F26
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_cannot_alter_or_evict_another_one() {
     let (_cluster, peers) = Cluster::started(3).await;
@@ -352,6 +355,7 @@ async fn a_member_cannot_alter_or_evict_another_one() {
 }
 
 /// If two of five peers are stopped, the others keep serving reads and writes, and have the same pinset.
+// guarantees: F1, F3
 #[tokio::test(flavor = "multi_thread")]
 async fn three_of_five_peers_keep_serving_the_same_pinset() {
     let (_cluster, mut peers) = Cluster::started(5).await;

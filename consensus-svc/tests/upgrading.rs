@@ -31,6 +31,7 @@ async fn row(peer: &Peer, of: &Peer) -> Option<types::Peer> {
 /// While one member runs an older release, all features of that release work. A request that needs the newer release
 /// fails, and the error names the member to upgrade. After the upgrade, such requests succeed, and peers with the older
 /// release can no longer join.
+// guarantees: E6
 #[tokio::test(flavor = "multi_thread")]
 async fn new_commands_wait_until_the_last_member_is_upgraded() {
     let (cluster, mut peers) = Cluster::started(3).await;

@@ -259,6 +259,7 @@ mod tests {
         assert!(matches!(embedded, Backend::Embedded(config) if config.storage_max_bytes.is_none()));
     }
 
+    // guarantees: C11
     #[test]
     fn a_queue_limit_of_zero_means_unlimited() {
         let bound = |value| tracker(&File::defaults().with(MAX_QUEUE, json!(value))).unwrap().policy.max_queued_pins;
@@ -291,6 +292,7 @@ mod tests {
         }
     }
 
+    // guarantees: C13, C14
     #[test]
     fn each_informer_has_its_own_ttl_and_numpin_is_disabled_by_default() {
         let with_numpin = File::defaults()

@@ -191,6 +191,7 @@ mod tests {
         alerts.fire(peer, "ping", Timestamp::from_seconds(at), Metric::default(), "no ping".to_owned());
     }
 
+    // guarantees: G6
     #[test]
     fn each_incident_has_one_alert() {
         let (mut alerts, a) = (Alerts::default(), PeerId::random());
@@ -226,6 +227,7 @@ mod tests {
 
     /// A restarted monitor imports the histories of several monitors and merges duplicates, even if the clocks of these
     /// monitors differ. Alerts that are still firing continue until a check resolves them.
+    // guarantees: G6
     #[test]
     fn a_restarted_monitor_merges_the_alert_histories_of_the_others() {
         let (a, b) = (PeerId::random(), PeerId::random());

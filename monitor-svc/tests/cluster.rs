@@ -197,6 +197,7 @@ async fn until<F: Future<Output = bool>>(what: &str, condition: impl Fn() -> F) 
 
 /// Two monitors that start together exchange metrics, names and the status of their services within seconds. Then both
 /// can allocate pins.
+// guarantees: G4
 #[tokio::test(flavor = "multi_thread")]
 async fn two_new_monitors_exchange_metrics_and_can_allocate_within_seconds() {
     let mut peers = peers(2);
@@ -233,6 +234,7 @@ async fn two_new_monitors_exchange_metrics_and_can_allocate_within_seconds() {
 
 /// A stopped peer becomes suspect and raises an alert. A Raft message is enough to make it healthy again, but the alert
 /// is resolved only when its monitor sends pings again.
+// guarantees: G1, G5
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_peer_is_suspect_and_raises_an_alert_until_it_returns() {
     let mut peers = peers(2);

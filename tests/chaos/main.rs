@@ -1,4 +1,4 @@
-//! Fault tests on real processes. docs/background/faults.md lists the faults and explains how to repeat a run. A
+//! Fault tests on real processes. tests/faults.md lists the faults and explains how to repeat a run. A
 //! selection runs with all tests; `make chaos` runs everything.
 //!
 //! Most scenarios start clients (`load`) on a cluster (`cluster`), inject a fault (`fault`), verify that it took

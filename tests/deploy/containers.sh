@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Follows docs/guides/containers.md: runs a peer with Kubo on each of two machines, with deploy/compose.peer.yml. Each
 # machine has its own Docker and its own network.
+# guarantees: B2, B3
 source "$(dirname "$0")/lib.sh"
 need curl dockerd docker docker-compose buildah mmdebstrap strip unshare nsenter ip ipfs
 [ "$(id -u)" = 0 ] || skip "dockerd needs root"

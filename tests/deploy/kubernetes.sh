@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests deploy/kubernetes: checks the manifests against the schema of Kubernetes, and runs the pods without Kubernetes
 # and Kubo, each in its own network namespace.
+# guarantees: B4
 source "$(dirname "$0")/lib.sh"
 need kubectl jq curl
 

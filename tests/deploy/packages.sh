@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Tests the Debian package: its files, and its installation, upgrade and removal on a machine with systemd.
+# guarantees: E4
 source "$(dirname "$0")/lib.sh"
 need dpkg-deb readelf strip
 

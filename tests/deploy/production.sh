@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/guides/production.md on three machines with the Debian package and Kubo, and checks the
 # cluster that they create.
+# guarantees: A1, D2, D4, D5, D7, E2, E4, J5
 source "$(dirname "$0")/lib.sh"
 need dpkg-deb readelf strip ipfs
 source "$(dirname "$0")/machines.sh"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Tests the units of `ctl install systemd`: their hardening, and a peer that runs under a real systemd.
+# guarantees: E4
 source "$(dirname "$0")/lib.sh"
 need systemd-analyze
 

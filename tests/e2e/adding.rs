@@ -261,6 +261,7 @@ async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
 /// The IPFS node writes small blocks to a journal first, and only the journal is synced. After a power failure, the
 /// files of these blocks may therefore be missing. The node must start even if the disk is full, and serve all content.
 /// It creates the files again when there is space.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_power_failure_a_node_with_a_full_disk_still_serves_all_content() {
     let test = "after_a_power_failure_a_node_with_a_full_disk_still_serves_all_content";

@@ -6,6 +6,7 @@ use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::{content, terminal};
 
+// guarantees: M3
 #[tokio::test(flavor = "multi_thread")]
 async fn one_command_pins_changes_and_unpins_many_cids() {
     let cluster = TestCluster::start(1).await;

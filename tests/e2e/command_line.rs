@@ -13,6 +13,7 @@ use serde_json::json;
 
 /// `ctl` and `consensus-svc` support all commands of `ipfs-cluster-ctl` and `ipfs-cluster-service` 1.1.6, except for
 /// those about libp2p and CRDT.
+// guarantees: J1
 #[test]
 fn the_commands_of_ipfs_cluster_have_equivalents() {
     let ctl = [
@@ -46,6 +47,7 @@ fn the_commands_of_ipfs_cluster_have_equivalents() {
 
 /// The API requires a password, and its certificate is not valid for the peer's address. The code that starts the
 /// cluster must still notice when the peer is ready.
+// guarantees: S16
 #[tokio::test(flavor = "multi_thread")]
 async fn ctl_trusts_a_given_certificate_and_a_renewed_one_needs_no_restart() {
     let folder = tempfile::tempdir().unwrap();
@@ -85,6 +87,7 @@ async fn ctl_trusts_a_given_certificate_and_a_renewed_one_needs_no_restart() {
     assert_eq!(trusting(&old).await.0, 1);
 }
 
+// guarantees: S13
 #[tokio::test(flavor = "multi_thread")]
 async fn control_characters_in_names_do_not_reach_the_terminal() {
     const NAME: &str = "\u{1b}[2Jgone\u{9b}\r\nfake";

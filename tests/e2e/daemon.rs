@@ -47,6 +47,7 @@ pub async fn stop(mut daemon: ProcessTree) {
     assert_eq!(ended.code(), Some(0));
 }
 
+// guarantees: B5
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_starts_from_variables_and_tells_systemd_when_it_is_ready() {
     let outer = tempfile::tempdir().unwrap();
@@ -77,6 +78,7 @@ async fn a_peer_starts_from_variables_and_tells_systemd_when_it_is_ready() {
 }
 
 /// A peer behind NAT or in a container may be unable to connect to the address that it announces to others.
+// guarantees: B5
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_becomes_ready_although_it_cannot_reach_its_announced_address() {
     let folder = tempfile::tempdir().unwrap();
@@ -140,6 +142,7 @@ async fn the_services_end_if_ctl_daemon_is_killed() {
 }
 
 /// Exit code 78 tells a supervisor not to restart the process.
+// guarantees: B5
 #[tokio::test]
 async fn ctl_daemon_ends_with_78_if_the_configuration_is_missing_or_invalid() {
     let folder = tempfile::tempdir().unwrap();

@@ -40,6 +40,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     text.split("](").skip(1).filter_map(|rest| rest.split(')').next())
 }
 
+// guarantees: A1
 #[test]
 fn every_link_in_the_documentation_resolves() {
     let mut broken = Vec::new();

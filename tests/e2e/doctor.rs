@@ -92,6 +92,7 @@ async fn reconfigure(peer: &Peer, key: &str, value: Value) {
     peer.resume().await;
 }
 
+// guarantees: J4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_with_another_secret_is_named_by_all_peers() {
     let cluster = TestCluster::start(3).await;
@@ -104,6 +105,7 @@ async fn a_peer_with_another_secret_is_named_by_all_peers() {
     reports(&cluster.peer(2).folder, "secret", own).await;
 }
 
+// guarantees: J4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_address_and_a_slow_link_are_explained() {
     let unset = |service: &'static str| (service, json!(""));

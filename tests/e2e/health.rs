@@ -19,6 +19,7 @@ async fn pings_missed(cluster: &TestCluster, of: &str) -> Vec<AlertJson> {
 /// While a peer is down, all other peers report an alert, and the failed peer gets no new pins. This must also work if
 /// re-pinning is disabled. When the peer is running again, the alert is resolved, and `ctl pin <cid>` adds replicas up
 /// to the maximum.
+// guarantees: C3, G4, G5, G6, H7, H8, H10
 #[tokio::test(flavor = "multi_thread")]
 async fn all_peers_report_a_failed_peer_until_it_returns() {
     let settings = vec![

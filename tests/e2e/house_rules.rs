@@ -130,6 +130,7 @@ fn modules_of_the_gateway_depend_downwards() {
 }
 
 /// The audit log must contain every change and the user who made it.
+// guarantees: S6
 #[test]
 fn operations_that_change_something_are_in_the_audit_log() {
     const RESTRICTED: [&str; 3] =

@@ -31,6 +31,7 @@ async fn wait_for_peers(cluster: &TestCluster, count: usize) {
     .await;
 }
 
+// guarantees: F6
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_machine_joins_with_the_command_that_a_member_prints() {
     let cluster = TestCluster::start(1).await;
@@ -82,6 +83,7 @@ async fn a_damaged_invitation_creates_no_peer() {
 
 /// While the cluster has no users, every program on the machine can use the API. The API must not give the cluster
 /// secret to these programs.
+// guarantees: F6
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_and_the_owner_of_the_folder_can_invite_peers() {
     let cluster = TestCluster::start(1).await;

@@ -45,6 +45,7 @@ async fn added_files_can_be_read_from_the_kubo_node_of_each_holder() {
 
 /// In this test, Kubo collects garbage every second, and may remove blocks of an upload before they are pinned. If an
 /// upload succeeds, its content must be complete, and the health report must warn about the automatic GC.
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn successful_uploads_are_complete_despite_an_automatic_gc_of_kubo() {
     if !are_met("successful_uploads_are_complete_despite_an_automatic_gc_of_kubo", &[Need::Kubo]) {

@@ -38,6 +38,7 @@ fn at(program: &Path, cluster: &TestCluster, arguments: &[&str]) -> Command {
     command
 }
 
+// guarantees: M1
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_for_ipfs_cluster_ctl_work_unchanged() {
     let cluster = TestCluster::start(2).await;
@@ -89,6 +90,7 @@ async fn scripts_for_ipfs_cluster_ctl_work_unchanged() {
 }
 
 /// Compares the whole output, except for times and the order of peers.
+// guarantees: M1
 #[tokio::test(flavor = "multi_thread")]
 async fn the_output_equals_that_of_the_real_ipfs_cluster_ctl() {
     if !are_met("the_output_equals_that_of_the_real_ipfs_cluster_ctl", &[Need::IpfsClusterCtl]) {
@@ -167,6 +169,7 @@ async fn stop(mut daemon: ProcessTree) {
     tokio::time::timeout(TIMEOUT, daemon.wait()).await.expect("the daemon stops").unwrap();
 }
 
+// guarantees: M1
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_for_ipfs_cluster_service_run_a_peer_and_move_its_pinset() {
     let folder = tempfile::tempdir().unwrap();

@@ -28,6 +28,7 @@ async fn unready_services(cluster: &TestCluster, at: usize) -> Option<Vec<String
 
 /// Tests `ctl peers drain`, `undrain` and `rm`. A removed peer must stop by itself, and disappear from all lists. Its
 /// supervisor must not restart it.
+// guarantees: A4, F15, F16, F17
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_removed_by_ctl_stops_and_disappears_from_all_lists() {
     let cluster = TestCluster::start(3).await;
@@ -93,6 +94,7 @@ async fn a_peer_removed_by_ctl_stops_and_disappears_from_all_lists() {
 
 /// Removes a running peer and a killed peer, both without `--force`. The cluster must move all their pins to other
 /// peers first.
+// guarantees: F15, F16, F21
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_first_moves_all_pins_even_those_of_a_killed_peer() {
     let settings = vec![
@@ -140,6 +142,7 @@ async fn allocations(cluster: &TestCluster, at: usize) -> Vec<(usize, Vec<String
 
 /// If a pin is replicated on all peers, the removed peer may still have the only copy. The removal must then wait until
 /// another peer has copied the content, and must report this as the reason.
+// guarantees: F16, F21
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_waits_for_the_only_copy_of_a_pin_replicated_everywhere() {
     let cluster = TestCluster::start(3).await;
@@ -187,6 +190,7 @@ async fn a_removal_waits_for_the_only_copy_of_a_pin_replicated_everywhere() {
 
 /// Changes the cluster secret while files are uploaded to all peers. No upload may fail. Afterwards, each service of a
 /// peer is restarted and must still work.
+// guarantees: F27
 #[tokio::test(flavor = "multi_thread")]
 async fn ctl_secret_rotate_changes_the_secret_of_all_services_without_an_outage() {
     let cluster = TestCluster::start(3).await;
@@ -227,6 +231,7 @@ async fn ctl_secret_rotate_changes_the_secret_of_all_services_without_an_outage(
 }
 
 /// With `leave_on_shutdown`, a peer leaves the cluster when it is stopped. If it is killed, it remains a member.
+// guarantees: F20
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_peer_leaves_and_a_killed_one_remains_a_member() {
     let settings = vec![("cluster.leave_on_shutdown", json!(true)), ("cluster.leave_timeout", json!("60s"))];
@@ -250,6 +255,7 @@ async fn a_stopped_peer_leaves_and_a_killed_one_remains_a_member() {
 /// If one service of a peer fails, the peer's other services must continue, and the readiness check must name the
 /// failed one. If two of three peers fail, the third must refuse writes and mark local reads as stale. In both cases,
 /// the peer must recover by itself.
+// guarantees: B6, C4, F2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_service_or_quorum_is_reported_until_it_returns() {
     let settings = vec![("consensus.raft.wait_for_leader_timeout", json!("5s"))];

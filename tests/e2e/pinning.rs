@@ -172,6 +172,7 @@ async fn a_burst_of_pins_is_spread_evenly() {
 }
 
 /// Tests the commands on the first page of the README, and the exit codes that scripts rely on.
+// guarantees: J5
 #[tokio::test(flavor = "multi_thread")]
 async fn ctl_commands_of_the_readme_work() {
     let cluster = TestCluster::start(3).await;

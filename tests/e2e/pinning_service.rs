@@ -63,6 +63,7 @@ async fn over_rest(cluster: &TestCluster, line: &str, user: &str) -> u16 {
     Request::line(line).header("Authorization", user).send(&cluster.peer(0).api).await.unwrap().status
 }
 
+// guarantees: L3
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_stays_until_its_last_object_and_its_last_owner_are_gone() {
     let cluster = start(3).await;
@@ -118,6 +119,7 @@ async fn a_pin_stays_until_its_last_object_and_its_last_owner_are_gone() {
     assert!(!is_pinned(&cluster, 0, &second).await);
 }
 
+// guarantees: L4
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_are_listed_page_by_page_also_after_a_failure_and_a_restart() {
     let cluster = start(3).await;
@@ -218,6 +220,7 @@ async fn objects_are_listed_page_by_page_also_after_a_failure_and_a_restart() {
     eventually("the same list", || async { (pages(leader, EVERY_STATUS).await == ids).then_some(()) }).await;
 }
 
+// guarantees: L1
 #[tokio::test(flavor = "multi_thread")]
 async fn the_compliance_checker_accepts_the_api() {
     if !are_met("the_compliance_checker_accepts_the_api", &[Need::PinningCompliance]) {
@@ -234,6 +237,7 @@ async fn the_compliance_checker_accepts_the_api() {
 }
 
 /// A Kubo node outside of the cluster adds a file, and uses the cluster as a remote pinning service to pin it.
+// guarantees: L2
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_uses_a_cluster_as_its_remote_pinning_service() {
     if !are_met("kubo_uses_a_cluster_as_its_remote_pinning_service", &[Need::Kubo]) {

@@ -1,67 +1,192 @@
-//! Checks that docs/reference/requirements.md lists every requirement, and that all tests named there exist. A test is
+//! Generates tests/requirements.md from the guarantees in tests/guarantees.txt and the marks on the tests. A test is
 //! either a function in a source file, or a script that `make test` runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use pinfold_tests::sources::root;
 
-const PAGE: &str = "docs/reference/requirements.md";
-/// The IDs of all requirements. A range such as `A1-A5` stands for several IDs.
-const REQUIREMENTS: &str = "A1-A5 B1-B6 C1-C16 D1-D11 E1-E8 F1-F29 G1-G7 H1-H8 H9.1-H9.11 H10 I1-I12 J1-J5 K1-K11 \
-                            L1-L5 M1-M4 N1-N4 O1-O4 S1-S16";
+const CATALOGUE: &str = "tests/guarantees.txt";
+const PAGE: &str = "tests/requirements.md";
+/// The script behind `make test`. It names every other script that it runs.
+const RUNNER: &str = "tests/run.sh";
+/// If this environment variable is set, the test below writes the page before it compares it.
+const UPDATE: &str = "UPDATE_DOCS";
+/// Folders that tools generate.
+const GENERATED: [&str; 4] = ["target", "node_modules", "venv", "corpus"];
 
-fn requirements() -> BTreeSet<String> {
-    let number = |item: &str| -> (String, u32) {
-        let at = item.rfind(|letter: char| !letter.is_ascii_digit()).map_or(0, |at| at + 1);
-        (item[..at].to_owned(), item[at..].parse().expect("a number"))
-    };
-    REQUIREMENTS
-        .split(' ')
-        .flat_map(|range| {
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let ((letter, first), (_, last)) = (number(first), number(last));
-            (first..=last).map(move |number| format!("{letter}{number}"))
-        })
-        .collect()
+const INTRODUCTION: &str = "\
+# Guarantees and their tests
+
+What Pinfold guarantees, and the tests that check it. [Fault tests](faults.md) describes those below `tests/chaos`. To
+run a test, pass its name to Cargo:
+
+```
+cargo test -p consensus-svc any_peer_can_remove_any_peer_including_itself
+```
+
+This page is generated; do not edit it. The guarantees are in [guarantees.txt](guarantees.txt). An ID never changes,
+and missing numbers are not in use. A test names the guarantees that it checks in a mark: `// guarantees: A2, A3` above
+`#[test]`, or `# guarantees: B1` in a script that `make test` runs. After a change to either, run:
+
+```
+UPDATE_DOCS=1 cargo test -p pinfold-tests --test e2e promises
+```
+";
+
+/// A comment that says which guarantees a test checks.
+struct Mark {
+    /// The file and the line, for messages.
+    position: String,
+    ids: Vec<String>,
+    /// The test as the page shows it. `None` if the mark is not on a test that runs.
+    test: Option<String>,
 }
 
-#[test]
-fn every_requirement_is_listed_with_existing_tests() {
-    let text = std::fs::read_to_string(root().join(PAGE)).unwrap();
-    // The IDs on the page, each with the number of its tests.
-    let mut listed: Vec<(&str, usize)> = Vec::new();
+/// All Rust files and shell scripts in a folder and its subfolders, except for hidden and generated ones.
+fn sources(folder: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with('.') || GENERATED.contains(&name.as_str()) {
+            continue;
+        }
+        let path = entry.path();
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(sources(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs" || extension == "sh") {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// The marks in a file. `runner` is the text of [`RUNNER`].
+fn marks(file: &str, text: &str, runner: &str) -> Vec<Mark> {
+    let is_script = Path::new(file).extension().is_some_and(|extension| extension == "sh");
+    let prefix = if is_script { "# guarantees:" } else { "// guarantees:" };
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    let mark = |(at, line): (usize, &&str)| {
+        let ids = line.strip_prefix(prefix)?.split(',').map(|id| id.trim().to_owned()).collect();
+        let test = if is_script {
+            runs(runner, file).then(|| format!("`{file}`"))
+        } else {
+            test_function(file, &lines[at + 1..])
+        };
+        Some(Mark { position: format!("{file}:{}", at + 1), ids, test })
+    };
+    lines.iter().enumerate().filter_map(mark).collect()
+}
+
+/// Whether the runner names a script outside of comments: by its path, or by its bare name if it is in `tests/deploy`.
+fn runs(runner: &str, script: &str) -> bool {
+    let name = script.strip_prefix("tests/deploy/").and_then(|name| name.strip_suffix(".sh"));
+    let code = runner.lines().filter(|line| !line.trim_start().starts_with('#'));
+    code.flat_map(|line| line.split(|letter: char| !letter.is_alphanumeric() && !"-_./".contains(letter)))
+        .any(|word| word == script || Some(word) == name)
+}
+
+/// The test function with which these lines start. An ignored one counts only if `make chaos` runs it.
+fn test_function(file: &str, lines: &[&str]) -> Option<String> {
+    let (attributes, rest) = lines.split_at(lines.iter().position(|line| !line.starts_with("#["))?);
+    let has = |prefix: &str| attributes.iter().any(|line| line.starts_with(prefix));
+    let (name, _) = rest[0].trim_start_matches("async ").strip_prefix("fn ")?.split_once('(')?;
+    if !has("#[test]") && !has("#[tokio::test") {
+        return None;
+    }
+    if has("#[ignore") {
+        return file.starts_with("tests/chaos/").then(|| format!("`{file}::{name}` (only in `make chaos`)"));
+    }
+    Some(format!("`{file}::{name}`"))
+}
+
+/// The ID of the guarantee that starts on this line of the catalogue.
+fn guarantee_id(line: &str) -> Option<&str> {
+    Some(line.strip_prefix("- **")?.split_once("**")?.0)
+}
+
+/// Returns the catalogue from its first heading on, with the tests below each guarantee, or else all errors.
+fn list(catalogue: &str, marks: &[Mark]) -> Result<String, Vec<String>> {
     let mut errors = Vec::new();
-    for line in text.lines() {
-        if let Some(item) = line.strip_prefix("- **") {
-            listed.push((item.split("**").next().unwrap(), 0));
-        } else if let Some(reference) = line.strip_prefix("  - ") {
-            listed.last_mut().expect("a requirement before its tests").1 += 1;
-            if !exists(reference) {
-                errors.push(format!("{reference} is neither `file::test` nor a script of `make test`"));
+    let mut tests: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let lines: Vec<&str> = catalogue.lines().skip_while(|line| !line.starts_with("## ")).collect();
+    for id in lines.iter().copied().filter_map(guarantee_id) {
+        if tests.insert(id, BTreeSet::new()).is_some() {
+            errors.push(format!("{id} is listed twice"));
+        }
+    }
+    for Mark { position, ids, test } in marks {
+        if test.is_none() {
+            errors.push(format!("{position}: the mark is not on a test that runs"));
+        }
+        for id in ids {
+            match tests.get_mut(id.as_str()) {
+                Some(known) => known.extend(test.as_deref()),
+                None => errors.push(format!("{position}: unknown guarantee `{id}`")),
             }
         }
     }
-    errors.extend(listed.iter().filter(|(_, tests)| *tests == 0).map(|(id, _)| format!("{id} has no test")));
-    assert!(errors.is_empty(), "{PAGE}:\n{}", errors.join("\n"));
-    let ids: BTreeSet<String> = listed.iter().map(|(id, _)| (*id).to_owned()).collect();
-    assert_eq!(ids.len(), listed.len(), "a requirement is listed twice");
-    assert_eq!(ids, requirements());
+    errors.extend(tests.iter().filter(|(_, known)| known.is_empty()).map(|(id, _)| format!("{id} has no test")));
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+
+    let mut page = Vec::new();
+    for item in lines.chunk_by(|_, next| next.starts_with(' ')) {
+        page.extend(item.iter().map(|line| (*line).to_owned()));
+        if let Some(id) = guarantee_id(item[0]) {
+            page.extend(tests[id].iter().map(|test| format!("  - {test}")));
+        }
+    }
+    Ok(page.join("\n"))
 }
 
-/// Whether the source file contains a test with this name, or `tests/run.sh` runs this script.
-fn exists(reference: &str) -> bool {
-    let reference = reference.strip_prefix('`').and_then(|reference| reference.strip_suffix('`'));
-    let Some(reference) = reference else { return false };
-    if let Some(script) = reference.strip_suffix(".sh") {
-        let name = script.strip_prefix("tests/deploy/").unwrap_or(script);
-        let runner = std::fs::read_to_string(root().join("tests/run.sh")).unwrap();
-        return root().join(reference).is_file()
-            && runner.split([' ', ';', '\n']).any(|word| word == name || word == reference);
+#[test]
+fn every_guarantee_is_listed_with_its_tests() {
+    let root = root();
+    let read = |file: &Path| fs::read_to_string(root.join(file)).unwrap();
+    let runner = read(Path::new(RUNNER));
+    let found: Vec<Mark> = sources(&root)
+        .iter()
+        .flat_map(|path| marks(&path.strip_prefix(&root).unwrap().to_string_lossy(), &read(path), &runner))
+        .collect();
+    let expected = match list(&read(Path::new(CATALOGUE)), &found) {
+        Ok(guarantees) => format!("{INTRODUCTION}\n{guarantees}\n"),
+        Err(errors) => panic!("the marks do not match {CATALOGUE}:\n{}", errors.join("\n")),
+    };
+    if std::env::var_os(UPDATE).is_some() {
+        fs::write(root.join(PAGE), &expected).unwrap();
     }
-    let Some((file, test)) = reference.split_once("::") else { return false };
-    let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
-    let lines: Vec<&str> = source.lines().collect();
-    let Some(at) = lines.iter().position(|line| line.contains(&format!("fn {test}()"))) else { return false };
-    let attributes = lines[..at].iter().rev().take_while(|line| line.trim().starts_with("#["));
-    attributes.into_iter().any(|line| line.contains("test"))
+    assert!(
+        read(Path::new(PAGE)) == expected,
+        "{PAGE} is out of date; to write it again, run\n  {UPDATE}=1 cargo test -p pinfold-tests --test e2e promises"
+    );
+}
+
+#[test]
+fn a_mark_counts_only_on_a_test_that_runs() {
+    let runner = "# tests/old.sh\nfor name in systemd; do\n\"tests/compose.sh\"";
+    let counts = |file: &str, text: &str| marks(file, text, runner)[0].test.is_some();
+    assert!(counts("a.rs", "// guarantees: A1\n#[cfg(unix)]\n#[tokio::test]\nasync fn holds() {}"));
+    assert!(!counts("a.rs", "// guarantees: A1\n#[cfg(test)]\nfn helper() {}"));
+    assert!(!counts("a.rs", "// guarantees: A1\n#[test]\n#[ignore]\nfn holds() {}"));
+    assert!(counts("tests/chaos/a.rs", "// guarantees: A1\n#[test]\n#[ignore]\nfn holds() {}"));
+    assert!(!counts("a.rs", "// guarantees: A1"));
+    assert!(counts("tests/compose.sh", "# guarantees: A1"));
+    assert!(counts("tests/deploy/systemd.sh", "# guarantees: A1"));
+    assert!(!counts("tests/old.sh", "# guarantees: A1"));
+}
+
+#[test]
+fn repeated_unknown_and_untested_guarantees_are_reported() {
+    let catalogue = "## Pins\n- **A1** One.\n- **A1** Two.\n- **A2** Three.";
+    let text = "// guarantees: A1, B1\n#[test]\nfn holds() {}\n// guarantees: A2\nfn helper() {}";
+    let expected = [
+        "A1 is listed twice",
+        "a.rs:1: unknown guarantee `B1`",
+        "a.rs:4: the mark is not on a test that runs",
+        "A2 has no test",
+    ];
+    assert_eq!(list(catalogue, &marks("a.rs", text, "")).unwrap_err(), expected);
 }

@@ -91,11 +91,13 @@ async fn assert_a_folder_comes_back(cluster: &TestCluster) {
     assert_eq!(added.trim(), cid, "the archive is complete");
 }
 
+// guarantees: D10
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_comes_back_as_it_was_added_from_every_peer() {
     assert_a_folder_comes_back(&TestCluster::start(2).await).await;
 }
 
+// guarantees: D10
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_comes_back_from_kubo_nodes() {
     if are_met("a_folder_comes_back_from_kubo_nodes", &[Need::Kubo]) {
@@ -128,6 +130,7 @@ fn block_file(folder: &Path, data: &[u8]) -> Option<PathBuf> {
 
 /// The download fails in the middle of a file. When it is repeated, `ctl` must not download the saved part again. To
 /// prove this, the blocks of this part are removed from the peer.
+// guarantees: D11
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_download_continues_and_never_shows_an_incomplete_file() {
     let cluster = TestCluster::start(1).await;
@@ -172,6 +175,7 @@ fn node(unixfs: Vec<u8>, entries: &[(&str, Cid)]) -> Block {
     block(codec::DAG_PB, PbNode { links: links.collect(), data: Some(unixfs.into()) }.into_bytes())
 }
 
+// guarantees: D11
 #[tokio::test(flavor = "multi_thread")]
 async fn a_malicious_folder_cannot_write_outside_of_the_target() {
     let cluster = TestCluster::start(1).await;

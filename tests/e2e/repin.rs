@@ -84,6 +84,7 @@ pub(super) fn without_peers(pin: &types::Pin) -> types::Pin {
 /// Kills two of five peers at the same moment, including the leader, and then kills the new leaders too. All pins must
 /// regain their minimum number of replicas and keep their options. Pins that still have enough replicas must not be
 /// changed. When the killed peers return, surplus replicas must be removed.
+// guarantees: H1, H2, H3, H4, H6, H9.1, H9.2, H9.4, H9.5, H9.8
 #[tokio::test(flavor = "multi_thread")]
 async fn all_pins_regain_their_minimum_after_two_of_five_peers_are_killed() {
     const PINS: usize = 300;
@@ -168,6 +169,7 @@ fn is_id(bytes: &[u8], text: &str) -> bool {
 
 /// A peer disappears twice, each time for less than the grace period. This must neither move pins nor add entries to
 /// the Raft log.
+// guarantees: H9.7
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_returns_within_the_grace_period_moves_no_pin() {
     let cluster = start(3, settings("30s")).await;
@@ -200,6 +202,7 @@ async fn applied_index(cluster: &TestCluster, at: usize) -> u64 {
 
 /// With `disable_repinning`, the cluster reports a failed peer but does not move its pins. A pin still moves if a user
 /// pins its CID again.
+// guarantees: C3, H5, H7
 #[tokio::test(flavor = "multi_thread")]
 async fn with_repinning_disabled_a_pin_moves_only_when_it_is_pinned_again() {
     let mut keys = settings("1s");
@@ -228,6 +231,7 @@ async fn with_repinning_disabled_a_pin_moves_only_when_it_is_pinned_again() {
 
 /// Kills all peers, and starts all but one of them again. Only the missing peer may be considered failed, and only pins
 /// that now lack replicas may be changed.
+// guarantees: H9.10
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_restart_of_the_cluster_only_the_missing_peer_is_replaced() {
     const PINS: usize = 100;
@@ -269,6 +273,7 @@ async fn after_a_restart_of_the_cluster_only_the_missing_peer_is_replaced() {
 
 /// If a pin needs more peers than are available, the cluster must list it with the reason, and repair it when a peer
 /// returns. `pause` and maintenance must suspend re-pinning.
+// guarantees: H9.6
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_that_cannot_be_repaired_are_listed_until_a_peer_returns() {
     let cluster = start(3, settings("1s")).await;

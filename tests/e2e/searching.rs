@@ -42,6 +42,7 @@ async fn found(cluster: &TestCluster, at: usize, conditions: &str, count: usize)
     .await
 }
 
+// guarantees: N1, N3
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_are_found_by_every_condition_while_others_change() {
     let cluster = Arc::new(TestCluster::start(3).await);
@@ -222,6 +223,7 @@ async fn change(cluster: &TestCluster, at: usize, label: &str) {
     }
 }
 
+// guarantees: N2
 #[tokio::test(flavor = "multi_thread")]
 async fn events_arrive_without_a_gap_over_reconnects_restarts_and_a_new_leader() {
     let cluster = TestCluster::start(3).await;
@@ -282,6 +284,7 @@ async fn events_arrive_without_a_gap_over_reconnects_restarts_and_a_new_leader()
 }
 
 /// Schemathesis generates thousands of requests from the OpenAPI descriptions.
+// guarantees: N4
 #[tokio::test(flavor = "multi_thread")]
 async fn the_apis_give_no_answer_that_their_descriptions_lack() {
     if !needs::are_met("the_apis_give_no_answer_that_their_descriptions_lack", &[needs::Need::Schemathesis]) {

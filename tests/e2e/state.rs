@@ -21,6 +21,7 @@ fn lines(text: &str) -> Vec<&str> {
 
 /// Exports and backs up the state of a running peer, and restores the backup. The restored peer must find its content
 /// on the IPFS node, without fetching it again.
+// guarantees: I8, I10
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_peer_finds_its_content_on_the_ipfs_node() {
     let settings: Overrides = vec![("backup.interval", "0s".into())];
@@ -63,6 +64,7 @@ async fn a_restored_peer_finds_its_content_on_the_ipfs_node() {
 const UNKNOWN_PEER: &str = "12D3KooWARqgQvTqiZMKpKkMcx6zgBFbg23atYsE2BsV6GhP8JDX";
 
 /// If an imported pin is allocated to an unknown peer, it lacks replicas and must move to a peer of the new cluster.
+// guarantees: I11
 #[tokio::test(flavor = "multi_thread")]
 async fn imported_pins_of_unknown_peers_move_to_members() {
     let ipfs = ctl::local::cluster::Ipfs::Embedded { gateways: Vec::new() };

@@ -111,6 +111,7 @@ fn initialise(folder: &Path, ctl: &Path) {
 }
 
 /// As the upgrade guide recommends, the leader is upgraded last.
+// guarantees: E3
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     let Some(previous) = std::env::var_os(PREVIOUS).map(PathBuf::from) else {

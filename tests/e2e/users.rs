@@ -79,6 +79,7 @@ pub async fn start(peers: u16) -> TestCluster {
 }
 
 /// All changes of users and tokens must take effect on all peers without a restart.
+// guarantees: S3
 #[tokio::test(flavor = "multi_thread")]
 async fn users_and_tokens_apply_to_all_peers_until_they_are_revoked() {
     let cluster = start(3).await;
@@ -124,6 +125,7 @@ async fn a_health_check_needs_no_credentials_on_the_machine_of_the_peer() {
     assert!(output.status.success() && text.contains("ipfs-connector  ready"), "{text}");
 }
 
+// guarantees: S4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_stays_until_the_last_user_removes_it() {
     let cluster = start(2).await;
@@ -150,6 +152,7 @@ async fn a_pin_stays_until_the_last_user_removes_it() {
     assert_eq!(send(&cluster, 0, &format!("DELETE /pins/{cid}"), ANN).await.status, 200, "an administrator may");
 }
 
+// guarantees: S3
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_ends_when_its_user_is_removed() {
     let cluster = start(1).await;
@@ -166,6 +169,7 @@ async fn an_upload_ends_when_its_user_is_removed() {
     assert_eq!(send(&cluster, 0, "GET /allocations", ANN).await.status, 204, "nothing was pinned");
 }
 
+// guarantees: S6
 #[tokio::test(flavor = "multi_thread")]
 async fn the_audit_log_names_user_operation_object_and_result() {
     let cluster = start(1).await;

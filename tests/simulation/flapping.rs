@@ -10,6 +10,7 @@ const ITEMS: u64 = 1000;
 const MAX_MOVED_PER_THOUSAND: u64 = 1;
 
 /// Tests the default settings, and settings whose grace period is only slightly longer than the longest absence.
+// guarantees: H9.7
 #[test]
 fn a_peer_that_flaps_for_ten_minutes_keeps_its_pins_and_gets_no_new_ones() {
     let by_default =

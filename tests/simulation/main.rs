@@ -19,6 +19,7 @@ const HISTORIES: u64 = 10_000;
 /// During a history, no working peer may be considered failed, pins may move only if necessary, and no pin may lose
 /// replicas or options. When all failures have ended, the cluster must reach the state that the users have requested.
 /// See `world::checks` for details.
+// guarantees: H9.2, H9.3, H9.4, H9.7, H9.8, H9.11
 #[test]
 fn any_history_of_failures_is_repaired() {
     if let Some(seed) = number("PINFOLD_SIMULATION_SEED") {

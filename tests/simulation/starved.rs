@@ -72,6 +72,7 @@ struct Simulation {
     suspicions: u64,
 }
 
+// guarantees: H9.7
 #[test]
 fn observers_without_cpu_time_declare_no_peer_away() {
     let (mut pauses, mut suspicions) = (0, 0);

@@ -206,6 +206,7 @@ async fn expired_credentials_end_only_streams_without_an_end() {
     assert!(!directory.has_expired(login, end - 1) && directory.has_expired(login, end));
 }
 
+// guarantees: S7
 #[tokio::test]
 async fn wrong_passwords_slow_down_only_the_client_that_sends_them() {
     let (credentials, _) = credentials(&[("ann", "secret")], types::Accounts::default());

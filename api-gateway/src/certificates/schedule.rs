@@ -72,6 +72,7 @@ mod tests {
         assert_eq!(next_attempt(Some(&certificate(DAY, 7 * DAY)), None, 0, 0), 5 * DAY);
     }
 
+    // guarantees: K10
     #[test]
     fn failures_are_repeated_ever_more_rarely_and_within_the_limits_of_the_authority() {
         let after = |kind, failures| next_attempt(None, Some(&problem(kind)), failures, 0);

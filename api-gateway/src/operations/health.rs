@@ -244,6 +244,7 @@ mod tests {
     }
 
     /// If one service does not answer, the summary still contains the data of the other. Resolved alerts are left out.
+    // guarantees: H10
     #[test]
     fn a_summary_without_one_service_has_the_data_of_the_other() {
         let counts = ReplicationReply { pins: 9, lost: 2, ..ReplicationReply::default() };

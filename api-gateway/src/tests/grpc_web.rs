@@ -25,6 +25,7 @@ async fn preflight(gateway: &Gateway, origin: &str) -> Reply {
     request.header("Access-Control-Request-Headers", "content-type,x-grpc-web").send(&gateway.address).await.unwrap()
 }
 
+// guarantees: M4
 #[tokio::test]
 async fn only_web_pages_of_allowed_origins_can_call_methods() {
     let gateway = Gateway::start_with(&[("api.restapi.cors_allowed_origins", json!([ALLOWED]))]).await;

@@ -353,6 +353,7 @@ async fn a_failed_upload_has_an_error_trailer_or_an_error_status_if_it_is_not_st
     assert!(stream_error(&gateway.send_with_body(&request(""), &escape).await).contains("must not contain '..'"));
 }
 
+// guarantees: S2
 #[tokio::test]
 async fn with_credentials_only_health_checks_and_preflights_are_open() {
     let gateway = Gateway::start_with(&[("api.restapi.basic_auth_credentials", json!({"ann": "secret"}))]).await;
@@ -460,6 +461,7 @@ async fn a_web_page_from_another_host_cannot_change_pins() {
 }
 
 /// After the end of a stream, browsers reconnect and send the last ID. After an error response, they do not reconnect.
+// guarantees: N2
 #[tokio::test]
 async fn clients_that_follow_events_keep_their_position_while_there_is_no_index() {
     let gateway = Gateway::start().await;

@@ -114,6 +114,7 @@ async fn open(gateway: &Gateway, argument: &str) -> (http::Response<Body>, Shutd
 
 /// All clients share one connection to ipfs-connector. Data that a client does not read must not block this connection
 /// for the others.
+// guarantees: K6
 #[tokio::test]
 async fn clients_that_do_not_read_content_do_not_stop_others() {
     let gateway = Gateway::start().await;
@@ -129,6 +130,7 @@ async fn clients_that_do_not_read_content_do_not_stop_others() {
 }
 
 /// The 64 clients of this test use up the flow-control window of their connection to ipfs-connector.
+// guarantees: K6
 #[tokio::test]
 async fn clients_that_do_not_read_content_never_stop_requests_for_a_status() {
     let gateway = Gateway::start().await;
@@ -146,6 +148,7 @@ async fn clients_that_do_not_read_content_never_stop_requests_for_a_status() {
 }
 
 /// Blocks stay in memory until the client has read them, and all clients of the port share one memory limit.
+// guarantees: K6
 #[tokio::test]
 async fn clients_that_do_not_read_content_are_disconnected_to_free_memory() {
     let embedded = [("ipfs.backend", json!("embedded"))];
@@ -162,6 +165,7 @@ async fn clients_that_do_not_read_content_are_disconnected_to_free_memory() {
     assert!(read.status == 200 && read.text() == file.content, "{}", read.status);
 }
 
+// guarantees: S1
 #[tokio::test]
 async fn a_foreign_web_page_cannot_use_the_ipfs_proxy() {
     let own = "https://pins.example";
@@ -185,6 +189,7 @@ async fn read_to_close(socket: &mut TcpStream) -> String {
     String::from_utf8(read).unwrap()
 }
 
+// guarantees: C9
 #[tokio::test]
 async fn the_timeouts_of_the_ipfs_proxy_close_connections_of_slow_and_silent_clients() {
     let keys = ["read_timeout", "read_header_timeout", "idle_timeout"].map(|key| format!("api.ipfsproxy.{key}"));

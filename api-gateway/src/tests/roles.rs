@@ -76,6 +76,7 @@ fn callers() -> impl Iterator<Item = &'static str> {
     [STRANGER].into_iter().chain(ROLES.map(|(name, ..)| name))
 }
 
+// guarantees: S2
 #[tokio::test]
 async fn every_http_route_is_open_only_to_its_roles() {
     let gateway = start().await;
@@ -126,6 +127,7 @@ async fn every_http_api_refuses_requests_with_the_same_status_and_login_headers(
     }
 }
 
+// guarantees: S2
 #[tokio::test]
 async fn every_call_of_the_ipfs_proxy_is_open_only_to_its_roles() {
     let gateway = start().await;
@@ -179,6 +181,7 @@ async fn call(gateway: &Gateway, path: &str, name: &str, message: &[u8]) -> Opti
     reply.headers().get("grpc-status").map(|status| status.to_str().unwrap().to_owned())
 }
 
+// guarantees: S2
 #[tokio::test]
 async fn every_grpc_method_is_open_only_to_its_roles() {
     let gateway = start().await;

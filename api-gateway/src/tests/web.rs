@@ -26,6 +26,7 @@ async fn submit(gateway: &Gateway, path: &str, headers: &str, form: &str) -> Rep
     gateway.send_with_body(&line, form).await
 }
 
+// guarantees: O3
 #[tokio::test]
 async fn browsers_get_pages_and_other_clients_notice_nothing() {
     let gateway = Gateway::start().await;
@@ -50,6 +51,7 @@ async fn browsers_get_pages_and_other_clients_notice_nothing() {
     assert!(rebound.status == 403 && rebound.text().contains("evil.example"), "{}", rebound.text());
 }
 
+// guarantees: O2
 #[tokio::test]
 async fn only_forms_of_the_page_change_something() {
     let gateway = Gateway::start().await;
@@ -94,6 +96,7 @@ async fn only_removals_that_the_page_showed_are_approved_together() {
     assert_eq!((approved.status, header(&approved, "Location")), (303, "/ui/activity?done=approved"));
 }
 
+// guarantees: O2
 #[tokio::test]
 async fn a_login_allows_what_the_role_of_the_user_allows() {
     let gateway = Gateway::start().await;

@@ -131,6 +131,7 @@ pub fn environment_name(path: &str) -> String {
 mod tests {
     use super::*;
 
+    // guarantees: C15
     #[test]
     fn defaults_are_valid_json_and_names_are_unique() {
         let mut paths = std::collections::BTreeSet::new();

@@ -477,6 +477,7 @@ mod tests {
         assert!(found[0].why.contains("ctl peers invite"), "{found:?}");
     }
 
+    // guarantees: C15, J3
     #[test]
     fn the_environment_overrides_the_file_and_old_key_names_work() {
         let tree = load(
@@ -499,6 +500,7 @@ mod tests {
 
     /// Uses the settings that the documentation of IPFS Cluster recommends for production, some of them under older
     /// names.
+    // guarantees: C1, C10, J3
     #[test]
     fn production_settings_of_ipfs_cluster_are_accepted() {
         let text = r#"{

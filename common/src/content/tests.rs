@@ -207,6 +207,7 @@ async fn only_the_blocks_of_a_range_are_requested() {
     assert_eq!(source.requested().len(), 2, "an inner node and a leaf");
 }
 
+// guarantees: K6
 #[tokio::test]
 async fn only_a_few_blocks_are_read_ahead() {
     const CHUNK_BYTES: usize = 100_000;
@@ -432,6 +433,7 @@ async fn blocks_that_are_larger_than_announced_are_not_all_kept() {
 
 /// While a client is not reading, the links of a large directory stay in memory, so they must count towards the memory
 /// limit.
+// guarantees: K6
 #[tokio::test]
 async fn links_count_as_memory_of_the_reader() {
     const LINKS: usize = 10_000;

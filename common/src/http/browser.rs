@@ -207,6 +207,7 @@ mod tests {
     }
 
     /// Prevents DNS rebinding, in which an attacker's domain resolves to this machine.
+    // guarantees: S1
     #[test]
     fn unknown_host_names_are_refused() {
         let policy = policy(&[]);

@@ -311,6 +311,7 @@ mod tests {
         }
     }
 
+    // guarantees: S9
     #[test]
     fn a_client_has_no_more_running_requests_than_connections() {
         let connections = Connections::new(LIMITS);

@@ -165,6 +165,7 @@ fn channels(secret: &ClusterSecret, identity: &Identity) -> Channels {
 
 /// Processes with incompatible wire versions refuse each other, even if they belong to the same peer. The error names both
 /// versions.
+// guarantees: A3, A5
 #[tokio::test]
 async fn services_with_different_wire_versions_refuse_each_other() {
     let secret = ClusterSecret::generate();
@@ -195,6 +196,7 @@ async fn services_with_different_wire_versions_refuse_each_other() {
 
 /// Checks members with Ed25519 and RSA keys, unknown peers and removed peers. Some services accept only callers of the
 /// same peer, and must refuse other members.
+// guarantees: F19
 #[tokio::test]
 async fn members_are_admitted_and_removed_and_unknown_peers_get_different_errors() {
     let secret = ClusterSecret::generate();

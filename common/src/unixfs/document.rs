@@ -125,6 +125,7 @@ impl<'de> Visitor<'de> for SizeVisitor {
 mod tests {
     use super::*;
 
+    // guarantees: S11
     #[test]
     fn documents_that_would_fill_the_memory_are_refused() {
         // The smallest values and the smallest maps, each in a block of 2 MiB.

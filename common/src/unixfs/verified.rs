@@ -121,6 +121,7 @@ mod tests {
     use crate::unixfs::codec;
 
     /// Truncated digests are accepted down to the minimum length. Short digests and unknown hash functions are refused.
+    // guarantees: K3
     #[test]
     fn every_supported_hash_is_checked() {
         let data = Bytes::from_static(b"block");

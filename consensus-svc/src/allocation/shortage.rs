@@ -83,6 +83,7 @@ mod tests {
         assert_eq!(error(&too_few, &peers).message, format!("{original} Not available: b (disk full); a (away)."));
     }
 
+    // guarantees: D6
     #[test]
     fn full_disks_are_reported_with_their_own_error_code() {
         let too_few = TooFew { needed: 2, wanted: 3, candidates: 0, full: 3, ..TooFew::default() };

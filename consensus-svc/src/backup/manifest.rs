@@ -150,6 +150,7 @@ mod tests {
         }
     }
 
+    // guarantees: I12
     #[test]
     fn damaged_truncated_and_newer_backups_are_refused() {
         let folder = tempfile::tempdir().unwrap();

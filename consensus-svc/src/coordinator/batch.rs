@@ -135,6 +135,7 @@ mod tests {
         open
     }
 
+    // guarantees: C5
     #[tokio::test(start_paused = true)]
     async fn a_refused_commit_is_retried_as_often_as_configured() {
         let pause = Duration::from_millis(200);

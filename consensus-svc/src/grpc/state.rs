@@ -154,6 +154,7 @@ async fn send(replies: &Replies, reply: ExportReply) -> Result<(), Error> {
 mod tests {
     use super::*;
 
+    // guarantees: S12
     #[tokio::test(start_paused = true)]
     async fn an_export_ends_if_its_reader_accepts_no_data() {
         let (replies, mut reader) = mpsc::channel(QUEUE);

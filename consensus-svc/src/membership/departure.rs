@@ -303,6 +303,7 @@ mod tests {
 
     /// A refused removal is retried as long as other members remain. Invalid requests and the removal of the last
     /// member are not retried.
+    // guarantees: F20, F22
     #[test]
     fn only_a_removal_that_can_still_succeed_is_retried() {
         let row = |node_id, removing| (node_id, types::Peer { node_id, removing, ..types::Peer::default() });

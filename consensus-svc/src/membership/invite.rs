@@ -103,6 +103,7 @@ mod tests {
 
     use super::*;
 
+    // guarantees: S15
     #[tokio::test(start_paused = true)]
     async fn closed_silent_and_foreign_ports_cannot_be_told_apart() {
         let peer = Identity::generate().peer_id;

@@ -253,6 +253,7 @@ pub(super) mod tests {
 
     /// The next change depends only on the peerset and the configuration, so any leader can continue. Unreachable peers
     /// never become voters.
+    // guarantees: F4, F11
     #[test]
     fn the_next_raft_configuration_follows_from_the_peerset() {
         let healthy = State::Healthy;

@@ -268,6 +268,7 @@ fn a_draining_peer_that_was_away_is_still_draining() {
 
 /// A peer cannot be removed if all other members are being removed. Ending the draining of a peer cancels its removal.
 /// The addresses of a removed peer are deleted.
+// guarantees: F22, F23
 #[test]
 fn one_member_that_is_not_being_removed_always_remains() {
     let mut view = founded(3);
@@ -302,6 +303,7 @@ fn an_unknown_command_halts_the_peer() {
 
 /// All peers must come to the same result, whatever their release. Once a version is required, peers with an older one
 /// cannot join.
+// guarantees: E6
 #[test]
 fn a_version_is_required_only_if_all_members_have_it() {
     let join = |number: u8, node_id: u64, wire_version: &str| {

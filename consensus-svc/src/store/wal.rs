@@ -129,6 +129,7 @@ mod tests {
 
     /// Damage before the last transaction is detected, whichever bit is flipped. Damage in the last transaction is
     /// accepted, because a power failure may have interrupted it.
+    // guarantees: I12
     #[tokio::test]
     async fn damage_before_the_last_transaction_of_a_wal_is_detected() {
         let folder = tempfile::tempdir().unwrap();

@@ -76,6 +76,7 @@ async fn users_and_tokens_survive_whatever_replaces_the_state() {
 
 /// An operator who has forgotten all passwords sets a new one while a peer is stopped. When the peer starts again, the
 /// new password applies to the whole cluster. Everything else stays.
+// guarantees: S5
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_out_operator_resets_an_administrator() {
     let (_cluster, mut peers) = Cluster::started(3).await;

@@ -15,6 +15,7 @@ use crate::{Running, export, files, list, ok, pin_some};
 /// A backup that is created during writes contains the pinset as of one log entry. It contains secrets only if they
 /// were requested. Restoring it creates a new cluster with exactly these pins. A damaged backup is rejected and changes
 /// nothing.
+// guarantees: I9, I10
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_backup_has_exactly_the_pins_of_one_log_entry() {
     use pinfold_proto::consensus::{CreateBackupCall, ListBackupsCall};
@@ -96,6 +97,7 @@ async fn a_restored_backup_has_exactly_the_pins_of_one_log_entry() {
 }
 
 /// Only scheduled backups are deleted when they are old. Backups that a user has requested are kept.
+// guarantees: I10
 #[tokio::test(flavor = "multi_thread")]
 async fn only_old_scheduled_backups_are_deleted() {
     use pinfold_proto::consensus::{CreateBackupCall, ListBackupsCall};
@@ -166,6 +168,7 @@ async fn the_state_is_not_copied_while_the_disk_is_nearly_full() {
 }
 
 /// Without a limit, clients could fill the disk with backups.
+// guarantees: S12
 #[tokio::test(flavor = "multi_thread")]
 async fn people_can_request_at_most_as_many_backups_as_are_kept() {
     use pinfold_proto::consensus::{CreateBackupCall, ListBackupsCall};
@@ -194,6 +197,7 @@ async fn people_can_request_at_most_as_many_backups_as_are_kept() {
 }
 
 /// An export that is created during writes contains the pinset as of one log entry.
+// guarantees: I10
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_during_writes_has_exactly_the_pins_of_one_log_entry() {
     use pinfold_proto::consensus::ExportCall;
@@ -220,6 +224,7 @@ async fn an_export_during_writes_has_exactly_the_pins_of_one_log_entry() {
 }
 
 /// After a clean stop, the whole state is in `state.db`, so an export needs no other file.
+// guarantees: I4
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_clean_stop_state_db_alone_has_all_pins() {
     let cluster = Cluster::new();
@@ -238,6 +243,7 @@ async fn after_a_clean_stop_state_db_alone_has_all_pins() {
 }
 
 /// Data of a later release is refused and left unchanged. The error names the newest backup that this release can read.
+// guarantees: E8
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_downgrade_names_the_backup_that_makes_it_possible() {
     use pinfold_proto::consensus::CreateBackupCall;

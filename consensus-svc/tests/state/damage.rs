@@ -15,6 +15,7 @@ use crate::harness::{Cluster, cid, request, until};
 use crate::{Running, copy_folder, export, list, pin_some};
 
 /// Whichever bit is flipped, the peer either still has all its pins, or refuses to start and names the damaged file.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_is_detected_or_harmless() {
     let cluster = Cluster::new();
@@ -134,6 +135,7 @@ impl Drop for SmallDisk {
 
 /// If the disk is full, the process stops with exit code 74 and says why. When there is space again, all acknowledged
 /// pins are still there. An import for which there is not enough space changes nothing.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_stops_the_peer_and_loses_no_acknowledged_pin() {
     let cluster = Cluster::new();
@@ -206,6 +208,7 @@ async fn until_purged(raft: &Path, index: u64) {
 
 /// A damaged state is rebuilt from the log alone, or from a backup and the log entries after it. No acknowledged pin is
 /// lost, and the damaged files are kept. If the log does not have all of these entries, the peer refuses to start.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_state_is_rebuilt_from_a_backup_or_the_log() {
     use pinfold_proto::consensus::CreateBackupCall;

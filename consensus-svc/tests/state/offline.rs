@@ -16,6 +16,7 @@ use crate::{IPFS_CLUSTER_EXPORT, Running, copy_folder, export, files, list, ok, 
 
 /// An export after `kill -9` contains exactly the acknowledged pins, in the format of IPFS Cluster, and changes nothing
 /// on disk. While a peer is running, the commands fail and say why.
+// guarantees: I5, I7
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_after_kill_9_has_exactly_the_acknowledged_pins() {
     let cluster = Cluster::new();
@@ -61,6 +62,7 @@ async fn an_export_after_kill_9_has_exactly_the_acknowledged_pins() {
 
 /// An import asks for confirmation and replaces the pinset. The old state is kept as `raft.old.0` and can be restored
 /// by renaming it. An export of IPFS Cluster is imported without loss, and exporting it again gives the same lines.
+// guarantees: I6, I9
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_of_ipfs_cluster_is_imported_without_loss() {
     let cluster = Cluster::new();
@@ -116,6 +118,7 @@ async fn an_export_of_ipfs_cluster_is_imported_without_loss() {
 
 /// If a line of the file is invalid, the error contains its number. In this case, and if the file cannot be read,
 /// nothing is changed.
+// guarantees: I6
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_with_an_invalid_line_changes_nothing() {
     let cluster = Cluster::new();
@@ -150,6 +153,7 @@ async fn an_import_with_an_invalid_line_changes_nothing() {
 
 /// After `state clean`, the peer can create or join a cluster. Each old state is kept, and the newest one is
 /// `raft.old.0`.
+// guarantees: F18, I2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cleaned_peer_can_join_again_and_its_old_state_is_kept() {
     let (_cluster, mut peers) = Cluster::started(3).await;
@@ -183,6 +187,7 @@ async fn a_cleaned_peer_can_join_again_and_its_old_state_is_kept() {
 
 /// If two of three peers are lost, one command turns the remaining peer into a new cluster with all acknowledged pins.
 /// If the lost peers come back, they are rejected until `state clean` allows them to join the new cluster.
+// guarantees: I8, I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_survivor_recovers_all_acknowledged_pins() {
     let (cluster, mut peers) = Cluster::started(3).await;
@@ -250,6 +255,7 @@ fn join_as_member(peer: &Peer, cluster_id: &[u8]) -> pinfold_proto::consensus::J
 
 /// IPFS Cluster can import an export of Pinfold without loss. If IPFS Cluster is not installed, the test prints a
 /// message and does nothing.
+// guarantees: I9
 #[tokio::test(flavor = "multi_thread")]
 async fn ipfs_cluster_imports_an_export_without_loss() {
     let theirs = |folder: &Path, arguments: &[&str]| {
@@ -288,6 +294,7 @@ async fn ipfs_cluster_imports_an_export_without_loss() {
 
 /// A peer refuses to start with an older copy of `raft/`, because it might vote twice in the same term. The error
 /// explains how to join again. The newest `raft/` still works after it was moved away and back.
+// guarantees: I1, I2
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_of_the_state_folder_is_refused() {
     let cluster = Cluster::new();
@@ -333,6 +340,7 @@ async fn an_older_copy_of_the_state_folder_is_refused() {
 }
 
 /// The owners and the objects of pins are still there after an import, and after a recovery.
+// guarantees: L4
 #[tokio::test(flavor = "multi_thread")]
 async fn pin_objects_survive_whatever_replaces_the_state() {
     let cluster = Cluster::new();
@@ -375,6 +383,7 @@ async fn pin_objects_survive_whatever_replaces_the_state() {
 
 /// If a state folder has format 1, the first start copies it to `raft.old.0` and migrates it. This also works if the
 /// process that wrote the folder was killed. An export reads the folder without changing it.
+// guarantees: E1, E3
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_folder_of_format_1_is_backed_up_and_migrated_once() {
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/testdata/format1");

@@ -425,6 +425,7 @@ mod tests {
         }
     }
 
+    // guarantees: K4
     #[test]
     fn a_gateway_with_subdomains_gives_each_root_its_own_origin() {
         let to = redirect("localhost:8080", &format!("/ipfs/{V0}/a%252C+b?x=1"));

@@ -191,6 +191,7 @@ mod tests {
         assert_eq!(to, redirect("https://example.net/?code=x&a=2&b", 308));
     }
 
+    // guarantees: S11
     #[test]
     fn a_rule_cannot_multiply_the_length_of_a_path() {
         let file = format!("/* /{} 200", ":splat/".repeat(9000));

@@ -156,6 +156,7 @@ async fn a_file_is_sent_whole_in_part_or_not_again() {
     assert_eq!(fixture.send("POST", &url, &[]).await.status, StatusCode::METHOD_NOT_ALLOWED);
 }
 
+// guarantees: K4
 #[tokio::test]
 async fn a_directory_is_a_website_or_a_list() {
     let fixture = Fixture::new().await;
@@ -204,6 +205,7 @@ async fn a_directory_page_has_a_limited_size() {
     assert!(page.text().contains("The first 4 entries"), "{} bytes", page.body.len());
 }
 
+// guarantees: K6
 #[tokio::test]
 async fn clients_that_do_not_read_make_room_for_others() {
     let mut fixture = Fixture::new().await;
@@ -269,6 +271,7 @@ async fn a_tar_archive_contains_the_whole_tree() {
     assert_eq!(found, expected);
 }
 
+// guarantees: K5
 #[tokio::test]
 async fn missing_and_blocked_content_has_its_own_status() {
     let missing = "bafkreifzjut3te7nhyekklss27nh3k72ysco7y32koao5eei66wof36n5e";
@@ -433,6 +436,7 @@ async fn other_nodes_learn_where_content_is() {
 
 /// The gateway of another cluster is the embedded node's only delegated router, and names itself as a provider. Its
 /// address is private, so the node uses it only if the configuration allows private addresses.
+// guarantees: K9
 #[tokio::test]
 async fn an_embedded_node_fetches_from_the_gateway_of_another_cluster() {
     let fixture = Fixture::new().await;

@@ -140,6 +140,7 @@ mod tests {
     }
 
     /// All values are the same as in IPFS Cluster, except that the metric `numpin` has no weight there.
+    // guarantees: G2
     #[test]
     fn values_and_weights_match_those_of_ipfs_cluster() {
         let free = free_space(stat(30, 100));
@@ -155,6 +156,7 @@ mod tests {
         assert_eq!((pins.name.as_str(), pins.value.as_str(), pins.weight), ("numpin", "12", -12));
     }
 
+    // guarantees: D6
     #[test]
     fn storage_max_the_file_system_and_the_watermark_limit_the_free_space() {
         assert_eq!(free_space(beside(stat(30, 100), 50, 100)).weight, 50);

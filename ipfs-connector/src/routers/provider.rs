@@ -56,6 +56,7 @@ mod tests {
     }
 
     /// In URLs, IP addresses have other notations too, such as a single decimal number.
+    // guarantees: K9
     #[test]
     fn private_addresses_are_recognised_in_every_notation() {
         for (address, expected) in [

@@ -350,6 +350,7 @@ async fn writing_a_row_needs_no_temporary_table() {
     assert!(steps.iter().all(|step| step.get::<&str, _>("opcode") != "OpenEphemeral"));
 }
 
+// guarantees: E8
 #[tokio::test]
 async fn a_database_of_a_later_version_is_refused_with_the_way_back() {
     use sqlx::Connection as _;

@@ -34,6 +34,7 @@ async fn put(connector: &Connector, number: u32) -> bool {
 
 /// A warning appears if Kubo was last started with automatic garbage collection. If Kubo's options cannot be read,
 /// there is no warning.
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn an_automatic_gc_of_the_node_causes_a_warning() {
     let (peer, sim) = (TestPeer::new().await, KuboSim::start().await);
@@ -92,6 +93,7 @@ async fn a_requested_gc_waits_for_a_running_upload() {
 }
 
 /// Blocks that arrive during a garbage collection may be removed. An upload is then safe only when it is pinned.
+// guarantees: D3
 #[tokio::test]
 async fn an_upload_during_a_long_gc_is_reported_as_unprotected() {
     let sim = KuboSim::start().await;
@@ -123,6 +125,7 @@ async fn a_pin_that_waits_for_a_gc_does_not_fail_because_of_its_content() {
 }
 
 /// Like `an_automatic_gc_of_the_node_causes_a_warning`, but with a real Kubo.
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn an_automatic_gc_of_a_real_kubo_causes_a_warning() {
     if !daemon::is_here("an_automatic_gc_of_a_real_kubo_causes_a_warning") {

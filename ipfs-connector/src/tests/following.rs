@@ -37,6 +37,7 @@ impl Follower {
     }
 }
 
+// guarantees: N2
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_learn_the_last_status_of_each_pin_also_after_a_reconnect() {
     use TrackerStatus::{Pinned, Unpinned};

@@ -39,6 +39,7 @@ pub(super) async fn start() -> (TestPeer, KuboSim, Connector) {
 }
 
 /// While Kubo is down, pins stay queued and their status gives the reason. When Kubo is back, they are pinned.
+// guarantees: D9
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_stay_queued_while_kubo_is_down_and_are_pinned_afterwards() {
     let (peer, sim, connector) = start().await;
@@ -89,6 +90,7 @@ async fn a_kubo_that_hangs_or_returns_garbage_counts_as_down() {
 }
 
 /// A pin fails when no block has arrived for `pin_timeout`. Its status says how many blocks arrived before.
+// guarantees: C14
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pin_timeout_counts_from_the_last_block() {
     let (peer, sim, connector) = start().await;
@@ -132,6 +134,7 @@ async fn an_interrupted_response_is_neither_success_nor_failure() {
 }
 
 /// If Kubo loses all pins, operators are warned, and the lost CIDs are pinned again.
+// guarantees: D2, D9
 #[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_node_gets_all_its_pins_again() {
     let (peer, sim, connector) = start().await;
@@ -247,6 +250,7 @@ async fn an_empty_or_hanging_pin_list_changes_nothing() {
     assert_eq!(sim.journal("pin/rm"), [""; 0]);
 }
 
+// guarantees: C12
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_of_running_pins_never_exceeds_concurrent_pins() {
     let (peer, sim, connector) = start().await;
@@ -259,6 +263,7 @@ async fn the_number_of_running_pins_never_exceeds_concurrent_pins() {
 
 /// A pin fails if a garbage collection has already removed its blocks. A pin that arrives while a collection is running
 /// waits for the collection, and then succeeds.
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_fails_if_a_gc_has_removed_its_blocks() {
     let (peer, sim, connector) = start().await;
@@ -344,6 +349,7 @@ async fn ipns_names_resolve_to_cids() {
     connector.stop().await;
 }
 
+// guarantees: D1
 #[tokio::test(flavor = "multi_thread")]
 async fn a_swarm_connection_needs_only_one_reachable_address() {
     let sim = KuboSim::start().await;

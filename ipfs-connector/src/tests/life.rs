@@ -180,6 +180,7 @@ async fn metrics_are_published_again_when_the_monitor_has_lost_them() {
     connector.stop().await;
 }
 
+// guarantees: C13, G4
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_are_published_every_half_ttl() {
     let (mut peer, node) = (TestPeer::new().await, TestNode::new());

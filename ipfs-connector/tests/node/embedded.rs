@@ -175,6 +175,7 @@ async fn gc_takes_no_blocks_from_a_running_pin() {
 }
 
 /// Garbage collection runs repeatedly during parallel uploads. No upload loses blocks, and unpinned DAGs are removed.
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parallel_uploads_lose_no_blocks_to_repeated_gc() {
     const ADDERS: usize = 3;
@@ -220,6 +221,7 @@ async fn parallel_uploads_lose_no_blocks_to_repeated_gc() {
 
 /// An upload does not write blocks that are already on disk. These blocks must stay if their pin is removed before the
 /// upload is pinned.
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gc_keeps_the_old_blocks_that_an_upload_needs() {
     let folder = tempfile::tempdir().unwrap();
@@ -407,6 +409,7 @@ fn make_unreadable(file: &Path) {
     std::os::unix::fs::symlink("/proc/self/mem", file).unwrap();
 }
 
+// guarantees: K3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_block_that_the_disk_cannot_read_comes_from_another_peer_and_is_replaced() {
     let pair = pair().await;
@@ -425,6 +428,7 @@ async fn a_block_that_the_disk_cannot_read_comes_from_another_peer_and_is_replac
 }
 
 /// A temporary problem of the disk does not destroy the only copy of a block.
+// guarantees: K3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_block_that_can_be_read_again_needs_no_other_copy() {
     let folder = tempfile::tempdir().unwrap();
@@ -447,6 +451,7 @@ async fn a_block_that_can_be_read_again_needs_no_other_copy() {
 
 /// If more than 100 blocks are damaged, the disk may be failing. The blocks are then replaced slowly, but pins do not
 /// wait for that.
+// guarantees: K3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pin_replaces_the_damaged_blocks_that_it_needs_on_a_failing_disk() {
     let pair = pair().await;
@@ -503,6 +508,7 @@ async fn ten_thousand_blocks_are_pinned_and_collected() {
 }
 
 /// Nearly 300,000 links wait at the same time. The files are in their CIDs, so that the test need not write them.
+// guarantees: P8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wide_folder_is_pinned_and_kept() {
     let file = |number: u32| {

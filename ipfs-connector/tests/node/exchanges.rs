@@ -292,6 +292,7 @@ async fn a_pin_waits_for_a_provider_or_gateway_that_limits_its_rate() {
 
 /// Of the providers, one has no gateway, one accepts connections but never answers, one has only the root, one sends
 /// wrong data, one always fails, and one has all blocks. The configured gateway is not needed.
+// guarantees: K8
 #[tokio::test]
 async fn a_pin_fetches_from_the_providers_that_speak_http() {
     let blocks = tree(3, 30);
@@ -316,6 +317,7 @@ async fn a_pin_fetches_from_the_providers_that_speak_http() {
     drop(silent);
 }
 
+// guarantees: K8
 #[tokio::test]
 async fn a_failed_look_up_says_what_was_asked_and_gateways_come_last() {
     let block = leaf(1000);

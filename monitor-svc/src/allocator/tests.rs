@@ -156,6 +156,7 @@ fn replication_factors_are_both_minus_one_or_an_ordered_range() {
 }
 
 /// Each region gets one copy, on its peer with the most free space. Regions with more free space come first.
+// guarantees: C14
 #[test]
 fn each_region_gets_one_copy_before_any_gets_a_second() {
     let mut c = cluster(&["tag:region", "freespace"], 6)
@@ -200,6 +201,7 @@ fn equal_peers_are_ordered_by_a_hash() {
     assert!(firsts.values().all(|count| (80..=160).contains(count)), "{firsts:?}");
 }
 
+// guarantees: H3, H7
 #[test]
 fn missing_copies_are_added_and_surplus_ones_removed() {
     let fresh = || cluster(&["freespace"], 6).weigh("freespace", &[6 * TB, 5 * TB, 4 * TB, 3 * TB, 2 * TB, TB]);
@@ -221,6 +223,7 @@ fn missing_copies_are_added_and_surplus_ones_removed() {
 
 /// A pin with a minimum of two copies and a maximum of three has three holders. If one holder fails, nothing changes.
 /// If two fail, both are replaced.
+// guarantees: H2
 #[test]
 fn lost_holders_are_replaced_only_below_the_minimum() {
     let fresh = || cluster(&["freespace"], 6).weigh("freespace", &[TB; 6]).availability(0, Availability::Away);
@@ -243,6 +246,7 @@ fn lost_holders_are_replaced_only_below_the_minimum() {
     assert_eq!(c.letters(if_below_min(c.item(1, 1, "Z"))).len(), 1);
 }
 
+// guarantees: D6
 #[test]
 fn full_and_suspect_peers_keep_their_pins_and_get_no_new_ones() {
     let fresh = || {

@@ -52,6 +52,7 @@ fn a_member_is_suspect_only_when_pings_and_raft_are_both_silent() {
     assert_eq!(fixture.verdict().suspect_for, Duration::ZERO);
 }
 
+// guarantees: G7
 #[test]
 fn a_member_that_never_sent_anything_becomes_suspect() {
     let mut fixture = fixture();

@@ -239,6 +239,7 @@ fn a_burst_spreads_evenly_while_metrics_arrive() {
 }
 
 /// A peer with a failed IPFS node is chosen last, and a suspect peer is never chosen. Both raise an alert.
+// guarantees: G6
 #[test]
 fn a_peer_whose_node_is_down_is_chosen_last_and_a_suspect_one_never() {
     let mut fixture = fixture(4);
@@ -282,6 +283,7 @@ fn a_peer_whose_node_is_down_is_chosen_last_and_a_suspect_one_never() {
 
 /// A missing ping raises one alert, which is resolved when the member sends pings again or leaves the cluster. The
 /// alert also fires on a monitor that has never received a ping from the member.
+// guarantees: G1, G6
 #[test]
 fn an_expired_ping_raises_one_alert_until_the_member_returns() {
     let mut fixture = fixture(3);
@@ -371,6 +373,7 @@ fn imported_alerts_that_no_check_resolves_do_not_fire() {
     assert!(fixture.firing().is_empty(), "{:?}", fixture.firing());
 }
 
+// guarantees: G5
 #[test]
 fn an_expired_metric_raises_an_alert_only_while_its_peer_is_alive() {
     let mut fixture = fixture(2);
@@ -458,6 +461,7 @@ fn invalid_metrics_raise_an_alert() {
 
 /// A full peer raises an alert. It keeps its pins and gets no new ones. If too few peers are available, the error says
 /// that the disk of this peer is full.
+// guarantees: D6
 #[test]
 fn a_full_peer_raises_an_alert_and_gets_no_new_pins() {
     let mut fixture = fixture(3);
@@ -482,6 +486,7 @@ fn a_full_peer_raises_an_alert_and_gets_no_new_pins() {
 
 /// The downtime of an IPFS node grows only while its peer reports that the node is down. It stops growing when no more
 /// reports arrive, and is reset when the peer reports that the node is up.
+// guarantees: G6
 #[test]
 fn the_down_time_of_a_node_is_what_its_peer_reported_without_interruption() {
     let mut fixture = fixture(2);
@@ -501,6 +506,7 @@ fn the_down_time_of_a_node_is_what_its_peer_reported_without_interruption() {
 
 /// Even if the wall clocks of this peer and of other peers jump by an hour, there is no alert, and no member is
 /// suspected of having failed.
+// guarantees: G6
 #[test]
 fn wall_clocks_that_jump_raise_no_alert_and_make_nobody_suspect() {
     let mut fixture = fixture(3);
@@ -581,6 +587,7 @@ fn a_flapping_peer_raises_an_alert_and_is_chosen_last() {
 }
 
 /// A restarted monitor imports alerts from another monitor, and resolves those whose problem is over.
+// guarantees: G6
 #[test]
 fn a_restarted_monitor_imports_alerts_and_resolves_those_that_are_over() {
     let mut running = fixture(3);
@@ -606,6 +613,7 @@ fn a_restarted_monitor_imports_alerts_and_resolves_those_that_are_over() {
 }
 
 /// An alert fires at the first check after the last ping has expired. The TTL of a ping is twice the ping interval.
+// guarantees: C2, G3
 #[test]
 fn longer_ping_and_check_intervals_delay_detection() {
     for (interval, check) in [(1_u64, 1_u64), (15, 15), (180, 240)] {

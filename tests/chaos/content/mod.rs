@@ -23,11 +23,13 @@ async fn check_histories(name: &'static str, ipfs: impl Fn() -> Ipfs) {
     report.finish();
 }
 
+// guarantees: D3, P6, P7, P9
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_content_survives_on_embedded_nodes() {
     check_histories("content on embedded nodes", || Ipfs::Embedded { gateways: Vec::new() }).await;
 }
 
+// guarantees: D3, P6, P7, P9
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_content_survives_on_kubo() {
     if are_met("acknowledged_content_survives_on_kubo", &[Need::Kubo]) {

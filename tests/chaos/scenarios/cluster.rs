@@ -120,6 +120,7 @@ const ROUNDS: u64 = 5;
 
 /// Injects one fault in each trial. A majority must stay available, a minority must refuse requests, and no
 /// acknowledged write may be lost.
+// guarantees: F1, F2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_fault_neither_stops_the_majority_nor_loses_a_write() {
     let has_namespaces = needs::missing(&NAMESPACES).is_none();

@@ -132,6 +132,7 @@ impl Template {
 }
 
 /// After the command was killed, the peer has either the old or the new state, and the command can be repeated.
+// guarantees: I6, I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_restore_or_import_leaves_the_old_or_the_new_state() {
     if !needs::are_met("a_killed_restore_or_import_leaves_the_old_or_the_new_state", &[Need::Strace]) {

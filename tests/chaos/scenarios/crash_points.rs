@@ -145,6 +145,7 @@ fn delete_folder(folder: &Path) {
 }
 
 /// A crash neither loses nor duplicates an acknowledged pin, and consensus-svc works after the restart.
+// guarantees: I4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_killed_at_any_write_loses_no_acknowledged_pin() {
     if !needs::are_met("a_peer_killed_at_any_write_loses_no_acknowledged_pin", &[Need::Strace]) {

@@ -187,6 +187,7 @@ fn flip(random: &mut StdRng, mut bytes: Vec<u8>, what: &mut String) -> Vec<u8> {
 }
 
 /// A peer either detects a flipped bit or works correctly despite the bit. A damaged backup is never restored.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn flipped_bits_are_detected_or_harmless() {
     let mut report = Report::new("flipped bits, one peer");
@@ -264,6 +265,7 @@ fn cuts(file: &str, bytes: &[u8]) -> Vec<usize> {
 }
 
 /// A peer either detects that a file was truncated, or restores the missing data from its other files.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn truncated_files_are_detected_or_repaired() {
     let mut report = Report::new("truncated files, one peer");
@@ -323,6 +325,7 @@ fn damage_page(random: &mut StdRng, kind: Page, mut bytes: Vec<u8>, file: &str, 
 
 /// A peer detects a damaged page when it starts or when it reads the page, or restores the page from its other files.
 /// It never uses the damaged content.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn torn_and_misdirected_pages_are_detected_or_repaired() {
     let mut report = Report::new("torn and misdirected pages, one peer");
@@ -364,6 +367,7 @@ fn last_transaction(wal: &[u8]) -> (usize, usize) {
 
 /// After a crash, the last transaction in the WAL may be incomplete. The peer has not acknowledged such a transaction,
 /// and must ignore it at the next start.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_last_transaction_is_ignored() {
     if !needs::are_met("an_incomplete_last_transaction_is_ignored", &[Need::Strace]) {

@@ -34,6 +34,7 @@ const FAILURES: [(&str, &str); 6] = [
 
 /// After a disk error, the content of the file is unknown. The process must therefore neither continue nor repeat the
 /// write.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_disk_error_ends_the_process() {
     if !needs::are_met("the_first_disk_error_ends_the_process", &[Need::Strace]) {
@@ -97,6 +98,7 @@ async fn expect_disk_error_exit(
 
 /// When the WAL reaches its maximum size, a checkpoint moves its content to the database. A disk error during the
 /// checkpoint must end the process, even though no client waits for the checkpoint.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_error_during_a_checkpoint_ends_the_process() {
     if !needs::are_met("a_disk_error_during_a_checkpoint_ends_the_process", &[Need::Strace]) {

@@ -22,6 +22,7 @@ const MAX_REQUESTS: usize = 2_000;
 
 /// The kernel makes a file system read-only after an error. The process must exit at its next write, and must not start
 /// again until the disk is writable.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_only_disk_ends_the_process_until_it_is_writable_again() {
     if !needs::are_met("a_read_only_disk_ends_the_process_until_it_is_writable_again", &DISK) {
@@ -53,6 +54,7 @@ async fn a_read_only_disk_ends_the_process_until_it_is_writable_again() {
 }
 
 /// If the disk has no free inodes, a running peer may continue, but a stopped peer must refuse to start.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_does_not_start_without_free_inodes() {
     if !needs::are_met("a_peer_does_not_start_without_free_inodes", &DISK) {
@@ -134,6 +136,7 @@ async fn a_full_disk_with_small_blocks_ends_the_peer_as_documented() {
 
 /// A failed read must end the process with exit code 74, or with 78 if SQLite reports damaged data. No client may
 /// receive an incomplete list.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_reads_end_the_process_and_never_shorten_a_list() {
     if !needs::are_met("failed_reads_end_the_process_and_never_shorten_a_list", &[Need::Strace]) {

@@ -27,6 +27,7 @@ enum Leadership {
 }
 
 /// With short delays, writes only take longer. If the syncs never end, another peer may become the leader.
+// guarantees: F1
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn slow_syncs_of_the_leader_delay_writes_but_never_stop_them() {

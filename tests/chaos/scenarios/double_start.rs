@@ -11,6 +11,7 @@ use crate::single_peer::SinglePeer;
 const REQUESTS: usize = 10;
 
 /// The second process must exit with code 75. The first one must not be affected.
+// guarantees: I7
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_on_the_same_folder_exits() {
     let mut report = Report::new("double start");

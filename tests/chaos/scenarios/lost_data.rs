@@ -20,6 +20,7 @@ const REJOIN_STEPS: [&str; 3] = ["ctl peers rm", "state clean", "--bootstrap"];
 
 /// A peer with outdated data could vote twice in the same term, or lack entries that it had acknowledged. It must
 /// therefore refuse to run.
+// guarantees: I1, I2
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn a_peer_with_an_outdated_or_swapped_folder_refuses_to_run() {
@@ -76,6 +77,7 @@ async fn a_peer_with_an_outdated_or_swapped_folder_refuses_to_run() {
 
 /// A peer that still has its identity but has lost its data must neither vote nor create a new cluster. It can only
 /// rejoin as a new node.
+// guarantees: I1, I12
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn a_peer_that_lost_its_data_rejoins_only_as_a_new_node() {

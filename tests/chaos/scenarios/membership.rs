@@ -17,6 +17,7 @@ use crate::scope::{scope, seed};
 const REMOVE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// The leader is killed while a peer joins. Later, the leader is removed, and must not become a member again.
+// guarantees: F17
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn a_peer_joins_while_the_leader_is_killed_and_a_removed_leader_stays_out() {
@@ -29,6 +30,7 @@ async fn a_peer_joins_while_the_leader_is_killed_and_a_removed_leader_stays_out(
     cluster.stop().await;
 }
 
+// guarantees: F13
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn two_peers_that_join_at_once_both_become_voters() {

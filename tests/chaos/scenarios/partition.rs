@@ -24,6 +24,7 @@ const SAMPLE: usize = 5;
 /// The leader and another peer cannot reach the other three peers. The minority must change nothing. The majority must
 /// elect a leader and restore all replicas. After the partition, all peers must have the same pins, and surplus
 /// replicas must be removed.
+// guarantees: H9.9
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_majority_moves_pins_during_a_partition() {
     if !needs::are_met("only_the_majority_moves_pins_during_a_partition", &NAMESPACES) {

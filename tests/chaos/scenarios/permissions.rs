@@ -17,6 +17,7 @@ const REQUESTS: usize = 5;
 
 /// Makes one file after another accessible only to root, and starts the peer as another user. consensus-svc must exit
 /// with an error that names the file, and must work again when it can access the file.
+// guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_may_not_access_a_file_exits_with_its_name() {
     if !needs::are_met("a_service_that_may_not_access_a_file_exits_with_its_name", &[Need::Root]) {

@@ -25,6 +25,7 @@ const WRITERS: usize = 4;
 const BETWEEN_CUTS: std::ops::Range<usize> = 20..200;
 
 /// No acknowledged pin may be lost, so the peer must sync each pin before it acknowledges it.
+// guarantees: I4
 #[tokio::test(flavor = "multi_thread")]
 async fn power_cuts_of_one_peer_lose_no_acknowledged_pin() {
     if !needs::are_met("power_cuts_of_one_peer_lose_no_acknowledged_pin", &NEEDS) {
@@ -75,6 +76,7 @@ async fn power_cuts_of_one_peer_lose_no_acknowledged_pin() {
     report.finish();
 }
 
+// guarantees: I4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_cut_of_all_peers_loses_no_acknowledged_pin() {
     if !needs::are_met("a_power_cut_of_all_peers_loses_no_acknowledged_pin", &NEEDS) {

@@ -22,6 +22,7 @@ type Holders = BTreeMap<String, Vec<String>>;
 
 /// If only the failed peer had a replica of a pin, the content must be restored from its repository. Replicas on other
 /// peers must not move.
+// guarantees: F16
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn the_pins_of_a_lost_peer_are_restored_from_its_saved_repository() {

@@ -14,6 +14,7 @@ const ONE_WAY: Duration = Duration::from_millis(100);
 const WATCHED_WRITES: u64 = 40;
 
 /// With increased heartbeat and election timeouts, the high latency must not cause any elections.
+// guarantees: C6
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn round_trips_of_200_ms_cause_no_election() {

@@ -439,6 +439,7 @@ async fn a_valid_configuration_is_accepted_and_its_secret_not_logged() {
 
 /// `ctl daemon` warns about each setting without effect only once. The services that it starts do not repeat the
 /// warning.
+// guarantees: C1, C10
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_without_effect_are_reported_once_per_start() {
     let folder = tempfile::tempdir().unwrap();

@@ -194,6 +194,7 @@ fn garbage() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+// guarantees: S8
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_grpc_requests_are_refused_and_change_nothing() {
     let cluster = TestCluster::start(3).await;

@@ -56,6 +56,7 @@ async fn begin_upload(authority: &str, names: impl Iterator<Item = String> + Sen
     lines.into_inner().reunite(writing.await.unwrap()).unwrap()
 }
 
+// guarantees: S10
 #[tokio::test(flavor = "multi_thread")]
 async fn the_memory_of_an_upload_depends_on_its_size_and_is_returned() {
     let cluster = TestCluster::start(1).await;
@@ -86,6 +87,7 @@ async fn the_memory_of_an_upload_depends_on_its_size_and_is_returned() {
     checks.finish(0).await;
 }
 
+// guarantees: S9
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_idle_connections_do_not_block_the_api() {
     const TEST: &str = "thousands_of_idle_connections_do_not_block_the_api";
@@ -112,6 +114,7 @@ async fn thousands_of_idle_connections_do_not_block_the_api() {
 
 /// The header of a part must have a maximum size. Without it, the gateway would search the whole header again whenever
 /// more data arrives.
+// guarantees: S10
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endless_header_of_a_part_ends_the_upload() {
     let cluster = TestCluster::start(1).await;

@@ -21,6 +21,7 @@ fn stranger() -> Vec<u8> {
     parse_peer_id(PEER).unwrap().to_bytes()
 }
 
+// guarantees: S8
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_calls_of_every_grpc_service_are_refused_and_change_nothing() {
     let cluster = TestCluster::start(1).await;

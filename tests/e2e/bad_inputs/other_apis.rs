@@ -212,6 +212,7 @@ async fn expect_web_refusal(checks: &mut RefusalChecks<'_>, what: &str, media_ty
     checks.record(&format!("gRPC-web: {what}"), found);
 }
 
+// guarantees: S8
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_to_the_other_apis_are_refused_and_change_nothing() {
     let cluster = TestCluster::start(1).await;

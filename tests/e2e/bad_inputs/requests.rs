@@ -202,6 +202,7 @@ pub fn filled(line: &str, cid: &str) -> String {
     line.replace("{513 umlauts}", &"%C3%BC".repeat(513)).replace("{4100 letters}", &"a".repeat(4100))
 }
 
+// guarantees: S8
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_rest_requests_are_refused_and_change_nothing() {
     let cluster = TestCluster::start(3).await;

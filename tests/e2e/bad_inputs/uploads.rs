@@ -147,6 +147,7 @@ impl RefusalChecks<'_> {
     }
 }
 
+// guarantees: S8
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_uploads_are_refused_and_pin_nothing() {
     let cluster = TestCluster::start(3).await;

@@ -12,6 +12,7 @@ const PICTURE: &[u8] = include_bytes!("lake.webp");
 const PICTURE_SIZE: (u16, u16) = (640, 480);
 const VIDEO_SECONDS: u16 = 60;
 
+// guarantees: K11
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_with_pictures_and_a_video_opens_in_a_browser() {
     if !needs::are_met("a_folder_with_pictures_and_a_video_opens_in_a_browser", &[Need::Chromium]) {

@@ -50,6 +50,7 @@ async fn use_page(cluster: &TestCluster, tab: &mut Tab, duration: Duration) -> U
     Usage { gateway_bytes: resident_bytes(gateway), page: tab.footprint().await }
 }
 
+// guarantees: O4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_that_stays_open_needs_no_more_memory() {
     if !needs::are_met(TEST, &[Need::Chromium]) {

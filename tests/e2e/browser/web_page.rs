@@ -22,6 +22,7 @@ const UPLOAD_BYTES: usize = 48 << 20;
 /// to the cluster.
 const FORGETFUL: usize = 1;
 
+// guarantees: O1
 #[tokio::test(flavor = "multi_thread")]
 async fn people_do_their_five_jobs_on_the_web_page_while_a_peer_dies() {
     if !needs::are_met(TEST, &[Need::Chromium]) {

@@ -47,11 +47,13 @@ async fn an_upload_repairs_the_only_copy(ipfs: Ipfs) {
     }
 }
 
+// guarantees: P1, P2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_only_copy_is_lost_until_it_is_uploaded_again() {
     an_upload_repairs_the_only_copy(EMBEDDED).await;
 }
 
+// guarantees: P1, P2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again() {
     if are_met("a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again", &[Need::Kubo]) {
@@ -79,11 +81,13 @@ async fn verify_repairs_and_names_files(ipfs: Ipfs) {
     assert_lost(&cluster, &cid).await;
 }
 
+// guarantees: P2
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_repairs_what_it_can_and_names_the_other_files() {
     verify_repairs_and_names_files(EMBEDDED).await;
 }
 
+// guarantees: P2
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_works_with_kubo() {
     if are_met("verify_works_with_kubo", &[Need::Kubo]) {
@@ -91,6 +95,7 @@ async fn verify_works_with_kubo() {
     }
 }
 
+// guarantees: P3
 #[tokio::test(flavor = "multi_thread")]
 async fn vanished_files_are_noticed_and_replaced_without_a_reader() {
     let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
@@ -104,6 +109,7 @@ async fn vanished_files_are_noticed_and_replaced_without_a_reader() {
     assert_eq!(summary.lost_cids, [once.parse::<pinfold_common::Cid>().unwrap().to_bytes()]);
 }
 
+// guarantees: P1
 #[tokio::test(flavor = "multi_thread")]
 async fn content_is_lost_if_its_folder_is_gone() {
     let cluster = TestCluster::start_with(1, EMBEDDED, without_retries()).await;
@@ -120,6 +126,7 @@ async fn content_is_lost_if_its_folder_is_gone() {
     }
 }
 
+// guarantees: H10, P1
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_on_an_empty_machine_tells_lost_from_never_available() {
     let cluster = TestCluster::start_with(1, EMBEDDED, without_retries()).await;
@@ -146,6 +153,7 @@ async fn a_restore_on_an_empty_machine_tells_lost_from_never_available() {
 }
 
 /// The first peer has a damaged copy, and no inodes for the intact block.
+// guarantees: P4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     if !are_met("a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced", &[Need::Tmpfs]) {

@@ -33,11 +33,13 @@ async fn a_move_hashes_leftovers(ipfs: Ipfs) {
     assert!(stored::has_all(cluster.peer(0), &[1, 2, 3]));
 }
 
+// guarantees: P5
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_leftovers_do_not_replace_the_last_good_copy() {
     a_move_hashes_leftovers(EMBEDDED).await;
 }
 
+// guarantees: P5
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_leftovers_in_kubo_do_not_replace_the_last_good_copy() {
     if are_met("damaged_leftovers_in_kubo_do_not_replace_the_last_good_copy", &[Need::Kubo]) {
@@ -45,6 +47,7 @@ async fn damaged_leftovers_in_kubo_do_not_replace_the_last_good_copy() {
     }
 }
 
+// guarantees: P5
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_hashes_the_remaining_copy_of_a_pin_that_does_not_move() {
     for (factor, is_repinning_disabled) in [(-1, false), (2, true)] {
@@ -59,6 +62,7 @@ async fn a_removal_hashes_the_remaining_copy_of_a_pin_that_does_not_move() {
 }
 
 /// The uploads are large, so that a removal that does not wait for them ends before they are copied.
+// guarantees: P5
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_peer_is_not_removed_with_the_only_copy_of_an_upload() {
     let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
@@ -85,6 +89,7 @@ async fn a_drained_peer_is_not_removed_with_the_only_copy_of_an_upload() {
     assert!(cat(&cluster, 0, &local).await == Some(stored::file(&local_pieces)));
 }
 
+// guarantees: P5
 #[tokio::test(flavor = "multi_thread")]
 async fn an_updated_pin_stays_until_the_new_version_has_arrived() {
     let cluster = TestCluster::start_with(1, EMBEDDED, without_retries()).await;

@@ -12,6 +12,7 @@ use pinfold_tests::stored::{self, AS_PIECES};
 use super::{EMBEDDED, cat, upload, without_retries};
 use crate::pinning::settled;
 
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn a_collection_of_kubo_keeps_uploads_and_removes_garbage() {
     if !are_met("a_collection_of_kubo_keeps_uploads_and_removes_garbage", &[Need::Kubo]) {
@@ -34,6 +35,7 @@ async fn a_collection_of_kubo_keeps_uploads_and_removes_garbage() {
     assert_eq!(cat(&cluster, 0, &cids[7]).await, Some(stored::file(&[7, 107])));
 }
 
+// guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn blocks_that_wait_for_their_pin_survive_a_restart_and_a_collection() {
     let cluster = TestCluster::start(1).await;
@@ -47,6 +49,7 @@ async fn blocks_that_wait_for_their_pin_survive_a_restart_and_a_collection() {
     cluster.ctl_prints(0, &["pin", "add", "--wait", &cid]).await;
 }
 
+// guarantees: P6
 #[tokio::test(flavor = "multi_thread")]
 async fn every_file_of_a_request_is_pinned() {
     let cluster = TestCluster::start(1).await;
@@ -66,6 +69,7 @@ async fn every_file_of_a_request_is_pinned() {
     }
 }
 
+// guarantees: P6
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_for_all_peers_is_not_acknowledged_from_one_disk() {
     let cluster = TestCluster::start(2).await;
@@ -78,6 +82,7 @@ async fn an_upload_for_all_peers_is_not_acknowledged_from_one_disk() {
     upload(&cluster, 0, &format!("{everywhere}&local=true"), &[1, 2]).await;
 }
 
+// guarantees: P8
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_of_many_small_files_is_copied_in_the_first_attempt() {
     let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
@@ -91,6 +96,7 @@ async fn a_pin_of_many_small_files_is_copied_in_the_first_attempt() {
     settled(&cluster, 0, &root.cid.unwrap(), 2).await;
 }
 
+// guarantees: P10
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_do_not_end_up_in_content() {
     let cluster = TestCluster::start(1).await;

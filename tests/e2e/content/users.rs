@@ -25,6 +25,7 @@ async fn pin(cluster: &TestCluster, cid: &str) -> Option<PinJson> {
     (reply.status == 200).then(|| reply.parse())
 }
 
+// guarantees: P7
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_does_not_expire_with_that_of_another_user() {
     let cluster = users::start(1).await;
@@ -46,6 +47,7 @@ async fn a_pin_does_not_expire_with_that_of_another_user() {
     }
 }
 
+// guarantees: P7
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_keeps_its_copies_and_mode_until_their_user_leaves() {
     let cluster = users::start(3).await;

@@ -112,6 +112,7 @@ async fn load_fixtures(cluster: &TestCluster, folder: &Path) {
     cluster.blocks(0).put(stream::iter([PutBlocks { roots: Vec::new(), blocks }])).await.unwrap();
 }
 
+// guarantees: K2
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gateway_passes_the_conformance_suite() {
     if !are_met("the_gateway_passes_the_conformance_suite", &[Need::GatewayConformance]) {

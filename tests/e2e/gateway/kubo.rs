@@ -40,6 +40,7 @@ async fn providers(cluster: &TestCluster, cid: &str) -> Vec<String> {
 }
 
 /// Peers 1 and 2 have the files. Kubo knows only the address of peer 0.
+// guarantees: K7
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_reads_from_the_holders_even_if_one_is_down() {
     if !are_met("kubo_reads_from_the_holders_even_if_one_is_down", &[Need::Kubo]) {
@@ -73,6 +74,7 @@ async fn kubo_reads_from_the_holders_even_if_one_is_down() {
 }
 
 /// Kubo accepts gateways on the internet only with HTTPS and HTTP/2, and does not follow redirects to subdomains.
+// guarantees: K7
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_reads_from_a_public_gateway_with_a_certificate() {
     if !are_met("kubo_reads_from_a_public_gateway_with_a_certificate", &[Need::Kubo]) {

@@ -25,6 +25,7 @@ async fn add(cluster: &TestCluster, query: &str, data: &[u8]) -> String {
     added.cid.unwrap()
 }
 
+// guarantees: D10, K1
 #[tokio::test(flavor = "multi_thread")]
 async fn every_peer_serves_what_any_peer_holds() {
     let cluster = TestCluster::start(3).await;
@@ -42,6 +43,7 @@ async fn every_peer_serves_what_any_peer_holds() {
     assert_eq!(absent.status, 404, "{}", absent.text());
 }
 
+// guarantees: K3
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_that_is_damaged_on_disk_is_served_and_replaced() {
     let cluster = TestCluster::start(2).await;

@@ -49,6 +49,7 @@ async fn new_certificate(ports: &Ports, root: &Certificate, previous: &[u8]) -> 
     .await
 }
 
+// guarantees: K10
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_is_obtained_renewed_and_used_by_all_public_ports() {
     if !needs::are_met("a_certificate_is_obtained_renewed_and_used_by_all_public_ports", &[Need::Pebble]) {

@@ -16,6 +16,7 @@ use crate::kubo::{cat, daemon};
 
 /// The pinning service refuses all requests after the first page, so the import fails. When the service accepts
 /// requests again, the same command must continue the import.
+// guarantees: M2
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_import_from_a_pinning_service_continues() {
     let cluster = TestCluster::start(1).await;
@@ -69,6 +70,7 @@ async fn an_interrupted_import_from_a_pinning_service_continues() {
 
 /// The cluster's Kubo node is not connected to the old node, which has the content. The content can be found only
 /// through the addresses that the import has stored as origins of the pins.
+// guarantees: M2
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     if !are_met("the_pins_of_a_kubo_node_are_imported_with_their_content", &[Need::Kubo]) {

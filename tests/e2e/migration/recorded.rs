@@ -40,6 +40,7 @@ fn write_peer(folder: &Path, change: impl FnOnce(&mut Value)) -> Vec<String> {
 
 /// IPFS Cluster is not installed, so its pinset is read from a file. The migrated peer must not move the pins of the
 /// other peers until they have joined.
+// guarantees: I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recorded_peer_is_migrated_with_its_configuration_and_pins() {
     let outer = tempfile::tempdir().unwrap();

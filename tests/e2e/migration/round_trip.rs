@@ -122,6 +122,7 @@ async fn migrate_and_go_back(consensus: &str) {
     joined.stop().await;
 }
 
+// guarantees: I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raft_cluster_moves_to_pinfold_and_back() {
     if are_met("a_raft_cluster_moves_to_pinfold_and_back", &[Need::Kubo, Need::IpfsCluster]) {
@@ -129,6 +130,7 @@ async fn a_raft_cluster_moves_to_pinfold_and_back() {
     }
 }
 
+// guarantees: I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crdt_cluster_moves_to_pinfold_and_back() {
     if are_met("a_crdt_cluster_moves_to_pinfold_and_back", &[Need::Kubo, Need::IpfsCluster]) {

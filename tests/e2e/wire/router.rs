@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::{ask, code, send};
 
+// guarantees: J2
 #[tokio::test(flavor = "multi_thread")]
 async fn methods_paths_and_redirects_match_ipfs_cluster() {
     let cluster = TestCluster::start(1).await;

@@ -156,6 +156,7 @@ mod tests {
         files.next().await?.unwrap().content().await
     }
 
+    // guarantees: S10
     #[tokio::test]
     async fn the_content_of_a_file_counts_as_memory_of_uploads_until_it_is_dropped() {
         let wait = Duration::from_millis(50);

@@ -16,6 +16,7 @@ mod tests {
     use crate::api::description::{Route, assert_complete};
     use crate::api::rest::routes::ROUTES;
 
+    // guarantees: N4
     #[test]
     fn every_route_is_described_with_its_parameters_and_its_role() {
         let routes = ROUTES.iter().map(|entry| Route {

@@ -195,6 +195,7 @@ pub fn route<'a>(method: &Method, path: &'a str) -> Result<(Route<'a>, &'static 
 mod tests {
     use super::*;
 
+    // guarantees: J2
     #[test]
     fn requests_lead_to_the_same_routes_as_in_ipfs_cluster() {
         use NoRoute::{NotFound, WrongMethod};

@@ -222,6 +222,7 @@ mod tests {
         assess(&pin, &all)
     }
 
+    // guarantees: L5
     #[test]
     fn a_pin_with_enough_copies_is_pinned_even_if_other_holders_fail() {
         use Progress::{Failed, Pinned, Pinning, Queued};

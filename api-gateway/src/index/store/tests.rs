@@ -119,6 +119,7 @@ fn with_status(status: TrackerStatus) -> Query {
     Query { statuses: Filter(status.bit()), ..Query::default() }
 }
 
+// guarantees: N1
 #[tokio::test]
 async fn pages_contain_each_matching_pin_once_from_new_to_old() {
     const PINS: u32 = 6_000;
@@ -202,6 +203,7 @@ async fn updates_of_the_same_pins_share_a_transaction() {
 
 /// Pins are sorted by their times, but the writer remembers the taken positions of only about 4,000 seconds. With more
 /// different times than that, it must still not give two pins the same position.
+// guarantees: N1
 #[tokio::test]
 async fn pins_with_thousands_of_different_times_have_different_positions() {
     let folder = TempDir::new().unwrap();
@@ -287,6 +289,7 @@ fn lists_and_changes() -> Vec<Update> {
     ]
 }
 
+// guarantees: N1
 #[tokio::test]
 async fn an_index_built_from_lists_equals_one_written_change_by_change() {
     let mut results = Vec::new();
@@ -337,6 +340,7 @@ async fn an_index_built_from_lists_equals_one_written_change_by_change() {
     assert_eq!(results[0], results[1]);
 }
 
+// guarantees: N1
 #[tokio::test]
 async fn an_interrupted_build_starts_again() {
     let folder = TempDir::new().unwrap();
@@ -361,6 +365,7 @@ async fn an_interrupted_build_starts_again() {
     assert!(matches!(opened, Err(Failure::Damaged(_))));
 }
 
+// guarantees: N1
 #[tokio::test]
 async fn searches_say_that_an_index_of_many_pins_is_being_built() {
     let folder = TempDir::new().unwrap();
@@ -373,6 +378,7 @@ async fn searches_say_that_an_index_of_many_pins_is_being_built() {
     index.close().await;
 }
 
+// guarantees: N2
 #[tokio::test]
 async fn changes_are_read_without_a_gap_after_a_restart() {
     let folder = TempDir::new().unwrap();

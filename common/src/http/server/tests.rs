@@ -196,6 +196,7 @@ async fn invalid_and_ambiguous_requests_are_refused_and_the_connection_is_closed
 }
 
 /// Tests incomplete headers in the first request of a connection and in a later one.
+// guarantees: C8
 #[tokio::test]
 async fn connections_with_incomplete_headers_time_out() {
     let (address, ..) = start_with(|config| config.read_header_timeout = Duration::from_millis(300)).await;
@@ -209,6 +210,7 @@ async fn connections_with_incomplete_headers_time_out() {
     assert_eq!(read_to_close(&mut socket).await, "");
 }
 
+// guarantees: C8
 #[tokio::test]
 async fn a_request_whose_client_stops_sending_times_out() {
     let (address, ..) = start_with(|config| config.stall_timeout = Duration::from_millis(300)).await;
@@ -246,6 +248,7 @@ async fn idle_connections_are_closed_if_others_need_their_room() {
     assert_eq!(read_to_close(&mut idle[0]).await, "");
 }
 
+// guarantees: S9
 #[tokio::test]
 async fn a_port_with_only_busy_connections_still_answers_health_checks() {
     let limits = ConnectionLimits { total: 2, per_client: 2, health_checks: 1 };
@@ -311,6 +314,7 @@ async fn an_http2_client_that_does_not_read_its_response_is_disconnected() {
     assert!(closed.is_ok(), "the connection is still open");
 }
 
+// guarantees: K6
 #[tokio::test]
 async fn closing_a_connection_drops_the_data_that_its_client_does_not_read() {
     let (address, ..) = start().await;

@@ -14,6 +14,7 @@ async fn pull(server: &TestServer, channels: &Channels) -> Result<PullReply, Err
 }
 
 /// Every member can derive the cluster's CA, and therefore issue a certificate with any name.
+// guarantees: F26
 #[tokio::test]
 async fn a_member_that_poses_as_another_peer_gets_no_request() {
     let secret = ClusterSecret::generate();
@@ -29,6 +30,7 @@ async fn a_member_that_poses_as_another_peer_gets_no_request() {
 }
 
 /// More clients than `MAX_CONNECTIONS` connect and stay silent. A member can still connect.
+// guarantees: F29
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_do_not_keep_others_out() {
     let limit = getrlimit(Resource::Nofile);

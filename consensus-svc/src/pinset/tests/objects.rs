@@ -36,6 +36,7 @@ fn a_pin_without_owners_ends_with_its_last_object() {
 }
 
 /// Replacing an object either adds the new one and removes the old one, or changes nothing.
+// guarantees: L3
 #[test]
 fn an_object_is_replaced_in_one_step() {
     let mut view = founded(2);

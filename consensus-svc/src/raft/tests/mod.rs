@@ -184,6 +184,7 @@ async fn a_stopping_leader_transfers_its_leadership() {
     cluster.shutdown().await;
 }
 
+// guarantees: C7, I4
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_follow_the_configured_interval_and_threshold() {
     let often = RaftConfig {

@@ -49,6 +49,7 @@ async fn still_leads(leader: &Process, term: u64) {
 }
 
 /// Everyone who has the cluster secret can connect, but only an admitted node can take part in elections.
+// guarantees: F24
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_proof_of_admission_cannot_depose_the_leader() {
     let mut cluster = Cluster::founded(3, without_elections()).await;
@@ -67,6 +68,7 @@ async fn a_node_without_proof_of_admission_cannot_depose_the_leader() {
     cluster.shutdown().await;
 }
 
+// guarantees: F24
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_cannot_depose_the_leader() {
     let mut cluster = Cluster::founded(1, RaftConfig::default()).await;
@@ -86,6 +88,7 @@ async fn a_learner_cannot_depose_the_leader() {
 
 /// The highest possible term would stop the cluster forever: no later election could have a higher term, and nodes
 /// store the term on disk.
+// guarantees: F24
 #[tokio::test(flavor = "multi_thread")]
 async fn impossible_terms_of_a_voter_are_refused() {
     let cluster = Cluster::founded(3, without_elections()).await;
@@ -105,6 +108,7 @@ async fn impossible_terms_of_a_voter_are_refused() {
 
 /// Node 3 knows only nodes 1 and 2. While it is offline, node 4 joins through node 1, node 5 joins through node 4, and
 /// nodes 1 and 2 leave.
+// guarantees: F25
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_offline_follows_a_leader_that_joined_in_the_meantime() {
     let mut cluster = Cluster::founded(3, RaftConfig::default()).await;

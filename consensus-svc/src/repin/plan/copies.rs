@@ -117,6 +117,7 @@ mod tests {
         judge(pin, &holders(), &reports(list)).shortage
     }
 
+    // guarantees: H10, P1
     #[test]
     fn only_complete_copies_count() {
         let two = pin(2, &[1, 2], &[]);

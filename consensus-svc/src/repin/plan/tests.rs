@@ -116,6 +116,7 @@ fn aways(commands: &[(u64, Kind)]) -> Vec<(u64, u64)> {
 
 /// A member is marked as away when two monitors have suspected it for the whole grace period. If it returns earlier,
 /// nothing is written to the log.
+// guarantees: H9.7
 #[test]
 fn a_member_is_away_after_two_monitors_missed_it_for_the_grace_period() {
     let mut cluster = cluster();
@@ -163,6 +164,7 @@ fn raft_contact_counts_and_a_second_voter_replaces_a_silent_monitor() {
 }
 
 /// All suspicions are cleared in a new term, and after a pause or a restart of the process.
+// guarantees: H9.10
 #[test]
 fn suspicions_start_over_after_a_new_term_or_a_pause() {
     let mut cluster = cluster();
@@ -193,6 +195,7 @@ fn a_member_in_maintenance_is_not_declared_away_until_it_ends() {
 }
 
 /// If a member's IPFS node is down for too long, its copies no longer count. The member itself is not marked as away.
+// guarantees: H9.11
 #[test]
 fn a_member_whose_ipfs_node_is_down_is_not_away() {
     let mut cluster = cluster();
@@ -248,6 +251,7 @@ fn repinning_stops_when_half_of_the_members_or_two_failure_domains_are_away() {
 
 /// While other members are suspected, moves wait for at most one grace period. Moves also stop while an operator has
 /// paused them, or while the configuration disables them.
+// guarantees: C3, H5
 #[test]
 fn moves_wait_for_new_suspicions_and_stop_when_paused_or_disabled() {
     let (now, peers) = (Instant::now(), table(&[State::Healthy; 5]));
@@ -316,6 +320,7 @@ fn holders() -> Holders {
 
 /// A pin moves only if it has fewer copies than its minimum, or if one of its holders is draining or will not return. A
 /// pin on every peer never moves.
+// guarantees: H2, H4
 #[test]
 fn only_pins_below_their_minimum_or_on_departing_peers_move() {
     let holders = holders();
@@ -332,6 +337,7 @@ fn only_pins_below_their_minimum_or_on_departing_peers_move() {
 
 /// When a draining peer fails, its pins move to other peers, even if they have enough copies. If only that peer had a
 /// copy of a pin, the pin counts as lost.
+// guarantees: F16, F21, H6
 #[test]
 fn pins_leave_a_draining_peer_that_is_away() {
     let mut table = table(&[State::Healthy, State::Healthy, State::Away, State::Away]);
@@ -352,6 +358,7 @@ fn pins_leave_a_draining_peer_that_is_away() {
 
 /// A peer from which a pin moves away keeps its copy until the new holder has one, unless the peer is no longer a
 /// member. If the allocations stay the same, nothing moves.
+// guarantees: H1, H3
 #[test]
 fn an_old_holder_keeps_its_copy_until_the_new_one_has_it() {
     let holders = holders();
@@ -370,6 +377,7 @@ fn an_old_holder_keeps_its_copy_until_the_new_one_has_it() {
 
 /// The former holders of a pin may delete their copies only when enough new holders have confirmed that they have the
 /// content.
+// guarantees: H6
 #[test]
 fn old_holders_are_released_only_when_enough_new_ones_have_the_content() {
     let holders = holders();
@@ -390,6 +398,7 @@ fn old_holders_are_released_only_when_enough_new_ones_have_the_content() {
 
 /// A peer that returns with its copy gets the pin back if the pin has fewer copies than its maximum, or if another
 /// holder has no copy yet. Otherwise, the returned copy is not needed.
+// guarantees: H6
 #[test]
 fn a_returned_peer_gets_its_pins_back_if_there_is_room() {
     let mut table = table(&[State::Healthy; 5]);

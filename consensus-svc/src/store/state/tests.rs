@@ -491,6 +491,7 @@ fn with_unknown_field(record: Record) -> Record {
 
 /// A peer must not skip log entries that it does not know, because its state would then differ from that of the other
 /// peers. It must apply no entry of the batch, so that a later release can apply all of them.
+// guarantees: E7
 #[tokio::test]
 async fn an_unknown_command_or_field_stops_the_state_without_a_change() {
     let unknown = record(3, Payload::Command(Arc::new(Proposal::new(storage::Command::default()))));
@@ -510,6 +511,7 @@ async fn an_unknown_command_or_field_stops_the_state_without_a_change() {
 
 /// During an upgrade, a peer with the new release can load a snapshot from a peer with the old one, but not the other
 /// way round.
+// guarantees: E3
 #[tokio::test]
 async fn a_snapshot_of_an_older_format_is_migrated_and_a_newer_one_refused() {
     let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());

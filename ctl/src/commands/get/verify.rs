@@ -123,6 +123,7 @@ mod tests {
         verified_bytes(memory, node, &file).await.unwrap()
     }
 
+    // guarantees: D11
     #[tokio::test]
     async fn a_file_is_correct_up_to_its_end_or_its_first_damaged_chunk() {
         for (layout, raw_leaves) in [(Layout::Balanced, true), (Layout::Balanced, false), (Layout::Trickle, false)] {

@@ -55,6 +55,7 @@ mod tests {
     use super::*;
     use pinfold_proto::types::Metric;
 
+    // guarantees: G5
     #[test]
     fn each_alert_is_one_line_that_begins_as_in_ipfs_cluster_ctl() {
         let peer = ids::parse_peer_id("12D3KooWHAxxbkpc2zvJip5314vac55wkTwnGf1jU1Xdn9MPh1jU").unwrap();

@@ -121,6 +121,7 @@ mod tests {
     use super::*;
     use pinfold_proto::api::Alert;
 
+    // guarantees: H10
     #[test]
     fn the_summary_lists_unhealthy_peers_and_shows_missing_values_as_unknown() {
         let healthy = PeerHealth {

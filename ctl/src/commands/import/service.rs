@@ -284,6 +284,7 @@ mod tests {
         serde_json::from_value(serde_json::json!({"count": 99, "results": results})).unwrap()
     }
 
+    // guarantees: M2
     #[test]
     fn the_next_page_includes_pins_that_were_created_together_with_the_last_one() {
         let mut service = Service::new("https://pins.example/api/", None).unwrap();

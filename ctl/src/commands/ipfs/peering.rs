@@ -63,6 +63,7 @@ mod tests {
     use super::*;
 
     /// Kubo expects addresses without the peer ID. Loopback addresses are of no use to the other nodes.
+    // guarantees: D8
     #[test]
     fn the_peering_section_has_neither_peer_id_suffixes_nor_loopback_addresses() {
         let id = "12D3KooWR6QWBXs5eLoors348Mv6ky8GgupjGV6X8XbbE6hLRoP6";

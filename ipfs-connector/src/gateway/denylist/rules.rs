@@ -245,6 +245,7 @@ mod tests {
         (rules, ignored)
     }
 
+    // guarantees: K5
     #[test]
     fn the_examples_of_the_specification_are_blocked() {
         let (rules, ignored) = rules(LIST);

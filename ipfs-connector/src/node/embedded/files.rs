@@ -614,6 +614,7 @@ mod tests {
     }
 
     /// Damaged files must be moved, because they look like stored blocks.
+    // guarantees: K3
     #[test]
     fn all_damaged_files_are_moved_aside_and_many_cause_a_warning() {
         let folder = tempfile::tempdir().unwrap();
@@ -666,6 +667,7 @@ mod tests {
     }
 
     /// After a failed sync, a file may look intact, although its data is only in the page cache.
+    // guarantees: I12
     #[test]
     fn files_that_were_not_synced_are_replaced_by_the_next_start() {
         let folder = tempfile::tempdir().unwrap();

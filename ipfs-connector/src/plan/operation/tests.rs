@@ -238,6 +238,7 @@ fn failures_caused_by_the_node_are_retried_forever() {
     }
 }
 
+// guarantees: C14
 #[test]
 fn an_old_or_often_failed_pin_loses_its_priority() {
     let item = claimed();
@@ -273,6 +274,7 @@ fn a_lost_pin_is_pinned_again() {
     assert_eq!(apply_outcome(&foreign, Outcome::Lost, &rules(), 0.5).ownership, Ownership::Unknown);
 }
 
+// guarantees: C11
 #[test]
 fn a_pin_beyond_the_queue_limit_fails_and_is_retried_later() {
     let full = Rules { queue_has_capacity: false, ..rules() };

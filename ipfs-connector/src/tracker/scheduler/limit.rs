@@ -73,6 +73,7 @@ impl ConcurrencyLimit {
 mod tests {
     use super::*;
 
+    // guarantees: C12
     #[test]
     fn the_limit_rises_while_the_node_is_fast_and_halves_while_it_is_slow() {
         let answered = |milliseconds| Latency::Answered(Duration::from_millis(milliseconds));

@@ -19,6 +19,7 @@ fn cluster(min: i32, second: Vec<PinInfo>, third: Vec<PinInfo>) -> (Vec<PeerId>,
 
 /// With automatic garbage collection, an upload is complete only when the content is pinned. There is no time limit
 /// while the pin makes progress. Nodes without automatic garbage collection are not asked.
+// guarantees: D3
 #[tokio::test(start_paused = true)]
 async fn with_automatic_gc_an_upload_is_complete_only_when_pinned() {
     let queued = vec![info(TrackerStatus::PinQueued, 0, "")];
