@@ -18,13 +18,19 @@ up: build
 release:
 	$(CARGO) build --release --workspace --exclude 'pinfold-*' --bins
 
-# Check the formatting, run Clippy, and check the licenses, sources and versions of all dependencies (deny.toml). Known
-# vulnerabilities are checked too if their database has been downloaded: `cargo deny fetch` does that.
+# Check the formatting, run Clippy and the linters for scripts, and check the licenses, sources and versions of all
+# dependencies (deny.toml). Known vulnerabilities are checked too if their database has been downloaded: `cargo deny
+# fetch` does that. The fuzz targets get the library versions and the target folder of the workspace, so that Clippy can
+# reuse its results.
 ADVISORIES = $(if $(wildcard $(or $(CARGO_HOME),$(HOME)/.cargo)/advisory-dbs/*),advisories)
 check:
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	[ fuzz/Cargo.lock -nt Cargo.lock ] || cp Cargo.lock fuzz/Cargo.lock
+	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target) \
+	  --no-default-features -- -D warnings
+	tests/lint/run.sh
 	@if command -v cargo-deny >/dev/null; then \
 	  set -x; $(CARGO) deny check --disable-fetch bans licenses sources $(ADVISORIES); \
 	else \

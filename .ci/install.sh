@@ -1,0 +1,55 @@
+# shellcheck shell=bash
+# Installs the programs of `make check` and `make test` that this machine lacks, and sets PATH and NODE_PATH for them.
+# Source it as root. Everything that Debian lacks goes to /opt/pinfold-ci.
+tools=/opt/pinfold-ci
+# The folder `first` has links to the programs that must take precedence over other versions on this machine.
+export PATH="$tools/first:$PATH:$tools/bin" NODE_PATH="$tools/npm/node_modules"
+
+# Prints the package of each PROGRAM=PACKAGE whose program is missing.
+missing_packages() {
+  for need in "$@"; do
+    PATH="$PATH:/usr/sbin:/sbin" command -v "${need%%=*}" >/dev/null || echo "${need#*=}"
+  done
+}
+
+mapfile -t missing < <(
+  missing_packages cc=build-essential make=build-essential strace=strace nft=nftables ip=iproute2 mkfs.ext4=e2fsprogs \
+    xfs_io=xfsprogs mount=mount chromium=chromium systemd-analyze=systemd promtool=prometheus \
+    ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck
+  python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv
+)
+if [ ${#missing[@]} -gt 0 ]; then
+  apt-get update
+  # With this run level, packages do not start their services.
+  RUNLEVEL=1 apt-get install -y --no-install-recommends "${missing[@]}"
+fi
+
+# The JavaScript clients need Node.js 22.
+has_node() { "$1" -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null; }
+mapfile -t missing < <(
+  missing_packages cargo-deny=cargo-deny cargo-nextest=cargo-nextest=0.9.132 kubectl=kubernetes-client ipfs=kubo
+  has_node node || has_node "$tools/bin/node" || echo nodejs=22
+)
+if [ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null; then
+  # `create` would refuse or empty a folder that exists. This file makes it an environment to which `install` can add.
+  mkdir -p "$tools/conda-meta"
+  touch "$tools/conda-meta/history"
+  micromamba install --yes --quiet --prefix "$tools" --override-channels --channel conda-forge "${missing[@]}"
+fi
+mkdir -p "$tools/first"
+has_node node || ln -sf "$tools/bin/node" "$tools/first/"
+hash -r
+has_node node || { echo "CI needs Node.js 22, or micromamba to install it"; return 1; }
+
+[ -x "$tools/python/bin/pip" ] || python3 -m venv --clear "$tools/python"
+"$tools/python/bin/pip" install --quiet --disable-pip-version-check \
+  schemathesis==4.32.5 kubernetes-validate==1.37.0 ruff==0.17.8 mypy==2.5.0
+ln -sf "$tools"/python/bin/{schemathesis,kubernetes-validate,ruff,mypy} "$tools/first/"
+
+# mock-ipfs-pinning-service contains the description of the API, which the compliance checker would download.
+# No package needs its installation script, and some of these scripts download programs from other places.
+npm install --prefix "$tools/npm" --save-exact --ignore-scripts --no-audit --no-fund --loglevel=error \
+  kubo-rpc-client@7.1.0 axe-core@4.14.1 \
+  @ipfs-shipyard/pinning-service-compliance@1.8.1 mock-ipfs-pinning-service@0.4.2 \
+  eslint@10.17.0 @eslint/js@10.0.1 typescript-eslint@8.77.0 typescript@5.9.3 @types/node@22.20.8
+ln -sf "$NODE_PATH"/.bin/{pinning-service-compliance,eslint,tsc} "$tools/first/"
