@@ -8,7 +8,7 @@ use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::{Reply, Request};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::content::{absent_cid, identity_cid};
-use pinfold_tests::needs::{Need, are_met};
+use pinfold_tests::needs::{Need, are_met, npm_package, report_skipped};
 use serde_json::{Value, json};
 
 use crate::kubo::daemon;
@@ -223,13 +223,20 @@ async fn objects_are_listed_page_by_page_also_after_a_failure_and_a_restart() {
 // guarantees: L1
 #[tokio::test(flavor = "multi_thread")]
 async fn the_compliance_checker_accepts_the_api() {
-    if !are_met("the_compliance_checker_accepts_the_api", &[Need::PinningCompliance]) {
+    let test = "the_compliance_checker_accepts_the_api";
+    if !are_met(test, &[Need::PinningCompliance]) {
         return;
     }
+    // This package comes from the authors of the checker, and contains the official description of the API.
+    let Some(package) = npm_package("mock-ipfs-pinning-service") else {
+        return report_skipped(test, "mock-ipfs-pinning-service (npm)");
+    };
     let cluster = start(1).await;
     let token = as_ann(&cluster, 0, &["token", "create", "--role", "pin"], "").await;
     let mut checker = tokio::process::Command::new("pinning-service-compliance");
     checker.args(["-s", &format!("http://{}", address(&cluster, 0)), token.trim()]);
+    checker.env("NODE_OPTIONS", concat!("--require \"", env!("CARGO_MANIFEST_DIR"), "/e2e/local_specification.cjs\""));
+    checker.env("PINNING_SPECIFICATION", package.join("api/oas-doc.yaml"));
     let output = tokio::time::timeout(TIMEOUT, checker.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = output.unwrap().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
