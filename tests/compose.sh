@@ -20,8 +20,8 @@ done
 
 work=$(mktemp -d)
 project=pinfoldtest$$
-# These ports are below the range from which Linux chooses local ports for outgoing connections.
-port=$((20000 + RANDOM % 12000))
+# These ports are above those of the other tests, and below those that Linux chooses for outgoing connections.
+port=$((31200 + RANDOM % 1500))
 gateway=$((port + 1))
 # The C compiler and make are needed only by the build image, which is based on this one.
 packages=gcc,libc6-dev,make

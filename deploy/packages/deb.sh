@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Creates a Debian package from a folder with the five programs:
 #   deb.sh PROGRAMS VERSION ARCHITECTURE OUTPUT-FOLDER [DOCUMENT …]
-# The architecture is written as in `uname -m`. COMPRESSION, from 0 to 9, is the level of xz. For another architecture,
-# CTL is a `ctl` that this machine can run: it writes the man pages and completions.
+# The architecture is written as in `uname -m`. COMPRESSION is xz, or none. For another architecture, CTL is a `ctl`
+# that this machine can run: it writes the man pages and completions.
 set -euo pipefail
 programs=$(realpath "$1")
 ctl=$(realpath "${CTL:-$programs/ctl}")
@@ -51,4 +51,4 @@ sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
   -e "s/@GLIBC@/$(deploy/packages/glibc.sh "$root"/usr/bin/*)/" \
   deploy/packages/debian/control > "$root/DEBIAN/control"
 # Debian 11 cannot read zstd, which dpkg-deb uses by default on Ubuntu.
-dpkg-deb --root-owner-group -Zxz -z"${COMPRESSION:-6}" --build "$root" "$output" >/dev/null
+dpkg-deb --root-owner-group -Z"${COMPRESSION:-xz}" --build "$root" "$output" >/dev/null

@@ -2,13 +2,13 @@
 # Runs typical work on a local cluster, so that `make dist` can record which code is used most. The compiler optimizes
 # code that never runs here for size, so everything whose speed matters should be part of this script.
 #
-# Usage: train.sh <folder with the programs> [<percent of the full amount of work>]
+# Usage: train.sh <folder with the programs> [<number by which to divide the amount of work>]
 set -euo pipefail
 PATH=$(realpath "$1"):$PATH
-percent=${2:-100}
+divisor=${2:-1}
 
-# Do not collide with a peer or a local cluster on the default ports.
-port_offset=17000
+# Do not collide with a peer or a local cluster on the default ports, nor with the tests, which use those below 30000.
+port_offset=22000
 api=http://127.0.0.1:$((9094 + port_offset))
 second_api=http://127.0.0.1:$((9104 + port_offset))
 pinning_api=http://127.0.0.1:$((9097 + port_offset))
@@ -24,14 +24,14 @@ cd "$work"
 exec >/dev/null
 
 say() { echo "training: $1" >&2; }
-scaled() { echo $(($1 * percent / 100)); }
+scaled() { echo $((($1 + divisor - 1) / divisor)); }
 
 # Repeats a command until it succeeds. Fails after ten minutes, or if the cluster has stopped.
 wait_until() {
-  for _ in $(seq 600); do
+  for _ in $(seq 2400); do
     if "$@"; then return; fi
     kill -0 "$cluster" 2>/dev/null || break
-    sleep 1
+    sleep 0.25
   done
   cat cluster.log >&2
   say "gave up waiting until $1"
@@ -79,7 +79,7 @@ for path in allocations pins 'pins?local=true' 'pins?filter=queued'; do request 
 request 16 "$api/pins/$(cids 1 2000)" "$api/allocations/$(cids 1 2000)"
 wait_until index_is_current
 for query in name=single name-contains=ATC meta-group=a status=pinned; do
-  request 1 "$api/search?$query&limit=[91-100]"
+  request 1 "$api/search?$query&limit=[$((101 - $(scaled 10)))-100]"
 done
 request 1 "$api/ui/"{,pins,peers}
 ctl pin ls
@@ -112,7 +112,7 @@ request 16 --user "admin:a password for training" -X POST "$api/pins/$(cids 6 20
 request 16 --oauth2-bearer "$PINFOLD_TOKEN" --header 'Content-Type: application/json' \
   --data "{\"cid\": \"$folder\", \"name\": \"site\"}" "$pinning_api/pins#[1-$(scaled 500)]"
 for query in status=queued,pinned 'name=it&match=partial'; do
-  request 1 --oauth2-bearer "$PINFOLD_TOKEN" "$pinning_api/pins?$query&limit=[1-100]"
+  request 1 --oauth2-bearer "$PINFOLD_TOKEN" "$pinning_api/pins?$query&limit=[1-$(scaled 100)]"
 done
 
 say "importing the pinset, and copying it to new peers"

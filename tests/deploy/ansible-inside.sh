@@ -15,6 +15,8 @@ pinfold:
       CLUSTER_IPFS_BACKEND: embedded
       CLUSTER_PEERNAME: peer0
 EOF
+# Pipelining saves several processes for each task, and the role uses no facts about the host.
+export ANSIBLE_PIPELINING=true ANSIBLE_GATHERING=explicit
 play() { ansible-playbook -i /tmp/inventory.yml deploy/ansible/site.yml "$@" | tee /tmp/play; }
 
 play

@@ -69,6 +69,9 @@ ln -s pts/ptmx "$root/dev/ptmx"
 ln -s /proc/self/fd "$root/dev/fd"
 ip link set lo up
 
+# Otherwise the first installation of a package with man pages indexes all man pages of this machine.
+rm -f "$root/var/lib/man-db/auto-update"
+
 # Start only the journal and the command.
 rm -rf "$root"/{etc,lib}/systemd/system/*.wants
 : > "$root/etc/fstab"

@@ -38,7 +38,7 @@ on() {
 
 # Types the commands of the file $2 on a terminal of the machine $1, and answers every question for a password.
 type_on() {
-  local name=$1 block=$2 output=$work/output
+  local name=$1 block=$2 output=$work/output keyboard
   local folder=/root
   if [ "$name" = client ]; then folder=$work/client; fi
   # Variables and functions stay defined in the terminal of a user.
@@ -48,12 +48,17 @@ type_on() {
     echo "{ export -p; declare -f; } > $folder/session"
   } > "$work/script"
   on "$name" tee "$folder/script" < "$work/script" > /dev/null
-  if ! on "$name" script -qec "bash $folder/script" /dev/null < "$work/answers" > "$output" 2>&1; then
+  # The input has no end, because at its end `script` waits two seconds for the commands to read all answers.
+  exec {keyboard}<> "$work/keyboard"
+  cat "$work/answers" >&"$keyboard"
+  if ! on "$name" timeout --foreground 600 script -qec "bash $folder/script" /dev/null \
+    <&"$keyboard" > "$output" 2>&1; then
     say "this fails on the $name machine:"
     cat "$block" "$output"
     for peer in "${machines[@]}"; do on "$peer" journalctl --no-pager -n 30 || true; done
     fail "a command of the guide does not work"
   fi
+  exec {keyboard}>&-
   invitation=$(grep -ao 'pinfold-invite-[A-Za-z0-9_-]*' "$output" | tail -n 1 || true)
 }
 
@@ -78,6 +83,7 @@ run_guide() {
   # Splits the guide into files with one block each: 01.all, 02.all, 03.first and so on.
   mkdir "$work/blocks" "$work/client"
   for _ in $(seq 50); do echo "${2:-}"; done > "$work/answers"
+  mkfifo "$work/keyboard"
   awk -v folder="$work/blocks" '
     /^```/ && file { close(file); file = ""; next }
     /^```sh / { file = sprintf("%s/%02d.%s", folder, ++count, $2); next }

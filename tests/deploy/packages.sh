@@ -9,7 +9,7 @@ work=$(mktemp -d -p target)
 trap 'rm -rf "$work"' EXIT
 strip_programs "$work/programs"
 for version in 1.0.0 1.0.1; do
-  COMPRESSION=0 deploy/packages/deb.sh "$work/programs" "$version" "$(uname -m)" "$work"
+  COMPRESSION=none deploy/packages/deb.sh "$work/programs" "$version" "$(uname -m)" "$work"
 done
 rm -r "$work/programs"
 

@@ -7,12 +7,14 @@ need dpkg-deb readelf strip ipfs
 source "$(dirname "$0")/machines.sh"
 
 prepare() {
+  # The machine has no mirror, and apt would take seconds to read these lists.
+  on "$1" rm -rf /var/lib/apt/lists
   on "$1" cp "$work/pinfold_1.0.0.deb" /root/
   on "$1" install /dev/stdin /usr/local/bin/ipfs < "$(command -v ipfs)"
 }
 
 strip_programs "$work/programs"
-COMPRESSION=0 deploy/packages/deb.sh "$work/programs" 1.0.0 "$(uname -m)" "$work"
+COMPRESSION=none deploy/packages/deb.sh "$work/programs" 1.0.0 "$(uname -m)" "$work"
 mv "$work"/pinfold_1.0.0_*.deb "$work/pinfold_1.0.0.deb"
 run_guide docs/guides/production.md
 

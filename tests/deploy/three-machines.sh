@@ -25,7 +25,9 @@ has_two_copies() { [ "$(ctl status | grep -c ' PINNED ')" = 2 ]; }
 eventually has_two_copies || fail "the file is not on two machines"
 [ "$(wc -l < "$work/client/pinset.jsonl")" = 1 ] || fail "the export lacks the pin"
 [[ $(ctl backup ls) == *manual* ]] || fail "there is no backup"
-for port in 9096 9098 9099; do
-  if timeout 2 bash -c "exec 3<>/dev/tcp/10.0.0.1/$port" 2>/dev/null; then fail "strangers reach port $port"; fi
-done
+# The firewall does not answer, so each attempt takes two seconds. They all run at the same time.
+reached=$(for port in 9096 9098 9099; do
+  timeout 2 bash -c "exec 3<>/dev/tcp/10.0.0.1/$port && echo $port" 2>/dev/null &
+done)
+[ -z "$reached" ] || fail "strangers reach these ports: $reached"
 say "ok"
