@@ -1,7 +1,7 @@
-# Run "make up" for a local cluster, "make check" and "make test" before a commit. The other targets are benchmarks and
-# fault tests.
+# Run "make up" for a local cluster, "make test-quick" after a change, and "make check" and "make test" before a commit.
+# The other targets are benchmarks and fault tests.
 
-.PHONY: build up release check test test-upgrade chaos soak fuzz dist
+.PHONY: build up release check test test-quick test-upgrade chaos soak fuzz dist
 .PHONY: bench bench-peers bench-state bench-status bench-search bench-large bench-failover
 CARGO ?= cargo
 
@@ -41,6 +41,16 @@ check:
 test:
 	$(CARGO) build --workspace --bins
 	tests/run.sh $(CARGO)
+
+# Run the unit tests, the rules for code and documentation, and a few tests with real clusters.
+test-quick:
+	$(CARGO) build --workspace --bins
+	@if command -v cargo-nextest >/dev/null; then \
+	  set -x; $(CARGO) nextest run --workspace --profile quick; \
+	else \
+	  echo "Without cargo-nextest, only the unit tests run: cargo install cargo-nextest --locked"; \
+	  set -x; $(CARGO) test --workspace --lib; \
+	fi
 
 # Upgrade a running cluster from the previous release to this source tree. Builds both. PREVIOUS="<commit>" upgrades
 # from another release.
@@ -103,7 +113,7 @@ fuzz:
 	fuzz/run.sh $(TARGET)
 
 # Build the packages of a release in target/dist: tarballs, Debian packages, a container image, an SBOM and checksums.
-# PGO_PROFILE=none skips profile-guided optimization, which builds the programs twice.
+# PGO_PROFILE=train adds profile-guided optimization, which builds the programs twice.
 # tests/deploy/dist.sh checks that the programs start on the oldest supported distributions.
 dist:
 	deploy/packages/dist.sh

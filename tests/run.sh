@@ -1,21 +1,46 @@
 #!/usr/bin/env bash
-# Runs all tests. Then lists the skipped tests, each with the missing program or permission, and repeats the messages
-# of failed tests.
+# Runs the Rust tests and, beside them, the tests of the files in deploy/. Then lists the skipped tests, each with the
+# missing program or permission.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 cargo=${1:-cargo}
 skipped=$(mktemp -d)
 report=$(mktemp)
-output=$(mktemp)
-trap 'rm -rf "$skipped" "$report" "$output"' EXIT
+logs=$(mktemp -d)
+trap 'rm -rf "$skipped" "$report" "$logs"' EXIT
 export PINFOLD_SKIPPED=$skipped PINFOLD_CHAOS_REPORT=$report
 
+# Build first, so that no program is replaced while a script runs it.
+"$cargo" test --workspace --no-run || exit 1
+
+run_scripts() {
+  for script in "$@"; do
+    local log=$logs/${script##*/} started=$SECONDS
+    if "$script" >"$log" 2>&1; then
+      echo "passed in $((SECONDS - started)) s: $script"
+    else
+      mv "$log" "$log.failed"
+    fi
+  done
+}
+run_scripts tests/compose.sh tests/deploy/systemd.sh tests/deploy/three-machines.sh tests/deploy/public-gateway.sh \
+  tests/deploy/packages.sh tests/deploy/training.sh tests/deploy/production.sh tests/deploy/containers.sh \
+  tests/deploy/kubernetes.sh tests/deploy/ansible.sh tests/deploy/monitoring.sh </dev/null &
+
 status=0
-"$cargo" test --workspace --no-fail-fast | tee "$output" || status=1
-tests/compose.sh || status=1
-for name in systemd three-machines public-gateway packages training production containers kubernetes ansible \
-  monitoring; do
-  "tests/deploy/$name.sh" || status=1
+if command -v cargo-nextest >/dev/null; then
+  "$cargo" nextest run --workspace || status=1
+else
+  echo "Without cargo-nextest, the tests take about twice as long: cargo install cargo-nextest --locked"
+  "$cargo" test --workspace --no-fail-fast || status=1
+fi
+wait
+for log in "$logs"/*.failed; do
+  if [ -e "$log" ]; then
+    echo "FAILED: $(basename "$log" .failed)"
+    tail -n 100 "$log"
+    status=1
+  fi
 done
 
 if [ -s "$report" ]; then
@@ -38,5 +63,4 @@ fi
 for file in "$skipped"/deploy-*; do
   if [ -e "$file" ]; then sed "s/^/$(basename "$file" | cut -d- -f2): /" "$file"; fi
 done
-grep -A 8 "^thread '.*panicked at" "$output" | cut -c 1-500
 exit $status

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use pinfold_common::config::File;
-use pinfold_common::http::{BrowserPolicy, HttpConfig};
 use pinfold_common::identity::Identity;
 use pinfold_common::memory::MemoryLimit;
 use pinfold_common::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, Result};
+use pinfold_http::{BrowserPolicy, HttpConfig};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::types::KeyValue;
 

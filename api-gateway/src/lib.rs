@@ -20,21 +20,23 @@ use std::time::Duration;
 
 use pinfold_common::channel::Channels;
 use pinfold_common::config::File;
-use pinfold_common::doctor::Doctor;
 use pinfold_common::files::lock_folder;
-use pinfold_common::http::{BrowserPolicy, Handler, HttpConfig};
+use pinfold_common::optional_port::{IPFS_PROXY, OptionalPort, PINNING_API};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Result, http, server, telemetry};
+use pinfold_common::{Result, server, telemetry};
+use pinfold_doctor::Doctor;
+use pinfold_http::serve_metrics;
+use pinfold_http::{BrowserPolicy, Handler, HttpConfig};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use api::{Pinning, Proxy, RestAndGrpc};
-use auth::{AccessControl, Accounts, Credentials};
-use cluster::Cluster;
-use index::{Index, Sources};
-use operations::Operations;
+use self::api::{Pinning, Proxy, RestAndGrpc};
+use self::auth::{AccessControl, Accounts, Credentials};
+use self::cluster::Cluster;
+use self::index::{Index, Sources};
+use self::operations::Operations;
 
 pub use config::Config;
 pub use operations::add;
@@ -55,13 +57,13 @@ pub struct Listeners {
 
 impl Listeners {
     pub async fn bind(config: &Config, file: &File) -> Result<Listeners> {
-        let public = http::bind(&config.rest).await?;
+        let public = pinfold_http::bind(&config.rest).await?;
         let pinning = match &config.pinning {
-            Some((api, _)) => http::bind(api).await?,
+            Some((api, _)) => bind_optional(file, PINNING_API, api).await?,
             None => Vec::new(),
         };
         let proxy = match &config.proxy {
-            Some(proxy) => http::bind(&proxy.http).await?,
+            Some(proxy) => bind_optional(file, IPFS_PROXY, &proxy.http).await?,
             None => Vec::new(),
         };
         let metrics = match file.metrics_listen(ServiceKind::Gateway)? {
@@ -70,6 +72,11 @@ impl Listeners {
         };
         Ok(Listeners { public, pinning, proxy, metrics })
     }
+}
+
+/// Returns no listeners if the port stays closed.
+async fn bind_optional(file: &File, key: &'static str, port: &HttpConfig) -> Result<Vec<TcpListener>> {
+    Ok(OptionalPort::of(file, key)?.open(pinfold_http::bind(port)).await?.unwrap_or_default())
 }
 
 /// Serves until `shutdown`, then waits for running requests to complete.
@@ -95,22 +102,22 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
     let reporting = operations::report_readiness(cluster, shutdown.clone());
     tasks.spawn(finite("readiness report", reporting, shutdown.clone()));
     if let Some(listener) = listeners.metrics {
-        let serving = http::serve_metrics(listener, shutdown.clone());
+        let serving = serve_metrics(listener, shutdown.clone());
         tasks.spawn(essential("metrics server", serving, shutdown.clone()));
     }
     shutdown.race(accounts.wait_until_known(ACCOUNTS_DEADLINE)).await;
-    if let Some((api, (port, _))) = apis.pinning.zip(config.pinning) {
+    if let Some((api, (port, _))) = apis.pinning.zip(config.pinning).filter(|_| !listeners.pinning.is_empty()) {
         let stop = shutdown.clone();
-        let serving = async move { http::serve(&port, listeners.pinning, api, stop).await };
+        let serving = async move { pinfold_http::serve(&port, listeners.pinning, api, stop).await };
         tasks.spawn(essential("Pinning Service API", serving, shutdown.clone()));
     }
-    if let Some((proxy, port)) = apis.proxy.zip(config.proxy) {
+    if let Some((proxy, port)) = apis.proxy.zip(config.proxy).filter(|_| !listeners.proxy.is_empty()) {
         let stop = shutdown.clone();
-        let serving = async move { http::serve(&port.http, listeners.proxy, proxy, stop).await };
+        let serving = async move { pinfold_http::serve(&port.http, listeners.proxy, proxy, stop).await };
         tasks.spawn(essential("IPFS proxy", serving, shutdown.clone()));
     }
     let stop = shutdown.clone();
-    let serving = async move { http::serve(&config.rest, listeners.public, apis.rest_and_grpc, stop).await };
+    let serving = async move { pinfold_http::serve(&config.rest, listeners.public, apis.rest_and_grpc, stop).await };
     tasks.spawn(essential("public server", serving, shutdown.clone()));
     while tasks.join_next().await.is_some() {}
     shutdown.outcome()

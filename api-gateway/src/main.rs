@@ -4,13 +4,11 @@ use std::process::ExitCode;
 
 use api_gateway::{Config, Listeners, run};
 use clap::Parser;
+// Unlike glibc's allocator, jemalloc returns the memory of finished uploads to the system.
+use pinfold_allocator as _;
 use pinfold_common::config::Args;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{VERSION, service};
-
-/// Unlike glibc's allocator, jemalloc returns the memory of finished uploads to the system.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Serves the REST and gRPC APIs of a Pinfold peer
 #[derive(Parser)]

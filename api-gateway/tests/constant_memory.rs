@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use api_gateway::add::{AddContext, AddParams, Allocation, Input, Pinned, Target, add};
 use bytes::Bytes;
-use content::Content;
 use futures::stream;
+use ipfs_unixfs::Attributes;
 use pinfold_common::pin::{PinOptions, PinRequest};
-use pinfold_common::unixfs::Attributes;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::PinInfo;
 use serde::Deserialize;
 use tokio::sync::mpsc;
+
+use self::content::Content;
 
 /// Size of the data in one input.
 const PIECE_BYTES: u64 = 1 << 20;

@@ -9,10 +9,10 @@ use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::{WatchCall, WatchReply};
 use pinfold_proto::types;
 use prost::Message as _;
-use rand::Rng as _;
 use tokio::sync::watch;
 
 use crate::audience::{MemberStatus, Members};
+use crate::backoff::Backoff;
 use crate::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
 use crate::files::{PRIVATE, read_small, write_atomically};
 use crate::ids::peer_from_bytes;
@@ -289,17 +289,16 @@ struct Follower {
 
 impl Follower {
     async fn run(&self) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let mut has_responded = false;
             let error = self.watch(&mut has_responded).await;
             if has_responded {
-                backoff = MIN_BACKOFF;
+                backoff.reset();
             }
-            tracing::debug!(%error, ?backoff, "lost the stream of peerset changes");
+            tracing::debug!(%error, "lost the stream of peerset changes");
             self.publish_not_ready(&error);
-            tokio::time::sleep(with_jitter(backoff)).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            tokio::time::sleep(backoff.random_pause()).await;
         }
     }
 
@@ -374,11 +373,6 @@ fn follow_log_levels(levels: &str) {
     {
         tracing::warn!(%error, "cannot change the log levels");
     }
-}
-
-/// Varies a pause by up to 50 %, so that processes that restart together do not retry together.
-fn with_jitter(pause: Duration) -> Duration {
-    pause.mul_f64(rand::rng().random_range(0.5..1.5))
 }
 
 pub fn load_peerset(file: &Path) -> Result<Option<PeerSet>> {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use multiaddr::Multiaddr;
 use pinfold_proto::{api, types};
 
+pub use pinfold_base::PinMode;
+
 use crate::ids::{Cid, PeerId, cid_from_bytes, optional_cid, peers_from_bytes, peers_to_bytes};
 use crate::time::Timestamp;
 use crate::trace::Cause;
@@ -92,34 +94,6 @@ impl PinType {
         let known: Vec<PinType> =
             names.into_iter().map(PinType::from_name).filter(|kind| *kind != PinType::Bad).collect();
         if known.is_empty() { Err(Error::invalid("invalid filter value")) } else { Ok(known) }
-    }
-}
-
-/// The pin mode. The API also represents it as a maximum depth: -1 for recursive, 0 for direct.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PinMode {
-    #[default]
-    Recursive,
-    Direct,
-}
-
-impl PinMode {
-    pub const fn name(self) -> &'static str {
-        match self {
-            PinMode::Recursive => "recursive",
-            PinMode::Direct => "direct",
-        }
-    }
-
-    pub const fn of_depth(max_depth: i32) -> PinMode {
-        if max_depth == 0 { PinMode::Direct } else { PinMode::Recursive }
-    }
-
-    pub const fn depth(self) -> i32 {
-        match self {
-            PinMode::Recursive => -1,
-            PinMode::Direct => 0,
-        }
     }
 }
 

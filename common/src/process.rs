@@ -1,4 +1,4 @@
-//! Describes the running process for `ctl doctor`: its release, clock, open files and disk.
+//! Describes the running process for `ctl doctor`: its release, clock, open files and disk. Also lists its workers.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -6,22 +6,25 @@ use std::time::Instant;
 
 use pinfold_proto::process::process_server::{Process, ProcessServer};
 use pinfold_proto::process::{DescribeCall, DescribeReply, MetricsCall, MetricsReply};
+use pinfold_proto::process::{WorkersCall, WorkersReply};
 use rustix::process::{Resource, getrlimit};
 use tonic::{Request, Response, Status};
 
 use crate::channel::MAX_MESSAGE_BYTES;
 use crate::disk::Disk;
 use crate::time::Timestamp;
+use crate::workers::{self, Worker};
 use crate::{VERSION, telemetry};
 
 pub struct ProcessService {
     folder: PathBuf,
     started: Instant,
+    workers: Vec<Worker>,
 }
 
 /// Creates the gRPC service `Process`. `folder` contains the data of this program.
-pub fn service(folder: &Path) -> ProcessServer<ProcessService> {
-    let service = ProcessService { folder: folder.to_owned(), started: Instant::now() };
+pub fn service(folder: &Path, workers: Vec<Worker>) -> ProcessServer<ProcessService> {
+    let service = ProcessService { folder: folder.to_owned(), started: Instant::now(), workers };
     ProcessServer::new(service).max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
@@ -40,6 +43,11 @@ impl Process for ProcessService {
             disk_size_bytes: disk.map_or(0, |disk| disk.size_bytes),
             disk_id: std::fs::metadata(&self.folder).map_or(0, |folder| folder.dev()),
         }))
+    }
+
+    async fn workers(&self, request: Request<WorkersCall>) -> Result<Response<WorkersReply>, Status> {
+        let workers = workers::change_and_list(&self.workers, request.get_ref().change.as_ref())?;
+        Ok(Response::new(WorkersReply { workers }))
     }
 
     async fn metrics(&self, _: Request<MetricsCall>) -> Result<Response<MetricsReply>, Status> {

@@ -176,7 +176,7 @@ pub async fn aggregate_histograms() {
 }
 
 /// Returns the metrics recorder of this process. The first call installs it.
-pub(crate) fn recorder() -> Result<&'static PrometheusHandle> {
+pub fn recorder() -> Result<&'static PrometheusHandle> {
     static RECORDER: OnceLock<std::result::Result<PrometheusHandle, String>> = OnceLock::new();
     let installed = RECORDER.get_or_init(|| {
         PrometheusBuilder::new()

@@ -68,7 +68,7 @@ impl fmt::Display for ServiceKind {
 /// The TLS configuration of one service: its certificate and the authorities that it trusts.
 ///
 /// Each new connection uses the secrets that are on disk at that moment. A cluster changes its secret in steps (see
-/// `docs/reference/membership.md`), so all services of a peer must take each step before the next one begins.
+/// `docs/guides/peers.md`), so all services of a peer must take each step before the next one begins.
 pub struct Tls {
     identity: Identity,
     service: ServiceKind,

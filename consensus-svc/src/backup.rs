@@ -23,6 +23,7 @@ use pinfold_common::config::without_secrets;
 use pinfold_common::files::{PRIVATE, create_private_folder, write_once};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
+use pinfold_common::workers::Worker;
 use pinfold_proto::types;
 
 use crate::cluster::Cluster;
@@ -170,7 +171,7 @@ fn created(backup: &types::Backup) -> (i64, u32) {
 }
 
 /// Creates scheduled backups, and deletes the oldest ones if there are more than `backup.keep`.
-pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
+pub async fn run(cluster: Arc<Cluster>, worker: Worker, shutdown: Shutdown) {
     // Remove unfinished backups even without a schedule, because a crash can also interrupt a backup that an operator
     // has requested.
     remove_partial(&cluster.config.backup.folder);
@@ -181,13 +182,16 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
     metrics::gauge!("pinfold_intact_backups").set(0.0);
     let work = async {
         // Wait first, so that a backup does not slow down the start of the service.
-        tokio::time::sleep(CHECK_INTERVAL.min(cluster.config.backup.interval)).await;
+        worker.sleep(CHECK_INTERVAL.min(cluster.config.backup.interval)).await;
         loop {
-            let pause = match create_if_due(&cluster).await {
+            let pause = match create_if_due(&cluster, &worker).await {
                 Ok(()) => CHECK_INTERVAL.min(cluster.config.backup.interval),
                 Err(error) => {
                     tracing::error!(%error, "could not create the scheduled backup");
-                    RETRY_PAUSE.min(cluster.config.backup.interval)
+                    let pause = RETRY_PAUSE.min(cluster.config.backup.interval);
+                    worker.fail(error);
+                    worker.expect_run_in(pause);
+                    pause
                 }
             };
             tokio::time::sleep(pause).await;
@@ -196,7 +200,7 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
     shutdown.race(work).await;
 }
 
-async fn create_if_due(cluster: &Cluster) -> Result<()> {
+async fn create_if_due(cluster: &Cluster, worker: &Worker) -> Result<()> {
     let config = &cluster.config.backup;
     if cluster.state.facts().cluster_id.is_empty() {
         return Ok(());
@@ -208,9 +212,15 @@ async fn create_if_due(cluster: &Cluster) -> Result<()> {
         metrics::gauge!("pinfold_last_backup_timestamp_seconds").set(created.seconds as f64);
     }
     if !is_due(&intact, config.interval) {
+        worker.expect_run_in(config.interval.saturating_sub(newest(&intact).and_then(age).unwrap_or_default()));
         return Ok(());
     }
-    let made = create(&cluster.config, &cluster.state, Keys::Without, Origin::Schedule).await?;
+    let run = worker.begin().await;
+    let made = create(&cluster.config, &cluster.state, Keys::Without, Origin::Schedule).await;
+    run.count(made.as_ref().map_or(0, |backup| backup.pins));
+    run.finish(&made);
+    let made = made?;
+    worker.expect_run_in(config.interval);
     tracing::info!(name = made.name, pins = made.pins, index = made.index, "created a backup");
     // Ignore backups with a timestamp in the future. Otherwise, they would be kept, and the new backup might be
     // deleted.

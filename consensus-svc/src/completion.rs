@@ -8,15 +8,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-
+use ipfs_unixfs::{is_identity, is_leaf};
 use pinfold_common::pin::PinType;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::unixfs::{is_identity, is_leaf};
 use pinfold_common::{Result, ids};
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
+use tokio::time::{Instant, sleep};
 
 use crate::changes;
 use crate::cluster::{Cluster, unreadable};

@@ -43,7 +43,9 @@ use pinfold_common::member::{Member, RemovedMarker};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::tls::{ServiceKind, Tls};
-use pinfold_common::{PeerId, http, server, telemetry};
+use pinfold_common::workers::Worker;
+use pinfold_common::{PeerId, server, telemetry};
+use pinfold_http::serve_metrics;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -236,7 +238,7 @@ fn serve(
     let serving = server::serve(listeners.grpc, tls, members, routes, shutdown.clone());
     tasks.spawn(essential("gRPC server", serving, shutdown.clone()));
     if let Some(listener) = listeners.metrics {
-        let serving = http::serve_metrics(listener, shutdown.clone());
+        let serving = serve_metrics(listener, shutdown.clone());
         tasks.spawn(essential("metrics server", serving, shutdown.clone()));
     }
     tasks
@@ -325,7 +327,10 @@ async fn serve_member(
     // hands over its leadership.
     let end = Shutdown::new();
     let coordinator = Coordinator::start(cluster.clone(), allocator.clone(), end.clone());
+    let backups = Worker::in_one_step("backups", "pin");
+    let state_check = Worker::in_one_step("state-check", "pin");
     let services = grpc::Services {
+        workers: vec![backups.clone(), state_check.clone()],
         cluster: cluster.clone(),
         coordinator,
         membership: membership.clone(),
@@ -360,8 +365,8 @@ async fn serve_member(
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));
     tasks.spawn(finite("administrator reset", accounts::carry_out_reset(cluster.clone(), stop()), stop()));
-    tasks.spawn(finite("backups", backup::run(cluster.clone(), stop()), stop()));
-    tasks.spawn(finite("state verification", scrub::run(cluster.clone(), stop()), stop()));
+    tasks.spawn(finite("backups", backup::run(cluster.clone(), backups, stop()), stop()));
+    tasks.spawn(finite("state verification", scrub::run(cluster.clone(), state_check, stop()), stop()));
     let ended = tokio::select! {
         ended = stopped(&membership, &cluster, shutdown) => Ok(ended),
         member = membership.joined_other_cluster() => Ok(Ended::Joined(member)),

@@ -7,14 +7,12 @@ use consensus_svc::config::Config;
 use consensus_svc::error::Error;
 use consensus_svc::offline::{StateCommand, UserCommand};
 use consensus_svc::{Listeners, offline, run};
+// With many concurrent clients, the service handles about 10% more requests with jemalloc than with glibc's allocator.
+use pinfold_allocator as _;
 use pinfold_common::config::Args;
 use pinfold_common::identity::Identity;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{VERSION, service};
-
-/// With many concurrent clients, the service handles about 10% more requests with jemalloc than with glibc's allocator.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Keeps the pinset and the membership of a Pinfold cluster. Without a command, runs the service.
 #[derive(Parser)]

@@ -103,10 +103,7 @@ pub async fn run(file: &File, command: StateCommand) -> Result<()> {
     finish_replacement(&config.raft, &config.folder, config.backups_rotate)?;
     let folder = StateFolder::lock(&config.raft)?;
     match command {
-        StateCommand::Export(arguments) => {
-            let from = arguments.from.as_deref().unwrap_or(folder.path());
-            export::run(from, arguments.file.as_deref()).await
-        }
+        StateCommand::Export(arguments) => export::run(&folder, &arguments).await,
         StateCommand::Import(arguments) => import::run(&Config::from_file(file, &[])?, &folder, &arguments).await,
         StateCommand::Clean(arguments) => clean(&config, folder, &arguments),
         StateCommand::Recover(arguments) => recover::run(&Config::from_file(file, &[])?, &folder, &arguments).await,

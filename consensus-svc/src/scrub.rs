@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::workers::Worker;
 
 use crate::cluster::Cluster;
 use crate::store::Error;
@@ -14,17 +15,23 @@ const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Delay before a large file is verified, so that the check does not slow down the start.
 const UNVERIFIED_DELAY: Duration = Duration::from_secs(30);
 
-pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
+pub async fn run(cluster: Arc<Cluster>, worker: Worker, shutdown: Shutdown) {
     let work = async {
         let mut unverified = cluster.state.unverified();
         loop {
             let pause = if *unverified.borrow_and_update() { UNVERIFIED_DELAY } else { INTERVAL };
+            worker.expect_run_in(pause);
             let changed = tokio::time::timeout(pause, unverified.changed()).await;
             // A snapshot has replaced the state file, so wait again before verifying it.
             if let Ok(Ok(())) = changed {
                 continue;
             }
-            match cluster.state.verify().await {
+            // A run has one step, because its read transaction keeps the WAL from being emptied.
+            let run = worker.begin().await;
+            let verified = cluster.state.verify().await;
+            run.count(cluster.state.pin_count());
+            run.finish(&verified);
+            match verified {
                 Ok(()) => tracing::debug!("verified the state"),
                 Err(error @ Error::Damaged(_)) => {
                     cluster.state.failure().set(&error);

@@ -45,6 +45,11 @@ impl StateFolder {
         &self.raft
     }
 
+    /// The path for a temporary folder, `raft.scratch`. The lock covers this folder too.
+    pub fn scratch(&self) -> PathBuf {
+        sibling(&self.raft, "scratch")
+    }
+
     /// Checks whether this peer may start. `folder` is the peer's folder, which contains `raft/`.
     pub fn examine(&self, folder: &Path) -> Result<Found> {
         if let Some(marker) = RemovedMarker::load(folder).map_err(small_file_error)? {

@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use ipfs_unixfs::content::{self, BlockSource, ReadError, Resolved};
+use ipfs_unixfs::{Entity, Verified};
 use pinfold_common::channel::{call, explain_call};
-use pinfold_common::content::{self, BlockSource, ReadError, Resolved};
-use pinfold_common::unixfs::{Entity, Verified};
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api;
 use tokio::sync::watch;

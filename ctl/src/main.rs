@@ -4,8 +4,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use ctl::cli::Cli;
-use ctl::commands::{self, original};
+use ctl::commands::{self, Cli, original};
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();

@@ -29,6 +29,7 @@ pub use lists::{List, Peers, Pins, Statuses};
 pub use pinfold_common::phrases::{copies, count, needs_approval, relative_text};
 pub use pinfold_common::size::{number_text, size_text};
 pub use style::{Style, set_style, style};
+pub use table::{Cell, Table, Tone};
 
 /// Writes text to stdout.
 pub fn print(text: &str) -> Outcome {

@@ -4,9 +4,9 @@
 #
 # Zig links the programs to an old glibc, so that they start on all distributions since Debian 11 and Ubuntu 20.04.
 #
-# The programs for this machine are built twice, for profile-guided optimization: the first build counts what runs
-# during train.sh, and the compiler uses these counts for the second. The profile is saved beside the packages.
-# PGO_PROFILE=<file> uses a saved profile instead, and PGO_PROFILE=none uses no profile.
+# With PGO_PROFILE=train, the programs for this machine are built twice, for profile-guided optimization: the first build
+# counts what runs during train.sh, and the compiler uses these counts for the second. The profile is saved beside the
+# packages. PGO_PROFILE=<file> uses a saved profile instead.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -32,7 +32,13 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # Copy a saved profile first, because it may be in the folder that is emptied next.
 profile=$work/pinfold-$version-$(uname -m).profdata
-[ "${PGO_PROFILE:-none}" = none ] || cp "$PGO_PROFILE" "$profile"
+PGO_PROFILE=${PGO_PROFILE:-none}
+llvm_profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
+case $PGO_PROFILE in
+  none) ;;
+  train) need "$llvm_profdata" "rustup component add llvm-tools" ;;
+  *) cp "$PGO_PROFILE" "$profile" ;;
+esac
 rm -rf "$out"
 mkdir -p "$out"
 left_out=()
@@ -42,25 +48,22 @@ SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
 export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$PWD=/pinfold --remap-path-prefix=$cargo_home=/cargo"
-export CARGO_PROFILE_RELEASE_STRIP=symbols
+export CARGO_PROFILE_DIST_STRIP=symbols
 
 sbom=$out/pinfold-$version.cdx.json
 deploy/packages/sbom.sh "$version" "${programs[@]}" > "$sbom"
 notices=$work/LICENSES-OF-DEPENDENCIES
 deploy/packages/notices.sh "$sbom" > "$notices"
 
-cargo_arguments=(--release --locked "${programs[@]/#/--package=}" --bins)
-llvm_profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
-if [ -z "${PGO_PROFILE:-}" ] && [ -x "$llvm_profdata" ]; then
+cargo_arguments=(--profile dist --locked "${programs[@]/#/--package=}" --bins)
+if [ "$PGO_PROFILE" = train ]; then
   # Zig cannot link the code that writes the counts. All other settings must be the same in both builds, because they
   # are part of the names of the functions.
   target=$(uname -m)-unknown-linux-gnu
   RUSTFLAGS="$RUSTFLAGS -Cprofile-generate" cargo build --target "$target" "${cargo_arguments[@]}"
   LLVM_PROFILE_FILE=$work/counts/%m.profraw \
-    timeout --foreground --verbose 1h deploy/packages/train.sh "$built/$target/release"
+    timeout --foreground --verbose 1h deploy/packages/train.sh "$built/$target/dist"
   "$llvm_profdata" merge --output "$profile" "$work/counts"
-elif [ -z "${PGO_PROFILE:-}" ]; then
-  left_out+=("profile-guided optimization: llvm-profdata is missing (rustup component add llvm-tools)")
 fi
 
 build_with_profile() {
@@ -74,11 +77,11 @@ build_with_profile() {
     cargo zigbuild --config target-applies-to-host=true --target "$1.$glibc" "${cargo_arguments[@]}"
 
   # The compiler silently ignores a profile whose functions have other names. These names depend on the ID of the crate.
-  mapfile -t libraries < <(ls -t "$built/$1"/release/deps/libconsensus_svc-*.rlib)
+  mapfile -t libraries < <(ls -t "$built/$1"/dist/deps/libconsensus_svc-*.rlib)
   crate_id=$(ar t "${libraries[0]}" | grep -o 'consensus_svc\.[0-9a-f]*-cgu')
   if ! grep -qF "$crate_id" "$saved"; then
-    echo "the profile was made with another compiler or other settings: run make dist without PGO_PROFILE," \
-      "or with PGO_PROFILE=none" >&2
+    echo "the profile was made with another compiler or other settings: run make dist with PGO_PROFILE=train," \
+      "or without PGO_PROFILE" >&2
     exit 1
   fi
 }
@@ -99,7 +102,7 @@ for architecture in "${architectures[@]}"; do
 
   name=pinfold-$version-$architecture
   mkdir -p "$work/$name/bin"
-  for program in "${programs[@]}"; do install "$built/$target/release/$program" "$work/$name/bin/"; done
+  for program in "${programs[@]}"; do install "$built/$target/dist/$program" "$work/$name/bin/"; done
   needed=$(deploy/packages/glibc.sh "$work/$name/bin"/*)
   if [ "$(printf '%s\n' "$needed" "$glibc" | sort -V | tail -n 1)" != "$glibc" ]; then
     echo "the programs for $architecture need glibc $needed, which is newer than $glibc" >&2

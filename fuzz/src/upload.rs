@@ -1,18 +1,18 @@
 //! Uploads files to a simulated cluster, and checks that every successful upload has stored a complete DAG.
 
-use std::collections::HashMap;
+use std::collections::{HashMap};
 use std::sync::{Arc, Mutex};
 
 use api_gateway::add::{AddContext, AddParams, Allocation, Done, Input, Target, add};
-use bytes::Bytes;
-use futures::stream;
-use pinfold_common::ids::cid_from_bytes;
+use bytes::{Bytes};
+use futures::{stream};
+use pinfold_common::ids::{cid_from_bytes};
 use pinfold_common::pin::{Pin, PinOptions, PinRequest};
-use pinfold_common::unixfs::{Verified, inline_data, links};
+use ipfs_unixfs::{Verified, inline_data, links};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PutBlocks, PutBlocksReply};
-use pinfold_proto::types::PinInfo;
-use tokio::sync::mpsc;
+use pinfold_proto::types::{PinInfo};
+use tokio::sync::{mpsc};
 
 /// A simulated cluster with one peer, which stores every block in memory.
 #[derive(Default)]

@@ -3,13 +3,13 @@
 
 #![no_main]
 
-use bytes::Bytes;
-use libfuzzer_sys::fuzz_target;
+use bytes::{Bytes};
+use libfuzzer_sys::{fuzz_target};
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::Cid;
-use pinfold_common::unixfs::car::{links as links_of_upload, unixfs_size};
-use pinfold_common::unixfs::path::follow;
-use pinfold_common::unixfs::{Block, Entity, EntityKind, Verified, codec, convert, is_identity, links};
+use pinfold_common::{Cid};
+use ipfs_unixfs::car::{links as links_of_upload, unixfs_size};
+use ipfs_unixfs::path::{follow};
+use ipfs_unixfs::{Block, Entity, EntityKind, Verified, codec, convert, is_identity, links};
 
 fuzz_target!(|data: &[u8]| {
     let Some((choice, data)) = data.split_first() else { return };

@@ -3,8 +3,8 @@
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-use pinfold_common::http::framing::{Body, Chunk, Head, Progress, parse_head};
+use libfuzzer_sys::{fuzz_target};
+use pinfold_http::framing::{Body, Chunk, Head, Progress, parse_head};
 
 /// Returns the position at which each valid request ends, and whether an invalid one follows.
 fn boundaries(data: &[u8], step: usize) -> (Vec<usize>, bool) {

@@ -5,22 +5,21 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use tokio::time::sleep;
-
+use ipfs_unixfs::codec;
 use pinfold_common::channel::{Channels, call};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::unixfs::codec;
 use pinfold_common::{Cid, Error};
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Consistency, GetCall};
+use tokio::time::sleep;
 
 use crate::error::Result;
 use crate::leases::{Lease, Leases};
 use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError};
-use crate::plan::item::Operation;
+use crate::tracker::plan::item::Operation;
 use crate::tracker::{PAGE, Tracker};
 
 /// Interval at which leases are ended.

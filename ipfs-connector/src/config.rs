@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipfs_network::routers::Routers;
+use ipfs_network::routers::{ALLOW_PRIVATE, PrivateProviders, ROUTERS};
+use ipfs_node::EmbeddedConfig;
 use multiaddr::Multiaddr;
 use pinfold_common::config::File;
 use pinfold_common::identity::Identity;
@@ -16,10 +19,8 @@ use pinfold_proto::WIRE_VERSION;
 
 use crate::gateway::GatewayConfig;
 use crate::informer::{DiskMetric, Informer, ScheduledInformer};
-use crate::node::embedded::EmbeddedConfig;
-use crate::node::kubo::KuboConfig;
-use crate::routers::Routers;
-use crate::store::Policy;
+use crate::kubo::KuboConfig;
+use crate::tracker::store::Policy;
 
 /// The IPFS node of this peer.
 #[derive(Clone, Debug)]
@@ -91,7 +92,7 @@ impl Config {
             peername: file.peername()?,
             backend,
             gateway: GatewayConfig::from_file(file)?,
-            routers: Routers::from_file(file)?,
+            routers: routers(file)?,
             tracker: tracker(file)?,
             informers: informers(file)?,
             informer_trigger_interval: file.uint("ipfs_connector.ipfshttp.informer_trigger_interval")?,
@@ -100,6 +101,14 @@ impl Config {
             consensus: file.local(ServiceKind::Consensus)?,
             monitor: file.local(ServiceKind::Monitor)?,
         })
+    }
+
+    /// Removes the IPFS gateway, so that this peer does not announce an address at which another program listens.
+    pub(crate) fn turn_gateway_off(&mut self) {
+        self.gateway = None;
+        if let Backend::Embedded(embedded) = &mut self.backend {
+            (embedded.own_gateway, embedded.own_addresses) = (None, Vec::new());
+        }
     }
 }
 
@@ -134,6 +143,12 @@ fn backend(file: &File) -> Result<Backend> {
         }
         other => Err(Error::invalid(format!("{BACKEND}: {other:?} is neither kubo nor embedded"))),
     }
+}
+
+/// Returns `None` if the configuration names no routers.
+fn routers(file: &File) -> Result<Option<Routers>> {
+    let private = if file.bool(ALLOW_PRIVATE)? { PrivateProviders::Use } else { PrivateProviders::Ignore };
+    Routers::new(&file.strings(ROUTERS)?, private)
 }
 
 fn node_address(file: &File) -> Result<Multiaddr> {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use ipfs_blockstore::StoreError;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -155,7 +156,7 @@ fn read_all(folder: &Path) -> io::Result<Table> {
 }
 
 fn failed(folder: &Path, error: &io::Error) -> NodeError {
-    NodeError::of_disk(&format!("cannot use the leases of uploads in {}", folder.display()), error)
+    StoreError::of_disk(&format!("cannot use the leases of uploads in {}", folder.display()), error).into()
 }
 
 #[cfg(test)]

@@ -5,15 +5,13 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use ipfs_connector::{Config, Listeners, run, take_over};
+// Use jemalloc. glibc's allocator returns each large allocation to the system when it is freed, which makes reading
+// files slower.
+use pinfold_allocator as _;
 use pinfold_common::config::Args;
 use pinfold_common::factors::Factors;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, VERSION, service};
-
-/// Use jemalloc. glibc's allocator returns each large allocation to the system when it is freed, which makes reading
-/// files slower.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Manages the pins of this peer's IPFS node. One of the four services of a Pinfold peer. Without a command, runs the
 /// service

@@ -15,9 +15,9 @@ use pinfold_common::{Error, PeerId, Result, files};
 use pinfold_proto::types;
 
 use crate::error::ConnectorError;
-use crate::plan::item::{Assignment, PinsetEntry};
-use crate::plan::operation;
-use crate::store::{Change, RowUpdate, Source, Store};
+use crate::tracker::plan::item::{Assignment, PinsetEntry};
+use crate::tracker::plan::operation;
+use crate::tracker::store::{Change, RowUpdate, Source, Store};
 use crate::{Config, FOLDER};
 
 /// Number of pins written at once.

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
+use ipfs_unixfs::MAX_UPLOAD_ROOTS;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
-
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::unixfs::MAX_UPLOAD_ROOTS;
 use pinfold_proto::connector::PutBlocks;
+use tokio::sync::Semaphore;
 
 use crate::leases::Leases;
 use crate::node::{Block, NodeError, PutReport, Result};

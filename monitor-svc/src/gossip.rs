@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::peerset::{PeerState, View};
 use pinfold_common::shutdown::Shutdown;
@@ -131,20 +132,19 @@ impl MemberLink {
     }
 
     async fn push_changes(&mut self) {
-        let mut pause = MIN_RETRY_PAUSE;
+        let mut backoff = Backoff::new(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE);
         loop {
             match self.push_latest().await {
                 Ok(()) => {
-                    pause = MIN_RETRY_PAUSE;
+                    backoff.reset();
                     if !self.changed().await {
                         return;
                     }
                 }
                 Err(error) => {
                     metrics::counter!("pinfold_monitor_push_failures_total").increment(1);
-                    tracing::debug!(peer = %self.peer, %error, ?pause, "cannot push metrics, retrying");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(MAX_RETRY_PAUSE);
+                    tracing::debug!(peer = %self.peer, %error, "cannot push metrics, retrying");
+                    tokio::time::sleep(backoff.pause()).await;
                 }
             }
         }
@@ -208,7 +208,7 @@ async fn test_connections(channels: Channels, addresses: ServiceAddresses, state
 
 async fn pull_until_answered(mut client: GossipClient<tonic::transport::Channel>, state: StateHandle, peer: PeerId) {
     let started = Instant::now();
-    let mut pause = MIN_RETRY_PAUSE;
+    let mut backoff = Backoff::new(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE);
     while started.elapsed() < PULL_BUDGET {
         match call("pull metrics", CALL_DEADLINE, client.pull(PullCall {})).await {
             Ok(reply) => {
@@ -217,9 +217,8 @@ async fn pull_until_answered(mut client: GossipClient<tonic::transport::Channel>
                 }
                 return;
             }
-            Err(error) => tracing::debug!(%peer, %error, ?pause, "cannot pull metrics, retrying"),
+            Err(error) => tracing::debug!(%peer, %error, "cannot pull metrics, retrying"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_RETRY_PAUSE);
+        tokio::time::sleep(backoff.pause()).await;
     }
 }

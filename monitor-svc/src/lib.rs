@@ -32,7 +32,8 @@ use pinfold_common::channel::Channels;
 use pinfold_common::peerset::PeersHandle;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
-use pinfold_common::{Result, files, http, server, telemetry};
+use pinfold_common::{Result, files, server, telemetry};
+use pinfold_http::serve_metrics;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -107,7 +108,7 @@ pub async fn run_with(
     tasks.spawn(essential("service probe", services.watch(config.ping_interval, degraded, stop()), stop()));
     tasks.spawn(essential("gossip", gossip.run(stop()), stop()));
     if let Some(listener) = listeners.metrics {
-        tasks.spawn(essential("metrics server", http::serve_metrics(listener, stop()), stop()));
+        tasks.spawn(essential("metrics server", serve_metrics(listener, stop()), stop()));
     }
     let routes = grpc::routes(&state, &config.folder.join(FOLDER), &shutdown);
     let serving = server::serve(listeners.grpc, config.tls, Arc::new(peers), routes, stop());

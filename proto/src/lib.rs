@@ -43,6 +43,8 @@ pub const PERMISSIONS: &[(&str, Permission)] = include!(concat!(env!("OUT_DIR"),
 /// Encoded descriptors of all messages and services, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+mod convert;
+
 mod generated {
     #![allow(clippy::all, clippy::pedantic)]
     include!(concat!(env!("OUT_DIR"), "/pinfold.rs"));

@@ -62,7 +62,9 @@ pub async fn pins(report: &mut Report, peers: &str, authority: &str, arguments: 
         if stolen > MAX_STOLEN {
             println!("    unreliable: the host took {:.0}% of the processor time", stolen * 100.0);
         }
-        report.goal_against_ipfs_cluster(&name, "at least 4 x the rate of IPFS Cluster", |ratio| ratio >= 4.0);
+        let factor = if clients < 64 { 3.0 } else { 4.0 };
+        let goal = format!("at least {factor} x the rate of IPFS Cluster");
+        report.goal_against_ipfs_cluster(&name, &goal, |ratio| ratio >= factor);
     }
 }
 

@@ -5,6 +5,24 @@ use pinfold_tests::sources::{code, module_docs, root, rust_files};
 
 const SERVICES: [&str; 4] = ["consensus-svc", "monitor-svc", "ipfs-connector", "api-gateway"];
 
+/// The libraries that know nothing of the cluster, each with those that it may use.
+const FOUNDATIONS: [(&str, &[&str]); 8] = [
+    ("lib/allocator", &[]),
+    ("lib/base", &[]),
+    ("lib/sqlite", &[]),
+    ("ipfs/unixfs", &["lib/base"]),
+    ("ipfs/blockstore", &["lib/base", "lib/sqlite", "ipfs/unixfs"]),
+    ("ipfs/network", &["lib/base", "ipfs/unixfs"]),
+    ("ipfs/node", &["lib/base", "ipfs/unixfs", "ipfs/blockstore", "ipfs/network"]),
+    ("ipfs/gateway", &["lib/base", "ipfs/unixfs", "ipfs/network"]),
+];
+
+/// The folders of all crates that are part of a program, except for `proto`.
+fn product() -> impl Iterator<Item = &'static str> {
+    let foundations = FOUNDATIONS.into_iter().map(|(folder, _)| folder);
+    foundations.chain(["common", "lib/http", "lib/doctor", "ctl"]).chain(SERVICES)
+}
+
 /// Modules that must contain only pure functions, even if their documentation does not say so.
 const PURE: [&str; 33] = [
     "api-gateway/src/certificates/failure",
@@ -19,7 +37,7 @@ const PURE: [&str; 33] = [
     "monitor-svc/src/connectivity",
     "monitor-svc/src/ping",
     "monitor-svc/src/state/",
-    "ipfs-connector/src/plan",
+    "ipfs-connector/src/tracker/plan",
     "ipfs-connector/src/tracker/scheduler",
     "api-gateway/src/api/proxy/calls",
     "api-gateway/src/api/web/picture",
@@ -28,18 +46,18 @@ const PURE: [&str; 33] = [
     "api-gateway/src/api/web/routes",
     "api-gateway/src/index/entry",
     "api-gateway/src/index/query",
-    "ipfs-connector/src/gateway/address",
-    "ipfs-connector/src/gateway/escape",
-    "ipfs-connector/src/gateway/format",
-    "ipfs-connector/src/gateway/media_type",
-    "ipfs-connector/src/gateway/names/record",
-    "ipfs-connector/src/gateway/pages",
-    "ipfs-connector/src/gateway/range",
-    "ipfs-connector/src/gateway/redirects",
-    "common/src/unixfs",
-    "common/src/http/framing",
-    "common/src/http/browser",
-    "common/src/http/query",
+    "ipfs/gateway/src/address",
+    "ipfs/gateway/src/escape",
+    "ipfs/gateway/src/format",
+    "ipfs/gateway/src/media_type",
+    "ipfs/network/src/ipns",
+    "ipfs/gateway/src/pages",
+    "ipfs/gateway/src/range",
+    "ipfs/gateway/src/redirects",
+    "ipfs/unixfs/src/",
+    "lib/http/src/framing",
+    "lib/http/src/browser",
+    "lib/base/src/query",
 ];
 
 fn code_of(file: &str, text: &str) -> String {
@@ -56,39 +74,43 @@ fn dependencies(folder: &str) -> Vec<String> {
         .collect()
 }
 
-/// Dependencies may only point in this direction: proto ← common ← services, ctl ← tests ← benchmarks. Services never
-/// depend on each other.
+/// Dependencies may only point in this direction: foundations ← proto ← common ← services, ctl ← tests ← benchmarks.
+/// Services never depend on each other, and only the connector contains an IPFS node.
 #[test]
 fn crates_depend_in_one_direction() {
-    const BASE: &[&str] = &["pinfold-proto", "pinfold-common"];
-    const TESTS: &[&str] = &["pinfold-proto", "pinfold-common", "ctl", "pinfold-test-http"];
-    const PROGRAMS: &[&str] = &["pinfold-proto", "pinfold-common", "ctl", "pinfold-test-http", "pinfold-tests"];
-    let rules: [(&str, &[&str]); 11] = [
-        ("proto", &[]),
-        ("common", &["pinfold-proto"]),
-        ("consensus-svc", BASE),
-        ("monitor-svc", BASE),
-        ("ipfs-connector", BASE),
-        ("api-gateway", BASE),
-        ("ctl", BASE),
-        ("tests/http", &[]),
-        ("tests", TESTS),
-        ("tests/bench", PROGRAMS),
-        ("tests/soak", PROGRAMS),
+    let shared =
+        ["lib/allocator", "lib/base", "lib/sqlite", "lib/http", "lib/doctor", "ipfs/unixfs", "proto", "common"];
+    let with = |more: &[&'static str]| [&shared[..], more].concat();
+    let mut rules = vec![
+        ("proto", vec!["lib/base"]),
+        ("common", vec!["lib/base", "proto"]),
+        ("lib/http", vec!["common"]),
+        ("lib/doctor", vec!["proto", "common"]),
+        ("consensus-svc", with(&[])),
+        ("monitor-svc", with(&[])),
+        ("ipfs-connector", with(&["ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"])),
+        ("api-gateway", with(&[])),
+        ("ctl", with(&[])),
+        ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
+        ("tests/http", vec![]),
+        ("tests", with(&["ctl", "tests/http"])),
+        ("tests/bench", with(&["ctl", "tests/http", "tests"])),
+        ("tests/soak", with(&["ctl", "tests/http", "tests"])),
     ];
+    rules.extend(FOUNDATIONS.map(|(folder, allowed)| (folder, allowed.to_vec())));
     let name_of = |folder: &str| {
         let manifest = std::fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
         manifest.lines().find_map(|line| line.strip_prefix("name = ")).unwrap().trim_matches('"').to_owned()
     };
     let workspace = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
-    let members = workspace.lines().find_map(|line| line.strip_prefix("members = ")).unwrap();
+    let members = workspace.split("members = [").nth(1).unwrap().split(']').next().unwrap();
     for member in members.split('"').skip(1).step_by(2).filter(|member| *member != "consensus-svc/base2histogram") {
         assert!(rules.iter().any(|(folder, _)| *folder == member), "no rule for {member}");
     }
-    let names = rules.map(|(folder, _)| name_of(folder));
-    for (folder, allowed) in rules {
-        for name in dependencies(folder).iter().filter(|name| names.contains(name)) {
-            assert!(allowed.contains(&name.as_str()), "{folder} depends on {name}");
+    for (folder, allowed) in &rules {
+        let names = dependencies(folder);
+        for (used, _) in rules.iter().filter(|(used, _)| names.contains(&name_of(used))) {
+            assert!(allowed.contains(used), "{folder} depends on {used}");
         }
     }
 }
@@ -155,9 +177,9 @@ fn operations_that_change_something_are_in_the_audit_log() {
 #[test]
 fn modules_have_no_import_cycles() {
     let mut cycles = Vec::new();
-    for name in ["common", "ctl"].into_iter().chain(SERVICES) {
+    for name in product() {
         let modules = Modules::of(&format!("{name}/src"));
-        assert!(modules.len() > 10, "only {} modules found in {name}", modules.len());
+        assert!(modules.len() > 10 || !SERVICES.contains(&name), "only {} modules found in {name}", modules.len());
         cycles.extend(modules.cycles().iter().map(|cycle| format!("{name}: {cycle}\n")));
     }
     assert!(cycles.is_empty(), "{} import cycles:\n{}", cycles.len(), cycles.concat());
@@ -172,28 +194,27 @@ fn libraries_are_used_only_in_their_modules() {
             "sqlx",
             &[
                 "consensus-svc/src/store/",
-                "ipfs-connector/src/store",
-                "ipfs-connector/src/node/dag/keyset.rs",
-                "ipfs-connector/src/node/embedded/",
+                "ipfs-connector/src/tracker/store",
+                "ipfs/blockstore/",
+                "lib/sqlite/",
                 "api-gateway/src/index/store/",
             ],
         ),
         (
             "reqwest",
             &[
-                "ipfs-connector/src/node/kubo/",
-                "ipfs-connector/src/node/embedded/",
-                "ipfs-connector/src/gateway/names/",
-                "ipfs-connector/src/routers/",
+                "ipfs-connector/src/kubo/",
+                "ipfs/gateway/src/names.rs",
+                "ipfs/network/",
                 "api-gateway/src/certificates/",
                 "common/src/config/",
                 "ctl/src/commands/add",
                 "ctl/src/commands/import/",
             ],
         ),
-        ("axum", &["api-gateway/src/api/", "common/src/http/", "common/src/telemetry"]),
+        ("axum", &["api-gateway/src/api/", "lib/http/src/", "lib/base/src/streamed.rs", "ipfs/gateway/"]),
     ];
-    for service in ["common", "ctl"].into_iter().chain(SERVICES) {
+    for service in product() {
         for (file, text) in rust_files(&format!("{service}/src")) {
             let code = code_of(&file, &text);
             for (library, modules) in rules {
@@ -234,8 +255,8 @@ fn decisions_are_pure_functions() {
         "TcpListener",
         "UdpSocket",
     ];
-    let crates = SERVICES.into_iter().chain(["common", "ctl"]);
-    let files: Vec<(String, String)> = crates
+
+    let files: Vec<(String, String)> = product()
         .flat_map(|name| rust_files(&format!("{name}/src")))
         .filter(|(file, _)| !file.contains("tests"))
         .collect();
@@ -244,7 +265,8 @@ fn decisions_are_pure_functions() {
     }
     let mut violations = Vec::new();
     for (file, text) in &files {
-        let is_listed = PURE.iter().any(|module| file.starts_with(module));
+        let reads_blocks = file.starts_with("ipfs/unixfs/src/content/");
+        let is_listed = PURE.iter().any(|module| file.starts_with(module)) && !reads_blocks;
         if is_listed || claims_to_be_pure(&module_docs(text)) {
             let code = code_of(file, text);
             let used = FORBIDDEN.iter().filter(|word| code.contains(**word));
@@ -279,7 +301,7 @@ fn claims_of_purity_are_recognised() {
 #[test]
 fn bound_limits_do_not_cause_replanning() {
     let mut seen = 0;
-    for service in SERVICES {
+    for service in product() {
         for (file, text) in rust_files(&format!("{service}/src")) {
             let code = code_of(&file, &text);
             assert!(!code.contains("LIMIT ?"), "{file}: write LIMIT +? instead of LIMIT ?");

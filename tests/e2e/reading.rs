@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use cid::Cid;
 use ctl::local::cluster::Ipfs;
+use ipfs_unixfs::{Block, car, codec};
 use ipld_dagpb::{PbLink, PbNode};
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::unixfs::{Block, car, codec};
 use pinfold_test_http::Request;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;

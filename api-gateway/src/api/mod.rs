@@ -2,7 +2,7 @@
 //! other.
 //!
 //! To add an API, create a folder here and a section in the configuration, and serve it with
-//! [`pinfold_common::http::serve`].
+//! [`pinfold_http::serve`].
 
 #[cfg(test)]
 mod description;
@@ -33,8 +33,8 @@ use axum::body::Body;
 use http::{Request, Response};
 use metrics::Histogram;
 use pinfold_common::Result;
-use pinfold_common::http::{Handler, is_grpc};
 use pinfold_common::shutdown::Shutdown;
+use pinfold_http::{Handler, is_grpc};
 use tracing::Instrument as _;
 
 use self::grpc::Grpc;

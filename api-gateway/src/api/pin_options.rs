@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::address::parse_multiaddr;
-use pinfold_common::http::query::Query;
 use pinfold_common::ids::{parse_cid, parse_peer_id, shorten};
 use pinfold_common::json::mode_from_name;
 use pinfold_common::pin::{MAX_NAME_BYTES, MAX_ORIGINS, MAX_USER_ALLOCATIONS, PinMode, PinOptions, check_metadata};
+use pinfold_common::query::Query;
 use pinfold_common::time::{Timestamp, parse_go_duration};
 use pinfold_common::{Error, PeerId, Result};
 

@@ -8,10 +8,10 @@ use futures::FutureExt as _;
 use http::header::{ORIGIN, RETRY_AFTER, VARY, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use metrics::Counter;
-use pinfold_common::http::Cors;
 use pinfold_common::pin::MAX_REQUEST_KEY_BYTES;
 use pinfold_common::trace::continue_caller;
 use pinfold_common::{Error, Result};
+use pinfold_http::Cors;
 use tower::{Layer as _, ServiceExt as _, service_fn};
 use tracing::Span;
 

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use pinfold_common::address::client_network;
+use pinfold_common::backoff::Backoff;
 
 /// Delays start after this number of wrong passwords for one user.
 const FREE_PER_USER: u32 = 10;
@@ -51,7 +52,7 @@ impl Failures {
         let Some(excess) = self.count.checked_sub(free).filter(|_| !self.is_forgotten(now)) else {
             return Duration::ZERO;
         };
-        let pause = FIRST_DELAY.saturating_mul(2_u32.saturating_pow(excess)).min(MAX_DELAY);
+        let pause = Backoff::new(FIRST_DELAY, MAX_DELAY).after(excess.saturating_add(1));
         pause.saturating_sub(now.saturating_duration_since(self.last))
     }
 }

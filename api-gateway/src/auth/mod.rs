@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::Request;
-use pinfold_common::http::{BrowserPolicy, ClientAddress, Credential, Refusal as BrowserRefusal};
 use pinfold_common::{Code, Error, Result};
+use pinfold_http::{BrowserPolicy, ClientAddress, Credential, Refusal as BrowserRefusal};
 
 pub use credentials::Credentials;
 pub use follower::Accounts;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use pinfold_common::http::Credential;
 use pinfold_common::pin::MAX_USER_BYTES;
 use pinfold_common::{Code, Error, Result};
+use pinfold_http::Credential;
 use pinfold_proto::{Permission, types};
 
 use super::account::Account;

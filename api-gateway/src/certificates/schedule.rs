@@ -1,6 +1,9 @@
 //! Decides when to obtain the next certificate. Times are Unix times in seconds. Pure functions.
 
+use std::time::Duration;
+
 use pinfold_common::acme::{AcmeProblem, StoredCertificate};
+use pinfold_common::backoff::Backoff;
 
 use super::failure::Kind;
 
@@ -44,10 +47,8 @@ pub const fn minimum_pause(kind: Kind) -> i64 {
 }
 
 fn pause(failures: u32) -> i64 {
-    match failures.checked_sub(1) {
-        None => 0,
-        Some(doublings) => FIRST_PAUSE.saturating_mul(1 << doublings.min(32)).min(LONGEST_PAUSE),
-    }
+    let seconds = |pause: i64| Duration::from_secs(pause.unsigned_abs());
+    Backoff::new(seconds(FIRST_PAUSE), seconds(LONGEST_PAUSE)).after(failures).as_secs() as i64
 }
 
 #[cfg(test)]

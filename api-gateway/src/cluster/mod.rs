@@ -30,6 +30,7 @@ use pinfold_proto::consensus::repin_client::RepinClient;
 use pinfold_proto::consensus::secret_client::SecretClient;
 use pinfold_proto::consensus::state_client::StateClient;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
+use pinfold_proto::process::process_client::ProcessClient;
 use pinfold_proto::{consensus, monitor, types};
 use prost::Message as _;
 use tokio::time::Instant;
@@ -203,10 +204,19 @@ impl Cluster {
     }
 
     pub fn logs(&self, peer: &PeerInfo) -> LogsClient<Channel> {
+        LogsClient::new(self.consensus(peer))
+    }
+
+    /// The processes of a peer that have workers: consensus-svc and ipfs-connector.
+    pub fn processes(&self, peer: &PeerInfo) -> [ProcessClient<Channel>; 2] {
+        [self.consensus(peer), self.connector(&self.channels, peer)].map(ProcessClient::new)
+    }
+
+    fn consensus(&self, peer: &PeerInfo) -> Channel {
         if peer.peer_id == self.own {
-            return LogsClient::new(self.own_consensus.clone());
+            return self.own_consensus.clone();
         }
-        LogsClient::new(self.channels.to(ServiceKind::Consensus, &peer.peer_id, &peer.addresses.consensus))
+        self.channels.to(ServiceKind::Consensus, &peer.peer_id, &peer.addresses.consensus)
     }
 
     /// Connects to a peer's ipfs-connector. The address comes from the peerset or, for this peer's own connector, from

@@ -18,9 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::Channels;
 use pinfold_common::peerset::PeersHandle;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result};
 use tokio::sync::{oneshot, watch};
 
@@ -59,12 +61,16 @@ enum State {
 
 /// Access to the index, shared by all clones.
 #[derive(Clone)]
-pub struct Index(Arc<watch::Sender<State>>);
+pub struct Index {
+    state: Arc<watch::Sender<State>>,
+    pub worker: Worker,
+}
 
 /// An index that is not available until [`Index::run`] is called.
 impl Default for Index {
     fn default() -> Index {
-        Index(Arc::new(watch::Sender::new(State::Failed("there is no search index".to_owned()))))
+        let state = Arc::new(watch::Sender::new(State::Failed("there is no search index".to_owned())));
+        Index { state, worker: Worker::in_steps("search-index", "change") }
     }
 }
 
@@ -76,7 +82,7 @@ impl Index {
     }
 
     async fn wait_until_open(&self) -> Result<Store> {
-        let mut states = self.0.subscribe();
+        let mut states = self.state.subscribe();
         loop {
             let state = states.borrow_and_update().clone();
             match state {
@@ -97,7 +103,7 @@ impl Index {
         sources: Sources,
         shutdown: Shutdown,
     ) -> impl Future<Output = Result<()>> + Send + 'static {
-        self.0.send_replace(State::Opening);
+        self.state.send_replace(State::Opening);
         self.run_thread(folder, sources, shutdown)
     }
 
@@ -122,28 +128,29 @@ impl Index {
 
     /// Keeps the database open: reopens it after each failure.
     async fn keep_open(&self, path: &Path, sources: &Sources, shutdown: &Shutdown) {
-        let mut pause = MIN_PAUSE;
+        let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         loop {
             let started = Instant::now();
             let Some(failure) = self.follow(path, sources, shutdown).await else { return };
             if started.elapsed() > MAX_PAUSE {
-                pause = MIN_PAUSE;
+                backoff.reset();
             }
+            let pause = backoff.pause();
+            self.worker.fail(&failure);
             match failure {
                 Failure::Damaged(why) => {
                     tracing::warn!(why, "rebuilding the search index");
                     store::remove(path);
-                    self.0.send_replace(State::Opening);
+                    self.state.send_replace(State::Opening);
                 }
                 Failure::Failed(why) => {
                     tracing::error!(why, ?pause, "the search index failed; retrying");
-                    self.0.send_replace(State::Failed(why));
+                    self.state.send_replace(State::Failed(why));
                 }
             }
             if shutdown.race(tokio::time::sleep(pause)).await.is_none() {
                 return;
             }
-            pause = (pause * 2).min(MAX_PAUSE);
         }
     }
 
@@ -154,9 +161,9 @@ impl Index {
                 Ok(opened) => opened,
                 Err(failure) => return Some(failure),
             };
-        self.0.send_replace(State::Open(store.clone()));
+        self.state.send_replace(State::Open(store.clone()));
         let failure = tokio::select! {
-            failure = writer.run() => Some(failure),
+            failure = writer.run(&self.worker) => Some(failure),
             () = follow::pinset::follow(&store, sources) => None,
             () = follow::statuses::follow(&store, sources) => None,
             () = shutdown.triggered() => None,

@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::content::{BlockSource, Resolved, resolve};
 use parking_lot::Mutex;
 use pinfold_common::channel::{call, traced};
-use pinfold_common::content::{BlockSource, Resolved, resolve};
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::unixfs::Verified;
 use pinfold_common::{Cid, PeerId, Result};
 use pinfold_proto::connector::FindProvidersCall;
 use pinfold_proto::types::Providers;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::channel::call;
-use pinfold_common::doctor::Report;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::peerset::{PeerState, View};
 use pinfold_common::readiness::monitor_problem;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Result, systemd};
+use pinfold_doctor::Report;
 use pinfold_proto::api;
 use pinfold_proto::api::health_reply::Service as ServiceHealth;
 use pinfold_proto::connector::NodeStatusCall;

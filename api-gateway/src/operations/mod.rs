@@ -15,10 +15,11 @@ mod pins;
 mod search;
 mod status;
 mod wait;
+mod workers;
 
 use std::sync::Arc;
 
-use pinfold_common::doctor::Doctor;
+use pinfold_doctor::Doctor;
 use pinfold_proto::Permission;
 use pinfold_proto::types::KeyValue;
 

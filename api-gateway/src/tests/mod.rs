@@ -12,17 +12,18 @@ use std::time::Duration;
 
 use base64::Engine;
 use pinfold_common::config::File;
-use pinfold_common::http::{self as server, Handler, HttpConfig};
 use pinfold_common::shutdown::Shutdown;
+use pinfold_http as server;
+use pinfold_http::{Handler, HttpConfig};
 use pinfold_proto::api;
 use pinfold_proto::api::cluster_client::ClusterClient;
 use pinfold_proto::api::pins_client::PinsClient;
 use pinfold_test_http::{Reply, Request};
 use serde_json::{Value, json};
-use services::FakeServices;
 use tokio::net::TcpStream;
 use tonic_health::pb::health_client::HealthClient;
 
+use self::services::FakeServices;
 use crate::Apis;
 use crate::api::Proxy;
 use crate::auth::Accounts;

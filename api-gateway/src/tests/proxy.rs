@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use pinfold_common::http::{Body, ClientAddress, CloseConnection};
+use ipfs_unixfs::MAX_BLOCK_BYTES;
 use pinfold_common::memory::MemoryLimit;
-use pinfold_common::unixfs::MAX_BLOCK_BYTES;
+use pinfold_http::{Body, ClientAddress, CloseConnection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 

@@ -5,7 +5,7 @@
 mod page;
 mod table;
 
-pub use table::{DEFAULT_FETCH_PARALLEL, IGNORED_SECTIONS, KEYS, SECTION_ALIASES, SECTIONS};
+pub use table::{IGNORED_SECTIONS, KEYS, SECTION_ALIASES, SECTIONS};
 
 /// Type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

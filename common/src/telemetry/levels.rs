@@ -9,22 +9,22 @@ pub const COMPONENTS: &[(&str, &[&str])] = &[
     ("cluster", ALL),
     ("consensus-svc", &["consensus_svc"]),
     ("monitor-svc", &["monitor_svc"]),
-    ("ipfs-connector", &["ipfs_connector"]),
+    ("ipfs-connector", &["ipfs_connector", "ipfs_blockstore", "ipfs_gateway", "ipfs_network", "ipfs_node"]),
     ("api-gateway", &["api_gateway"]),
     ("ctl", &["ctl"]),
     ("restapi", &["api_gateway::api::rest"]),
-    ("restapilog", &["pinfold_common::http"]),
+    ("restapilog", &["pinfold_http"]),
     ("ipfsproxy", &["api_gateway::api::proxy"]),
-    ("ipfsproxylog", &["pinfold_common::http"]),
+    ("ipfsproxylog", &["pinfold_http"]),
     ("pinsvcapi", &["api_gateway::api::pinning"]),
-    ("pinsvcapilog", &["pinfold_common::http"]),
+    ("pinsvcapilog", &["pinfold_http"]),
     ("adder", &["api_gateway::operations::add"]),
     ("raft", &["consensus_svc::raft", "openraft"]),
     ("dsstate", &["consensus_svc::store"]),
     ("pstoremgr", &["consensus_svc::membership", "pinfold_common::peerset"]),
     ("pintracker", &["ipfs_connector::tracker"]),
     ("optracker", &["ipfs_connector::tracker"]),
-    ("ipfshttp", &["ipfs_connector::node"]),
+    ("ipfshttp", &["ipfs_connector::kubo", "ipfs_connector::node", "ipfs_blockstore", "ipfs_network", "ipfs_node"]),
     ("diskinfo", &["ipfs_connector::informer"]),
     ("tags", &["ipfs_connector::informer"]),
     ("numpin", &["ipfs_connector::informer"]),
@@ -34,7 +34,8 @@ pub const COMPONENTS: &[(&str, &[&str])] = &[
     ("config", &["pinfold_common::config"]),
     ("audit", &["audit"]),
 ];
-const ALL: &[&str] = &["consensus_svc", "monitor_svc", "ipfs_connector", "api_gateway", "pinfold_common"];
+/// A target also matches all names that begin with it, so two prefixes cover the libraries in `ipfs/` and `lib/`.
+const ALL: &[&str] = &["consensus_svc", "monitor_svc", "api_gateway", "ipfs_", "pinfold_"];
 
 /// Components of IPFS Cluster that Pinfold does not have. Their levels have no effect.
 const MISSING: &[&str] =

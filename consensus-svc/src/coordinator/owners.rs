@@ -235,3 +235,6 @@ pub fn check_object(object: Option<&PinObject>, cid: &[u8], requester: Option<&R
 pub fn no_such_object() -> Error {
     Error::not_found("there is no such pin object")
 }
+
+#[cfg(test)]
+mod tests;

@@ -43,7 +43,7 @@ pub struct Joining {
 pub fn joining_routes(joining: Joining) -> Routes {
     let joining = Arc::new(joining);
     Routes::new(PeersServer::from_arc(joining.clone()))
-        .add_service(process::service(&joining.raft_folder))
+        .add_service(process::service(&joining.raft_folder, Vec::new()))
         .add_service(AccountsServer::from_arc(joining.clone()))
         .add_service(MembershipServer::from_arc(joining))
 }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::process;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::workers::Worker;
 use pinfold_proto::consensus::accounts_server::AccountsServer;
 use pinfold_proto::consensus::forward_server::ForwardServer;
 use pinfold_proto::consensus::logs_server::LogsServer;
@@ -61,6 +62,7 @@ pub struct Services {
     pub repin: Arc<Repin>,
     pub secret: Arc<SecretRotation>,
     pub log_levels: LogLevels,
+    pub workers: Vec<Worker>,
     pub shutdown: Shutdown,
     /// Allows only one export at a time, because each needs a copy of the state on disk.
     pub export_permit: Arc<Semaphore>,
@@ -84,7 +86,7 @@ impl Services {
             .add_service(with_size_limits!(StateServer::new(self.clone())))
             .add_service(LogsServer::new(self.clone()))
             .add_service(SecretServer::new(self.clone()))
-            .add_service(process::service(&self.cluster.config.raft_folder))
+            .add_service(process::service(&self.cluster.config.raft_folder, self.workers.clone()))
             .add_service(SecretForwardServer::new(self.clone()))
             .add_service(with_size_limits!(AccountsServer::new(self.clone())))
             .add_service(with_size_limits!(MembershipServer::new(self)));

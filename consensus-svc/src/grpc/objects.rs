@@ -1,11 +1,11 @@
 //! `pinfold.consensus.v1.PinObjects`: the pin objects of the Pinning Service API, for this peer's own gateway.
 
 use pinfold_common::Error;
-use pinfold_common::lists::owned_pieces;
 use pinfold_proto::consensus::pin_objects_server::PinObjects;
 use pinfold_proto::consensus::{
     Consistency, FindObjectsCall, FindObjectsReply, FoundObject, HeldByOthersCall, HeldByOthersReply,
 };
+use pinfold_sqlite::lists::owned_pieces;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
@@ -16,14 +17,14 @@ use super::{Membership, admission, has_same_description};
 use crate::cluster::{Cluster, Leader};
 
 /// Pause between attempts to update this peer's row. It starts at the lower value and doubles up to the upper one.
-const ANNOUNCE_PAUSES: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_secs(10);
+const ANNOUNCE_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Keeps this peer's name, addresses and version in the peerset up to date, until `shutdown`. If this peer was removed
 /// while it was stopped, returns the reason for the removal.
 pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option<String> {
     let (cluster, rejection) = (&membership.cluster, &membership.rejection);
     let work = async {
-        let mut pause = ANNOUNCE_PAUSES.start;
+        let mut backoff = ANNOUNCE_PAUSES;
         loop {
             if is_announced(cluster) {
                 rejection.send_replace(None);
@@ -31,7 +32,7 @@ pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option
             }
             match announce_once(&membership).await {
                 Ok(()) => {
-                    pause = ANNOUNCE_PAUSES.start;
+                    backoff.reset();
                     rejection.send_replace(None);
                 }
                 Err(error) if error.code == Code::Removed => return error.message,
@@ -41,8 +42,7 @@ pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option
                     rejection.send_replace(needs_operator.then_some(error.message));
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(ANNOUNCE_PAUSES.end);
+            tokio::time::sleep(backoff.pause()).await;
         }
     };
     shutdown.race(work).await

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::member::Member;
@@ -29,7 +30,7 @@ const JOIN_DEADLINE: Duration = Duration::from_secs(20);
 const MAX_REDIRECTS: usize = 3;
 /// Pause after all `--bootstrap` addresses have been tried. It starts at the lower value and doubles up to the upper
 /// one.
-const JOIN_PAUSES: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_secs(30);
+const JOIN_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
 /// An invitation: the member that sent it, and the channel that returns this peer's new node ID.
 pub type Invitation = (KnownPeer, oneshot::Sender<u64>);
@@ -44,7 +45,7 @@ pub async fn join(
     invitations: &mut mpsc::Receiver<Invitation>,
     shutdown: &Shutdown,
 ) -> Option<Member> {
-    let mut pause = JOIN_PAUSES.start;
+    let mut backoff = JOIN_PAUSES;
     loop {
         for target in targets {
             match shutdown.race(join_at(config, channels, target)).await? {
@@ -57,10 +58,9 @@ pub async fn join(
         }
         let invited = tokio::select! {
             () = shutdown.triggered() => return None,
-            () = tokio::time::sleep(pause) => None,
+            () = tokio::time::sleep(backoff.pause()) => None,
             invitation = invitations.recv() => invitation,
         };
-        pause = (pause * 2).min(JOIN_PAUSES.end);
         let Some((inviter, answer)) = invited else { continue };
         match shutdown.race(join_at(config, channels, &inviter)).await? {
             Ok(member) => {
@@ -121,7 +121,7 @@ pub async fn join_other_cluster(membership: &Membership, target: &KnownPeer) -> 
 /// longer empty.
 pub async fn join_when_possible(membership: Arc<Membership>, shutdown: Shutdown) {
     let cluster = &membership.cluster;
-    let mut pause = JOIN_PAUSES.start;
+    let mut backoff = JOIN_PAUSES;
     let mut facts = cluster.state.watch_facts();
     let work = async {
         // Wait until this peer has loaded the state of its own cluster.
@@ -137,8 +137,7 @@ pub async fn join_when_possible(membership: Arc<Membership>, shutdown: Shutdown)
             }
             // Two peers that ask each other at the same time refuse each other. The pause is random, so that this does
             // not keep happening.
-            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause = (pause * 2).min(JOIN_PAUSES.end);
+            tokio::time::sleep(backoff.random_pause()).await;
         }
     };
     shutdown.race(work).await;

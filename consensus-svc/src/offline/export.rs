@@ -8,14 +8,16 @@ use pinfold_common::partial_file::PartialFile;
 use pinfold_common::phrases::count;
 use pinfold_common::pin_object::PinObjectLine;
 
-use super::io_failed;
+use super::{ExportArgs, io_failed};
 use crate::changes;
 use crate::error::Result;
+use crate::state_folder::StateFolder;
 use crate::store::OfflineState;
 
-pub async fn run(from: &Path, file: Option<&Path>) -> Result<()> {
-    let state = OfflineState::open(from).await?;
-    let written = match file {
+pub async fn run(folder: &StateFolder, arguments: &ExportArgs) -> Result<()> {
+    let from = arguments.from.as_deref().unwrap_or(folder.path());
+    let state = OfflineState::open(from, &folder.scratch()).await?;
+    let written = match arguments.file.as_deref() {
         None => match write(&state, &mut BufWriter::new(io::stdout().lock())).await {
             // The reader may close the pipe early, as in `state export | head`. This is not an error.
             Err(Failed::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

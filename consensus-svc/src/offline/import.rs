@@ -78,7 +78,7 @@ async fn existing_accounts(folder: &StateFolder) -> Result<Arc<types::Accounts>>
     if !has_data(folder.path())? {
         return Ok(Arc::default());
     }
-    match OfflineState::open(folder.path()).await {
+    match OfflineState::open(folder.path(), &folder.scratch()).await {
         Ok(state) => {
             // The log of the new cluster starts again at a low index. If the accounts kept their old revision, a later
             // change could get the same number, and gateways would miss that change.

@@ -20,7 +20,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(config: &Config, folder: &StateFolder, arguments: &RecoverArgs) -> Result<()> {
     let from = arguments.from.as_deref().unwrap_or(folder.path());
-    let state = OfflineState::open(from).await?;
+    let state = OfflineState::open(from, &folder.scratch()).await?;
     let recovered = recover(config, folder, arguments, &state).await;
     state.close().await;
     let Some((replacement, initial, pins)) = recovered? else { return Ok(()) };

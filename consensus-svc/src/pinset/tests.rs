@@ -1,6 +1,7 @@
 //! Tests of [`apply`].
 
 mod objects;
+mod properties;
 
 use std::collections::BTreeSet;
 

@@ -19,6 +19,7 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
 use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse};
+use pinfold_common::backoff;
 use pinfold_common::channel::{Channels, Hints, MAX_MESSAGE_BYTES, call};
 use pinfold_common::tls::{ServiceKind, Tls};
 use pinfold_common::{Code, Error, ids};
@@ -298,8 +299,8 @@ impl NetBackoff<Types> for NodeClient {
         match self.purpose {
             Purpose::Replication | Purpose::Control => None,
             Purpose::Snapshots => {
-                let doubled = |pause: &Duration| Some((*pause * 2).min(MAX_SNAPSHOT_PAUSE));
-                Some(Backoff::new(std::iter::successors(Some(SNAPSHOT_PAUSE), doubled)))
+                let mut pauses = backoff::Backoff::new(SNAPSHOT_PAUSE, MAX_SNAPSHOT_PAUSE);
+                Some(Backoff::new(std::iter::repeat_with(move || pauses.pause())))
             }
         }
     }

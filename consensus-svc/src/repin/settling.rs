@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::storage::command::Command as Kind;
@@ -23,7 +24,7 @@ use crate::pinset::PeerTable;
 use crate::store;
 
 /// Pause between two rounds. It starts at the lower value, and doubles up to the upper one while no new copies arrive.
-const PAUSES: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_secs(5);
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Pause while no pins are being moved.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// Interval between searches for pins whose content no peer has.
@@ -31,12 +32,14 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// While this peer leads, allows former holders to delete copies that are no longer needed.
 pub(super) async fn run(repin: &Repin) {
-    let mut pause = PAUSES.start;
+    let mut backoff = PAUSES;
+    let mut pause = backoff.pause();
     let mut last_search: Option<Instant> = None;
     loop {
         tokio::time::sleep(pause).await;
         let Some(term) = repin.cluster.leading_term() else {
-            pause = PAUSES.start;
+            backoff.reset();
+            pause = backoff.pause();
             continue;
         };
         let facts = repin.cluster.state.facts();
@@ -60,11 +63,10 @@ pub(super) async fn run(repin: &Repin) {
         if round.has_searched {
             last_search = Some(Instant::now());
         }
-        pause = match (round.changed, round.leaving) {
-            (0, 0) => IDLE_PAUSE,
-            (0, _) => (pause * 2).min(PAUSES.end),
-            (_, _) => PAUSES.start,
-        };
+        if round.changed > 0 || round.leaving == 0 {
+            backoff.reset();
+        }
+        pause = if (round.changed, round.leaving) == (0, 0) { IDLE_PAUSE } else { backoff.pause() };
     }
 }
 

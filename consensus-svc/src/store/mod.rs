@@ -205,7 +205,8 @@ mod tests {
                 applied.await.unwrap().unwrap();
             }
             stores.close().await;
-            assert_eq!(OfflineState::open(folder.path()).await.is_ok(), is_whole, "{unlogged} unlogged entries");
+            let offline = OfflineState::open(folder.path(), &folder.path().join("scratch")).await;
+            assert_eq!(offline.map(drop).is_ok(), is_whole, "{unlogged} unlogged entries");
             match Stores::open(folder.path()).await {
                 Ok(stores) => {
                     assert!(is_whole, "{unlogged} unlogged entries");

@@ -12,7 +12,7 @@ use pinfold_proto::types;
 use super::error::{Error, Failure, Result};
 use super::log::Log;
 use super::record::LogId;
-use super::state::{Chunk, Facts, Meta, State};
+use super::state::{Chunk, Facts, Meta, ScratchCopy, State};
 use super::{check_log_matches_state, sqlite};
 
 /// Total size of the entries to apply in one batch.
@@ -23,27 +23,30 @@ const CHUNK_PINS: usize = 1000;
 pub struct OfflineState {
     state: State,
     log: Option<Log>,
+    /// The files of `state`, if it is a backup of an older format.
+    _copy: Option<ScratchCopy>,
     /// Number of log entries that may or may not be committed.
     pub unconfirmed: u64,
 }
 
 impl OfflineState {
     /// Opens `raft/`, a folder `raft.old.N`, or a backup, which has no log. Fails if the folder has no state, and for
-    /// the same reasons as [`super::Stores::open`].
-    pub async fn open(folder: &Path) -> Result<OfflineState> {
+    /// the same reasons as [`super::Stores::open`]. `scratch` is the path for a temporary folder, which no other process
+    /// may use.
+    pub async fn open(folder: &Path, scratch: &Path) -> Result<OfflineState> {
         sqlite::check_version().await?;
         let failure = Failure::default();
         let has_log = folder.join(super::LOG_FILE).exists();
         if !has_log && !State::is_in(folder)? {
             return Err(Error::Refused(format!("there is no state in {}", folder.display())));
         }
-        let (log, state) = if has_log {
+        let (log, (state, copy)) = if has_log {
             let log = Log::open(folder, failure.clone()).await?;
-            (Some(log), State::open_dry_run(folder, failure).await?)
+            (Some(log), (State::open_dry_run(folder, failure).await?, None))
         } else {
-            (None, State::open_read_only(folder, failure).await?)
+            (None, State::open_read_only(folder, scratch, failure).await?)
         };
-        let mut offline = OfflineState { state, log, unconfirmed: 0 };
+        let mut offline = OfflineState { state, log, _copy: copy, unconfirmed: 0 };
         if let Err(error) = offline.apply_log(folder).await {
             offline.close().await;
             return Err(error);

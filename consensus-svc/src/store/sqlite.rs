@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use pinfold_common::files::{SQLITE_VFS, sync_folder};
-use sqlx::sqlite::{Sqlite, SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteRow, SqliteSynchronous};
+use pinfold_common::files::sync_folder;
+use pinfold_sqlite::{Durability, Schema, SchemaError};
+use sqlx::sqlite::{Sqlite, SqliteConnectOptions, SqliteConnection, SqliteRow, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ColumnIndex, ConnectOptions, Connection, Decode, Row, Type};
 
 use super::error::{Error, Result};
@@ -16,28 +16,26 @@ use super::error::{Error, Result};
 pub const MAX_ROWS: usize = 64;
 /// Maximum number of cached statements per connection. This is enough for all statements with any number of rows.
 const MAX_CACHED_STATEMENTS: usize = 1024;
-/// Maximum time to wait for a lock that another connection holds. Each file has a single writer, so writers never wait
-/// for each other.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Maximum number of rows that SQLite's thread may read before they are needed.
 const ROW_BUFFER: usize = 1024;
 /// The WAL file is truncated to this size after a checkpoint. Even under load, it is rarely larger.
 const MAX_IDLE_WAL_BYTES: u64 = 256 << 20;
 /// Page cache size of the connection that writes the state. It can be small, because the kernel usually has the other
 /// pages in its own cache.
-const STATE_CACHE_KIB: i32 = 4 << 10;
+const STATE_CACHE_KIB: u32 = 4 << 10;
 /// Page cache size of the connection that writes the log. It can be even smaller, because the log changes only at both
 /// ends.
-const LOG_CACHE_KIB: i32 = 1 << 10;
+const LOG_CACHE_KIB: u32 = 1 << 10;
 /// Page size of new state files. CIDs are random, so nearly every new pin changes a different page of the CID index.
 /// With SQLite's default of 4 KiB, twice as many bytes would be written. Even smaller pages are not faster, because the
 /// trees would be deeper.
 pub const STATE_PAGE_BYTES: u32 = 2048;
 pub const LOG_PAGE_BYTES: u32 = 4096;
-const READER_CACHE_KIB: i32 = 512;
+const READER_CACHE_KIB: u32 = 512;
 /// Page cache size of the connection that builds a new state. An import inserts CIDs in random order, which is slow
 /// unless the index stays in memory.
-const BUILDER_CACHE_KIB: i32 = 128 << 10;
+const BUILDER_CACHE_KIB: u32 = 128 << 10;
 
 /// The first SQLite release without the "WAL reset" bug, which can silently lose committed data.
 const MIN_VERSION: (u32, u32, u32) = (3, 51, 3);
@@ -129,23 +127,23 @@ fn require_version(version: &str) -> Result<()> {
 
 /// Opens the only connection that writes to the database at `path`. Creates the file if it does not exist.
 pub async fn open_writer(path: &Path, purpose: Purpose) -> Result<SqliteConnection> {
-    let (synchronous, cache_kib, page_bytes) = match purpose {
-        Purpose::Log => (SqliteSynchronous::Full, LOG_CACHE_KIB, LOG_PAGE_BYTES),
-        Purpose::State => (SqliteSynchronous::Normal, STATE_CACHE_KIB, STATE_PAGE_BYTES),
+    let (durability, cache_kib, page_bytes) = match purpose {
+        Purpose::Log => (Durability::AtCommit, LOG_CACHE_KIB, LOG_PAGE_BYTES),
+        Purpose::State => (Durability::AtCheckpoint, STATE_CACHE_KIB, STATE_PAGE_BYTES),
     };
-    let options = writer_options(path, cache_kib).create_if_missing(true).journal_mode(SqliteJournalMode::Wal);
-    let connected = options.page_size(page_bytes).synchronous(synchronous).connect().await;
+    let connected =
+        for_writing(pinfold_sqlite::writer(path, cache_kib, durability)).page_size(page_bytes).connect().await;
     connected.map_err(|error| Error::sqlite("open a database for writing")(error).at_first_access(path))
 }
 
 /// Opens a second writable connection. It makes checkpoints while the writer continues.
 pub async fn open_checkpointer(path: &Path) -> Result<SqliteConnection> {
-    let options = writer_options(path, READER_CACHE_KIB).synchronous(SqliteSynchronous::Normal);
+    let options = for_writing(pinfold_sqlite::options(path, READER_CACHE_KIB)).synchronous(SqliteSynchronous::Normal);
     options.connect().await.map_err(Error::sqlite("open a database for a checkpoint"))
 }
 
-fn writer_options(path: &Path, cache_kib: i32) -> SqliteConnectOptions {
-    options(path, cache_kib)
+fn for_writing(options: SqliteConnectOptions) -> SqliteConnectOptions {
+    tuned(options)
         // SQLite's automatic checkpoints hide disk errors: see `checkpointer`.
         .pragma("wal_autocheckpoint", "0")
         .pragma("journal_size_limit", MAX_IDLE_WAL_BYTES.to_string())
@@ -154,11 +152,8 @@ fn writer_options(path: &Path, cache_kib: i32) -> SqliteConnectOptions {
 /// Opens the connection that builds a new state. It uses no journal and no syncs, because an unfinished file is deleted
 /// after a crash.
 pub async fn open_builder(path: &Path) -> Result<SqliteConnection> {
-    options(path, BUILDER_CACHE_KIB)
-        .create_if_missing(true)
+    tuned(pinfold_sqlite::scratch(path, BUILDER_CACHE_KIB))
         .page_size(STATE_PAGE_BYTES)
-        .journal_mode(SqliteJournalMode::Off)
-        .synchronous(SqliteSynchronous::Off)
         .connect()
         .await
         .map_err(Error::sqlite("create a database"))
@@ -182,20 +177,15 @@ pub async fn open_copier(path: &Path) -> Result<SqliteConnection> {
 }
 
 fn reader_options(path: &Path) -> SqliteConnectOptions {
-    options(path, READER_CACHE_KIB).read_only(true)
+    tuned(pinfold_sqlite::reader(path))
 }
 
-fn options(path: &Path, cache_kib: i32) -> SqliteConnectOptions {
-    SqliteConnectOptions::new()
-        .filename(path)
-        .vfs(SQLITE_VFS)
-        .busy_timeout(BUSY_TIMEOUT)
+fn tuned(options: SqliteConnectOptions) -> SqliteConnectOptions {
+    options
         .statement_cache_capacity(MAX_CACHED_STATEMENTS)
         .row_buffer_size(ROW_BUFFER)
         .foreign_keys(false)
-        .pragma("cache_size", (-cache_kib).to_string())
         .pragma("temp_store", "MEMORY")
-        .disable_statement_logging()
 }
 
 /// A statement for any number of rows from 1 to [`MAX_ROWS`]. Its text is `head`, then `row` once for each row,
@@ -220,9 +210,7 @@ impl BatchStatement {
 
 /// Returns the format version from the header of the database file.
 pub async fn user_version(connection: &mut SqliteConnection) -> Result<i64> {
-    let action = "read the format version of a database";
-    let row = sqlx::query("PRAGMA user_version").fetch_one(connection).await.map_err(Error::sqlite(action))?;
-    Ok(i64::from(row.get::<i32, _>(0)))
+    pinfold_sqlite::version(connection).await.map_err(Error::sqlite("read the format version of a database"))
 }
 
 /// Whether the file exists and has an older format than `version`. No other connection may be open. Opens a writable
@@ -242,29 +230,27 @@ pub fn refuse_newer(path: &Path, found: i64, version: i64) -> Result<()> {
     if found <= version {
         return Ok(());
     }
-    Err(Error::Newer(format!(
-        "{} has format {found}, but this version supports up to {version}: it was written by a later Pinfold",
-        path.display()
-    )))
+    Err(schema_error(path)(SchemaError::Newer { found, supported: version }))
+}
+
+/// Converts the failure of a migration.
+pub fn schema_error(path: &Path) -> impl Fn(SchemaError) -> Error {
+    move |error| match error {
+        SchemaError::Newer { .. } => Error::Newer(format!("{} {error}", path.display())),
+        SchemaError::Unknown(_) => Error::damaged(format!("{} {error}", path.display())),
+        SchemaError::Sqlite(error) => Error::sqlite("migrate a database")(error),
+    }
 }
 
 /// Creates the tables if the file is empty. Refuses a file with a newer format. Returns the format of the file.
-pub async fn prepare(
-    connection: &mut SqliteConnection,
-    path: &Path,
-    version: i64,
-    schema: &'static str,
-) -> Result<i64> {
+pub async fn prepare(connection: &mut SqliteConnection, path: &Path, schema: &Schema) -> Result<i64> {
     let found = user_version(connection).await?;
-    refuse_newer(path, found, version)?;
+    refuse_newer(path, found, schema.version)?;
     if found == 0 {
-        let action = "look for tables";
-        let tables = sqlx::query("SELECT count(*) FROM sqlite_schema").fetch_one(&mut *connection).await;
-        if tables.map_err(Error::sqlite(action))?.get::<i64, _>(0) > 0 {
+        if !schema.create_if_empty(connection).await.map_err(Error::sqlite("create tables"))? {
             return Err(Error::damaged(format!("{} has tables but no format version", path.display())));
         }
-        sqlx::raw_sql(schema).execute(connection).await.map_err(Error::sqlite("create tables"))?;
-        return Ok(version);
+        return Ok(schema.version);
     }
     check_schema(connection, path).await?;
     Ok(found)
@@ -333,11 +319,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_column_type_is_an_error() {
-        const SCHEMA: &str = "CREATE TABLE numbers (value INTEGER); PRAGMA user_version = 1;";
+        let tables = "CREATE TABLE numbers (value INTEGER); PRAGMA user_version = 1;";
+        let schema = Schema { version: 1, version_query: pinfold_sqlite::IN_HEADER, tables, steps: &[] };
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log.db");
         let mut connection = open_writer(&path, Purpose::Log).await.unwrap();
-        assert_eq!(prepare(&mut connection, &path, 1, SCHEMA).await.unwrap(), 1);
+        assert_eq!(prepare(&mut connection, &path, &schema).await.unwrap(), 1);
         connection.close().await.unwrap();
 
         let mut bytes = std::fs::read(&path).unwrap();
@@ -345,7 +332,7 @@ mod tests {
         bytes[at] |= 0x80;
         std::fs::write(&path, bytes).unwrap();
         let mut connection = open_writer(&path, Purpose::Log).await.unwrap();
-        let error = prepare(&mut connection, &path, 1, SCHEMA).await.unwrap_err();
+        let error = prepare(&mut connection, &path, &schema).await.unwrap_err();
         assert!(error.to_string().contains("log.db: the definition of a table is damaged"), "{error}");
     }
 

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use pinfold_common::files::SQLITE_VFS;
 use pinfold_common::member::Member;
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{PinManyCall, UnpinCall, pin_result};
+use pinfold_sqlite::VFS;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions as _, Connection as _, Row as _};
 
@@ -196,7 +196,7 @@ fn disk_used(folder: &Path) -> usize {
 /// Waits until a running peer has purged this entry from its log.
 async fn until_purged(raft: &Path, index: u64) {
     // With its default VFS, SQLite could not open the file while the peer uses it.
-    let options = SqliteConnectOptions::new().filename(raft.join("log.db")).vfs(SQLITE_VFS).read_only(true);
+    let options = SqliteConnectOptions::new().filename(raft.join("log.db")).vfs(VFS).read_only(true);
     until("the log is purged", || async {
         let mut log = options.connect().await.unwrap();
         let first = sqlx::query("SELECT min(first) FROM groups").fetch_one(&mut log).await.unwrap().get::<i64, _>(0);

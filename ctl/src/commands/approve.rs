@@ -8,7 +8,9 @@ use pinfold_proto::types::HeldUnpin;
 use pinfold_proto::types::held_unpin::Cause;
 use serde_json::json;
 
-use crate::cli::{Approve, Encoding};
+use crate::cli::CidArg;
+use crate::cli::Encoding;
+use crate::cli::PeerIdArg;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
@@ -16,6 +18,18 @@ use crate::output;
 const MAX_LISTED: usize = 10;
 /// Maximum number of CIDs in one request to the API.
 const MAX_CIDS_PER_REQUEST: usize = 1000;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Approve {
+    /// Approve the removal of these CIDs. Without CIDs or --all, the command only lists the removals that need approval
+    pub cids: Vec<CidArg>,
+    /// Approve all unpin operations that need approval
+    #[arg(long, conflicts_with = "cids")]
+    pub all: bool,
+    /// List or approve only the unpin operations of this peer
+    #[arg(long)]
+    pub peer: Option<PeerIdArg>,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Approve) -> Outcome {
     let peer = arguments.peer.map(|peer| peer.0.to_bytes()).unwrap_or_default();

@@ -3,8 +3,8 @@
 use std::io::{ErrorKind, Write as _};
 
 use futures::TryStreamExt as _;
-use pinfold_common::content::read_file;
-use pinfold_common::unixfs::EntityKind;
+use ipfs_unixfs::EntityKind;
+use ipfs_unixfs::content::read_file;
 
 use crate::cli::ContentPath;
 use crate::client::{Client, Failure, Outcome};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use clap_complete::Shell;
 
-use crate::cli::Cli;
 use crate::client::{Failure, Outcome};
+use crate::commands::program::Cli;
 use crate::output;
 
 pub fn print(shell: Shell) -> Outcome {

@@ -13,7 +13,7 @@ use pinfold_common::tls::ServiceKind;
 use rustix::process::Signal;
 
 use super::config;
-use crate::cli::{Daemon, Global};
+use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::local::Programs;
 use crate::local::peer::Peer;
@@ -23,6 +23,17 @@ use crate::local::service::MessageHandler;
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval between readiness checks while the peer is not ready.
 const STARTING_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Daemon {
+    /// Join the cluster of these peers, given as /ip4/…/tcp/9096/p2p/<peer ID> and separated by commas
+    #[arg(short = 'j', long, env = "PINFOLD_BOOTSTRAP", value_delimiter = ',')]
+    pub bootstrap: Vec<String>,
+    /// Has no effect, because the peer always upgrades its data when it starts. Accepted for compatibility with
+    /// ipfs-cluster-service
+    #[arg(short = 'u', long)]
+    pub upgrade: bool,
+}
 
 pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
     let shutdown = Shutdown::new();

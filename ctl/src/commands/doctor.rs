@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use pinfold_common::config::{Args, FILE_NAME, File};
-use pinfold_common::doctor::{Doctor, Finding, Report, Severity};
+use pinfold_doctor::{Doctor, Finding, Report, Severity};
 use pinfold_proto::api;
 use serde_json::json;
 

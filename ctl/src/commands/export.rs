@@ -1,14 +1,24 @@
 //! `ctl export <path>`: writes content with all of its blocks to a CAR file.
 
 use std::io::{ErrorKind, IsTerminal as _, Write};
+use std::path::PathBuf;
 
 use futures::TryStreamExt as _;
-use pinfold_common::content::{Duplicates, Resolved, Scope, write_car};
+use ipfs_unixfs::content::{Duplicates, Resolved, Scope, write_car};
 use pinfold_common::partial_file::PartialFile;
 
-use crate::cli::{ContentPath, Export};
+use crate::cli::ContentPath;
 use crate::client::{Client, Failure, Outcome};
 use crate::content::{ClusterBlocks, explain, resolve};
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Export {
+    /// CID of the content, or a path such as <cid>/photos
+    pub path: ContentPath,
+    /// Write to this file instead of standard output. The file appears only when the export is complete
+    #[arg(short, long, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+}
 
 pub async fn run(client: &Client, arguments: Export) -> Outcome {
     let Some(output) = &arguments.output else {

@@ -8,12 +8,13 @@ use pinfold_common::config::{Args, FILE_NAME, File, Overrides, keys::KEYS, share
 use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::files::create_private_folder;
 use pinfold_common::identity::{IDENTITY_FILE, Identity};
+use pinfold_common::invitation::INVITATION_VARIABLE;
 use pinfold_common::invitation::Invitation;
 use pinfold_common::tls::ClusterSecret;
 use serde_json::{Value, json};
 
 use super::config;
-use crate::cli::{Global, Init, Machine};
+use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::local::LocalError;
 use crate::local::cluster::addresses;
@@ -23,6 +24,47 @@ use crate::output;
 
 /// Maximum length of an invitation on standard input.
 const MAX_INVITATION_BYTES: u64 = 64 * 1024;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Init {
+    /// Cluster secret, which all peers share, as 64 hex characters [default: a new random secret]
+    #[arg(long, env = "CLUSTER_SECRET", hide_env_values = true)]
+    pub secret: Option<String>,
+    /// Invitation from `ctl peers invite`, with which the peer joins an existing cluster when it first starts. Use - to
+    /// read the invitation from standard input
+    #[arg(long, env = INVITATION_VARIABLE, hide_env_values = true, value_name = "INVITATION")]
+    pub join: Option<String>,
+    /// Overwrite service.json without asking; an existing identity.json is always kept
+    #[arg(short, long)]
+    pub force: bool,
+    /// Do nothing if the folder already has a configuration. Otherwise, create one without the settings from
+    /// `CLUSTER_…` variables (except the secret), because the peer reads these variables at every start
+    #[arg(long, conflicts_with = "force")]
+    pub if_missing: bool,
+    /// Multiaddresses of the other peers that create the cluster together with this one, ending in /p2p/<peer ID> and
+    /// separated by commas
+    #[arg(long, value_delimiter = ',')]
+    pub peers: Vec<String>,
+    #[command(flatten)]
+    pub machine: Machine,
+    /// Accepted for compatibility with ipfs-cluster-service; must be raft
+    #[arg(long, default_value = "raft", hide = true)]
+    pub consensus: String,
+}
+
+/// Options of `ctl init` and `ctl join` that describe the machine of the new peer.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Machine {
+    /// Type of IPFS node: kubo or embedded
+    #[arg(long, default_value = "kubo")]
+    pub ipfs: String,
+    /// Offset added to all ports
+    #[arg(long, default_value_t = 0)]
+    pub port_offset: u16,
+    /// Set a value in service.json, as JSON or plain text, such as cluster.peername=peer1; repeatable
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+}
 
 /// Where a new peer gets the cluster secret from.
 pub enum Origin {

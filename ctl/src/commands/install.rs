@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::files;
 
-use crate::cli::{Install, InstallSystemd};
 use crate::client::{Failure, Outcome};
 use crate::local::on_path;
 use crate::output;
@@ -48,6 +47,32 @@ next steps:
   systemctl --user enable --now pinfold     # starts the peer
   loginctl enable-linger                    # keeps it running after you log out
 ";
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Install {
+    /// Write systemd units. Enable `pinfold` to run the peer as one unit, or `pinfold.target` to run each of its
+    /// services as a separate unit
+    Systemd(InstallSystemd),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct InstallSystemd {
+    /// Write a unit for your own user (`systemctl --user`) that uses the configuration in ~/.ipfs-cluster
+    #[arg(long)]
+    pub user: bool,
+    /// Also write a unit that runs the Kubo daemon (`ipfs` on the PATH)
+    #[arg(long, conflicts_with = "user")]
+    pub kubo: bool,
+    /// Print the files instead of writing them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Folder to use instead of /, for example to build a disk image
+    #[arg(long, value_name = "FOLDER", default_value = "/", conflicts_with = "user")]
+    pub root: PathBuf,
+    /// Folder that contains Pinfold's programs on the machine where the units run [default: the folder of this program]
+    #[arg(long, value_name = "FOLDER")]
+    pub programs: Option<PathBuf>,
+}
 
 /// A file to install.
 struct NewFile {

@@ -8,9 +8,19 @@ use pinfold_common::invitation::INVITATION_VARIABLE;
 
 use super::config;
 use super::init::{self, NewPeer, Origin};
-use crate::cli::{Global, Join};
+use crate::cli::Global;
 use crate::client::{Failure, Outcome};
+use crate::commands::init::Machine;
 use crate::output;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Join {
+    /// Invitation from `ctl peers invite` [default: read the invitation from standard input]
+    #[arg(env = INVITATION_VARIABLE, hide_env_values = true)]
+    pub invitation: Option<String>,
+    #[command(flatten)]
+    pub machine: Machine,
+}
 
 pub fn run(global: &Global, arguments: Join) -> Outcome {
     let failed = |error: pinfold_common::Error| Failure::local("joining the cluster", error);

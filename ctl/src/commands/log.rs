@@ -1,14 +1,38 @@
 //! `ctl log level`: shows and changes log levels while the peers run.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use pinfold_common::ids;
 use pinfold_proto::api::{LogLevelsRequest, PeerLogLevels};
 use serde::Serialize;
 
-use crate::cli::{Encoding, LogLevel};
+use crate::cli;
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Log {
+    /// Show the log levels of all peers, or change them until the peers restart.
+    ///
+    /// For example, `ctl log level raft:debug --for 10m` logs elections and replication in detail for ten minutes. To
+    /// change the levels permanently, set logging.level in service.json.
+    Level(LogLevel),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct LogLevel {
+    /// New log levels, such as `debug` for all components, `raft:debug` for one, or `warn,raft:info`; `default`
+    /// restores the configured levels
+    pub levels: Option<String>,
+    /// Restore the configured levels after this time, such as 10m
+    #[arg(long = "for", value_parser = cli::duration, value_name = "DURATION", requires = "levels")]
+    pub duration: Option<Duration>,
+    /// Show or change only the levels of the contacted peer
+    #[arg(long)]
+    pub local: bool,
+}
 
 /// The log levels of a peer, as JSON.
 #[derive(Serialize)]

@@ -1,8 +1,8 @@
 //! `ctl ls <path>`: lists the entries of a folder.
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use pinfold_common::content::{ReadError, list, load};
-use pinfold_common::unixfs::{EntityKind, Link, codec};
+use ipfs_unixfs::content::{ReadError, list, load};
+use ipfs_unixfs::{EntityKind, Link, codec};
 use serde::Serialize;
 
 use crate::cli::{ContentPath, Encoding};

@@ -24,6 +24,7 @@ mod migrate;
 pub mod original;
 mod peers;
 mod pin;
+mod program;
 mod rebalance;
 mod recover;
 mod repin;
@@ -36,13 +37,26 @@ mod user;
 mod version;
 mod wait;
 mod watch;
+mod workers;
 
-use crate::cli::{
-    Backup, Cli, Command, Config, Debug, Global, Health, Ipfs, Log, Peers, PinCommand, Secret, State, Token, User,
-};
+use crate::cli::Global;
 use crate::client::{self, Client, Outcome};
+use crate::commands::backup::Backup;
+use crate::commands::config::Config;
+use crate::commands::debug::Debug;
+use crate::commands::health::Health;
+use crate::commands::ipfs::Ipfs;
+use crate::commands::log::Log;
+use crate::commands::peers::Peers;
+use crate::commands::pin::PinCommand;
+use crate::commands::secret::Secret;
+use crate::commands::state::State;
+use crate::commands::token::Token;
+use crate::commands::user::User;
 use crate::output::Stdout;
 use crate::output::{self, Style};
+
+pub use program::{Cli, Command};
 
 /// Runs one command, prints its failure if there is one, and returns the exit code.
 pub async fn run(cli: Cli) -> u8 {
@@ -135,6 +149,7 @@ async fn dispatch(cli: Cli) -> Outcome {
             ipfs::gc::run(&Client::connect(&global).await?, encoding, arguments).await
         }
         Command::Ipfs(Ipfs::Peering) => ipfs::peering::run(&Client::connect(&global).await?).await,
+        Command::Workers(arguments) => workers::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Log(Log::Level(arguments)) => log::level(&Client::connect(&global).await?, encoding, arguments).await,
         Command::State(State::Export(arguments)) => state::export(&Client::connect(&global).await?, arguments).await,
         Command::Backup(Backup::Create(arguments)) => {

@@ -15,7 +15,7 @@ use pinfold_proto::types::repin_status_reply::Phase;
 use pinfold_proto::types::{Metric, PeerLoad, RepinChangeCall, RepinStatusCall, RepinStatusReply};
 
 use super::repin::status::phase;
-use crate::cli::{Encoding, Rebalance};
+use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
 
@@ -24,6 +24,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time to wait for the next complete copy, after all pins have been assigned to their new peers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(
+    after_help = "Each pin keeps its number of copies: an old copy is removed only after the new one is complete. \
+                          Pins move at the rate set with `ctl repin rate`, and only while no pin is under-replicated. \
+                          Pins that are replicated to every peer do not move."
+)]
+pub struct Rebalance {
+    #[command(flatten)]
+    pub action: RebalanceAction,
+    /// With --apply: return at once instead of showing the progress
+    #[arg(long, requires = "apply")]
+    pub no_wait: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub struct RebalanceAction {
+    /// Show how many pins each peer holds and how many would move, without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Start rebalancing and show the progress
+    #[arg(long)]
+    pub apply: bool,
+    /// Stop rebalancing. Copies that have already started are still completed
+    #[arg(long)]
+    pub stop: bool,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: &Rebalance) -> Outcome {
     if arguments.action.stop {

@@ -2,9 +2,19 @@
 
 use pinfold_proto::api::{RecoverAllRequest, RecoverRequest};
 
-use crate::cli::{Encoding, Recover};
+use crate::cli::CidArg;
+use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Recover {
+    /// CID whose failed operation to retry. If omitted, all failed operations are retried
+    pub cid: Option<CidArg>,
+    /// Retry only on the contacted peer
+    #[arg(long)]
+    pub local: bool,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Recover) -> Outcome {
     let local = arguments.local;

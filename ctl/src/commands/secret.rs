@@ -15,6 +15,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to retry while the cluster is unavailable, for example during a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Secret {
+    /// Replace the cluster secret on all peers while the cluster runs.
+    ///
+    /// Anyone who has the secret can join the cluster. If you no longer trust a peer, remove it with `ctl peers rm`,
+    /// and then change the secret.
+    ///
+    /// If this command is interrupted, the cluster continues the change. Run the command again to see the progress. The
+    /// change ends only when every peer has the new secret, so start or remove peers that are offline. Until then, the
+    /// old secret stays valid.
+    ///
+    /// Each peer saves the new secret in its service.json. If a peer gets its secret from the environment variable
+    /// CLUSTER_SECRET instead, the command fails and names that peer. The old secret then stays in use.
+    Rotate,
+}
+
 pub async fn rotate(client: &Client, encoding: Encoding) -> Outcome {
     let mut request = RotateSecretCall { start: true };
     let mut shown = None;

@@ -2,15 +2,31 @@
 
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::path::PathBuf;
 
 use pinfold_common::json::{PinSource, PinWriter};
 use pinfold_common::partial_file::PartialFile;
 use pinfold_common::pin_object::PinObjectLine;
 use pinfold_proto::api;
 
-use crate::cli::StateExport;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum State {
+    /// Write all pins as JSON, one per line, in the format that `consensus-svc state import` reads
+    Export(StateExport),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct StateExport {
+    /// Write to this file instead of standard output. The file appears only when the export is complete
+    #[arg(short, long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Wait until the contacted peer has the latest changes, so that the export includes them
+    #[arg(long)]
+    pub consistent: bool,
+}
 
 /// Writes a snapshot of the pinset in the format of `consensus-svc state export`: one JSON object per line.
 pub async fn export(client: &Client, arguments: StateExport) -> Outcome {

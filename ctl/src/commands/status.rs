@@ -3,9 +3,23 @@
 use pinfold_common::status::Filter;
 use pinfold_proto::api::{HeldRequest, StatusAllRequest, StatusRequest};
 
-use crate::cli::{Encoding, Status};
+use crate::cli::CidArg;
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Status {
+    /// CIDs to show. If omitted, all pins are listed
+    pub cids: Vec<CidArg>,
+    /// Ask only the contacted peer
+    #[arg(long)]
+    pub local: bool,
+    /// Show only pins with one of these statuses, separated by commas: pinned, pinning, pin_queued, pin_error, …;
+    /// `error` for all errors, `queued` for all queued operations
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub filter: String,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outcome {
     if let [cid] = arguments.cids.as_slice() {

@@ -1,14 +1,69 @@
 //! The commands `ctl token …`.
 
+use std::time::Duration;
+
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api;
 use pinfold_proto::types::Role;
 use serde_json::json;
 
+use super::user::RoleName;
 use super::user::{role_name, time};
-use crate::cli::{Encoding, Lifetime, TokenCreate};
+use crate::cli;
+use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Token {
+    /// Create a token and print it. Save the token, because it cannot be shown again
+    Create(TokenCreate),
+    /// List all tokens, without their secrets
+    Ls,
+    /// Revoke a token on all peers
+    Revoke {
+        /// ID of the token, as shown by `ctl token ls`
+        id: String,
+    },
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct TokenCreate {
+    /// Permissions of the token, which never exceed those of its owner
+    #[arg(long)]
+    pub role: RoleName,
+    /// Time until the token expires, such as 30d or 12h, or `never`
+    #[arg(long, value_name = "DURATION", default_value = "90d")]
+    pub expires_in: Lifetime,
+    /// Description, such as the name of the program that uses the token
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub name: String,
+    /// User on whose behalf the token acts [default: the user who creates it]
+    #[arg(long, value_name = "USER")]
+    pub owner: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lifetime {
+    Limited(Duration),
+    Unlimited,
+}
+
+impl std::str::FromStr for Lifetime {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Lifetime, String> {
+        const DAY_SECONDS: u64 = 24 * 3600;
+        if text == "never" {
+            return Ok(Lifetime::Unlimited);
+        }
+        let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
+        match days {
+            Some(days) => Ok(Lifetime::Limited(Duration::from_secs(u64::from(days) * DAY_SECONDS))),
+            None => cli::duration(text).map(Lifetime::Limited),
+        }
+    }
+}
 
 /// Prints only the token to stdout, so that scripts can store it.
 pub async fn create(client: &Client, encoding: Encoding, arguments: TokenCreate) -> Outcome {
@@ -62,4 +117,20 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
 pub async fn revoke(client: &Client, id: String) -> Outcome {
     client.accounts().revoke_token(api::RevokeTokenRequest { id }).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_lifetimes_can_be_given_in_days() {
+        let parse = |text: &str| text.parse::<Lifetime>().ok();
+        assert_eq!(parse("30d"), Some(Lifetime::Limited(Duration::from_secs(30 * 24 * 3600))));
+        assert_eq!(parse("12h"), Some(Lifetime::Limited(Duration::from_secs(12 * 3600))));
+        assert_eq!(
+            (parse("never"), parse("d"), parse("-1d"), parse("")),
+            (Some(Lifetime::Unlimited), None, None, None)
+        );
+    }
 }

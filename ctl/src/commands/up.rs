@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,6 @@ use pinfold_common::gateway_url;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::api;
 
-use crate::cli::Up;
 use crate::client::{Failure, Outcome};
 use crate::local::cluster::{Cluster, Ipfs, Options, PortPlan};
 use crate::local::peer::Peer;
@@ -23,6 +23,30 @@ use crate::output;
 
 /// Maximum time until all peers are ready. A start usually takes about a second.
 const READY_DEADLINE: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Up {
+    /// Number of peers
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]
+    pub peers: u16,
+    /// Folder for the cluster's data. Use the same folder again to continue with this cluster
+    #[arg(long, default_value = ".pinfold")]
+    pub folder: PathBuf,
+    /// IPFS nodes to use: `embedded`; `kubo`, which starts a Kubo daemon for each peer; or `kubo=<address>,…` for
+    /// daemons that already run
+    #[arg(long, default_value = "embedded")]
+    pub ipfs: String,
+    /// Create peers that do not fetch content from the public IPFS network. Existing peers keep their settings
+    #[arg(long)]
+    pub offline: bool,
+    /// Default number of copies of each pin [default: 2, or 1 for a single peer]
+    #[arg(long, value_name = "N")]
+    pub replication: Option<u16>,
+    /// Number to add to all default ports of a new cluster. The API of the first peer gets port 9094 + OFFSET, that of
+    /// the second 9104 + OFFSET, and so on
+    #[arg(long, default_value_t = 0, value_name = "OFFSET")]
+    pub port_offset: u16,
+}
 
 pub async fn run(arguments: Up) -> Outcome {
     let failed = |error: LocalError| Failure::local("starting the cluster", error);

@@ -6,9 +6,57 @@ use pinfold_proto::types::Role;
 use pinfold_proto::{api, types};
 use serde_json::json;
 
-use crate::cli::{Encoding, UserAdd};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
+
+/// What a user or a token may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum RoleName {
+    /// View pins, peers and their status, and read content
+    Read,
+    /// Everything that `read` allows; also add and pin content, and unpin one's own pins
+    Pin,
+    /// Everything
+    Admin,
+}
+
+impl From<RoleName> for Role {
+    fn from(role: RoleName) -> Role {
+        match role {
+            RoleName::Read => Role::Read,
+            RoleName::Pin => Role::Pin,
+            RoleName::Admin => Role::Admin,
+        }
+    }
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum User {
+    /// Add a user. The command asks for the password, or reads it from standard input if that is not a terminal
+    Add(UserAdd),
+    /// Change a user's password, and log the user out. Only administrators can change the passwords of other users
+    Passwd {
+        /// Name of the user
+        name: String,
+    },
+    /// List all users
+    Ls,
+    /// Remove a user and revoke the user's tokens. The user's pins stay
+    Rm {
+        /// Name of the user
+        name: String,
+    },
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct UserAdd {
+    /// User name, which may contain letters, digits, and the characters . _ @ -
+    pub name: String,
+    /// Permissions of the user. Required for all but the first user, who is always an administrator
+    #[arg(long)]
+    pub role: Option<RoleName>,
+}
 
 pub async fn add(client: &Client, arguments: UserAdd) -> Outcome {
     let UserAdd { name, role } = arguments;

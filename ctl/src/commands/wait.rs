@@ -8,7 +8,7 @@ use pinfold_common::status::explanation;
 use pinfold_proto::api::PeerStatus;
 use pinfold_proto::api::{GlobalPinInfo, StatusRequest};
 
-use crate::cli::Wait;
+use crate::cli;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
@@ -16,6 +16,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of peers whose failures are explained.
 const MAX_EXPLAINED: usize = 5;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Wait {
+    /// With --wait: number of peers to wait for; 0 for the pin's minimum number of copies, -1 for all peers of the pin
+    #[arg(long, visible_alias = "wl", default_value_t = 0, allow_negative_numbers = true, value_name = "N")]
+    pub wait_limit: i32,
+    /// With --wait: maximum time to wait; 0 for no limit
+    #[arg(long, visible_alias = "wt", value_parser = cli::duration, default_value = "0s", value_name = "DURATION")]
+    pub wait_timeout: Duration,
+}
 
 /// The status to wait for.
 #[derive(Clone, Copy)]

@@ -10,12 +10,19 @@ use pinfold_common::time::Timestamp;
 use pinfold_proto::api::pin_event::Kind;
 use pinfold_proto::{api, types};
 
-use crate::cli::{Encoding, Global, Watch};
+use crate::cli::{Encoding, Global};
 use crate::client::{Client, Outcome};
 use crate::output::{self, count, one_line};
 
 /// Pause before reconnecting after a lost connection.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Watch {
+    /// Begin after the event with this ID, which `ctl watch -o json` prints; 0 to list all pins first
+    #[arg(long, value_name = "ID")]
+    pub after: Option<String>,
+}
 
 pub async fn run(global: &Global, arguments: Watch) -> Outcome {
     let mut after = arguments.after.unwrap_or_default();

@@ -9,6 +9,7 @@ use pinfold_common::address;
 use pinfold_common::config::{Args, FILE_NAME, File, Overrides, write_new};
 use pinfold_common::files::create_private_folder;
 use pinfold_common::identity::{IDENTITY_FILE, Identity};
+use pinfold_common::optional_port::{IPFS_GATEWAY, IPFS_PROXY, PINNING_API};
 use pinfold_common::tls::{ClusterSecret, ServiceKind};
 use serde_json::json;
 
@@ -187,10 +188,21 @@ fn check_ports(options: &Options, folders: &[PathBuf]) -> Result<PortPlan> {
             )));
         }
     };
-    for (index, existing) in (0..options.peers).zip(offsets) {
-        Ports::of(index, existing.unwrap_or(offset))?.check_free(index)?;
+    for ((index, existing), folder) in (0..options.peers).zip(offsets).zip(folders) {
+        let ports = Ports::of(index, existing.unwrap_or(offset))?;
+        ports.check_free_except(index, &unnamed_ports(&ports, folder)?)?;
     }
     Ok(PortPlan::Offset(offset))
+}
+
+/// Returns the ports that an existing peer does not use, because its configuration is older than they are.
+fn unnamed_ports(ports: &Ports, folder: &Path) -> Result<Vec<u16>> {
+    if !folder.join(FILE_NAME).is_file() {
+        return Ok(Vec::new());
+    }
+    let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() })?;
+    let optional = [(IPFS_GATEWAY, ports.ipfs_gateway), (IPFS_PROXY, ports.ipfs_proxy), (PINNING_API, ports.pinning)];
+    Ok(optional.into_iter().filter(|(key, _)| !file.is_present(key)).map(|(_, port)| port).collect())
 }
 
 /// Returns the offset with which the ports of an existing peer were chosen. `None` for a new peer.
@@ -291,8 +303,9 @@ async fn start_kubos(options: &Options, folders: &[PathBuf], on_message: &Messag
         };
         let repo = folder.join("kubo");
         let file = File::load(&Args { folder: Some(folder.clone()), ..Args::default() })?;
-        // Kubo's gateway uses the address that is configured for the gateway of an embedded node.
-        let gateway = file.strings("ipfs.gateway.http_listen_multiaddress")?;
+        // Kubo's gateway uses the address that is configured for the gateway of an embedded node. It stays off
+        // if there is none, because the default is the same for all peers.
+        let gateway = if file.is_present(IPFS_GATEWAY) { file.strings(IPFS_GATEWAY)? } else { Vec::new() };
         kubo::init(&program, &repo, &kubo::Addresses { rpc_port, swarm_port, gateway }).await?;
         let logs = folder.join("logs");
         std::fs::create_dir_all(&logs).map_err(|error| LocalError::new(format!("{}: {error}", logs.display())))?;

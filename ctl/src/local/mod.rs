@@ -82,7 +82,9 @@ impl Programs {
         }
         on_path(name).ok_or_else(|| {
             LocalError::new(format!(
-                "the program {name} is neither in the folder of ctl nor on the PATH: build it with `cargo build`"
+                "the program {name} is neither in the folder of ctl nor on the PATH: install all five programs with \
+                 `cargo install --locked --git <URL of the repository> pinfold --features programs`, or run `make` in a \
+                 checkout"
             ))
         })
     }

@@ -131,9 +131,14 @@ impl Ports {
 
     /// Fails if one of the ports is in use.
     pub fn check_free(&self, index: u16) -> Result<()> {
+        self.check_free_except(index, &[])
+    }
+
+    /// Like [`Ports::check_free`], but skips the ports in `unused`.
+    pub fn check_free_except(&self, index: u16, unused: &[u16]) -> Result<()> {
         let Ports { gateway, pinning, ipfs_proxy, consensus, monitor, connector, ipfs_gateway, metrics, .. } = *self;
         let others = [gateway, pinning, ipfs_proxy, consensus, monitor, connector, ipfs_gateway];
-        for port in others.into_iter().chain(metrics) {
+        for port in others.into_iter().chain(metrics).filter(|port| !unused.contains(port)) {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             if let Err(error) = TcpListener::bind(address) {
                 return Err(LocalError::new(match error.kind() {

@@ -7,6 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::files::PRIVATE;
 use pinfold_common::rotating_file::{Limits, RotatingFile};
 use pinfold_common::service::{EXIT_REFUSED, EXIT_REMOVED, SUPERVISED};
@@ -242,7 +243,7 @@ enum ExitReason {
 
 impl Supervisor {
     async fn run(mut self, shutdown: Shutdown) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let started = Instant::now();
             let stays_stopped = match self.run_once(&shutdown).await {
@@ -261,12 +262,12 @@ impl Supervisor {
                 }
                 ExitReason::Exited(why) => {
                     if started.elapsed() > BACKOFF_RESET {
-                        backoff = MIN_BACKOFF;
+                        backoff.reset();
                     }
-                    self.report(&format!("{why}; restarting in {backoff:?}"));
+                    let pause = backoff.pause();
+                    self.report(&format!("{why}; restarting in {pause:?}"));
                     self.state.send_replace(State::BackingOff { why });
-                    let wait = tokio::time::sleep(backoff);
-                    backoff = (backoff * 2).min(MAX_BACKOFF);
+                    let wait = tokio::time::sleep(pause);
                     tokio::select! {
                         () = wait => false,
                         () = shutdown.triggered() => return,

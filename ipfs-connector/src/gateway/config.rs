@@ -1,32 +1,27 @@
 //! The configuration section `ipfs.gateway`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
+use ipfs_gateway::{BY_DNS, Options};
+use ipfs_node::Reach;
 use multiaddr::Multiaddr;
 use pinfold_common::config::File;
-use pinfold_common::http::HttpConfig;
+use pinfold_common::optional_port::{IPFS_GATEWAY, OptionalPort};
 use pinfold_common::{Error, Result};
-
-use super::names::BY_DNS;
-use crate::node::embedded::Reach;
+use pinfold_http::HttpConfig;
 
 const SECTION: &str = "ipfs.gateway";
 
 #[derive(Clone, Debug)]
 pub struct GatewayConfig {
     pub http: HttpConfig,
-    /// Host names under which each website gets a subdomain of its own.
-    pub subdomain_hosts: Vec<String>,
+    pub port: OptionalPort,
+    pub options: Options,
     /// Where the gateway looks for blocks that are not on this peer's disk.
     pub reach: Reach,
-    pub denylists: Vec<PathBuf>,
-    /// Websites with their own domains, and the content path of each domain.
-    pub sites: BTreeMap<String, String>,
+
     /// Multiaddresses at which other IPFS nodes reach the gateway.
     pub addresses: Vec<Multiaddr>,
-    /// The addresses in the setting `ipfs.gateway.announce_multiaddress`. Usually empty.
-    pub announced: Vec<Multiaddr>,
 }
 
 impl GatewayConfig {
@@ -47,15 +42,17 @@ impl GatewayConfig {
             other => return Err(Error::invalid(format!("ipfs.gateway.content: {other:?} is neither pinned nor any"))),
         };
         let denylists = file.strings("ipfs.gateway.denylists")?;
-        Ok(Some(GatewayConfig {
-            http: HttpConfig::read_only(file, SECTION)?,
-            addresses: gateway.addresses,
-            announced: gateway.announced,
+        let http = HttpConfig::read_only(file, SECTION)?;
+        let options = Options {
+            has_tls: http.tls.is_some(),
+            headers: http.headers.clone(),
             subdomain_hosts,
-            reach,
-            sites: sites(file)?,
             denylists: denylists.into_iter().map(|path| file.folder().join(path)).collect(),
-        }))
+            sites: sites(file)?,
+            announced: gateway.announced,
+        };
+        let port = OptionalPort::of(file, IPFS_GATEWAY)?;
+        Ok(Some(GatewayConfig { http, port, options, reach, addresses: gateway.addresses }))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
+use ipfs_gateway::Neighbour;
 use multiaddr::Multiaddr;
 use pinfold_common::address::is_local;
 use pinfold_common::channel::{Channels, call, traced};
@@ -14,8 +15,6 @@ use pinfold_proto::connector::ProvidesCall;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-
-use super::record::Record;
 
 /// Timeout for the answer of one peer. It is short, because clients wait for the slowest peer.
 const PEER_DEADLINE: Duration = Duration::from_secs(2);
@@ -34,13 +33,6 @@ pub struct Holders {
     turns: Semaphore,
 }
 
-/// The gateway of another peer.
-pub struct Gateway {
-    pub record: Record,
-    /// Whether the peer has the block.
-    pub has_block: bool,
-}
-
 impl Holders {
     pub fn new(channels: Channels, peers: PeersHandle) -> Holders {
         Holders { channels, peers, turns: Semaphore::new(PARALLEL_QUESTIONS) }
@@ -48,7 +40,7 @@ impl Holders {
 
     /// Asks all other peers for the addresses of their gateways and, if `cid` is set, whether they have the block.
     /// Leaves out peers that do not answer in time. If too many clients are waiting, the result is empty.
-    pub async fn ask(&self, cid: Option<&Cid>) -> Vec<Gateway> {
+    pub async fn ask(&self, cid: Option<&Cid>) -> Vec<Neighbour> {
         let Ok(Ok(_turn)) = timeout(TURN_DEADLINE, self.turns.acquire()).await else { return Vec::new() };
         let view = self.peers.current();
         let own = self.channels.own();
@@ -58,12 +50,13 @@ impl Holders {
             PeerState::Removed => false,
         });
         let requests: Vec<_> = others.map(|peer| self.ask_one(peer, own_host, cid)).collect();
-        let answers: Vec<Result<Gateway>> = stream::iter(requests).buffer_unordered(PARALLEL_REQUESTS).collect().await;
+        let answers: Vec<Result<Neighbour>> =
+            stream::iter(requests).buffer_unordered(PARALLEL_REQUESTS).collect().await;
         let report = |error: Error| tracing::debug!(%error, "a peer did not return the address of its gateway");
         answers.into_iter().filter_map(|answer| answer.map_err(report).ok()).collect()
     }
 
-    async fn ask_one(&self, peer: &PeerInfo, own_host: &str, cid: Option<&Cid>) -> Result<Gateway> {
+    async fn ask_one(&self, peer: &PeerInfo, own_host: &str, cid: Option<&Cid>) -> Result<Neighbour> {
         let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
         let request = traced(ProvidesCall { cid: cid.map(Cid::to_bytes).unwrap_or_default() });
         let reply = call("find a holder", PEER_DEADLINE, HoldingsClient::new(channel).provides(request)).await?;
@@ -71,7 +64,7 @@ impl Holders {
         // Ignore the loopback addresses of other machines, which would lead to the wrong gateway.
         let is_usable = |address: &Multiaddr| is_same_machine || !is_local(address);
         let addresses = reply.gateways.iter().filter_map(|address| address.parse().ok()).filter(is_usable).collect();
-        Ok(Gateway { record: Record { id: peer_from_bytes(&reply.ipfs_id)?, addresses }, has_block: reply.found })
+        Ok(Neighbour { id: peer_from_bytes(&reply.ipfs_id)?, addresses, has_block: reply.found })
     }
 }
 

@@ -9,6 +9,7 @@ mod tracker;
 use std::path::Path;
 use std::sync::Arc;
 
+use ipfs_network::routers::Routers;
 use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::process;
 use pinfold_common::shutdown::Shutdown;
@@ -22,7 +23,6 @@ use crate::collection::Collector;
 use crate::health::Health;
 use crate::informer::Trigger;
 use crate::node::IpfsNode;
-use crate::routers::Routers;
 use crate::tracker::Tracker;
 use crate::upload::Uploads;
 
@@ -48,7 +48,7 @@ pub struct Shared {
 pub fn routes(shared: Shared, folder: &Path) -> Routes {
     let shared = Arc::new(shared);
     Routes::new(NodeServer::new(node::NodeService(shared.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES))
-        .add_service(process::service(folder))
+        .add_service(process::service(folder, shared.node.workers()))
         .add_service(
             TrackerServer::new(tracker::TrackerService(shared.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES)

@@ -8,10 +8,9 @@ use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::status::Filter;
 use pinfold_common::{Error, VERSION};
-use pinfold_proto::connector;
 use pinfold_proto::connector::tracker_server::Tracker;
 use pinfold_proto::connector::{
-    ApproveCall, ApproveReply, DescribeCall, DescribeReply, FollowStatusCall, FollowStatusReply, GcCall, GcKey,
+    self, ApproveCall, ApproveReply, DescribeCall, DescribeReply, FollowStatusCall, FollowStatusReply, GcCall, GcKey,
     GcReply, HeldCall, HeldReply, NodeSettingsCall, NodeSettingsReply, RecoverAllCall, RecoverCall, RecoverReply,
     StatusAllCall, StatusAllReply, SwarmPeersCall, SwarmPeersReply, TrackerStatusCall, TrackerStatusReply,
     UnfinishedCall, UnfinishedReply,
@@ -26,7 +25,7 @@ use tonic::{Request, Response, Status};
 use super::{Shared, followers};
 use crate::error::ConnectorError;
 use crate::node::{GcEvent, GcMode};
-use crate::plan::item::{HoldReason, Item};
+use crate::tracker::plan::item::{HoldReason, Item};
 
 /// Maximum number of CIDs per request.
 const MAX_CIDS: usize = 1000;

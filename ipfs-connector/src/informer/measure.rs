@@ -7,11 +7,10 @@ use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Metric;
 
-use super::refusal;
-use super::{DiskMetric, Informer};
+use super::{DiskMetric, Informer, refusal};
 use crate::health::Health;
 use crate::node::{IpfsNode, RepoStat};
-use crate::store::Store;
+use crate::tracker::store::Store;
 
 const STAT_DEADLINE: Duration = Duration::from_secs(10);
 /// A node counts as full if less than a certain share of its storage limit is free. That share is at most this large.

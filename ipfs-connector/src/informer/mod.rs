@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
@@ -23,7 +24,7 @@ use tonic::transport::Channel;
 
 use crate::health::Health;
 use crate::node::IpfsNode;
-use crate::store::Store;
+use crate::tracker::store::Store;
 
 /// Timeout of a request to monitor-svc.
 const PUBLISH_DEADLINE: Duration = Duration::from_secs(5);
@@ -111,7 +112,7 @@ impl Publisher {
         // because `self.health` owns the sender.
         let _ = health.wait_for(|state| state.up.is_some()).await;
         let mut due = vec![Instant::now(); self.informers.len()];
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut publish_identity = true;
         // Name of one published metric. If monitor-svc no longer has this metric, all metrics are published again.
         let mut published_name: Option<String> = None;
@@ -127,15 +128,14 @@ impl Publisher {
                     due = next;
                     published_name = name.or(published_name);
                     publish_identity = false;
-                    backoff = MIN_BACKOFF;
+                    backoff.reset();
                 }
                 Err(error) => {
                     // monitor-svc may also have lost the earlier metrics. Publish all of them again.
                     tracing::debug!(%error, "failed to publish metrics; retrying");
                     due = vec![Instant::now(); due.len()];
                     publish_identity = true;
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(MAX_BACKOFF);
+                    tokio::time::sleep(backoff.pause()).await;
                     continue;
                 }
             }

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use ipfs_unixfs::codec;
 use multihash_codetable::{Code, MultihashDigest as _};
-
 use pinfold_common::Cid;
-use pinfold_common::unixfs::codec;
 
 use crate::health::Health;
 use crate::node::{Block, IpfsNode};

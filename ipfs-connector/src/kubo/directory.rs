@@ -1,9 +1,8 @@
 //! Builds directories that only serve to link to other blocks.
 
+use ipfs_unixfs::{Attributes, CidFormat, DirectoryEntries};
 use multihash_codetable::Code;
-
 use pinfold_common::Cid;
-use pinfold_common::unixfs::{Attributes, CidFormat, DirectoryEntries};
 
 use crate::node::{Block, NodeError, Result};
 

@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
+use ipfs_unixfs::check_hash_known;
 use parking_lot::Mutex;
+use pinfold_common::Cid;
+use pinfold_common::ids::parse_cid;
+use pinfold_common::workers::Run;
+use pinfold_common::workers::Worker;
 use serde::Deserialize;
 use tokio::sync::{RwLock, RwLockReadGuard, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
-
-use pinfold_common::Cid;
-use pinfold_common::ids::parse_cid;
-use pinfold_common::unixfs::check_hash_known;
 
 use super::rpc::Call;
 use super::{Shared, directory, put};
@@ -32,11 +33,22 @@ const COLLECTION_DEADLINE: Duration = Duration::from_secs(20);
 const MAX_ANSWER_BYTES: usize = 64 * 1024;
 
 /// The garbage collections that this process has requested.
-#[derive(Default)]
 pub struct Collections {
+    /// Kubo pins nothing during a collection, so a run must not be held up.
+    pub worker: Worker,
     is_running: Mutex<bool>,
     /// Uploads share this lock, and a collection holds it alone.
     turn: RwLock<()>,
+}
+
+impl Default for Collections {
+    fn default() -> Collections {
+        Collections {
+            worker: Worker::in_one_step("collection", "removed block"),
+            is_running: Mutex::default(),
+            turn: RwLock::default(),
+        }
+    }
 }
 
 impl Collections {
@@ -86,6 +98,18 @@ struct Link {
 /// Runs a garbage collection, and sends the results to `events`.
 pub async fn collect(shared: &Shared, keep: Roots, events: mpsc::Sender<Result<GcEvent>>) -> Result<()> {
     let _guard = GcGuard::begin(&shared.collections)?;
+    let progress = shared.collections.worker.try_begin().map_err(|error| NodeError::Refused(error.message))?;
+    let collected = collect_alone(shared, keep, events, &progress).await;
+    progress.finish(&collected);
+    collected
+}
+
+async fn collect_alone(
+    shared: &Shared,
+    keep: Roots,
+    events: mpsc::Sender<Result<GcEvent>>,
+    progress: &Run,
+) -> Result<()> {
     let Ok(_turn) = timeout(UPLOADS_DEADLINE, shared.collections.turn.write()).await else {
         let why = "ipfs node: gc: removed nothing, because an upload is running; try again when it has ended";
         return Err(NodeError::Refused(why.into()));
@@ -93,7 +117,7 @@ pub async fn collect(shared: &Shared, keep: Roots, events: mpsc::Sender<Result<G
     // An interrupted collection may have left the entry.
     unlink(shared).await;
     let is_linked = link(shared, keep).await.map_err(|error| error.context("gc: removed nothing"))?;
-    let outcome = run(shared, events).await;
+    let outcome = run(shared, events, progress).await;
     if is_linked {
         unlink(shared).await;
     }
@@ -127,7 +151,7 @@ async fn unlink(shared: &Shared) {
     }
 }
 
-async fn run(shared: &Shared, events: mpsc::Sender<Result<GcEvent>>) -> Result<()> {
+async fn run(shared: &Shared, events: mpsc::Sender<Result<GcEvent>>, progress: &Run) -> Result<()> {
     let gc_timeout = shared.config.gc_timeout;
     let deadline = Instant::now() + gc_timeout;
     let late = |_| NodeError::Timeout(format!("ipfs node: repo/gc: not finished within {gc_timeout:?}"));
@@ -148,6 +172,7 @@ async fn run(shared: &Shared, events: mpsc::Sender<Result<GcEvent>>) -> Result<(
             Some(Err(error)) => GcEvent::Failed(format!("ipfs response (repo/gc): {error}")),
             None => GcEvent::Failed(line.error),
         };
+        progress.count(u64::from(matches!(event, GcEvent::Removed(_))));
         had_failures |= matches!(event, GcEvent::Failed(_));
         if events.send(Ok(event)).await.is_err() {
             return Ok(());

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use pinfold_common::http::query::parse_bool;
+use pinfold_common::query::parse_bool;
 
 use super::rpc::Rpc;
 use crate::node::GcMode;

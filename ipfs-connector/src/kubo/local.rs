@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ipfs_network::exchange::Want;
+use ipfs_node::dag::LocalBlocks;
+use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified, links};
+use pinfold_common::Cid;
+use pinfold_common::ids::parse_cid;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use pinfold_common::Cid;
-use pinfold_common::ids::parse_cid;
-use pinfold_common::unixfs::{MAX_BLOCK_BYTES, Verified, links};
-
 use super::rpc::Call;
 use super::stored::{Stored, read};
 use super::{Shared, replace};
-use crate::node::dag::LocalBlocks;
-use crate::node::sources::Want;
 use crate::node::{NodeError, Result};
 
 /// Number of calls that one walk or upload sends to Kubo in parallel.

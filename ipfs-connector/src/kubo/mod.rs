@@ -30,27 +30,27 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
+use ipfs_network::exchange::BlockExchange;
+use ipfs_node::{Sources, dag, task_stream};
+use ipfs_unixfs::{MAX_BLOCK_BYTES, check_bounds, inline_data};
 use moka::sync::Cache;
 use multiaddr::Multiaddr;
 use multihash::Multihash;
+use pinfold_common::ids::{parse_cid, parse_peer_id};
+use pinfold_common::pin::PinMode;
+use pinfold_common::workers::Worker;
+use pinfold_common::{Cid, PeerId};
 use serde::Deserialize;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
-use pinfold_common::ids::{parse_cid, parse_peer_id};
-use pinfold_common::pin::PinMode;
-use pinfold_common::unixfs::{MAX_BLOCK_BYTES, check_bounds, inline_data};
-use pinfold_common::{Cid, PeerId};
-
-use super::sources::{BlockExchange, Sources};
-use super::task_stream::task_stream;
-use super::{
+use self::local::KuboBlocks;
+use self::rpc::{Call, Rpc};
+use self::stored::Stored;
+use crate::node::{
     Blocks, Capabilities, Check, Disk, ForwardedCall, ForwardedReply, GcEvents, GcMode, IpfsNode, NodeError, NodeId,
-    PinAdd, PinEvents, PinList, PinState, PutReport, RepoStat, Result, Roots, VerifyEvents, dag,
+    PinAdd, PinEvents, PinList, PinState, PutReport, RepoStat, Result, Roots, VerifyEvents,
 };
-use local::KuboBlocks;
-use rpc::{Call, Rpc};
-use stored::Stored;
 
 /// Kubo's default of `Swarm.ConnMgr.HighWater`.
 const DEFAULT_MAX_CONNECTIONS: u64 = 96;
@@ -312,6 +312,10 @@ impl IpfsNode for KuboNode {
     fn pin_ls(&self, mode: PinMode) -> PinList {
         let shared = self.0.clone();
         task_stream(move |pins| async move { list(&shared, mode, pins).await })
+    }
+
+    fn workers(&self) -> Vec<Worker> {
+        vec![self.0.collections.worker.clone()]
     }
 
     fn gc(&self, keep: Roots) -> GcEvents {

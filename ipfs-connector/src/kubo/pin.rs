@@ -4,20 +4,19 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use ipfs_node::dag::{Purpose, Walk};
 use multiaddr::Multiaddr;
+use pinfold_common::Cid;
+use pinfold_common::ids::parse_cid;
+use pinfold_common::pin::PinMode;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use pinfold_common::Cid;
-use pinfold_common::ids::parse_cid;
-use pinfold_common::pin::PinMode;
-
 use super::local::KuboBlocks;
 use super::rpc::{Call, Rpc};
 use super::{Shared, is_pinned};
-use crate::node::dag::{Purpose, Walk};
 use crate::node::{Findings, MAX_ORIGINS_DIALED, NodeError, PinAdd, PinEvent, PinProgress, Result};
 
 /// Timeout of the health check after a pin without any progress.

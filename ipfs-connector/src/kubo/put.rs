@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use ipfs_unixfs::car::writer;
+use ipfs_unixfs::{check_bounds, inline_data};
 use parking_lot::Mutex;
 use reqwest::{Body, multipart};
 use serde::Deserialize;
-
-use pinfold_common::unixfs::car::writer;
-use pinfold_common::unixfs::{check_bounds, inline_data};
 
 use super::rpc::{Call, Rpc};
 use super::stall::Upload;

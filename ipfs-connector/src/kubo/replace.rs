@@ -5,11 +5,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use ipfs_unixfs::{MAX_BLOCK_BYTES, check_bounds, inline_data};
 use multihash_codetable::{Code, MultihashDigest as _};
-use tokio::sync::Mutex;
-
 use pinfold_common::Cid;
-use pinfold_common::unixfs::{MAX_BLOCK_BYTES, check_bounds, inline_data};
+use tokio::sync::Mutex;
 
 use super::rpc::Call;
 use super::stored::{self, Stored};

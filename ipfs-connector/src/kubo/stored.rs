@@ -1,9 +1,8 @@
 //! Reads a block from Kubo's disk, and hashes it.
 
 use bytes::Bytes;
-
+use ipfs_unixfs::{Verified, check_bounds};
 use pinfold_common::Cid;
-use pinfold_common::unixfs::{Verified, check_bounds};
 
 use super::rpc::Call;
 use super::{Shared, classify};

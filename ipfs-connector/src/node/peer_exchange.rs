@@ -7,20 +7,18 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use ipfs_network::exchange::{BlockExchange, Want};
+use ipfs_network::{FetchError, Result};
+use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
-use tonic::transport::Channel;
-
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
 use pinfold_common::peerset::{PeerState, PeersHandle};
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::unixfs::Verified;
 use pinfold_common::{Cid, PeerId};
 use pinfold_proto::connector::GetBlocks;
 use pinfold_proto::connector::blocks_client::BlocksClient;
-
-use super::{BlockExchange, Want};
-use crate::node::{NodeError, Result};
+use tokio::time::{Instant, timeout};
+use tonic::transport::Channel;
 
 /// Timeout for one block from one peer. The peer only has to read its disk.
 const BLOCK_DEADLINE: Duration = Duration::from_secs(10);
@@ -45,7 +43,7 @@ struct History {
     /// Maps the root of a DAG to the peer that last had a block of this DAG, and to the time of that block.
     holders: HashMap<Cid, (PeerId, Instant)>,
     /// The last failure of each peer.
-    failures: HashMap<PeerId, (Instant, NodeError)>,
+    failures: HashMap<PeerId, (Instant, FetchError)>,
 }
 
 impl PeerExchange {
@@ -75,19 +73,19 @@ impl PeerExchange {
     }
 
     /// Returns the error of a peer that has just failed, and is therefore not asked.
-    fn recent_failure(&self, peer: &PeerId) -> Option<NodeError> {
+    fn recent_failure(&self, peer: &PeerId) -> Option<FetchError> {
         let history = self.history.lock();
         history.failures.get(peer).filter(|(at, _)| at.elapsed() < SKIP_AFTER_FAILURE).map(|(_, error)| error.clone())
     }
 
     /// Turns a failure into `Busy` if the peer is worth waiting for: it is slow but has not failed for good, or it has
     /// just sent blocks of this DAG.
-    fn judge(&self, peer: PeerId, root: &Cid, error: NodeError) -> NodeError {
+    fn judge(&self, peer: PeerId, root: &Cid, error: FetchError) -> FetchError {
         let is_live = self.peers.current().peerset.get(&peer).is_some_and(|row| row.state != PeerState::Away);
         let holder = self.history.lock().holders.get(root).copied();
         let has_sent = holder.is_some_and(|(holder, at)| holder == peer && at.elapsed() < HOLDER_PATIENCE);
-        let is_busy = is_live && (has_sent || matches!(error, NodeError::Timeout(_)));
-        if is_busy { NodeError::Busy(error.to_string()) } else { error }
+        let is_busy = is_live && (has_sent || matches!(error, FetchError::Timeout(_)));
+        if is_busy { FetchError::Busy(error.to_string()) } else { error }
     }
 
     fn remember(&self, root: Cid, peer: PeerId) {
@@ -107,9 +105,9 @@ impl PeerExchange {
         let channel = self.channels.to(ServiceKind::Connector, &peer, &address);
         let answer = match tokio::spawn(timeout(BLOCK_DEADLINE, request(channel, want))).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err(status))) => Err(NodeError::Down(format!("{peer}: {}", status.message()))),
-            Ok(Err(_)) => Err(NodeError::Timeout(format!("{peer}: no answer within {BLOCK_DEADLINE:?}"))),
-            Err(error) => Err(NodeError::Other(format!("{peer}: {error}"))),
+            Ok(Ok(Err(status))) => Err(FetchError::Down(format!("{peer}: {}", status.message()))),
+            Ok(Err(_)) => Err(FetchError::Timeout(format!("{peer}: no answer within {BLOCK_DEADLINE:?}"))),
+            Err(error) => Err(FetchError::Other(format!("{peer}: {error}"))),
         };
         let answer = answer.map_err(|error| {
             self.history.lock().failures.insert(peer, (Instant::now(), error.clone()));
@@ -119,7 +117,7 @@ impl PeerExchange {
         let block = Verified::check(want.cid, data).map_err(|error| {
             // Wrong data means that the peer has a fault, possibly on its disk.
             tracing::error!(%peer, %error, "received an invalid block from another peer");
-            NodeError::from(error).context(peer)
+            FetchError::Refused(format!("{peer}: {error}"))
         })?;
         self.remember(want.root, peer);
         Ok(Some(block))
@@ -157,7 +155,7 @@ impl BlockExchange for PeerExchange {
                 match answer {
                     Ok(Some(block)) => return Ok(Some(block)),
                     Ok(None) => {}
-                    Err(_) if matches!(last_error, Some(NodeError::Busy(_))) => {}
+                    Err(_) if matches!(last_error, Some(FetchError::Busy(_))) => {}
                     Err(error) => last_error = Some(error),
                 }
             }

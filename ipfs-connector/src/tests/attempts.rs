@@ -10,7 +10,7 @@ use super::kubo::{start, store_blocks};
 use super::kubo_sim::KuboSim;
 use super::node::{Plan, TestNode};
 use super::{Connector, TestPeer, cid, eventually};
-use crate::node::{IpfsNode as _, NodeError, PinAdd, PinState};
+use crate::node::{NodeError, PinAdd, PinState};
 
 async fn node_has(sim: &KuboSim, number: u32, expected: PinState) {
     eventually("the node has the expected pin", async || {

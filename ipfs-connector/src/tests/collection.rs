@@ -10,7 +10,7 @@ use pinfold_proto::connector::{Block, PutBlocks};
 
 use super::kubo_sim::KuboSim;
 use super::{Connector, TestPeer, cid, daemon, eventually};
-use crate::node::kubo::{KuboConfig, KuboNode};
+use crate::kubo::{KuboConfig, KuboNode};
 use crate::node::{self, GcMode, IpfsNode as _, NodeError, PinAdd};
 
 const WARNING: &str = "automatic GC is on";

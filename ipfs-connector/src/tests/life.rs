@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipfs_node::{EmbeddedConfig, EmbeddedNode};
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::connector::holdings_reply::Answer;
@@ -13,8 +14,7 @@ use pinfold_proto::types::Reason;
 
 use super::node::{Plan, TestNode};
 use super::{TestPeer, WAIT_TIMEOUT, cid, eventually};
-use crate::node::embedded::{EmbeddedConfig, EmbeddedNode};
-use crate::node::{IpfsNode as _, NodeError, PinProgress, PinState};
+use crate::node::{NodeError, PinProgress, PinState};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allocated_pins_are_pinned_and_removed_ones_unpinned() {
@@ -360,7 +360,7 @@ async fn behind_dead_cids(plan: &Plan, concurrent_pins: usize, tried_before: usi
         node.plan(&cid(dead), plan.clone());
     }
     let recent_pin = |n| {
-        let seconds = crate::store::now_ms() / 1000;
+        let seconds = crate::tracker::store::now_ms() / 1000;
         let timestamp = Some(pinfold_proto::types::Time { seconds, nanos: 0 });
         pinfold_proto::types::Pin { timestamp, ..peer.local_pin(&cid(n)) }
     };

@@ -21,6 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipfs_node::EmbeddedConfig;
 use pinfold_common::channel::Channels;
 use pinfold_common::identity::Identity;
 use pinfold_common::peerset::{PeersHandle, View};
@@ -37,15 +38,13 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
+use self::consensus::Pinset;
+use self::monitor::Monitor;
 use crate::config::{Backend, Config, TrackerConfig};
 use crate::informer::{DiskMetric, Informer, ScheduledInformer};
 use crate::node::IpfsNode;
-use crate::node::embedded::EmbeddedConfig;
-use crate::store::Policy;
+use crate::tracker::store::Policy;
 use crate::{Listeners, run_with};
-
-use consensus::Pinset;
-use monitor::Monitor;
 
 /// Maximum time to wait for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

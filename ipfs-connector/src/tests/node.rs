@@ -104,6 +104,10 @@ impl TestNode {
 
 #[async_trait]
 impl IpfsNode for TestNode {
+    fn workers(&self) -> Vec<pinfold_common::workers::Worker> {
+        Vec::new()
+    }
+
     fn name(&self) -> &'static str {
         "test"
     }

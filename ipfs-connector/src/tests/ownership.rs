@@ -11,7 +11,7 @@ use pinfold_common::status::TrackerStatus;
 
 use super::kubo_sim::{KuboSim, ListFault, Mood};
 use super::{TestPeer, eventually};
-use crate::node::{IpfsNode as _, PinAdd, PinState};
+use crate::node::{PinAdd, PinState};
 
 /// Enough pins for the connector to request a pin list.
 const ITEMS: u32 = 3_000;

@@ -23,8 +23,8 @@ use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
 use crate::node::{Check, NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState, VerifyEvent};
-use crate::plan::item::{Fetched, Item, Operation, Ownership};
-use crate::plan::operation::Outcome;
+use crate::tracker::plan::item::{Fetched, Item, Operation, Ownership};
+use crate::tracker::plan::operation::Outcome;
 
 /// Maximum time that an attempt waits for the first block before another pin may start in its place.
 const FIRST_BLOCK: Duration = Duration::from_secs(1);

@@ -19,10 +19,10 @@ use super::{listing, update_rows};
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::IpfsNode;
-use crate::plan::item::Item;
-use crate::plan::operation::{self, Outcome};
-use crate::plan::reconcile::{Finding, compare_with_list};
-use crate::store::{RowUpdate, Store, now_ms};
+use crate::tracker::plan::item::Item;
+use crate::tracker::plan::operation::{self, Outcome};
+use crate::tracker::plan::reconcile::{Finding, compare_with_list};
+use crate::tracker::store::{RowUpdate, Store, now_ms};
 
 /// Number of rows per step of the comparison.
 const PAGE: usize = 1000;

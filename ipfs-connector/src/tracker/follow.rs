@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
@@ -21,12 +22,12 @@ use pinfold_proto::types;
 use tokio::sync::watch;
 
 use crate::error::Result;
-use crate::plan::item::{HoldReason, PinsetEntry};
-use crate::plan::reconcile::{Anomalies, GuardDecision, mass_unpin_guard};
-use crate::store::{Change, Source, Store};
 use crate::tracker::causes::Causes;
+use crate::tracker::plan::item::{HoldReason, PinsetEntry};
+use crate::tracker::plan::reconcile::{Anomalies, GuardDecision, mass_unpin_guard};
 use crate::tracker::queue::Queue;
 use crate::tracker::scheduler::PauseReason;
+use crate::tracker::store::{Change, Source, Store};
 
 /// Timeout for opening the stream. Later, keep-alive messages detect a broken connection.
 const OPEN_DEADLINE: Duration = Duration::from_secs(10);
@@ -65,7 +66,7 @@ struct Comparison {
 
 impl Follower {
     pub async fn run(self, shutdown: Shutdown) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let mut answered = false;
             let Some(ended) = shutdown.race(self.session(&mut answered)).await else { return };
@@ -74,15 +75,14 @@ impl Follower {
             self.queue.resume(PauseReason::PinsetReplaced).await;
             match ended {
                 Ok(()) => tracing::debug!("consensus-svc ended the stream of changes"),
-                Err(error) => tracing::debug!(%error, ?backoff, "failed to follow the pinset; reconnecting"),
+                Err(error) => tracing::debug!(%error, "failed to follow the pinset; reconnecting"),
             }
             if answered {
-                backoff = MIN_BACKOFF;
+                backoff.reset();
             }
-            if shutdown.race(tokio::time::sleep(backoff.mul_f64(0.5 + rand::random::<f64>()))).await.is_none() {
+            if shutdown.race(tokio::time::sleep(backoff.random_pause())).await.is_none() {
                 return;
             }
-            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::connector::incomplete_copy::State;
@@ -13,10 +12,10 @@ use super::queue::update_rows;
 use super::{ASK_DEADLINE, Tracker};
 use crate::error::Result;
 use crate::node::PinState;
-use crate::plan::copy::{self, Condition};
-use crate::plan::item::{Item, Operation};
-use crate::plan::operation::{self, Outcome};
-use crate::store::RowUpdate;
+use crate::tracker::plan::copy::{self, Condition};
+use crate::tracker::plan::item::{Item, Operation};
+use crate::tracker::plan::operation::{self, Outcome};
+use crate::tracker::store::RowUpdate;
 
 /// Maximum number of concurrent requests to the IPFS node.
 pub const PARALLEL: usize = 16;

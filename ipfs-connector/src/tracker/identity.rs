@@ -8,7 +8,7 @@ use super::scheduler::PauseReason;
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::NodeId;
-use crate::store::Store;
+use crate::tracker::store::Store;
 
 const WHY_HELD: &str =
     "on hold: another IPFS node has replaced the one on which this CID was pinned; unpinning it needs approval";

@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use super::running::Attempt;
 use crate::health::State;
-use crate::plan::item::{Assignment, Item, Operation};
+use crate::tracker::plan::item::{Assignment, Item, Operation};
 
 /// Values that all statuses in one response share.
 pub struct Context {

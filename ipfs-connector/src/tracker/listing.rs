@@ -5,7 +5,7 @@ use pinfold_common::pin::PinMode;
 
 use crate::error::Result;
 use crate::node::{IpfsNode, NodeError};
-use crate::plan::listing::Listing;
+use crate::tracker::plan::listing::Listing;
 
 /// Reads all pins of the node. Fails if the list is incomplete or has more than `max_pins` entries.
 pub async fn read(node: &dyn IpfsNode, max_pins: usize) -> Result<Listing> {

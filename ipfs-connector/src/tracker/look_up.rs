@@ -13,9 +13,9 @@ use super::LOOK_UP_DEADLINE;
 use super::scheduler::{Event, Latency, Prepared};
 use super::worker::Worker;
 use crate::node::{NodeError, PinState};
-use crate::plan::item::{Item, Ownership};
-use crate::plan::operation::{self, Outcome};
-use crate::store::RowUpdate;
+use crate::tracker::plan::item::{Item, Ownership};
+use crate::tracker::plan::operation::{self, Outcome};
+use crate::tracker::store::RowUpdate;
 
 /// Maximum number of concurrent look-ups.
 pub const MAX_LOOK_UPS: usize = 16;

@@ -5,6 +5,7 @@
 mod attempt;
 pub mod causes;
 pub mod check;
+pub mod follow;
 pub mod gc_mode;
 mod hashed;
 pub mod holdings;
@@ -14,11 +15,13 @@ mod listing;
 mod look_up;
 pub mod node_failures;
 mod pin_list_cache;
+pub mod plan;
 pub mod probe;
 pub mod queue;
 mod repair;
 mod running;
 pub mod scheduler;
+pub mod store;
 pub mod survey;
 mod unfinished;
 pub mod verifier;
@@ -33,15 +36,14 @@ use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_proto::connector::UnfinishedPin;
 use pinfold_proto::types::PinInfo;
 
+use self::info::Context;
+use self::queue::{Queue, update_rows};
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::{IpfsNode, PinState};
-use crate::plan::item::{HoldReason, Item};
-use crate::plan::operation::{self, Outcome};
-use crate::store::{RowUpdate, Store};
-
-use info::Context;
-use queue::{Queue, update_rows};
+use crate::tracker::plan::item::{HoldReason, Item};
+use crate::tracker::plan::operation::{self, Outcome};
+use crate::tracker::store::{RowUpdate, Store};
 pub use unfinished::UnfinishedPins;
 use verifier::Verifier;
 

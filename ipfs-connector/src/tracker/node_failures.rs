@@ -5,7 +5,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 
 use crate::health::Health;
-use crate::store::Store;
+use crate::tracker::store::Store;
 
 /// Runs until `shutdown`.
 pub async fn watch(store: Store, health: Health, shutdown: Shutdown) {
@@ -36,8 +36,8 @@ mod tests {
 
     use super::*;
     use crate::node::{NodeError, NodeId};
-    use crate::plan::item::PinsetEntry;
-    use crate::store::{Change, Policy, Source};
+    use crate::tracker::plan::item::PinsetEntry;
+    use crate::tracker::store::{Change, Policy, Source};
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 

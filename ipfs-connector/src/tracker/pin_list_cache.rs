@@ -19,9 +19,9 @@ use super::{LOOK_UP_DEADLINE, listing};
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::IpfsNode;
-use crate::plan::listing::Listing;
-use crate::plan::reconcile::{KnownPins, is_complete};
-use crate::store::{Store, now_ms};
+use crate::tracker::plan::listing::Listing;
+use crate::tracker::plan::reconcile::{KnownPins, is_complete};
+use crate::tracker::store::{Store, now_ms};
 
 /// Maximum age of a cached pin list, measured from the time at which it was requested.
 const MAX_AGE: Duration = Duration::from_secs(25);

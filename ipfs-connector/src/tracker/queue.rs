@@ -24,9 +24,9 @@ use crate::error::Result;
 use crate::health::Health;
 use crate::informer::Trigger;
 use crate::node::IpfsNode;
-use crate::plan::item::{ChangedRow, Item, Operation, PriorityClass};
-use crate::plan::operation::{self, Outcome};
-use crate::store::{RowUpdate, Store, now_ms};
+use crate::tracker::plan::item::{ChangedRow, Item, Operation, PriorityClass};
+use crate::tracker::plan::operation::{self, Outcome};
+use crate::tracker::store::{RowUpdate, Store, now_ms};
 
 /// Maximum number of messages that wait for the scheduler.
 const MESSAGE_QUEUE: usize = 1024;
@@ -349,8 +349,8 @@ mod tests {
 
     use super::*;
     use crate::node::NodeId;
-    use crate::store::Policy;
     use crate::tracker::identity::NodeIdentity;
+    use crate::tracker::store::Policy;
 
     /// Until the new node is recorded, the cached pin list of the previous node may hide pins that others have made on
     /// the new one.

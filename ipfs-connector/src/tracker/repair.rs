@@ -3,21 +3,20 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
-
 use pinfold_common::Error;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types::Verification;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 use super::Tracker;
 use super::queue::update_rows;
 use crate::error::Result;
 use crate::node::{Check, Findings, NodeError, VerifyEvent};
-use crate::plan::item::{Assignment, Item};
-use crate::plan::operation::{self, Outcome};
-use crate::store::RowUpdate;
+use crate::tracker::plan::item::{Assignment, Item};
+use crate::tracker::plan::operation::{self, Outcome};
+use crate::tracker::store::RowUpdate;
 
 /// Interval at which a retry checks whether the running attempt has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::node::PinProgress;
-use crate::plan::item::{Fetched, Operation};
-use crate::store::{StatusChanges, now_ms};
+use crate::tracker::plan::item::{Fetched, Operation};
+use crate::tracker::store::{StatusChanges, now_ms};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Attempt {

@@ -5,19 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use tokio::time::{Instant, sleep};
-
 use pinfold_common::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
+use tokio::time::{Instant, sleep};
 
 use super::PAGE;
 use super::verifier::Verifier;
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::{Check, IpfsNode};
-use crate::plan::item::Item;
-use crate::store::Store;
+use crate::tracker::plan::item::Item;
+use crate::tracker::store::Store;
 
 /// Number of copies that are checked at the same time.
 const PARALLEL_COPIES: usize = 4;

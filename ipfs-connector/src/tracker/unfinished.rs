@@ -15,8 +15,8 @@ use tokio::sync::Mutex;
 use super::running::{Attempt, RunningAttempts};
 use super::{PAGE, info};
 use crate::error::Result;
-use crate::plan::item::{Item, Operation};
-use crate::store::Store;
+use crate::tracker::plan::item::{Item, Operation};
+use crate::tracker::store::Store;
 
 /// Maximum number of pins in the list.
 const MAX_PINS: usize = 10_000;
@@ -89,8 +89,8 @@ mod tests {
     use pinfold_common::shutdown::Shutdown;
 
     use super::*;
-    use crate::plan::item::PinsetEntry;
-    use crate::store::{Change, Policy, RowUpdate, Source};
+    use crate::tracker::plan::item::PinsetEntry;
+    use crate::tracker::store::{Change, Policy, RowUpdate, Source};
 
     const OWN: &[u8] = b"own";
 

@@ -8,20 +8,19 @@ use std::time::Duration;
 use futures::{FutureExt as _, StreamExt as _};
 use moka::sync::Cache;
 use parking_lot::Mutex;
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::pin::PinMode;
+use pinfold_common::shutdown::Shutdown;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::PinMode;
-use pinfold_common::shutdown::Shutdown;
-
 use super::queue::{Queue, update_rows};
 use crate::error::Result;
 use crate::node::{Check, IpfsNode, NodeError, VerifyEvent};
-use crate::plan::item::Item;
-use crate::plan::operation::{self, Outcome};
-use crate::store::{RowUpdate, Store};
+use crate::tracker::plan::item::Item;
+use crate::tracker::plan::operation::{self, Outcome};
+use crate::tracker::store::{RowUpdate, Store};
 
 /// Maximum number of copies that wait to be hashed. Further requests are dropped, and their senders repeat them.
 const MAX_WAITING: usize = 10_000;

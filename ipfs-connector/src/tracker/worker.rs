@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::shutdown::Shutdown;
+use pinfold_proto::types::Reason;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::causes::Causes;
@@ -15,8 +16,8 @@ use super::wanted::WantedBlocks;
 use crate::health::Health;
 use crate::informer::Trigger;
 use crate::node::{IpfsNode, NodeError};
-use crate::plan::operation::Outcome;
-use crate::store::Store;
+use crate::tracker::plan::operation::Outcome;
+use crate::tracker::store::Store;
 
 /// Timeout of the health check after an unexpected error.
 const NODE_CHECK_DEADLINE: Duration = Duration::from_secs(5);
@@ -74,11 +75,25 @@ impl Worker {
             | NodeError::NoProviders(_)
             | NodeError::DiskFull(_)
             | NodeError::NotFound(_)
-            | NodeError::Other(_) => Outcome::Failed { reason: error.reason(), error: error.to_string() },
+            | NodeError::Other(_) => Outcome::Failed { reason: reason_of(&error), error: error.to_string() },
         }
     }
 
     async fn is_node_working(&self) -> bool {
         matches!(tokio::time::timeout(NODE_CHECK_DEADLINE, self.node.id()).await, Ok(Ok(_)))
+    }
+}
+
+/// Returns the machine-readable reason that is shown in a pin's status.
+fn reason_of(error: &NodeError) -> Reason {
+    match error {
+        NodeError::Down(_) => Reason::NodeDown,
+        NodeError::Timeout(_) => Reason::NodeTimeout,
+        NodeError::Stalled(_) | NodeError::Busy(_) => Reason::Stalled,
+        NodeError::Damaged(_) => Reason::Damaged,
+        NodeError::NoProviders(_) => Reason::NoProviders,
+        NodeError::DiskFull(_) => Reason::DiskFull,
+        NodeError::Refused(_) => Reason::Refused,
+        NodeError::NotFound(_) | NodeError::Other(_) => Reason::None,
     }
 }

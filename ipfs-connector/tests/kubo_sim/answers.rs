@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use ipfs_connector::node::embedded::EmbeddedNode;
 use ipfs_connector::node::{Block, GcEvent, IpfsNode as _, NodeError, PinAdd, PinEvent, PinState};
+use ipfs_node::EmbeddedNode;
 use pinfold_common::Cid;
 use pinfold_common::pin::PinMode;
 use serde_json::{Value, json};

@@ -12,13 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ipfs_connector::node::embedded::exchange::{BlockExchange, Want};
-use ipfs_connector::node::embedded::{EmbeddedConfig, EmbeddedNode};
-use ipfs_connector::node::kubo::{KuboConfig, KuboNode};
-use ipfs_connector::node::{IpfsNode as _, Result};
+use ipfs_connector::kubo::{KuboConfig, KuboNode};
+use ipfs_network::exchange::{BlockExchange, Want};
+use ipfs_node::{EmbeddedConfig, EmbeddedNode};
+use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
 use pinfold_common::identity::Identity;
-use pinfold_common::unixfs::Verified;
 use pinfold_common::{Cid, PeerId};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -265,8 +264,9 @@ impl BlockExchange for Network {
         "network"
     }
 
-    async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
-        let data = self.0.engine().get_block_local(&want.cid).await?;
-        Ok(data.map(|data| Verified::check(want.cid, data)).transpose()?)
+    async fn fetch(&self, want: Want) -> ipfs_network::Result<Option<Verified>> {
+        let data = self.0.engine().get_block_local(&want.cid).await;
+        let data = data.map_err(|error| ipfs_network::FetchError::Other(error.to_string()))?;
+        Ok(data.map(|data| Verified::check(want.cid, data).unwrap()))
     }
 }

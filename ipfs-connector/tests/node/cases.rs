@@ -79,7 +79,7 @@ async fn stored_blocks_keep_their_cids(f: &Fixture) {
 /// Blocks with wrong data, an unknown hash function or an excessive size are refused and not stored.
 async fn wrong_blocks_are_refused(f: &Fixture) {
     let wrong = Block { cid: leaf(10).cid, data: unique(10) };
-    let too_large = leaf(pinfold_common::unixfs::MAX_BLOCK_BYTES + 1);
+    let too_large = leaf(ipfs_unixfs::MAX_BLOCK_BYTES + 1);
     let unknown = Block { cid: Cid::new_v1(RAW, Multihash::wrap(0x7012, &[1; 32]).unwrap()), data: unique(10) };
     for bad in [wrong, too_large, unknown] {
         let error = f.node.put_blocks(stream(&[leaf(10), bad.clone()])).await.unwrap_err();

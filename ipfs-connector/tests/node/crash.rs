@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use cid::multibase::Base;
-use ipfs_connector::node::embedded::EmbeddedNode;
 use ipfs_connector::node::{Block, IpfsNode, PinAdd, PinState, RepoStat};
+use ipfs_node::EmbeddedNode;
 use pinfold_common::pin::PinMode;
 use tempfile::TempDir;
 
@@ -144,10 +144,8 @@ const CHILD: &str = "PINFOLD_TEST_CRASH_FOLDER";
 #[tokio::test]
 async fn writes_until_killed() {
     let Some(folder) = std::env::var_os(CHILD) else { return };
-    let config = ipfs_connector::node::embedded::EmbeddedConfig {
-        storage_max_bytes: Some(1_000_000_000),
-        ..ipfs_connector::node::embedded::EmbeddedConfig::new(folder)
-    };
+    let config =
+        ipfs_node::EmbeddedConfig { storage_max_bytes: Some(1_000_000_000), ..ipfs_node::EmbeddedConfig::new(folder) };
     let node = EmbeddedNode::open(config, Vec::new()).await.unwrap();
     loop {
         let blocks = [leaf(50_000), leaf(10)];

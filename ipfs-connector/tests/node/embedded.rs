@@ -9,14 +9,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cid::Cid;
 use futures::StreamExt as _;
-use ipfs_connector::node::embedded::exchange::{BlockExchange, Want};
-use ipfs_connector::node::embedded::{EmbeddedConfig, EmbeddedNode, Reach};
 use ipfs_connector::node::{Block, GcEvent, IpfsNode, NodeError, PinAdd, PinState, Result};
+use ipfs_network::exchange::{BlockExchange, Want};
+use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reach};
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::content::read_block;
 use multihash::Multihash;
-use pinfold_common::content::read_block;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::pin::PinMode;
-use pinfold_common::unixfs::Verified;
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -44,12 +44,12 @@ impl BlockExchange for NodeExchange {
         "exchange"
     }
 
-    async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
+    async fn fetch(&self, want: Want) -> ipfs_network::Result<Option<Verified>> {
         self.requests.fetch_add(1, Ordering::SeqCst);
-        let data = self.node.get_block_local(&want.cid).await?;
+        let data = self.node.get_block_local(&want.cid).await.unwrap();
         let Some(data) = data else { return Ok(None) };
         self.allowed.acquire().await.unwrap().forget();
-        Ok(Some(Verified::check(want.cid, data)?))
+        Ok(Some(Verified::check(want.cid, data).unwrap()))
     }
 }
 

@@ -8,12 +8,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use ipfs_connector::node::embedded::exchange::{BlockExchange, Gateways, PeerExchange, Sources, Want};
-use ipfs_connector::node::embedded::{EmbeddedConfig, EmbeddedNode, Reach};
-use ipfs_connector::node::{Block, IpfsNode, NodeError};
-use ipfs_connector::routers::{PrivateProviders, Routers};
+use ipfs_connector::node::{Block, NodeError, PeerExchange};
+use ipfs_network::exchange::{BlockExchange, Gateways, Want};
+use ipfs_network::routers::{PrivateProviders, Routers};
+use ipfs_node::Sources;
+use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reach};
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::content::read_block;
 use pinfold_common::channel::Channels;
-use pinfold_common::content::read_block;
 use pinfold_common::identity::Identity;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
@@ -22,7 +24,6 @@ use pinfold_common::pin::PinMode;
 use pinfold_common::server::serve;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
-use pinfold_common::unixfs::Verified;
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
 use pinfold_proto::connector::{BlockReply, GetBlocks, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::ServiceAddresses;
@@ -213,9 +214,9 @@ impl BlockExchange for Unreachable {
         "other peers"
     }
 
-    async fn fetch(&self, _: Want) -> ipfs_connector::node::Result<Option<Verified>> {
+    async fn fetch(&self, _: Want) -> ipfs_network::Result<Option<Verified>> {
         self.0.fetch_add(1, Ordering::SeqCst);
-        Err(NodeError::Down("connection refused".to_owned()))
+        Err(ipfs_network::FetchError::Down("connection refused".to_owned()))
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use ipfs_connector::node::kubo::{KuboConfig, KuboNode};
+use ipfs_connector::kubo::{KuboConfig, KuboNode};
 use ipfs_connector::node::{IpfsNode, NodeError, PinAdd, PinEvent, PinState};
 use pinfold_common::pin::PinMode;
 
@@ -148,17 +148,14 @@ async fn interop(daemon: &Daemon, kubo: &KuboNode) {
 struct FromKubo(KuboNode);
 
 #[async_trait::async_trait]
-impl ipfs_connector::node::embedded::exchange::BlockExchange for FromKubo {
+impl ipfs_network::exchange::BlockExchange for FromKubo {
     fn name(&self) -> &'static str {
         "kubo"
     }
 
-    async fn fetch(
-        &self,
-        want: ipfs_connector::node::embedded::exchange::Want,
-    ) -> ipfs_connector::node::Result<Option<pinfold_common::unixfs::Verified>> {
-        let data = self.0.get_block_local(&want.cid).await?;
-        Ok(data.map(|data| pinfold_common::unixfs::Verified::check(want.cid, data)).transpose()?)
+    async fn fetch(&self, want: ipfs_network::exchange::Want) -> ipfs_network::Result<Option<ipfs_unixfs::Verified>> {
+        let data = self.0.get_block_local(&want.cid).await.unwrap();
+        Ok(data.map(|data| ipfs_unixfs::Verified::check(want.cid, data).unwrap()))
     }
 }
 

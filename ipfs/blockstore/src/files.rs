@@ -18,17 +18,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
-use pinfold_common::Cid;
-use pinfold_common::files::sync_folder;
-use pinfold_common::unixfs::Verified;
+use pinfold_base::Cid;
+use pinfold_base::files::sync_folder;
 use rustix::io::Errno;
 
 use super::index::now;
 use super::journal::Journal;
 use super::key::Key;
 use super::recent::{FileVersion, VerifiedFiles};
-use crate::node::error::is_full;
+use crate::error::is_full;
 
 const BLOCKS: &str = "blocks";
 const INCOMING: &str = "incoming";
@@ -127,7 +127,7 @@ impl BlockFiles {
             was_closed,
             may_lack_rows: AtomicBool::new(false),
             has_much_damage: AtomicBool::new(false),
-            verified: VerifiedFiles::new(),
+            verified: VerifiedFiles::default(),
         };
         for path in [&files.blocks, &files.incoming, &files.damaged] {
             fs::create_dir_all(path)?;

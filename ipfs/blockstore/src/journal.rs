@@ -17,9 +17,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use ipfs_unixfs::car::{CarReader, writer};
 use parking_lot::{Mutex, RwLock};
-use pinfold_common::files::sync_folder;
-use pinfold_common::unixfs::car::{CarReader, writer};
+use pinfold_base::files::sync_folder;
 
 use super::key::Key;
 
@@ -199,7 +199,7 @@ fn read_blocks(path: &Path, write: impl Fn(&Key, &Bytes) -> io::Result<()>) -> i
 #[cfg(test)]
 mod tests {
     use multihash_codetable::{Code, MultihashDigest as _};
-    use pinfold_common::Cid;
+    use pinfold_base::Cid;
 
     use super::*;
 

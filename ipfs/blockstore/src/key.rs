@@ -2,8 +2,8 @@
 //! therefore share one file and one index entry.
 
 use cid::multibase::Base;
-use pinfold_common::Cid;
-use pinfold_common::unixfs::codec;
+use ipfs_unixfs::codec;
+use pinfold_base::Cid;
 
 /// A multihash in binary form.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -8,13 +8,15 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _, SqliteConnection};
 
-use crate::node::{NodeError, Result};
+use crate::{Result, StoreError};
 
 /// Maximum number of keys in memory. This fills a hash table with 2^20 slots.
 const IN_MEMORY: usize = 900_000;
+/// Size of the page cache of the temporary database.
+const CACHE_KIB: u32 = 2000;
+
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
 /// Shortens keys to 16-byte hashes, for sets that have to fit into memory. The hash functions have random seeds, so
@@ -115,21 +117,13 @@ impl KeySet {
 
 async fn create(folder: &Path) -> Result<Spilled> {
     let path = folder.join(format!("keys-{}-{}.db", std::process::id(), NEXT_FILE.fetch_add(1, Ordering::Relaxed)));
-    // The file is temporary, so it needs neither a journal nor flushes.
-    let mut table = SqliteConnectOptions::new()
-        .filename(&path)
-        .create_if_missing(true)
-        .journal_mode(SqliteJournalMode::Off)
-        .synchronous(SqliteSynchronous::Off)
-        .connect()
-        .await
-        .map_err(failed)?;
+    let mut table = pinfold_sqlite::scratch(&path, CACHE_KIB).connect().await.map_err(failed)?;
     sqlx::query("CREATE TABLE keys (key BLOB PRIMARY KEY) WITHOUT ROWID").execute(&mut table).await.map_err(failed)?;
     Ok(Spilled { table, path })
 }
 
-fn failed(error: sqlx::Error) -> NodeError {
-    NodeError::Other(format!("cannot use the temporary database of block keys: {error}"))
+fn failed(error: sqlx::Error) -> StoreError {
+    StoreError::Other(format!("cannot use the temporary database of block keys: {error}"))
 }
 
 #[cfg(test)]

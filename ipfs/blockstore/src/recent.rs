@@ -5,9 +5,9 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use ipfs_unixfs::Verified;
 use moka::sync::Cache;
-use pinfold_common::Cid;
-use pinfold_common::unixfs::Verified;
+use pinfold_base::Cid;
 
 use super::key::Key;
 
@@ -25,14 +25,16 @@ const LIFETIME: Duration = Duration::from_secs(60);
 /// The content of small blocks.
 pub struct RecentBlocks(Cache<Cid, Verified>);
 
-impl RecentBlocks {
-    pub fn new() -> RecentBlocks {
+impl Default for RecentBlocks {
+    fn default() -> RecentBlocks {
         let size = |_: &Cid, block: &Verified| {
             u32::try_from(block.data().len()).unwrap_or(u32::MAX).saturating_add(ENTRY_BYTES)
         };
         RecentBlocks(Cache::builder().max_capacity(MAX_BYTES).weigher(size).time_to_live(LIFETIME).build())
     }
+}
 
+impl RecentBlocks {
     /// Returns the cached blocks, up to the first CID that is not in the cache.
     pub fn get_run(&self, cids: &[Cid]) -> Vec<Verified> {
         cids.iter().map_while(|cid| self.0.get(cid)).collect()
@@ -64,11 +66,13 @@ impl FileVersion {
     }
 }
 
-impl VerifiedFiles {
-    pub fn new() -> VerifiedFiles {
+impl Default for VerifiedFiles {
+    fn default() -> VerifiedFiles {
         VerifiedFiles(Cache::builder().max_capacity(MAX_LARGE).time_to_live(LIFETIME).build())
     }
+}
 
+impl VerifiedFiles {
     /// Whether the file was verified recently, and has not changed since then.
     pub fn contains(&self, key: &Key, version: FileVersion) -> bool {
         version.size_bytes > MAX_SMALL_BYTES && self.0.get(key) == Some(version)
@@ -90,7 +94,7 @@ mod tests {
 
     #[test]
     fn only_unchanged_files_need_no_verification() {
-        let files = VerifiedFiles::new();
+        let files = VerifiedFiles::default();
         let key = |number| Key::from_bytes(vec![number]);
         let version = FileVersion { size_bytes: 100_000, inode: 7, changed_at: (50, 5) };
         files.add(key(1), version, 52);

@@ -6,11 +6,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pinfold_base::Cid;
 use tokio::task::spawn_blocking;
 
-use pinfold_common::Cid;
-
-use crate::node::{NodeError, Result};
+use crate::{Result, StoreError};
 
 /// Number of CIDs that move to or from the file together (3 MB in memory).
 const SEGMENT: usize = 32 * 1024;
@@ -68,12 +67,12 @@ impl CidStack {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
     let outcome = spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
-    outcome.map_err(|error| NodeError::of_disk("cannot use the temporary file of pending links", &error))
+    outcome.map_err(|error| StoreError::of_disk("cannot use the temporary file of pending links", &error))
 }
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::unixfs::codec;
+    use ipfs_unixfs::codec;
 
     use super::*;
 

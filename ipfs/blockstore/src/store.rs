@@ -20,22 +20,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
+use pinfold_base::Cid;
+use pinfold_base::shutdown::Shutdown;
+use pinfold_base::tasks::finite;
 use tokio::sync::{Notify, OwnedSemaphorePermit, RwLock, Semaphore, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use self::batch::BlocksInFlight;
 use super::files::{BlockFiles, Damage};
 use super::index::{BlockRow, Index, now};
 use super::key::Key;
-use crate::node::dag::KeyHasher;
-use pinfold_common::Cid;
-use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tasks::finite;
-use pinfold_common::unixfs::Verified;
-
-use crate::node::{NodeError, Result};
-use batch::BlocksInFlight;
+use crate::keyset::KeyHasher;
+use crate::{Result, StoreError};
 
 /// Maximum number of groups that wait to be written.
 const QUEUED_GROUPS: usize = 256;
@@ -100,8 +99,8 @@ impl Enqueued {
     }
 }
 
-fn closed() -> NodeError {
-    NodeError::Down("embedded node: the block store is closed".into())
+fn closed() -> StoreError {
+    StoreError::Closed("embedded node: the block store is closed".into())
 }
 
 impl Store {
@@ -244,7 +243,7 @@ impl Store {
             })
             .await
         });
-        sweeping.await.map_err(|error| NodeError::Other(format!("embedded node: gc: {error}")))?
+        sweeping.await.map_err(|error| StoreError::Other(format!("embedded node: gc: {error}")))?
     }
 
     /// Repairs the index after a crash: adds missing rows, and removes rows without a file, whose blocks are then
@@ -275,7 +274,7 @@ impl Store {
     pub async fn close(&self) -> Result<()> {
         let stuck = "embedded node: cannot close the block store: some blocks are still being written";
         let queue = timeout(CLOSE_DEADLINE, self.queue_space.acquire_many(QUEUED_BYTES as u32)).await;
-        let _queue = queue.map_err(|_| NodeError::Timeout(stuck.into()))?.map_err(|_| closed())?;
+        let _queue = queue.map_err(|_| StoreError::Timeout(stuck.into()))?.map_err(|_| closed())?;
         // From now on, blocks are neither stored nor removed, so the files continue to match the index.
         self.queue_space.close();
         let _no_access = self.shared.removal_lock.write().await;
@@ -309,8 +308,8 @@ impl Shared {
     fn untouched(&self, keys: Vec<Key>) -> Result<Vec<Key>> {
         let touched = self.touched.lock();
         match touched.as_ref() {
-            None => Err(NodeError::Other("embedded node: gc: no collection is running".into())),
-            Some(touched) if touched.has_overflowed => Err(NodeError::Other(format!(
+            None => Err(StoreError::Other("embedded node: gc: no collection is running".into())),
+            Some(touched) if touched.has_overflowed => Err(StoreError::Other(format!(
                 "embedded node: gc: aborted, because more than {MAX_TOUCHED} blocks were used while it ran; try again"
             ))),
             Some(touched) => {
@@ -328,12 +327,12 @@ where
     let shared = shared.clone();
     match spawn_blocking(move || work(&shared.files)).await {
         Ok(outcome) => outcome.map_err(|error| on_disk(doing, &error)),
-        Err(error) => Err(NodeError::Other(format!("embedded node: cannot {doing}: {error}"))),
+        Err(error) => Err(StoreError::Other(format!("embedded node: cannot {doing}: {error}"))),
     }
 }
 
-fn on_disk(doing: &str, error: &std::io::Error) -> NodeError {
-    NodeError::of_disk(&format!("embedded node: cannot {doing}"), error)
+fn on_disk(doing: &str, error: &std::io::Error) -> StoreError {
+    StoreError::of_disk(&format!("embedded node: cannot {doing}"), error)
 }
 
 /// The result of [`read_run`].
@@ -369,8 +368,8 @@ fn read_run(files: &BlockFiles, cids: Vec<Cid>) -> std::io::Result<Run> {
 
 #[cfg(test)]
 mod tests {
+    use ipfs_unixfs::codec;
     use multihash_codetable::{Code, MultihashDigest as _};
-    use pinfold_common::unixfs::codec;
 
     use super::batch::Writing;
     use super::*;

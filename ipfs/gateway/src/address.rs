@@ -2,9 +2,9 @@
 //! The second form gives each website an origin of its own, so that browsers keep its data apart from other websites.
 //! This module does no I/O.
 
-use pinfold_common::Cid;
-use pinfold_common::http::query::{Plus, Query, unescape};
-use pinfold_common::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
+use pinfold_base::Cid;
+use pinfold_base::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
+use pinfold_base::query::{Plus, Query, unescape};
 
 use super::escape::{url_component, url_path};
 
@@ -312,7 +312,7 @@ fn canonical_name(root: &str) -> Option<String> {
     }
     // Old software encodes IPNS keys as CIDs with a codec other than libp2p-key.
     let cid = parse_cid(root).ok()?;
-    pinfold_common::PeerId::from_bytes(&cid.hash().to_bytes()).ok().map(|peer| peer_id_base36(&peer))
+    pinfold_base::PeerId::from_bytes(&cid.hash().to_bytes()).ok().map(|peer| peer_id_base36(&peer))
 }
 
 /// Returns the CID as text that fits into a DNS label and does not depend on upper and lower case.

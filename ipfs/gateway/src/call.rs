@@ -4,17 +4,17 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
-use pinfold_common::content::{BlockSource as _, ReadError, Resolved, resolve};
-use pinfold_common::http::query::{Plus, Query, unescape};
-use pinfold_common::{Cid, Error};
+use ipfs_unixfs::content::{BlockSource as _, ReadError, Resolved, resolve};
+use pinfold_base::query::{Plus, Query, unescape};
+use pinfold_base::{Cid, Error};
 
+use super::Shared;
 use super::address::{Namespace, Resource};
 use super::denylist::AllowedBlocks;
-use super::etag::Freshness;
+use super::etag::{self, Freshness};
 use super::format::Wish;
 use super::range::Part;
 use super::reply::{Failure, Reply};
-use super::{Shared, etag};
 
 /// A request for content.
 pub struct Call<'a> {
@@ -59,7 +59,7 @@ impl Call<'_> {
     /// Fails if a block is not available. Call this before a response starts, because its status cannot change
     /// afterwards.
     pub async fn require(&self, cid: &Cid) -> Result<(), Failure> {
-        if pinfold_common::unixfs::is_identity(cid) {
+        if ipfs_unixfs::is_identity(cid) {
             return Ok(());
         }
         self.blocks.blocks(vec![*cid]).await.map(drop).map_err(|error: Error| ReadError::from(error).into())

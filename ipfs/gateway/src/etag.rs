@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pinfold_common::{Cid, VERSION};
+use pinfold_base::{Cid, VERSION};
 
 use super::format::Format;
 

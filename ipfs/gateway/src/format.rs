@@ -1,10 +1,10 @@
 //! Decides in which format a response is sent, from the query parameter `format` and the header `Accept`. This module
 //! does no I/O.
 
-use pinfold_common::content::{ByteRange, Duplicates, Scope};
-use pinfold_common::http::query::Query;
-use pinfold_common::ids::shorten;
-use pinfold_common::unixfs::codec;
+use ipfs_unixfs::codec;
+use ipfs_unixfs::content::{ByteRange, Duplicates, Scope};
+use pinfold_base::ids::shorten;
+use pinfold_base::query::Query;
 
 /// A format that a client can request. Without such a request, the gateway responds like an ordinary web server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The IPFS gateway of the embedded node: an HTTP port from which browsers read files and websites, and from which
+//! An IPFS gateway for any source of blocks: an HTTP service from which browsers read files and websites, and from which
 //! other IPFS software fetches verifiable blocks and CAR files. It implements the specifications of path, subdomain and
 //! trustless gateways (<https://specs.ipfs.tech/http-gateways/>). On the same port, `routing` tells other IPFS nodes
 //! which peers have a block.
@@ -15,6 +15,7 @@ mod etag;
 mod format;
 mod media_type;
 mod names;
+mod node;
 mod pages;
 mod range;
 mod redirects;
@@ -29,87 +30,62 @@ mod web;
 
 use std::sync::Arc;
 
-use http::{Method, Request, Response, StatusCode};
-use pinfold_common::Result;
-use pinfold_common::http::{Body, Handler, bind, serve};
-use pinfold_common::memory::MemoryLimit;
-use pinfold_common::shutdown::Shutdown;
-use tokio::net::TcpListener;
+use axum::body::Body;
+use http::request::Parts;
+use http::{Method, Response, StatusCode};
+use ipfs_network::routers::Routers;
+use pinfold_base::Result;
+use pinfold_base::memory::MemoryLimit;
+use pinfold_base::shutdown::Shutdown;
 
-use crate::node::embedded::EmbeddedNode;
-use crate::routers::Routers;
-use denylist::Denylist;
-use names::Names;
-use reply::{Failure, Reply};
+use self::denylist::Denylist;
+use self::names::Names;
+use self::reply::{Failure, Reply};
 
-pub use config::GatewayConfig;
+pub use config::Options;
 pub use denylist::Rules as DenylistRules;
-pub use names::Record as IpnsRecord;
+pub use names::BY_DNS;
+pub use node::{Neighbour, Node, Search, Source};
 pub use redirects::find as find_redirect;
-pub use routing::Holders;
 
 /// An empty identity CID, with which clients check whether a gateway works.
-const PROBE: &str = "/ipfs/bafkqaaa";
+pub const PROBE: &str = "/ipfs/bafkqaaa";
 
-/// The gateway of one peer. Clones share the node.
+/// Answers requests. Clones share the node.
 #[derive(Clone)]
-struct Gateway(Arc<Shared>);
+pub struct Gateway(Arc<Shared>);
 
 struct Shared {
-    node: EmbeddedNode,
-    config: GatewayConfig,
+    node: Box<dyn Node>,
+    config: Options,
     denylist: Denylist,
     names: Names,
-    holders: Holders,
     /// Limits the memory for the content of all responses.
     memory: MemoryLimit,
 }
 
-/// The open ports of the gateway.
-pub struct GatewayPorts {
-    config: GatewayConfig,
-    listeners: Vec<TcpListener>,
-}
-
-impl GatewayPorts {
-    pub async fn bind(config: GatewayConfig) -> Result<GatewayPorts> {
-        let listeners = bind(&config.http).await?;
-        Ok(GatewayPorts { config, listeners })
-    }
-
-    /// Serves requests until `shutdown`. `routers` are asked for the records of IPNS names.
-    pub async fn serve(
-        self,
-        node: EmbeddedNode,
-        routers: Option<Routers>,
-        holders: Holders,
-        shutdown: Shutdown,
-    ) -> Result<()> {
-        let GatewayPorts { config, listeners } = self;
+impl Gateway {
+    /// Reads the denylists. `routers` are asked for the records of IPNS names.
+    pub async fn new(config: Options, node: impl Node, routers: Option<Routers>) -> Result<Gateway> {
         let denylist = Denylist::load(config.denylists.clone()).await?;
         let names = Names::new(config.sites.clone(), routers)?;
-        let watching = denylist.clone().watch(shutdown.clone());
-        let http = config.http.clone();
-        let memory = MemoryLimit::default();
-        let gateway = Gateway(Arc::new(Shared { node, config, denylist, names, holders, memory }));
-        let (served, ()) = tokio::join!(serve(&http, listeners, gateway, shutdown), watching);
-        served
-    }
-}
-
-impl Handler for Gateway {
-    fn is_health_check<B>(request: &Request<B>) -> bool {
-        request.uri().path() == PROBE
+        let (node, memory) = (Box::new(node), MemoryLimit::default());
+        Ok(Gateway(Arc::new(Shared { node, config, denylist, names, memory })))
     }
 
-    async fn handle(self, request: Request<Body>) -> Response<Body> {
-        let (head, _) = request.into_parts();
+    /// Reads the denylists again when they change, until `shutdown`.
+    pub async fn watch_denylists(&self, shutdown: Shutdown) {
+        self.0.denylist.clone().watch(shutdown).await;
+    }
+
+    /// Answers a request. The gateway triggers `disconnect` if the client reads too slowly while memory is short.
+    pub async fn answer(&self, head: &Parts, disconnect: Shutdown) -> Response<Body> {
         let answered = match head.method {
-            Method::GET | Method::HEAD => request::answer(&self.0, &head).await,
+            Method::GET | Method::HEAD => request::answer(&self.0, head, disconnect).await,
             Method::OPTIONS => Ok(Reply::new(StatusCode::NO_CONTENT).with("allow", reply::METHODS)),
             _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "the gateway is read-only")),
         };
         let reply = answered.unwrap_or_else(|failure| failure.into_reply(&head.headers));
-        reply.finish(&head.method, &self.0.config.http.headers)
+        reply.finish(&head.method, &self.0.config.headers)
     }
 }

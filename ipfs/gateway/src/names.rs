@@ -1,8 +1,6 @@
 //! Resolves names to content. IPNS names are keys, whose records come from delegated routers. Domains are resolved with
 //! DNSLink or the configuration.
 
-mod record;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,20 +9,19 @@ use bytes::BytesMut;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 use http::{StatusCode, header};
+use ipfs_network::ipns::{MAX_BYTES, Record};
+use ipfs_network::routers::Routers;
 use moka::sync::Cache;
-use pinfold_common::error::root_cause;
-use pinfold_common::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
-use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_base::error::root_cause;
+use pinfold_base::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
+use pinfold_base::time::Timestamp;
+use pinfold_base::{Cid, Error, PeerId, Result};
 use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::address::without_port;
 use super::reply::Failure;
-use crate::routers::Routers;
-use record::MAX_BYTES;
-pub use record::Record;
 
 /// Maximum length of a chain of names that refer to each other.
 const MAX_STEPS: usize = 8;
@@ -243,12 +240,11 @@ fn key_of(name: &str) -> Option<PeerId> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use pinfold_common::identity::Identity;
+    use ipfs_network::routers::PrivateProviders;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::routers::PrivateProviders;
 
     fn names(router: String) -> Names {
         Names::new(BTreeMap::new(), Routers::new(&[router], PrivateProviders::Use).unwrap()).unwrap()
@@ -268,7 +264,7 @@ mod tests {
                 connection.write_all(answer).await.unwrap();
             }
         });
-        let name = Identity::generate().peer_id.to_string();
+        let name = PeerId::random().to_string();
         for _ in 0..3 {
             assert_eq!(names.resolve(&name).await.unwrap_err().status, StatusCode::NOT_FOUND);
         }
@@ -279,7 +275,7 @@ mod tests {
     async fn the_number_of_parallel_look_ups_is_limited() {
         let names = names("http://127.0.0.1:1".to_owned());
         let _running = names.look_ups.acquire_many(PARALLEL_LOOK_UPS as u32).await.unwrap();
-        let failure = names.resolve(&Identity::generate().peer_id.to_string()).await.unwrap_err();
+        let failure = names.resolve(&PeerId::random().to_string()).await.unwrap_err();
         assert_eq!(failure.status, StatusCode::SERVICE_UNAVAILABLE, "{}", failure.message);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use pinfold_common::ids::shorten;
+use pinfold_base::ids::shorten;
 
 /// Maximum size of the file, as in the specification.
 pub const MAX_BYTES: u64 = 64 * 1024;

@@ -1,5 +1,6 @@
 //! Builds responses.
 
+use axum::body::Body;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::header::{
@@ -7,9 +8,9 @@ use http::header::{
     ACCESS_CONTROL_EXPOSE_HEADERS, CONTENT_LENGTH, ETAG,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
-use pinfold_common::Code;
-use pinfold_common::content::ReadError;
-use pinfold_common::http::{Body, streamed};
+use ipfs_unixfs::content::ReadError;
+use pinfold_base::Code;
+use pinfold_base::streamed::streamed;
 
 use super::pages;
 

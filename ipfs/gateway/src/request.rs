@@ -2,9 +2,9 @@
 
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
-use pinfold_common::http::CloseConnection;
-use pinfold_common::http::query::Query;
-use pinfold_common::ids::parse_cid;
+use pinfold_base::ids::parse_cid;
+use pinfold_base::query::Query;
+use pinfold_base::shutdown::Shutdown;
 
 use super::address::{HostKind, Namespace, Resource, Route, Target, Trust, route};
 use super::call::{Call, filename, header, redirect};
@@ -13,9 +13,9 @@ use super::format::{Format, content_location, negotiate};
 use super::reply::{Failure, Reply};
 use super::routing::{self, Question};
 use super::{Shared, pages, tar, trustless, web};
-use crate::node::embedded::Reach;
+use crate::Search;
 
-pub async fn answer(shared: &Shared, head: &Parts) -> Result<Reply, Failure> {
+pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Result<Reply, Failure> {
     let (path, query) = (head.uri.path(), head.uri.query());
     let host = host(head);
     let host_kind = if shared.names.is_site(host) { HostKind::Website } else { HostKind::Gateway };
@@ -53,9 +53,9 @@ pub async fn answer(shared: &Shared, head: &Parts) -> Result<Reply, Failure> {
         }
     };
     let is_cached_only = header(&head.headers, "cache-control").contains("only-if-cached");
-    let reach = if is_cached_only { Reach::Disk } else { shared.config.reach };
-    let memory = shared.memory.reader(CloseConnection::signal_of(&head.extensions));
-    let blocks = shared.denylist.filter(shared.node.blocks(root, reach, memory));
+    let search = if is_cached_only { Search::OwnDisk } else { Search::AllSources };
+    let memory = shared.memory.reader(disconnect);
+    let blocks = shared.denylist.filter(shared.node.blocks(root, search, memory));
     let url = (path, query);
     let call = Call { headers: &head.headers, query: parameters, resource, root, base, freshness, wish, blocks, url };
     call.check_path(shared, &call.resource.segments)?;
@@ -100,7 +100,7 @@ fn host(head: &Parts) -> &str {
 fn scheme(shared: &Shared, head: &Parts) -> &'static str {
     match header(&head.headers, "x-forwarded-proto") {
         "https" => "https",
-        "" if shared.config.http.tls.is_some() => "https",
+        "" if shared.config.has_tls => "https",
         _ => "http",
     }
 }

@@ -2,8 +2,8 @@
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
-use pinfold_common::content::{load, write_tar};
-use pinfold_common::unixfs::EntityKind;
+use ipfs_unixfs::EntityKind;
+use ipfs_unixfs::content::{load, write_tar};
 
 use super::call::{Call, roots};
 use super::escape::{Disposition, content_disposition};

@@ -6,25 +6,21 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
+use ipfs_network::routers::PrivateProviders;
+use ipfs_node::{Block, EmbeddedConfig, NodeError, PinAdd, PinEvent};
+use ipfs_node::{EmbeddedNode, Reach};
+use ipfs_unixfs::car::CarReader;
+use ipfs_unixfs::{Attributes, CidFormat, DirectoryEntries, FileBuilder, Layout, Node};
 use ipld_dagpb::{PbLink, PbNode};
 use multihash_codetable::Code;
-use pinfold_common::Cid;
-use pinfold_common::channel::Channels;
-use pinfold_common::config::File;
-use pinfold_common::http::CloseConnection;
-use pinfold_common::identity::Identity;
-use pinfold_common::peerset::{PeersHandle, View};
-use pinfold_common::pin::PinMode;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
-use pinfold_common::unixfs::car::CarReader;
-use pinfold_common::unixfs::{Attributes, CidFormat, DirectoryEntries, FileBuilder, Layout, Node};
+use pinfold_base::PeerId;
+use pinfold_base::memory::ReaderMemory;
+use pinfold_base::{Cid, PinMode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::net::TcpListener;
 
 use super::*;
-use crate::node::embedded::EmbeddedConfig;
-use crate::node::{Block, IpfsNode as _, NodeError, PinAdd, PinEvent};
-use crate::routers::PrivateProviders;
 
 struct Answer {
     status: StatusCode,
@@ -42,15 +38,32 @@ impl Answer {
     }
 }
 
-/// A cluster without other peers.
-fn no_others() -> Holders {
-    let tls = Tls::new(&ClusterSecret::generate(), &Identity::generate(), ServiceKind::Connector).unwrap();
-    Holders::new(Channels::new(tls), PeersHandle::fixed(View::default()))
+/// A node without neighbours.
+struct Alone(EmbeddedNode);
+
+#[async_trait::async_trait]
+impl crate::Node for Alone {
+    fn id(&self) -> PeerId {
+        self.0.node_id().peer_id
+    }
+
+    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {
+        Source::new(self.0.blocks(root, if search == Search::OwnDisk { Reach::Disk } else { Reach::Cluster }, memory))
+    }
+
+    async fn has_block(&self, cid: &Cid) -> Result<bool> {
+        Ok(self.0.get_block_local(cid).await?.is_some())
+    }
+
+    async fn neighbours(&self, _: Option<&Cid>) -> Vec<Neighbour> {
+        Vec::new()
+    }
 }
 
 /// A gateway with its node, and the node's folder, which is deleted on drop.
 struct Fixture {
     gateway: Gateway,
+    node: EmbeddedNode,
     folder: TempDir,
 }
 
@@ -62,22 +75,18 @@ impl Fixture {
     async fn with_denylist(rules: &str) -> Fixture {
         let folder = tempfile::tempdir().unwrap();
         let node = EmbeddedNode::open(EmbeddedConfig::new(folder.path().join("ipfs")), Vec::new()).await.unwrap();
-        let embedded = File::defaults().with("ipfs.backend", json!("embedded"));
-        let mut config = GatewayConfig::from_file(&embedded).unwrap().unwrap();
+
         let list = folder.path().join("list.deny");
         std::fs::write(&list, rules).unwrap();
-        config.denylists = vec![list];
-        let denylist = Denylist::load(config.denylists.clone()).await.unwrap();
-        let names = Names::new(config.sites.clone(), None).unwrap();
-        let memory = MemoryLimit::default();
-        let shared = Shared { node, config, denylist, names, holders: no_others(), memory };
-        Fixture { gateway: Gateway(Arc::new(shared)), folder }
+        let config =
+            Options { denylists: vec![list], subdomain_hosts: vec!["localhost".to_owned()], ..Options::default() };
+        Fixture { gateway: Gateway::new(config, Alone(node.clone()), None).await.unwrap(), node, folder }
     }
 
-    async fn put(&self, blocks: Vec<pinfold_common::unixfs::Block>) {
+    async fn put(&self, blocks: Vec<ipfs_unixfs::Block>) {
         let blocks = blocks.into_iter().map(|block| Ok(Block { cid: block.cid, data: block.data }));
         let blocks: Vec<_> = blocks.collect();
-        self.gateway.0.node.put_blocks(futures::stream::iter(blocks).boxed()).await.unwrap();
+        self.node.put_blocks(futures::stream::iter(blocks).boxed()).await.unwrap();
     }
 
     /// Adds a file in chunks of 1,000 bytes.
@@ -108,7 +117,7 @@ impl Fixture {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = self.gateway.clone().handle(request.body(Body::empty()).unwrap()).await;
+        let response = self.gateway.answer(&request.body(()).unwrap().into_parts().0, Shutdown::new()).await;
         let (head, body) = response.into_parts();
         Answer { status: head.status, headers: head.headers, body: body.collect().await.unwrap().to_bytes() }
     }
@@ -198,8 +207,8 @@ async fn a_directory_page_has_a_limited_size() {
         let link = |index| PbLink { cid, name: Some(format!("{index:02X}{name}")), size: Some(1) };
         let node = PbNode { links: (0..links).map(link).collect(), data: Some(data.clone()) }.into_bytes();
         let hash = multihash_codetable::MultihashDigest::digest(&Code::Sha2_256, &node);
-        cid = Cid::new_v1(pinfold_common::unixfs::codec::DAG_PB, hash);
-        fixture.put(vec![pinfold_common::unixfs::Block { cid, data: node.into() }]).await;
+        cid = Cid::new_v1(ipfs_unixfs::codec::DAG_PB, hash);
+        fixture.put(vec![ipfs_unixfs::Block { cid, data: node.into() }]).await;
     }
     let page = fixture.get(&format!("/ipfs/{cid}/"), &[]).await;
     assert!(page.text().contains("The first 4 entries"), "{} bytes", page.body.len());
@@ -214,9 +223,8 @@ async fn clients_that_do_not_read_make_room_for_others() {
     let mut unread = Vec::new();
     for _ in 0..100 {
         let close = Shutdown::new();
-        let mut request = Request::get(format!("/ipfs/{}", file.cid)).body(Body::empty()).unwrap();
-        request.extensions_mut().insert(CloseConnection(close.clone()));
-        unread.push((fixture.gateway.clone().handle(request).await, close));
+        let (head, ()) = Request::get(format!("/ipfs/{}", file.cid)).body(()).unwrap().into_parts();
+        unread.push((fixture.gateway.answer(&head, close.clone()).await, close));
     }
     assert!(unread[0].1.is_triggered());
     let open = unread.iter().filter(|(_, close)| !close.is_triggered()).count();
@@ -233,7 +241,7 @@ async fn blocks_and_car_files_prove_themselves() {
     let file = fixture.file(&content()).await;
     let folder = fixture.directory(&[("a", &file), ("b", &file)]).await;
     let raw = fixture.get(&format!("/ipfs/{}?format=raw", folder.cid), &[]).await;
-    assert!(pinfold_common::unixfs::Verified::check(folder.cid, raw.body.clone()).is_ok());
+    assert!(ipfs_unixfs::Verified::check(folder.cid, raw.body.clone()).is_ok());
     let accept = [("accept", "application/vnd.ipld.car; dups=y")];
     let car = fixture.get(&format!("/ipfs/{}/a", folder.cid), &accept).await;
     assert_eq!(car.header("content-type"), "application/vnd.ipld.car; version=1; order=dfs; dups=y");
@@ -377,7 +385,7 @@ async fn a_new_root_changes_the_tag_of_the_car_file_of_a_website() {
 async fn an_unreachable_router_is_reported_with_the_cause() {
     let routers = Routers::new(&["http://127.0.0.1:1".to_owned()], PrivateProviders::Use).unwrap();
     let names = Names::new(Default::default(), routers).unwrap();
-    let failure = names.resolve(&Identity::generate().peer_id.to_string()).await.unwrap_err();
+    let failure = names.resolve(&PeerId::random().to_string()).await.unwrap_err();
     assert!(failure.message.contains("127.0.0.1: Connection refused"), "{}", failure.message);
 }
 
@@ -386,8 +394,8 @@ async fn dag_documents_are_data_for_programs_and_pages_for_people() {
     let fixture = Fixture::new().await;
     let data = serde_json::to_vec(&json!({"hello": "<world>"})).unwrap();
     let hash = multihash_codetable::MultihashDigest::digest(&Code::Sha2_256, &data);
-    let cid = Cid::new_v1(pinfold_common::unixfs::codec::DAG_JSON, hash);
-    fixture.put(vec![pinfold_common::unixfs::Block { cid, data: data.clone().into() }]).await;
+    let cid = Cid::new_v1(ipfs_unixfs::codec::DAG_JSON, hash);
+    fixture.put(vec![ipfs_unixfs::Block { cid, data: data.clone().into() }]).await;
     let plain = fixture.get(&format!("/ipfs/{cid}"), &[]).await;
     assert_eq!((plain.header("content-type"), &plain.body[..]), ("application/vnd.ipld.dag-json", data.as_slice()));
     let bare = fixture.get(&format!("/ipfs/{cid}?x=1"), &[("accept", "text/html")]).await;
@@ -402,7 +410,7 @@ async fn dag_documents_are_data_for_programs_and_pages_for_people() {
 async fn other_nodes_learn_where_content_is() {
     let fixture = Fixture::with_denylist("/ipfs/bafkreifzjut3te7nhyekklss27nh3k72ysco7y32koao5eei66wof36n5e\n").await;
     let file = fixture.file(b"hello").await;
-    let id = fixture.gateway.0.node.id().await.unwrap().peer_id;
+    let id = fixture.node.node_id().peer_id;
     let host = [("host", "10.0.0.7:8080")];
     let expected = json!({
         "Schema": "peer",
@@ -444,9 +452,10 @@ async fn an_embedded_node_fetches_from_the_gateway_of_another_cluster() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let router = format!("http://{}", listener.local_addr().unwrap());
     let stop = Shutdown::new();
-    let http = fixture.gateway.0.config.http.clone();
-    let (gateway, until) = (fixture.gateway.clone(), stop.clone());
-    let serving = tokio::spawn(async move { serve(&http, vec![listener], gateway, until).await });
+    let gateway = fixture.gateway.clone();
+    let service =
+        axum::Router::new().fallback(move |head: Parts| async move { gateway.answer(&head, Shutdown::new()).await });
+    let serving = tokio::spawn(axum::serve(listener, service).with_graceful_shutdown(stop.triggered()).into_future());
 
     let folder = tempfile::tempdir().unwrap();
     let pin = async |name: &str, private| {

@@ -2,7 +2,7 @@
 
 use futures::StreamExt as _;
 use http::{HeaderMap, StatusCode};
-use pinfold_common::content::write_car;
+use ipfs_unixfs::content::write_car;
 
 use super::address::Resource;
 use super::call::{Call, header, roots};
@@ -22,7 +22,7 @@ pub async fn block(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     if let Some(reply) = call.not_modified(std::slice::from_ref(&tag)) {
         return Ok(reply);
     }
-    let data = pinfold_common::content::read_block(&call.blocks, &resolved.cid).await?.into_data();
+    let data = ipfs_unixfs::content::read_block(&call.blocks, &resolved.cid).await?.into_data();
     let name = call.filename().unwrap_or_else(|| format!("{}.bin", resolved.cid));
     let reply = Reply::new(StatusCode::OK)
         .with("content-type", Format::Raw.media_type())

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
-use pinfold_common::Cid;
-use pinfold_common::content::{ReadError, Resolved, list, load, read_block, read_file, resolve};
-use pinfold_common::unixfs::path::decode_value;
-use pinfold_common::unixfs::{EntityKind, FileNode, codec};
+use ipfs_unixfs::content::{ReadError, Resolved, list, load, read_block, read_file, resolve};
+use ipfs_unixfs::path::decode_value;
+use ipfs_unixfs::{EntityKind, FileNode, codec};
+use pinfold_base::Cid;
 use tokio::time::timeout;
 
 use super::call::{Call, header, redirect, roots};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ipld_core::ipld::Ipld;
 use libp2p_identity::PublicKey;
-use pinfold_common::PeerId;
-use pinfold_common::ids::IDENTITY;
-use pinfold_common::time::Timestamp;
+use pinfold_base::PeerId;
+use pinfold_base::ids::IDENTITY;
+use pinfold_base::time::Timestamp;
 use prost::Message as _;
 
 /// Maximum size of a record, as in the specification.

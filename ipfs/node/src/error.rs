@@ -1,10 +1,9 @@
 //! The errors of an IPFS node. There is one variant for each case that callers treat differently.
 
-use std::io;
-
-use pinfold_common::unixfs::InvalidBlock;
-use pinfold_common::{Code, Error};
-use pinfold_proto::types::Reason;
+use ipfs_blockstore::StoreError;
+use ipfs_network::FetchError;
+use ipfs_unixfs::InvalidBlock;
+use pinfold_base::{Code, Error};
 
 pub type Result<T, E = NodeError> = std::result::Result<T, E>;
 
@@ -46,26 +45,6 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Converts an error of the disk. `doing` begins the message.
-    pub fn of_disk(doing: &str, error: &io::Error) -> NodeError {
-        let text = format!("{doing}: {error}");
-        if is_full(error) { NodeError::DiskFull(text) } else { NodeError::Other(text) }
-    }
-
-    /// Returns the machine-readable reason that is shown in a pin's status.
-    pub fn reason(&self) -> Reason {
-        match self {
-            NodeError::Down(_) => Reason::NodeDown,
-            NodeError::Timeout(_) => Reason::NodeTimeout,
-            NodeError::Stalled(_) | NodeError::Busy(_) => Reason::Stalled,
-            NodeError::Damaged(_) => Reason::Damaged,
-            NodeError::NoProviders(_) => Reason::NoProviders,
-            NodeError::DiskFull(_) => Reason::DiskFull,
-            NodeError::Refused(_) => Reason::Refused,
-            NodeError::NotFound(_) | NodeError::Other(_) => Reason::None,
-        }
-    }
-
     /// Whether the problem affects the whole node and not just one CID. In this case, all work should pause.
     pub fn is_node_trouble(&self) -> bool {
         match self {
@@ -97,9 +76,29 @@ impl NodeError {
     }
 }
 
-/// Whether there is no space left, or the user's quota is used up.
-pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+impl From<StoreError> for NodeError {
+    fn from(error: StoreError) -> NodeError {
+        match error {
+            StoreError::Closed(text) => NodeError::Down(text),
+            StoreError::Timeout(text) => NodeError::Timeout(text),
+            StoreError::DiskFull(text) => NodeError::DiskFull(text),
+            StoreError::Refused(text) => NodeError::Refused(text),
+            StoreError::Other(text) => NodeError::Other(text),
+        }
+    }
+}
+
+impl From<FetchError> for NodeError {
+    fn from(error: FetchError) -> NodeError {
+        match error {
+            FetchError::Down(text) => NodeError::Down(text),
+            FetchError::Timeout(text) => NodeError::Timeout(text),
+            FetchError::NoProviders(text) => NodeError::NoProviders(text),
+            FetchError::Busy(text) => NodeError::Busy(text),
+            FetchError::Refused(text) => NodeError::Refused(text),
+            FetchError::Other(text) => NodeError::Other(text),
+        }
+    }
 }
 
 impl From<InvalidBlock> for NodeError {

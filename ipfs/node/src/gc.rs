@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use ipfs_blockstore::index::{PinRow, now};
+use ipfs_blockstore::key::Key;
+use ipfs_blockstore::keyset::KeySet;
+use ipfs_blockstore::stack::CidStack;
+use ipfs_network::exchange::Want;
+use ipfs_unixfs::{inline_data, is_leaf, links};
+use pinfold_base::worker::Run;
+use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
 
-use pinfold_common::Cid;
-use pinfold_common::pin::PinMode;
-use pinfold_common::unixfs::{inline_data, is_leaf, links};
-
 use super::Inner;
-use super::exchange::Want;
 use super::heal::BLOCK_DEADLINE;
-use super::index::{PinRow, now};
-use super::key::Key;
-use crate::node::dag::{CidStack, KeySet};
-use crate::node::{GcEvent, NodeError, Result, Roots};
+use crate::{GcEvent, NodeError, Result, Roots};
 
 /// Time after the last attempt for which an unfinished pin protects its blocks. The pins of the cluster do not depend on
 /// this, because the tracker names them as roots of each collection.
@@ -58,9 +58,14 @@ impl Drop for GcGuard<'_> {
 /// Runs a garbage collection, and sends the results to `events`.
 pub async fn collect(inner: &Inner, keep: Roots, events: Events) -> Result<()> {
     let _guard = GcGuard::begin(inner).await?;
+    let mut run = inner.collection.try_begin().map_err(|error| NodeError::Refused(error.message))?;
     let uploading_since = inner.uploads.since();
-    let live = mark(inner, keep, &events).await?;
-    sweep(inner, live, uploading_since, &events).await
+    let collected = match mark(inner, keep, &events, &mut run).await {
+        Ok(live) => sweep(inner, live, uploading_since, &events, &mut run).await,
+        Err(error) => Err(error),
+    };
+    run.finish(&collected);
+    collected
 }
 
 /// Sends an event. The collection continues even if nobody reads the events.
@@ -69,7 +74,7 @@ async fn send(events: &Events, event: GcEvent) {
 }
 
 /// Returns the keys of all blocks that must be kept: those below the roots in `keep`, and those of pins.
-async fn mark(inner: &Inner, mut keep: Roots, events: &Events) -> Result<KeySet> {
+async fn mark(inner: &Inner, mut keep: Roots, events: &Events, run: &mut Run) -> Result<KeySet> {
     let mut live = KeySet::new(inner.store.scratch());
     while let Some(root) = keep.next().await {
         mark_dag(inner, &mut live, &root?, Missing::Ignore).await?;
@@ -81,6 +86,7 @@ async fn mark(inner: &Inner, mut keep: Roots, events: &Events) -> Result<KeySet>
         after = Some(last.cid);
         for row in rows {
             mark_pin(inner, &mut live, &row, events).await?;
+            run.step(0).await;
         }
     }
     Ok(live)
@@ -91,14 +97,15 @@ async fn mark_pin(inner: &Inner, live: &mut KeySet, row: &PinRow, events: &Event
     let is_stale = row.pinning.is_some() && row.touched_at < keep_since && !inner.is_running(&row.cid);
     if is_stale && row.pinned.is_none() {
         tracing::info!(cid = %row.cid, "removing an unfinished pin after a week without an attempt");
-        return inner.store.index().pin_removed(&row.cid).await;
+        return Ok(inner.store.index().pin_removed(&row.cid).await?);
     }
     let pinning = row.pinning.filter(|_| !is_stale);
     match (row.pinned, pinning) {
         (Some(PinMode::Recursive), _) => mark_dag(inner, live, &row.cid, Missing::Restore(events)).await,
         (_, Some(PinMode::Recursive)) => mark_dag(inner, live, &row.cid, Missing::Ignore).await,
         (Some(PinMode::Direct), _) | (_, Some(PinMode::Direct)) => {
-            live.insert(Key::of(&row.cid).as_bytes()).await.map(drop)
+            live.insert(Key::of(&row.cid).as_bytes()).await?;
+            Ok(())
         }
         (None, None) => Ok(()),
     }
@@ -156,12 +163,12 @@ async fn mark_dag(inner: &Inner, live: &mut KeySet, root: &Cid, missing: Missing
 async fn visit(live: &mut KeySet, cid: &Cid, missing: Missing<'_>) -> Result<bool> {
     let mut visited = Cid::new_v1(cid.codec(), *cid.hash()).to_bytes();
     match missing {
-        Missing::Restore(_) => live.insert(&visited).await,
+        Missing::Restore(_) => Ok(live.insert(&visited).await?),
         Missing::Ignore if live.contains(&visited).await? => Ok(false),
         // Insert an entry that complete pins ignore, because they must visit this node again to restore missing blocks.
         Missing::Ignore => {
             visited.insert(0, 2);
-            live.insert(&visited).await
+            Ok(live.insert(&visited).await?)
         }
     }
 }
@@ -192,12 +199,13 @@ fn nothing_removed(root: &Cid) -> String {
 }
 
 /// Removes all blocks that are neither marked nor protected, and that were not uploaded since `keep_since` (Unix seconds).
-async fn sweep(inner: &Inner, mut live: KeySet, keep_since: i64, events: &Events) -> Result<()> {
+async fn sweep(inner: &Inner, mut live: KeySet, keep_since: i64, events: &Events, run: &mut Run) -> Result<()> {
     let mut after: Option<Key> = None;
     loop {
         let rows = inner.store.index().blocks_after(after.as_ref(), BLOCKS_AT_ONCE).await?;
         let Some(last) = rows.last() else { return Ok(()) };
         after = Some(last.key.clone());
+        run.step(rows.len() as u64).await;
         let mut candidates = Vec::new();
         for row in rows {
             let is_held = row.held_until > now() || row.held_until >= keep_since;
@@ -220,13 +228,13 @@ async fn sweep(inner: &Inner, mut live: KeySet, keep_since: i64, events: &Events
 
 #[cfg(test)]
 mod tests {
+    use ipfs_unixfs::codec;
     use multihash_codetable::{Code, MultihashDigest as _};
-    use pinfold_common::unixfs::codec;
-    use sqlx::{ConnectOptions as _, sqlite::SqliteConnectOptions};
+    use sqlx::ConnectOptions as _;
+    use sqlx::sqlite::SqliteConnectOptions;
 
     use super::*;
-    use crate::node::embedded::{EmbeddedConfig, EmbeddedNode};
-    use crate::node::{Block, IpfsNode, PinAdd};
+    use crate::{Block, EmbeddedConfig, EmbeddedNode, PinAdd};
 
     #[tokio::test]
     async fn blocks_of_an_unfinished_pin_are_kept_for_a_week_and_while_the_caller_needs_them() {

@@ -8,19 +8,21 @@
 //! If no source has an intact copy, the attempts become less frequent, because possibly no pin needs the block any more.
 //! They never end, and the damaged file is kept: it may be the only copy, and the disk may be able to read it again.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ipfs_blockstore::key::Key;
+use ipfs_network::exchange::Want;
+use ipfs_unixfs::Verified;
+use pinfold_base::Cid;
+use pinfold_base::backoff::Backoff;
+use pinfold_base::worker::{Run, Worker};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
-
-use pinfold_common::Cid;
-use pinfold_common::unixfs::Verified;
+use tokio::time::{sleep, timeout};
 
 use super::Inner;
-use super::exchange::Want;
-use super::key::Key;
-use crate::node::Result;
+use crate::{NodeError, Result};
 
 /// Time until the second attempt if no source has an intact copy. It doubles with each further attempt.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(600);
@@ -29,6 +31,8 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 pub const BLOCK_DEADLINE: Duration = Duration::from_secs(60);
 /// Pause before each fetch while the whole disk may be failing.
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
+/// How soon the pause of the worker is noticed while blocks wait for their replacement.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of damaged blocks that are listed at a time.
 const BLOCKS_AT_ONCE: usize = 100;
 
@@ -38,65 +42,124 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const SEARCH_PAUSE_FACTOR: u32 = 200;
 
 /// Searches for blocks whose files have vanished, for as long as the node exists.
-pub async fn search_missing(inner: Weak<Inner>) {
-    while let Some(node) = inner.upgrade() {
-        let started = Instant::now();
-        if let Err(error) = node.store.find_missing().await {
-            tracing::error!(%error, "cannot compare the index with the files of the blocks");
-            node.store.report_lasting_damage();
-        }
-        drop(node);
-        sleep(SEARCH_INTERVAL.max(started.elapsed() * SEARCH_PAUSE_FACTOR)).await;
+pub async fn search_missing(inner: Weak<Inner>, worker: Worker) {
+    loop {
+        let mut run = worker.begin().await;
+        let mut after = None;
+        let searched = loop {
+            let Some(node) = inner.upgrade() else { return };
+            let part = match node.store.find_missing_after(after.as_ref()).await {
+                Ok(Some(part)) => part,
+                Ok(None) => break Ok(()),
+                Err(error) => {
+                    tracing::error!(%error, "cannot compare the index with the files of the blocks");
+                    node.store.report_lasting_damage();
+                    break Err(error);
+                }
+            };
+            drop(node);
+            after = Some(part.last);
+            run.step(part.blocks).await;
+        };
+        let pause = SEARCH_INTERVAL.max(run.worked() * SEARCH_PAUSE_FACTOR);
+        run.finish(&searched);
+        worker.sleep(pause).await;
     }
 }
 
 /// Replaces damaged blocks for as long as the node exists. `found` signals that another damaged block was found.
-pub async fn run(inner: Weak<Inner>, found: Arc<Notify>) {
-    let (mut last, mut interval) = (None, MIN_RETRY_INTERVAL);
+pub async fn run(inner: Weak<Inner>, worker: Worker, found: Arc<Notify>) {
+    let mut backoff = Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL);
     // Whether there may be damage that the tracker has not heard of.
     let mut is_new = true;
     loop {
-        let Some(node) = inner.upgrade() else { return };
-        last = replace_after(&node, last, &mut is_new).await.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot replace damaged blocks");
-            None
-        });
-        drop(node);
-        if last.is_none() {
-            // The next attempt starts after a signal, or at the end of the interval.
-            is_new = timeout(interval, found.notified()).await.is_ok();
-            interval = if is_new { MIN_RETRY_INTERVAL } else { (2 * interval).min(MAX_RETRY_INTERVAL) };
+        let replacing = async {
+            let mut run = worker.begin().await;
+            let replaced = replace_all(&inner, &mut run, is_new).await?;
+            run.finish(&replaced);
+            Some(replaced)
+        };
+        let mut found_more = false;
+        let replaced = tokio::select! {
+            replaced = replacing => replaced,
+            never = report_while_paused(&inner, &worker, &found, is_new, &mut found_more) => match never {},
+        };
+        let Some(replaced) = replaced else { return };
+        // The next attempt starts after a signal, or at the end of the interval.
+        let interval = backoff.pause();
+        if replaced.is_err() {
+            worker.expect_run_in(interval);
+        }
+        is_new = found_more || timeout(interval, found.notified()).await.is_ok();
+        if is_new {
+            backoff.reset();
         }
     }
 }
 
-/// Replaces the next damaged blocks that follow the key `after`. Returns the last one, or `None` if there were no more.
-/// While `is_new` is set, the first failure is reported.
-async fn replace_after(inner: &Inner, after: Option<Key>, is_new: &mut bool) -> Result<Option<Key>> {
-    let mut keys = inner.store.damaged_after(after, BLOCKS_AT_ONCE).await?;
-    for key in &keys {
-        match replace(inner, key).await {
-            Ok(()) => {
-                inner.store.forget_damaged(key.clone()).await?;
-                tracing::info!(block = key.name(), "replaced a damaged block");
-            }
-            Err(error) => {
-                tracing::error!(block = key.name(), %error, "no intact copy of a damaged block found");
-                if std::mem::take(is_new) {
-                    inner.store.report_lasting_damage();
-                }
-            }
+/// A paused worker replaces nothing, so the copies that need a damaged block must stop counting as complete. Sets
+/// `found_more` for each signal that it takes from `found`.
+async fn report_while_paused(
+    inner: &Weak<Inner>,
+    worker: &Worker,
+    found: &Notify,
+    mut is_new: bool,
+    found_more: &mut bool,
+) -> Infallible {
+    loop {
+        if timeout(PAUSE_CHECK_INTERVAL, found.notified()).await.is_ok() {
+            (is_new, *found_more) = (true, true);
+        }
+        if is_new
+            && worker.status().pause().is_some()
+            && let Some(node) = inner.upgrade()
+        {
+            node.store.report_lasting_damage();
+            is_new = false;
         }
     }
-    Ok(keys.pop())
+}
+
+/// Tries to replace each damaged block, and returns the last error. If `is_new` is set, the first failure is reported.
+/// Returns `None` if the node no longer exists.
+async fn replace_all(inner: &Weak<Inner>, run: &mut Run, mut is_new: bool) -> Option<Result<()>> {
+    let (mut after, mut outcome) = (None, Ok(()));
+    loop {
+        let keys = match inner.upgrade()?.store.damaged_after(after.take(), BLOCKS_AT_ONCE).await {
+            Ok(keys) if keys.is_empty() => return Some(outcome),
+            Ok(keys) => keys,
+            Err(error) => {
+                tracing::error!(%error, "cannot replace damaged blocks");
+                return Some(Err(NodeError::from(error)));
+            }
+        };
+        for key in keys {
+            let node = inner.upgrade()?;
+            match replace(&node, &key).await {
+                Ok(()) => tracing::info!(block = key.name(), "replaced a damaged block"),
+                Err(error) => {
+                    tracing::error!(block = key.name(), %error, "no intact copy of a damaged block found");
+                    if std::mem::take(&mut is_new) {
+                        node.store.report_lasting_damage();
+                    }
+                    outcome = Err(error);
+                }
+            }
+            drop(node);
+            after = Some(key);
+            run.step(1).await;
+        }
+    }
 }
 
 /// Returns once an intact copy of the block is on disk.
 async fn replace(inner: &Inner, key: &Key) -> Result<()> {
-    let Some(cid) = key.to_cid() else { return Ok(()) };
-    let block = find(inner, cid).await?;
-    // If another task is storing the same block, this call waits until its file is durable.
-    inner.store.put(block, inner.config.protection).await
+    if let Some(cid) = key.to_cid() {
+        let block = find(inner, cid).await?;
+        // If another task is storing the same block, this call waits until its file is durable.
+        inner.store.put(block, inner.config.protection).await?;
+    }
+    Ok(inner.store.forget_damaged(key.clone()).await?)
 }
 
 /// Finds an intact copy of a damaged block.
@@ -118,13 +181,14 @@ async fn find(inner: &Inner, cid: Cid) -> Result<Verified> {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
+    use ipfs_network::exchange::BlockExchange;
+    use ipfs_unixfs::codec;
     use multihash_codetable::{Code, MultihashDigest as _};
-    use pinfold_common::unixfs::codec;
     use tokio::sync::mpsc;
+    use tokio::time::Instant;
 
     use super::*;
-    use crate::node::embedded::exchange::BlockExchange;
-    use crate::node::embedded::{EmbeddedConfig, EmbeddedNode};
+    use crate::{EmbeddedConfig, EmbeddedNode};
 
     /// A source without any blocks. Reports when it was asked.
     struct Empty(mpsc::UnboundedSender<Instant>);
@@ -135,7 +199,7 @@ mod tests {
             "empty"
         }
 
-        async fn fetch(&self, _: Want) -> Result<Option<Verified>> {
+        async fn fetch(&self, _: Want) -> ipfs_network::Result<Option<Verified>> {
             // Sending fails only after the end of the test.
             let _ = self.0.send(Instant::now());
             Ok(None)

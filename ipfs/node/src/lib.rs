@@ -2,65 +2,56 @@
 //! and fetches missing blocks from other peers, and then over HTTP from outside of the cluster. It does not use libp2p,
 //! so it reaches only the part of the public IPFS network that speaks HTTP.
 
-pub mod exchange;
-mod files;
+mod config;
+pub mod dag;
+mod error;
 mod gc;
 mod heal;
-mod index;
-mod journal;
-mod key;
+mod identity;
 mod local;
 mod pin;
 mod reader;
-mod recent;
-mod store;
-mod uploads;
+mod sources;
+mod task_stream;
+mod types;
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use multiaddr::{Multiaddr, Protocol};
+use ipfs_blockstore::index::Index;
+use ipfs_blockstore::recent::RecentBlocks;
+use ipfs_blockstore::store::{Enqueued, Store};
+use ipfs_blockstore::uploads::Uploads;
+use ipfs_network::exchange::{BlockExchange, Gateways, Providers};
+use ipfs_unixfs::{Verified, inline_data};
+use multiaddr::Protocol;
 use parking_lot::Mutex;
-use serde::Deserialize;
+use pinfold_base::disk::Disk;
+use pinfold_base::files::lock_folder;
+use pinfold_base::memory::ReaderMemory;
+use pinfold_base::tasks::finite;
+use pinfold_base::worker::Worker;
+use pinfold_base::{Cid, PeerId, PinMode};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::task::AbortOnDropHandle;
 
-use pinfold_common::config::keys::DEFAULT_FETCH_PARALLEL;
-use pinfold_common::files::{lock_folder, read_small};
-use pinfold_common::identity::{IDENTITY_FILE, Identity};
-use pinfold_common::memory::ReaderMemory;
-use pinfold_common::pin::PinMode;
-use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tasks::finite;
-use pinfold_common::unixfs::{Verified, inline_data};
-use pinfold_common::{Cid, PeerId};
-
-use super::task_stream::task_stream;
-use super::{
-    Block, Blocks, Capabilities, Check, DEFAULT_PROTECTION, Disk, GcEvents, GcMode, IpfsNode, NodeError, NodeId,
-    PinAdd, PinEvents, PinList, PinState, PutReport, RepoStat, Result, Roots, VerifyEvents, dag,
-};
-use crate::routers::Routers;
-use exchange::{BlockExchange, Gateways, Providers, Sources};
-use index::Index;
+pub use config::EmbeddedConfig;
+pub use error::{NodeError, Result};
+pub use ipfs_blockstore::PinState;
 pub use reader::{NodeBlocks, Reach};
-use recent::RecentBlocks;
-use store::{Enqueued, Store};
-use uploads::Uploads;
-
-/// Default number of blocks that one pin fetches in parallel.
-const FETCH_PARALLEL: usize = match usize::from_str_radix(DEFAULT_FETCH_PARALLEL, 10) {
-    Ok(number) => number,
-    Err(_) => panic!("the default is not a number"),
+pub use sources::Sources;
+pub use task_stream::task_stream;
+pub use types::{
+    Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, MAX_ORIGINS_DIALED, MissingBlock, NodeId,
+    PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent, VerifyEvents,
 };
+
 /// Maximum number of blocks that an upload verifies and stores together.
 const GROUP_BLOCKS: usize = 64;
 /// Number of rows that a listing reads at a time.
@@ -70,50 +61,6 @@ const DEFAULT_SHARE_OF_FREE: u64 = 90;
 /// Interval between attempts to repair the index.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
 const IDENTITY_FOLDER: &str = "identity";
-const MAX_IDENTITY_BYTES: u64 = 64 * 1024;
-
-/// Settings of the embedded node.
-#[derive(Clone, Debug)]
-pub struct EmbeddedConfig {
-    /// The node's folder, `<peer folder>/ipfs`. It is created if it does not exist.
-    pub folder: PathBuf,
-    /// Maximum total size of all blocks. By default, the current size plus `DEFAULT_SHARE_OF_FREE` percent of the free
-    /// space at the start.
-    pub storage_max_bytes: Option<u64>,
-    /// Delegated routers, which name providers for content that no peer has. `None` prevents such look-ups.
-    pub routers: Option<Routers>,
-    /// URLs of trustless gateways, queried in this order after the other peers and the providers.
-    pub gateways: Vec<String>,
-    /// Number of blocks that one pin fetches in parallel; at least 1.
-    pub fetch_parallel: usize,
-    /// Maximum time without progress before a pin is given up.
-    pub pin_timeout: Duration,
-    /// Time for which a new block is protected from garbage collection.
-    pub protection: Duration,
-    /// URL of the IPFS gateway that serves this node's content.
-    pub own_gateway: Option<String>,
-    /// Addresses at which other IPFS nodes reach this peer's IPFS gateway.
-    pub own_addresses: Vec<Multiaddr>,
-    /// Triggered if a task of the node panics.
-    pub shutdown: Shutdown,
-}
-
-impl EmbeddedConfig {
-    pub fn new(folder: impl Into<PathBuf>) -> EmbeddedConfig {
-        EmbeddedConfig {
-            folder: folder.into(),
-            storage_max_bytes: None,
-            routers: None,
-            gateways: Vec::new(),
-            fetch_parallel: FETCH_PARALLEL,
-            pin_timeout: Duration::from_secs(120),
-            protection: DEFAULT_PROTECTION,
-            own_gateway: None,
-            own_addresses: Vec::new(),
-            shutdown: Shutdown::new(),
-        }
-    }
-}
 
 /// The embedded node. All clones refer to the same node.
 #[derive(Clone)]
@@ -141,6 +88,9 @@ struct Inner {
     repairing: Mutex<Option<JoinHandle<()>>>,
     /// The task that finds missing blocks, and replaces them and damaged ones.
     healing: Mutex<Option<AbortOnDropHandle<()>>>,
+    collection: Worker,
+    replacing: Worker,
+    searching: Worker,
     /// Prevents other processes from using the folder.
     _lock: File,
 }
@@ -153,7 +103,7 @@ impl EmbeddedNode {
             NodeError::Other(format!("embedded node: cannot open {}: {error}", config.folder.display()))
         };
         let lock = lock_folder(&config.folder).map_err(|error| at(&error))?;
-        let peer_id = own_peer_id(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| at(&error))?;
+        let peer_id = identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| at(&error))?;
         let index = Index::open(&config.folder, &config.shutdown).await?;
         let storage_max_bytes = match config.storage_max_bytes {
             Some(bytes) => bytes,
@@ -176,7 +126,7 @@ impl EmbeddedNode {
             config,
             peer_id,
             store,
-            recent: RecentBlocks::new(),
+            recent: RecentBlocks::default(),
             peers: Sources::new(exchanges),
             outside: Sources::new(outside),
             sources: Sources::new(all),
@@ -185,6 +135,9 @@ impl EmbeddedNode {
             running: Mutex::default(),
             repairing: Mutex::new(None),
             healing: Mutex::new(None),
+            collection: Worker::in_steps("collection", "block"),
+            replacing: Worker::in_steps("healing", "damaged block"),
+            searching: Worker::in_steps("missing-blocks", "block"),
             _lock: lock,
         });
         let shutdown = &inner.config.shutdown;
@@ -192,8 +145,9 @@ impl EmbeddedNode {
             let repairing = finite("the repair of the embedded node", repair(Arc::downgrade(&inner)), shutdown.clone());
             *inner.repairing.lock() = Some(tokio::spawn(repairing));
         }
-        let replacing = heal::run(Arc::downgrade(&inner), inner.store.found_damage());
-        let healing = futures::future::join(replacing, heal::search_missing(Arc::downgrade(&inner))).map(drop);
+        let replacing = heal::run(Arc::downgrade(&inner), inner.replacing.clone(), inner.store.found_damage());
+        let searching = heal::search_missing(Arc::downgrade(&inner), inner.searching.clone());
+        let healing = futures::future::join(replacing, searching).map(drop);
         let healing = tokio::spawn(finite("the replacement of damaged blocks", healing, shutdown.clone()));
         *inner.healing.lock() = Some(AbortOnDropHandle::new(healing));
         Ok(EmbeddedNode(inner))
@@ -280,60 +234,29 @@ impl Drop for Running<'_> {
     }
 }
 
-/// The content of `identity.json`. `Identity::load` cannot be used here, because environment variables can make it
-/// return the identity of the *peer*.
-#[derive(Deserialize)]
-struct IdentityFile {
-    id: String,
-    private_key: String,
-}
-
-/// Returns the node's own peer ID, which is created at the first start.
-fn own_peer_id(folder: &Path) -> pinfold_common::Result<PeerId> {
-    let broken = |error: &dyn std::fmt::Display| pinfold_common::Error::internal(format!("node identity: {error}"));
-    std::fs::create_dir_all(folder).map_err(|error| broken(&error))?;
-    match read_small(&folder.join(IDENTITY_FILE), MAX_IDENTITY_BYTES).map_err(|error| broken(&error))? {
-        Some(bytes) => {
-            // Drop the library's error, because it can quote the private key.
-            let file: IdentityFile = serde_json::from_slice(&bytes)
-                .map_err(|_| broken(&"expected a JSON object with the fields id and private_key"))?;
-            Ok(Identity::parse(&file.id, &file.private_key)?.peer_id)
-        }
-        None => {
-            let identity = Identity::generate();
-            identity.save(folder)?;
-            Ok(identity.peer_id)
-        }
-    }
-}
-
-#[async_trait]
-impl IpfsNode for EmbeddedNode {
-    fn name(&self) -> &'static str {
-        "embedded"
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { dials_peers: false, answers_at_once: true }
-    }
-
-    async fn id(&self) -> Result<NodeId> {
+/// Each method makes one attempt, and can be cancelled by dropping its future or stream.
+impl EmbeddedNode {
+    pub fn node_id(&self) -> NodeId {
         let agent = concat!("pinfold-embedded/", env!("CARGO_PKG_VERSION")).to_owned();
         let peer_id = self.0.peer_id;
         let own = self.0.config.own_addresses.iter().cloned();
         let addresses = own.map(|address| address.with(Protocol::P2p(peer_id)).to_string()).collect();
-        Ok(NodeId { peer_id, addresses, agent })
+        NodeId { peer_id, addresses, agent }
     }
 
-    fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         self.0.store.warning()
     }
 
-    async fn gateway(&self) -> Option<String> {
+    pub fn workers(&self) -> Vec<Worker> {
+        vec![self.0.collection.clone(), self.0.replacing.clone(), self.0.searching.clone()]
+    }
+
+    pub fn own_gateway(&self) -> Option<String> {
         self.0.config.own_gateway.clone()
     }
 
-    async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
+    pub async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
         let _running = self.0.uploads.begin();
         let mut groups = blocks.ready_chunks(GROUP_BLOCKS);
         let mut total = PutReport::default();
@@ -354,38 +277,38 @@ impl IpfsNode for EmbeddedNode {
         Ok(total)
     }
 
-    async fn get_block_local(&self, cid: &Cid) -> Result<Option<Bytes>> {
+    pub async fn get_block_local(&self, cid: &Cid) -> Result<Option<Bytes>> {
         match inline_data(cid) {
             Some(data) => Ok(Some(Bytes::copy_from_slice(data))),
-            None => self.0.store.get(cid).await,
+            None => Ok(self.0.store.get(cid).await?),
         }
     }
 
-    fn pin_add(&self, request: PinAdd) -> PinEvents {
+    pub fn pin_add(&self, request: PinAdd) -> PinEvents {
         let inner = self.0.clone();
         task_stream(move |events| async move { pin::add(&inner, request, events).await })
     }
 
-    fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents {
+    pub fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents {
         let inner = self.0.clone();
         task_stream(move |events| async move {
             dag::verify(&local::DiskBlocks::for_verification(&inner), cid, mode, check, &events).await.map(drop)
         })
     }
 
-    async fn damage_found(&self) {
+    pub async fn damage_found(&self) {
         self.0.store.lasting_damage().await;
     }
 
-    async fn pin_rm(&self, cid: &Cid) -> Result<()> {
-        self.0.store.index().pin_removed(cid).await
+    pub async fn pin_rm(&self, cid: &Cid) -> Result<()> {
+        Ok(self.0.store.index().pin_removed(cid).await?)
     }
 
-    async fn pin_state(&self, cid: &Cid) -> Result<PinState> {
+    pub async fn pin_state(&self, cid: &Cid) -> Result<PinState> {
         Ok(self.0.store.index().pin(cid).await?.map_or(PinState::NotPinned, |row| row.state()))
     }
 
-    fn pin_ls(&self, mode: PinMode) -> PinList {
+    pub fn pin_ls(&self, mode: PinMode) -> PinList {
         let inner = self.0.clone();
         task_stream(move |pins| async move {
             let mut after: Option<Cid> = None;
@@ -402,43 +325,27 @@ impl IpfsNode for EmbeddedNode {
         })
     }
 
-    fn gc(&self, keep: Roots) -> GcEvents {
+    pub fn gc(&self, keep: Roots) -> GcEvents {
         let inner = self.0.clone();
         task_stream(move |events| async move { gc::collect(&inner, keep, events).await })
     }
 
-    async fn max_connections(&self) -> Result<Option<u64>> {
-        Ok(None)
-    }
-
-    async fn gc_mode(&self) -> GcMode {
-        GcMode::OnRequest
-    }
-
-    async fn repo_stat(&self) -> Result<RepoStat> {
+    pub fn usage(&self) -> RepoStat {
         let folder = &self.0.config.folder;
         // This is a single system call without disk access, so it needs no blocking thread.
         let disk = Disk::of(folder)
             .inspect_err(|error| tracing::debug!(folder = %folder.display(), %error, "cannot query the file system"))
             .ok();
         let store = &self.0.store;
-        Ok(RepoStat {
+        RepoStat {
             disk,
             size_bytes: store.index().size_bytes(),
             storage_max_bytes: store.storage_max_bytes(),
             blocks: Some(store.index().blocks()),
-        })
+        }
     }
 
-    async fn resolve(&self, path: &str) -> Result<Cid> {
+    pub async fn resolve(&self, path: &str) -> Result<Cid> {
         reader::resolve_path(&self.0, path).await
-    }
-
-    async fn swarm_connect(&self, _addresses: &[Multiaddr]) -> Result<()> {
-        Ok(())
-    }
-
-    async fn swarm_peers(&self) -> Result<Vec<PeerId>> {
-        Ok(Vec::new())
     }
 }

@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ipfs_blockstore::key::Key;
+use ipfs_network::exchange::Want;
+use ipfs_unixfs::check_codec_known;
 use parking_lot::Mutex;
+use pinfold_base::Cid;
 use tokio::sync::Semaphore;
 
-use pinfold_common::Cid;
-use pinfold_common::unixfs::check_codec_known;
-
 use super::Inner;
-use super::exchange::Want;
 use super::heal::BLOCK_DEADLINE;
-use super::key::Key;
-use crate::node::Result;
-use crate::node::dag::LocalBlocks;
+use crate::Result;
+use crate::dag::LocalBlocks;
 
 /// Number of blocks that one walk reads in parallel.
 const PARALLEL_READS: usize = 8;

@@ -5,16 +5,14 @@
 //! of an interrupted pin, and the next attempt does not fetch them again.
 
 use bytes::Bytes;
+use ipfs_unixfs::{check_codec_known, inline_data, links};
+use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
-
-use pinfold_common::Cid;
-use pinfold_common::pin::PinMode;
-use pinfold_common::unixfs::{check_codec_known, inline_data, links};
 
 use super::Inner;
 use super::local::DiskBlocks;
-use crate::node::dag::{Purpose, Walk};
-use crate::node::{Findings, NodeError, PinAdd, PinEvent, PinProgress, PinState, Result};
+use crate::dag::{Purpose, Walk};
+use crate::{Findings, NodeError, PinAdd, PinEvent, PinProgress, PinState, Result};
 
 /// Pins a CID, and sends progress and the result to `events`.
 pub async fn add(inner: &Inner, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {

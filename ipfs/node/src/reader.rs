@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use pinfold_common::content::{BlockSource, ReadError, resolve};
-use pinfold_common::ids::{parse_cid, shorten};
-use pinfold_common::memory::ReaderMemory;
-use pinfold_common::size::size_text;
-use pinfold_common::unixfs::Verified;
-use pinfold_common::{Cid, Error};
+use ipfs_network::exchange::Want;
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::content::{BlockSource, ReadError, resolve};
+use pinfold_base::ids::{parse_cid, shorten};
+use pinfold_base::memory::ReaderMemory;
+use pinfold_base::size::size_text;
+use pinfold_base::{Cid, Error};
 
 use super::Inner;
-use super::exchange::Want;
-use crate::node::{NodeError, Result};
+use crate::{NodeError, Result};
 
 /// Timeout for fetching one block.
 const BLOCK_DEADLINE: Duration = Duration::from_secs(30);
@@ -81,12 +81,12 @@ impl NodeBlocks {
 }
 
 impl BlockSource for NodeBlocks {
-    async fn blocks(&self, cids: Vec<Cid>) -> pinfold_common::Result<Vec<Verified>> {
+    async fn blocks(&self, cids: Vec<Cid>) -> pinfold_base::Result<Vec<Verified>> {
         let recent = self.inner.recent.get_run(&cids);
         if !recent.is_empty() {
             return Ok(recent.into_iter().map(|block| self.hold(block)).collect());
         }
-        let found = self.inner.store.get_run(cids.clone()).await?;
+        let found = self.inner.store.get_run(cids.clone()).await.map_err(NodeError::from)?;
         if !found.is_empty() {
             self.inner.recent.add(&found);
             return Ok(found.into_iter().map(|block| self.hold(block)).collect());

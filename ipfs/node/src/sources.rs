@@ -3,32 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use ipfs_network::FetchError;
+use ipfs_network::exchange::{BlockExchange, Want};
+use ipfs_unixfs::{Verified, check_hash_known};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use pinfold_common::Cid;
-use pinfold_common::unixfs::{Verified, check_hash_known};
-
-use crate::node::{NodeError, Result};
-
-/// A block to fetch, and the root of its DAG. A peer that had one block of a DAG probably has the other blocks too.
-#[derive(Clone, Copy, Debug)]
-pub struct Want {
-    pub cid: Cid,
-    pub root: Cid,
-}
-
-/// A source of blocks. All requests can be cancelled by dropping them.
-#[async_trait]
-pub trait BlockExchange: Send + Sync + 'static {
-    /// Name for error messages, such as "other peers".
-    fn name(&self) -> &'static str;
-
-    /// Returns the verified block, or `None` if no queried node has it. The error `NoProviders` has the same meaning as
-    /// `None`, but lists the queried nodes. After any other error, nodes that could not be queried may have the block.
-    /// `Busy` means that such a node is worth waiting for.
-    async fn fetch(&self, want: Want) -> Result<Option<Verified>>;
-}
+use crate::{NodeError, Result};
 
 /// Pauses before retries. A request is repeated only if some sources could not be queried.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
@@ -99,10 +79,10 @@ impl Sources {
             match exchange.fetch(want).await {
                 Ok(Some(block)) => return Answer::Found(block),
                 Ok(None) => reason.push(format!("{}: not found", exchange.name())),
-                Err(NodeError::NoProviders(text)) => reason.push(text),
+                Err(FetchError::NoProviders(text)) => reason.push(text),
                 Err(error) => {
                     all_answered = false;
-                    is_busy |= matches!(error, NodeError::Busy(_));
+                    is_busy |= matches!(error, FetchError::Busy(_));
                     reason.push(format!("{}: {error}", exchange.name()));
                 }
             }

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use ipld_core::ipld::Ipld;
 use ipld_dagpb::PbNode;
+use pinfold_base::ids::shorten;
+use pinfold_base::{Error, Result};
 
 use super::codec;
 use super::document::{self, check_units, units_of_maps};
-use crate::ids::shorten;
-use crate::{Error, Result};
 
 /// Converts a document from the codec `from` to the codec `to`. The result is always in canonical form, even if the two
 /// codecs are the same.

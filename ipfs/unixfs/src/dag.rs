@@ -1,15 +1,14 @@
 //! Encodes blocks and computes their CIDs. Canonical dag-pb puts the links before the data, contrary to the order of
 //! the field numbers. Nodes are therefore encoded by hand.
 
-use crate::ids::{Cid, IDENTITY};
 use bytes::{Bytes, BytesMut};
 use multihash_codetable::MultihashDigest as _;
+use pinfold_base::ids::{Cid, IDENTITY};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use super::Attributes;
-use super::CidFormat;
 use super::codec::{DAG_PB, RAW};
+use super::{Attributes, CidFormat};
 
 /// Whether the CID contains the data of its block.
 pub fn is_identity(cid: &Cid) -> bool {

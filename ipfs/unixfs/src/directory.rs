@@ -3,14 +3,13 @@
 
 use std::ops::Range;
 
-use crate::{Error, Result};
 use bytes::Bytes;
+use pinfold_base::{Error, Result};
 
-use super::Attributes;
-use super::CidFormat;
 use super::dag::{Block, Links, Node, UnixFs, UnixFsKind};
 use super::murmur3::murmur3_x64_64;
 use super::shard::MURMUR3;
+use super::{Attributes, CidFormat};
 
 /// Total size of names and CIDs above which a directory is sharded, the same as in Kubo.
 const SHARDING_THRESHOLD_BYTES: usize = 256 * 1024;

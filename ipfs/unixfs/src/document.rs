@@ -3,10 +3,10 @@
 use std::fmt::{self, Display};
 
 use ipld_core::ipld::Ipld;
+use pinfold_base::ids::shorten;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::codec;
-use crate::ids::shorten;
 
 /// Maximum size of a decoded document, in units of about 128 bytes. A decoded value can need more than a hundred times
 /// as much memory as the encoded one.

@@ -4,9 +4,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use pinfold_base::Cid;
 
 use super::verified::InvalidBlock;
-use crate::Cid;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileNode {

@@ -1,9 +1,10 @@
 //! UnixFS, the format of files and directories on IPFS. Converts files to blocks with the same CIDs as Kubo, decodes
-//! blocks, and reads and writes CAR files. This module does no I/O; [`content`](crate::content) reads whole files.
+//! blocks, and reads and writes CAR files. [`content`] reads whole files from any source of blocks.
 
 pub mod car;
 mod chunker;
 pub mod codec;
+pub mod content;
 mod convert;
 mod dag;
 mod directory;
@@ -32,7 +33,7 @@ pub use node::{Entity, EntityKind, dag_pb_links};
 pub use shard::{Child, Shard};
 pub use verified::{InvalidBlock, Verified, check_bounds, check_hash_known, inline_data};
 
-use crate::{Error, Result};
+use pinfold_base::{Error, Result};
 
 /// How CIDs are computed. Version 0 requires SHA2-256.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

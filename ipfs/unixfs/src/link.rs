@@ -1,8 +1,7 @@
 //! A link between two blocks.
 
 use bytes::Bytes;
-
-use crate::Cid;
+use pinfold_base::Cid;
 
 /// A link of a dag-pb node. In a directory, each link is an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 use ipld_core::codec::Links as _;
+use pinfold_base::Cid;
 use serde_ipld_dagcbor::codec::DagCborCodec;
 
 use super::codec;
 use super::document::parse_json;
 use super::node::dag_pb_links;
 use super::verified::InvalidBlock;
-use crate::Cid;
 
 /// Whether blocks with the codec of this CID never contain links. Such blocks need not be read to follow a DAG.
 pub fn is_leaf(cid: &Cid) -> bool {

@@ -1,6 +1,7 @@
 //! Decodes dag-pb nodes and the UnixFS data in them.
 
 use bytes::Bytes;
+use pinfold_base::Cid;
 use prost::Message as _;
 
 use super::dag::{UnixFs, UnixFsKind};
@@ -9,7 +10,6 @@ use super::link::Link;
 use super::shard::Shard;
 use super::verified::InvalidBlock;
 use super::{Attributes, Mtime, codec};
-use crate::Cid;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct PbNode {

@@ -2,14 +2,13 @@
 //! block up to a link.
 
 use ipld_core::ipld::Ipld;
+use pinfold_base::Cid;
 
-use super::codec;
-use super::document;
 use super::link::Link;
 use super::node::{Entity, EntityKind};
 use super::shard::Child;
 use super::verified::{InvalidBlock, Verified};
-use crate::Cid;
+use super::{codec, document};
 
 /// How a path continues after a block.
 #[derive(Clone, Debug, PartialEq, Eq)]

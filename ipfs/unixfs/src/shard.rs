@@ -2,10 +2,11 @@
 //! in hexadecimal digits. If the name consists only of this index, the link leads to another node. Otherwise, it leads
 //! to an entry of the directory.
 
+use pinfold_base::Cid;
+
 use super::link::Link;
 use super::murmur3::murmur3_x64_64;
 use super::verified::InvalidBlock;
-use crate::Cid;
 
 /// Multihash code of murmur3-x64-64.
 pub const MURMUR3: u64 = 0x22;

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_base::ids::{Cid, IDENTITY, MIN_DIGEST_BYTES};
+use pinfold_base::{Code as ErrorCode, Error};
 
 use super::dag::{Block, MAX_BLOCK_BYTES};
-use crate::ids::{Cid, IDENTITY, MIN_DIGEST_BYTES};
-use crate::{Code as ErrorCode, Error};
 
 /// A block that can never be used: its data does not match its CID, its encoding is invalid, or it exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -118,7 +118,7 @@ mod tests {
     use multihash::Multihash;
 
     use super::*;
-    use crate::unixfs::codec;
+    use crate::codec;
 
     /// Truncated digests are accepted down to the minimum length. Short digests and unknown hash functions are refused.
     // guarantees: K3

@@ -12,9 +12,7 @@ use crate::{Code, Error, Result};
 pub const PRIVATE: u32 = 0o600;
 /// Mode of a peer's folders.
 const PRIVATE_FOLDER: u32 = 0o700;
-/// SQLite VFS with which only one process can open a database. It keeps the WAL index on the heap, because writing to
-/// the usual memory-mapped `-shm` file could raise SIGBUS on a full disk.
-pub const SQLITE_VFS: &str = "unix-excl";
+
 const LOCK_FILE: &str = "lock";
 const OTHERS_READ: u32 = 0o004;
 const OTHERS_ENTER: u32 = 0o001;

@@ -3,7 +3,6 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use pinfold_proto::types;
 
 use crate::{Error, Result};
 
@@ -92,18 +91,6 @@ impl From<SystemTime> for Timestamp {
             Ok(since) => Timestamp { seconds: since.as_secs() as i64, nanos: since.subsec_nanos() },
             Err(_) => Timestamp::from_seconds(0),
         }
-    }
-}
-
-impl From<types::Time> for Timestamp {
-    fn from(time: types::Time) -> Timestamp {
-        Timestamp { seconds: time.seconds, nanos: time.nanos.min(999_999_999) }
-    }
-}
-
-impl From<Timestamp> for types::Time {
-    fn from(time: Timestamp) -> types::Time {
-        types::Time { seconds: time.seconds, nanos: time.nanos }
     }
 }
 

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use pinfold_common::acme::{AcmeFiles, StoredCertificate};
+use pinfold_common::config::File;
+use pinfold_common::config::keys::Key;
+use pinfold_common::time::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use super::finding::{Finding, Severity, in_words};
-use crate::acme::{AcmeFiles, StoredCertificate};
-use crate::config::File;
-use crate::config::keys::Key;
-use crate::time::Timestamp;
 
 /// Certificates that expire within this time are reported. Tools that renew certificates do so earlier.
 const WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
@@ -78,10 +78,10 @@ fn expiry(path: &Path) -> Result<i64, String> {
 
 #[cfg(test)]
 mod tests {
+    use pinfold_common::acme::AcmeProblem;
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::acme::AcmeProblem;
 
     #[test]
     fn a_failed_renewal_is_a_risk_until_the_certificate_expires() {

@@ -1,10 +1,10 @@
 //! Finds pins whose content is not safe.
 
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::phrases::count;
 use pinfold_proto::consensus::ReplicationReply;
 
 use super::finding::{Finding, Severity, list};
-use crate::ids::cid_from_bytes;
-use crate::phrases::count;
 
 /// Maximum number of CIDs that a finding names.
 const MAX_NAMED: usize = 3;
@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(kinds(ReplicationReply { unavailable: 1, ..one.clone() }), ["unavailable"]);
         assert_eq!(kinds(ReplicationReply { damaged: 1, ..one.clone() }), ["damaged"]);
         assert!(kinds(ReplicationReply { copying: 1, ..one }).is_empty());
-        let cid: crate::Cid = "bafkqaaa".parse().unwrap();
+        let cid: pinfold_common::Cid = "bafkqaaa".parse().unwrap();
         assert_eq!(pins(3, &[cid.to_bytes()]), "3 pins (bafkqaaa and 2 more)");
     }
 }

@@ -1,9 +1,9 @@
 //! Finds problems in the settings of the peers' IPFS nodes.
 
+use pinfold_common::size::size_text;
 use pinfold_proto::connector::{GcMode, NodeSettingsReply};
 
 use super::finding::{Finding, Severity};
-use crate::size::size_text;
 
 /// Kubo's storage limit is reported as too low if the free disk space exceeds the space left below the limit by this
 /// factor.

@@ -16,8 +16,14 @@ mod tests;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
+use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::config::File;
+use pinfold_common::member::RemovedMarker;
+use pinfold_common::peerset::{PeerInfo, PeerSet, load_peerset};
+use pinfold_common::time::Timestamp;
+use pinfold_common::tls::ServiceKind;
+use pinfold_common::{Error, PeerId, Result, address, files};
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{NodeSettingsCall, NodeSettingsReply, NodeStatusCall};
@@ -30,14 +36,6 @@ use pinfold_proto::monitor::{AlertsCall, VerdictsCall};
 use pinfold_proto::process::DescribeCall;
 use pinfold_proto::process::process_client::ProcessClient;
 use tokio::net::TcpStream;
-
-use crate::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
-use crate::config::File;
-use crate::member::RemovedMarker;
-use crate::peerset::{PeerInfo, PeerSet, load_peerset};
-use crate::time::Timestamp;
-use crate::tls::ServiceKind;
-use crate::{Error, PeerId, Result, address, files};
 
 pub use finding::{Finding, Severity};
 use own::Own;

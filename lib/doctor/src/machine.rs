@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use pinfold_common::size::size_text;
+use pinfold_common::tls::ServiceKind;
 use pinfold_proto::process::DescribeReply;
 use pinfold_proto::types::Backup;
 
 use super::finding::{Finding, Severity, in_words};
 use super::peers::AskedPeer;
-use crate::size::size_text;
-use crate::tls::ServiceKind;
 
 /// Open files that a busy service needs: up to 1024 connections from other peers, its databases, and requests to its
 /// IPFS node.

@@ -1,18 +1,17 @@
 //! Finds problems of this peer in the answers of its own services.
 
+use pinfold_common::Code;
+use pinfold_common::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
+use pinfold_common::channel::DIFFERENT_SECRET;
+use pinfold_common::config::{Repeated, announce_key};
+use pinfold_common::member::RemovedMarker;
+use pinfold_common::metric::PING;
 use pinfold_proto::connector::NodeStatusReply;
 use pinfold_proto::consensus::StatusReply;
 use pinfold_proto::monitor::{Alert, VerdictsReply};
 
 use super::finding::{Finding, Severity};
 use super::peers::AskedPeer;
-use crate::Code;
-use crate::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
-use crate::channel::DIFFERENT_SECRET;
-use crate::config::Repeated;
-use crate::config::announce_key;
-use crate::member::RemovedMarker;
-use crate::metric::PING;
 
 /// The state of this peer.
 pub struct Own {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pinfold_common::config::{announce_key, listen_key_name};
+use pinfold_common::tls::ServiceKind;
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::process::DescribeReply;
 
 use super::finding::{Finding, Severity, in_words, list};
-use crate::config::{announce_key, listen_key_name};
-use crate::tls::ServiceKind;
-use crate::{Code, Error, Result};
 
 /// Clocks are reported if they differ by more than this.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(10);

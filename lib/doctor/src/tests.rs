@@ -3,18 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::audience::{MemberStatus, Members};
+use pinfold_common::identity::Identity;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::tls::{ClusterSecret, Tls};
+use pinfold_common::{Error, process, server};
 use pinfold_proto::process::DescribeReply;
 use pinfold_proto::types::{Backup, Time};
 use serde_json::json;
 
 use super::peers::{Answer, AskedPeer, AskedService};
 use super::*;
-use crate::Error;
-use crate::audience::{MemberStatus, Members};
-use crate::identity::Identity;
-use crate::shutdown::Shutdown;
-use crate::tls::{ClusterSecret, Tls};
-use crate::{process, server};
 
 /// A list of members in which every peer has the same status.
 struct Everybody(MemberStatus);
@@ -37,7 +36,7 @@ async fn remembered_peer(wire_version: &str, is_same_secret: Same, status: Membe
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let folder = tempfile::tempdir().unwrap();
-    let routes = tonic::service::Routes::new(process::service(folder.path()));
+    let routes = tonic::service::Routes::new(process::service(folder.path(), Vec::new()));
     let shutdown = Shutdown::new();
     let serving = server::serve(listener, tls, Arc::new(Everybody(status)), routes, shutdown.clone());
     let serving = tokio::spawn(serving);

@@ -8,18 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::{Method, StatusCode, Uri, Version};
+use pinfold_common::rotating_file::RotatingFile;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::tasks::finite;
+use pinfold_common::telemetry::output::LogFile;
+use pinfold_common::{Error, Result};
 use time::OffsetDateTime;
 use time::format_description::FormatItem;
 use time::macros::format_description;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-
-use crate::rotating_file::RotatingFile;
-use crate::shutdown::Shutdown;
-use crate::tasks::finite;
-use crate::telemetry::output::LogFile;
-use crate::{Error, Result};
 
 /// Maximum number of lines that wait to be written.
 const MAX_QUEUED_LINES: usize = 4096;

@@ -3,8 +3,7 @@
 
 use http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, Request};
-
-use crate::ids::shorten;
+use pinfold_common::ids::shorten;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 

@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use pinfold_common::acme::{CHALLENGE_PROTOCOL, StoredCertificate};
+use pinfold_common::config::PortCertificate;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::tasks::essential;
+use pinfold_common::{Error, Result};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -13,12 +18,6 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
-
-use crate::acme::{CHALLENGE_PROTOCOL, StoredCertificate};
-use crate::config::PortCertificate;
-use crate::shutdown::Shutdown;
-use crate::tasks::essential;
-use crate::{Error, Result};
 
 /// Interval at which the certificate files are read. Comparing modification times would not be reliable, because some
 /// tools preserve them when they replace a file.
@@ -178,9 +177,10 @@ async fn reload(port: Arc<Port>, shutdown: Shutdown) {
 
 #[cfg(test)]
 mod tests {
+    use pinfold_common::telemetry;
+    use pinfold_common::time::Timestamp;
+
     use super::*;
-    use crate::telemetry;
-    use crate::time::Timestamp;
 
     #[test]
     fn each_port_reports_when_its_own_certificate_expires() {

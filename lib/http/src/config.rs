@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use http::{HeaderName, HeaderValue};
 use multiaddr::Multiaddr;
+use pinfold_common::address::is_local;
+use pinfold_common::config::{File, PortCertificate};
+use pinfold_common::telemetry::output::LogFile;
+use pinfold_common::{Error, Result};
 
 use super::connections::ConnectionLimits;
 use super::cors::Cors;
-use crate::address::is_local;
-use crate::config::{File, PortCertificate};
-use crate::telemetry::output::LogFile;
-use crate::{Error, Result};
 
 /// Smallest and largest value of the setting `max_header_bytes`. The smallest one is the same as in IPFS Cluster.
 const MIN_HEADER_BYTES: u64 = 4096;

@@ -12,9 +12,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-
-use crate::address::client_network;
-use crate::shutdown::Shutdown;
+use pinfold_common::address::client_network;
+use pinfold_common::shutdown::Shutdown;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {

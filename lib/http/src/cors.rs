@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Request};
+use pinfold_common::config::File;
+use pinfold_common::{Error, Result};
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer, ExposeHeaders};
 
 use super::browser::{matches_origin, names_a_host};
-use crate::config::File;
-use crate::{Error, Result};
 
 /// A value of `cors_allowed_origins` that has no effect.
 const ANY_ORIGIN: &str = "*";

@@ -11,10 +11,8 @@ mod connections;
 mod cors;
 pub mod framing;
 mod metrics;
-pub mod query;
 mod request_body;
 mod server;
-mod streamed;
 
 pub use axum::body::Body;
 pub use browser::{BrowserPolicy, Credential, Refusal};
@@ -23,4 +21,3 @@ pub use connections::ConnectionLimits;
 pub use cors::Cors;
 pub use metrics::serve_metrics;
 pub use server::{ClientAddress, CloseConnection, Handler, bind, is_grpc, is_grpc_web, serve};
-pub use streamed::streamed;

@@ -8,12 +8,12 @@ use axum::response::IntoResponse as _;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
 use metrics_exporter_prometheus::PrometheusHandle;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::{Result, VERSION, telemetry};
 use tokio::net::TcpListener;
 
 use super::browser::may_be_rebound;
 use super::{ConnectionLimits, Cors, Handler, HttpConfig, serve};
-use crate::shutdown::Shutdown;
-use crate::{Result, VERSION, telemetry};
 
 /// Few programs read metrics, and each of them needs one connection.
 const CONNECTIONS: ConnectionLimits = ConnectionLimits { total: 64, per_client: 16, health_checks: 0 };

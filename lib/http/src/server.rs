@@ -20,6 +20,10 @@ use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use pinfold_common::acme::CHALLENGE_PROTOCOL;
+use pinfold_common::json::{ErrorJson, to_go_json};
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::{Result, server};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
@@ -27,6 +31,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::task::TaskTracker;
 
+use self::plain_http::RedirectToHttps;
 use super::HttpConfig;
 use super::access_log::{Access, AccessLog};
 use super::activity::{Activity, ResponseBody, Unused};
@@ -34,11 +39,6 @@ use super::certificate::acceptor;
 use super::client_stream::{ClientStream, TE_TRAILERS};
 use super::connections::{Connection, Connections, Purpose, Refused};
 use super::request_body::RequestBody;
-use crate::acme::CHALLENGE_PROTOCOL;
-use crate::json::{ErrorJson, to_go_json};
-use crate::shutdown::Shutdown;
-use crate::{Result, server};
-use plain_http::RedirectToHttps;
 
 /// Pause after a failed `accept`, which usually means that no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

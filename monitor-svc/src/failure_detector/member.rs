@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use pinfold_common::backoff::Backoff;
+
 /// A member may return once without counting as flapping, because it may just have been restarted.
 const TOLERATED_RETURNS: u32 = 1;
 /// Time for which a member counts as flapping when it returns for the second time. This time doubles whenever the
@@ -113,7 +115,7 @@ impl Member {
 
     pub fn flapping(&self, now: Instant) -> Option<Flapping> {
         let doublings = self.returns.checked_sub(TOLERATED_RETURNS + 1)?;
-        let duration = MIN_FLAPPING.saturating_mul(1_u32.checked_shl(doublings).unwrap_or(u32::MAX)).min(MAX_FLAPPING);
+        let duration = Backoff::new(MIN_FLAPPING, MAX_FLAPPING).after(doublings + 1);
         let remaining = (self.returned + duration).saturating_duration_since(now);
         (remaining > Duration::ZERO).then_some(Flapping { returns: self.returns, remaining })
     }

@@ -30,7 +30,7 @@ pub fn routes(state: &StateHandle, folder: &Path, shutdown: &Shutdown) -> Routes
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES),
     )
-    .add_service(process::service(folder))
+    .add_service(process::service(folder, Vec::new()))
     .add_service(
         GossipServer::new(gossip)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)

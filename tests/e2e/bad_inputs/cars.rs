@@ -1,10 +1,10 @@
 //! Tests invalid CAR files.
 
 use cid::Cid;
+use ipfs_unixfs::MAX_BLOCK_BYTES;
+use ipfs_unixfs::codec::{DAG_CBOR, DAG_PB, RAW};
 use ipld_dagpb::{PbLink, PbNode};
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::unixfs::MAX_BLOCK_BYTES;
-use pinfold_common::unixfs::codec::{DAG_CBOR, DAG_PB, RAW};
 
 /// The CID `bafkqaaa`, encoded as a DAG-CBOR link.
 const LINK: &[u8] = b"\xd8\x2a\x45\x00\x01\x55\x00\x00";

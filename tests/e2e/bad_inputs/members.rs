@@ -1,11 +1,11 @@
 //! Tests invalid requests that a faulty or hijacked member sends to other peers. They must be refused or have no
 //! effect.
 
+use ipfs_unixfs::MAX_BLOCK_BYTES;
 use pinfold_common::channel::Channels;
 use pinfold_common::identity::Identity;
 use pinfold_common::pin::MAX_REQUEST_KEY_BYTES;
 use pinfold_common::tls::{ServiceKind, Tls};
-use pinfold_common::unixfs::MAX_BLOCK_BYTES;
 use pinfold_proto::{connector, consensus, monitor, types};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;

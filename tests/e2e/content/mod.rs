@@ -4,6 +4,7 @@ mod damage;
 mod moves;
 mod uploads;
 mod users;
+mod workers;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::config::Overrides;

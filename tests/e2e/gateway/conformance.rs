@@ -7,8 +7,8 @@ use std::path::Path;
 
 use ctl::local::cluster::Ipfs;
 use futures::stream;
+use ipfs_unixfs::car::CarReader;
 use pinfold_common::ids::{parse_peer_id, peer_id_base36};
-use pinfold_common::unixfs::car::CarReader;
 use pinfold_proto::connector::{Block, PutBlocks};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::needs::{Need, are_met};

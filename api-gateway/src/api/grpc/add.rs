@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use ipfs_unixfs::{Attributes, Chunker, Layout, MAX_MODE, MAX_NANOSECONDS, Mtime};
 use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
 use pinfold_common::pin::{MAX_USER_ALLOCATIONS, PinOptions};
-use pinfold_common::unixfs::{Attributes, Chunker, Layout, MAX_MODE, MAX_NANOSECONDS, Mtime};
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::add_reply::Reply;
 use pinfold_proto::api::add_request::Part;

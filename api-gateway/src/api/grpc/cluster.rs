@@ -3,11 +3,11 @@
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use pinfold_common::VERSION;
-use pinfold_common::doctor::Report;
 use pinfold_common::time::Timestamp;
-use pinfold_proto::api::cluster_server;
+use pinfold_doctor::Report;
+use pinfold_proto::api::{self, cluster_server};
 use pinfold_proto::types::{RotateSecretCall, RotateSecretReply};
-use pinfold_proto::{WIRE_VERSION, api, consensus};
+use pinfold_proto::{WIRE_VERSION, consensus};
 use tonic::{Request, Response, Status};
 
 use super::user_of;
@@ -123,6 +123,21 @@ impl cluster_server::Cluster for ClusterApi {
         let call = consensus::LogLevelsCall { change, seconds };
         let peers = self.0.log_levels(&user, Scope::of(local), call).await?;
         Ok(Response::new(api::LogLevelsReply { peers }))
+    }
+
+    async fn workers(&self, request: Request<api::WorkersRequest>) -> Result<Response<api::WorkersReply>, Status> {
+        let peers = self.0.workers(&user_of(&request)?, Scope::of(request.get_ref().local)).await?;
+        Ok(Response::new(api::WorkersReply { peers }))
+    }
+
+    async fn change_worker(
+        &self,
+        request: Request<api::ChangeWorkerRequest>,
+    ) -> Result<Response<api::WorkersReply>, Status> {
+        let user = user_of(&request)?;
+        let api::ChangeWorkerRequest { local, change } = request.into_inner();
+        let peers = self.0.change_worker(&user, Scope::of(local), change.unwrap_or_default()).await?;
+        Ok(Response::new(api::WorkersReply { peers }))
     }
 
     async fn collect_garbage(

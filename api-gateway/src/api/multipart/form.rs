@@ -1,9 +1,9 @@
 //! Reads the upload of a web form, in which the fields come before the files.
 
 use axum::body::Body;
+use ipfs_unixfs::Attributes;
 use multer::Field;
-use pinfold_common::http::query::Plus;
-use pinfold_common::unixfs::Attributes;
+use pinfold_common::query::Plus;
 use pinfold_common::{Error, Result};
 use tokio::sync::{mpsc, oneshot};
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Body;
 use http_body_util::{BodyExt as _, Limited};
-use pinfold_common::http::query::Query;
 use pinfold_common::ids::{parse_cid, shorten};
 use pinfold_common::pin::{PinOptions, PinRequest, check_metadata};
+use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result, address, pin_object};
 use pinfold_proto::consensus::{CidFilter, FindObjectsCall, NameMatch};

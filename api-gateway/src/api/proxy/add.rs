@@ -4,12 +4,11 @@ use std::future::ready;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
+use ipfs_unixfs::{Chunker, Layout};
 use pinfold_common::json::append_go_json;
 use pinfold_common::pin::{MAX_NAME_BYTES, PinOptions};
 use pinfold_common::time::Timestamp;
-use pinfold_common::unixfs::{Chunker, Layout};
 use pinfold_common::{Error, Result};
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -17,8 +16,7 @@ use tokio::sync::oneshot;
 use super::Call;
 use super::pins::kept;
 use super::respond::{self, Answer};
-use crate::api::multipart;
-use crate::api::pin_options;
+use crate::api::{multipart, pin_options};
 use crate::operations::add::{AddParams, Event, Format, RunningUpload};
 
 /// Parameters of Kubo that the proxy rejects. It cannot ignore them, because they change the CIDs or where the content

@@ -2,13 +2,12 @@
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
+use ipfs_unixfs::content::read_block;
+use ipfs_unixfs::{Block, check_bounds, codec, links};
 use multihash_codetable::{Code as Hash, MultihashDigest as _};
-use pinfold_common::content::read_block;
 use pinfold_common::ids::shorten;
 use pinfold_common::json::to_go_json;
-use pinfold_common::unixfs::{Block, check_bounds, codec, links};
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 

@@ -4,12 +4,11 @@ use std::future::ready;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
+use ipfs_unixfs::content::{Duplicates, Resolved, Scope, read_block, write_car};
+use ipfs_unixfs::{codec, convert};
 use multihash_codetable::{Code as Hash, MultihashDigest as _};
-use pinfold_common::content::{Duplicates, Resolved, Scope, read_block, write_car};
 use pinfold_common::json::to_go_json;
-use pinfold_common::unixfs::{codec, convert};
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 

@@ -2,8 +2,8 @@
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use pinfold_common::content::{ReadError, load, read_file, write_tar};
-use pinfold_common::unixfs::{EntityKind, FileNode};
+use ipfs_unixfs::content::{ReadError, load, read_file, write_tar};
+use ipfs_unixfs::{EntityKind, FileNode};
 use pinfold_common::{Cid, Error, Result};
 
 use super::Call;

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use pinfold_common::content::{list, load};
+use ipfs_unixfs::content::{list, load};
+use ipfs_unixfs::{EntityKind, Link, codec};
 use pinfold_common::json::to_go_json;
-use pinfold_common::unixfs::{EntityKind, Link, codec};
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 

@@ -25,10 +25,10 @@ use http::header::ALLOW;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use metrics::Histogram;
-use pinfold_common::http::query::{Plus, Query, unescape};
-use pinfold_common::http::{CloseConnection, Handler};
 use pinfold_common::memory::ReaderMemory;
+use pinfold_common::query::{Plus, Query, unescape};
 use pinfold_common::{Code, Error, Result};
+use pinfold_http::{CloseConnection, Handler};
 use tracing::Instrument as _;
 
 use self::calls::{Command, Refused, Route};

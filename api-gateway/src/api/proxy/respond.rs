@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream, Stream};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Response, StatusCode};
-use pinfold_common::http::streamed;
+use pinfold_base::streamed::streamed;
 use pinfold_common::json::to_go_json;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::connector::ForwardReplyHead;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use http::HeaderMap;
-use pinfold_common::unixfs::MAX_BLOCK_BYTES;
+use ipfs_unixfs::MAX_BLOCK_BYTES;
 use pinfold_common::{Error, Result};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinHandle;

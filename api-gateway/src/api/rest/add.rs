@@ -8,18 +8,17 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use http::header::{CACHE_CONTROL, CONNECTION, HeaderName, HeaderValue, TRAILER};
 use http::{StatusCode, Version};
+use ipfs_unixfs::{Chunker, Layout};
 use pinfold_common::json::{AddedJson, append_go_json};
 use pinfold_common::time::Timestamp;
-use pinfold_common::unixfs::{Chunker, Layout};
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::Kept;
 use tokio::sync::oneshot;
 
 use super::Call;
 use super::respond::{self, Answer, SuccessTrailer};
-use crate::api::multipart;
-use crate::api::pin_options;
 use crate::api::pipeline::request_key;
+use crate::api::{multipart, pin_options};
 use crate::operations::add::{AddParams, Event, Format, RunningUpload};
 
 const CHUNKED_OUTPUT: HeaderName = HeaderName::from_static("x-chunked-output");

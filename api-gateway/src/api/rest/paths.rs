@@ -61,7 +61,7 @@ pub fn escape_path(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::http::query::{Plus, unescape};
+    use pinfold_common::query::{Plus, unescape};
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use http::Request;
 use maud::{Markup, html};
-use pinfold_common::http::query::Query;
+use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;

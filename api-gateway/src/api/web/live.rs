@@ -8,22 +8,20 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use pinfold_common::http::query::{Plus, Query, unescape};
+use pinfold_common::query::{Plus, Query, unescape};
 use pinfold_common::{Error, Result};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Web;
 use super::layout::Pace;
 use super::respond::Answer;
-use super::routes;
 use super::text::sentence;
 use super::visitor::Visitor;
+use super::{Web, routes};
 
 /// Minimum interval between two updates.
 const INTERVAL: Duration = Duration::from_millis(500);

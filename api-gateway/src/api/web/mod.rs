@@ -30,7 +30,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::header::{ACCEPT, ALLOW, REFRESH, SET_COOKIE};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
-use pinfold_common::http::query::{Plus, Query, unescape};
+use pinfold_common::query::{Plus, Query, unescape};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::Permission;

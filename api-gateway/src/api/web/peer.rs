@@ -1,16 +1,19 @@
 //! The page of one peer: its state, and the forms that drain or remove it.
 
 use maud::{Markup, html};
-use pinfold_common::http::query::Query;
 use pinfold_common::ids::parse_peer_id;
 use pinfold_common::peerset::PeerState;
+use pinfold_common::query::Query;
+use pinfold_common::workers::{self, State};
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
+use pinfold_proto::api::PeerWorkers;
 use pinfold_proto::consensus::{DrainPeerCall, RemovePeerCall};
 use pinfold_proto::types::Departure;
 use pinfold_proto::types::departure::Phase;
 
 use super::Web;
+use super::controls::Tone;
 use super::controls::{button, tag, token};
 use super::layout::{Content, Pace, Section};
 use super::overview::disk_of;
@@ -28,6 +31,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let id = parse_peer_id(text)?;
     let picture = web.observed.picture(&web.operations, &visitor.user).await?;
     let peer = picture.peer(&id).ok_or_else(|| Error::not_found(format!("{id} is not a member of the cluster")))?;
+    let workers = web.operations.workers_of(&visitor.user, peer.info).await?;
     let markup = html! {
         h1 { (peer.name) }
         p.lead { (tag(peer.tone, &peer.state)) " " code { (id.to_string()) } }
@@ -51,8 +55,35 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
             }
             @if visitor.may(Permission::Admin) { (service(visitor, &peer)) }
         }
+        (maintenance(&workers))
     };
     Ok(Content { title: peer.name.clone(), section: Section::Peers, pace: Pace::Always, markup })
+}
+
+/// The workers of the peer.
+fn maintenance(peer: &PeerWorkers) -> Markup {
+    let tone = |state| match state {
+        State::Idle => Tone::Plain,
+        State::Running => Tone::Good,
+        State::Paused => Tone::Warning,
+        State::Failed => Tone::Bad,
+    };
+    html! {
+        section.card aria-labelledby="workers" {
+            h2 id="workers" { "Maintenance" }
+            @if !peer.error.is_empty() { p.notice { "Some workers are not listed. " (sentence(&peer.error)) } }
+            @if !peer.workers.is_empty() {
+                dl {
+                    @for worker in &peer.workers {
+                        @let state = State::of(worker);
+                        dt { (worker.name) }
+                        dd { (tag(tone(state), state.name())) " " (workers::details(worker)) }
+                    }
+                }
+                p { "To pause a worker or to slow it down, use " code { "ctl workers" } "." }
+            }
+        }
+    }
 }
 
 /// Describes the role of the peer in the consensus.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use ipfs_unixfs::Verified;
 use pinfold_common::channel::{call, explain_call};
 use pinfold_common::peerset::{PeerInfo, PeerState};
-use pinfold_common::unixfs::Verified;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::{BlockReply, GetBlocks};

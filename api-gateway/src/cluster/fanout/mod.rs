@@ -53,7 +53,7 @@ impl Scope {
 }
 
 /// The members in scope, sorted by peer ID.
-fn members(view: &View, own: PeerId, scope: Scope) -> Vec<PeerInfo> {
+pub fn members(view: &View, own: PeerId, scope: Scope) -> Vec<PeerInfo> {
     let mut members: Vec<PeerInfo> = match scope {
         Scope::AllPeers => view.peerset.peers.clone(),
         Scope::Local => view.peerset.get(&own).into_iter().cloned().collect(),

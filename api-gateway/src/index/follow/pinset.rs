@@ -1,6 +1,7 @@
 //! Follows the pinset through this peer's consensus-svc.
 
 use futures::{FutureExt as _, StreamExt as _};
+use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{MAX_MESSAGE_BYTES, call, explain};
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, Result};
@@ -9,7 +10,8 @@ use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Changes, Cursor, FollowCall, Page, change};
 use pinfold_proto::types::Pin;
 
-use super::{Backoff, OPEN_DEADLINE, PAUSE};
+use super::BACKOFF;
+use super::{OPEN_DEADLINE, PAUSE};
 use crate::index::Sources;
 use crate::index::store::{PinsetChange, Range, Store, Update};
 
@@ -18,13 +20,13 @@ const PINS_AT_ONCE: usize = 2_000;
 
 /// Follows the pinset until the caller drops this future.
 pub async fn follow(store: &Store, sources: &Sources) {
-    let mut backoff = Backoff::new();
+    let mut backoff = BACKOFF;
     loop {
         if let Err(error) = session(store, sources, &mut backoff).await {
             tracing::debug!(%error, "the search index lost the connection to consensus-svc; reconnecting");
         }
         store.set_caught_up(false);
-        backoff.wait().await;
+        tokio::time::sleep(backoff.random_pause()).await;
     }
 }
 

@@ -16,7 +16,8 @@ use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{FollowStatusCall, FollowStatusReply, StatusCursor};
 use tokio::time::timeout;
 
-use super::{Backoff, OPEN_DEADLINE};
+use super::BACKOFF;
+use super::OPEN_DEADLINE;
 use crate::index::Sources;
 use crate::index::store::{Contact, Range, Store, Update};
 
@@ -56,7 +57,7 @@ pub async fn follow(store: &Store, sources: &Sources) {
 /// Follows a peer until it leaves the cluster, and then removes its statuses.
 async fn follow_peer(store: &Store, sources: &Sources, peer: PeerId) -> PeerId {
     let bytes = peer.to_bytes();
-    let mut backoff = Backoff::new();
+    let mut backoff = BACKOFF;
     loop {
         let Some(address) = connector_address(sources, &sources.peers.current(), &peer) else {
             if store.update(Update::PeerLeft { peer: bytes }).await.is_err() {
@@ -90,7 +91,7 @@ async fn follow_peer(store: &Store, sources: &Sources, peer: PeerId) -> PeerId {
             true => backoff.reset(),
             false => store.set_contact(&bytes, Contact::Unreachable),
         }
-        backoff.wait().await;
+        tokio::time::sleep(backoff.random_pause()).await;
     }
 }
 

@@ -3,17 +3,17 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pinfold_common::files::SQLITE_VFS;
-use sqlx::sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
-use sqlx::{ConnectOptions as _, Connection as _, Row as _, SqliteConnection, SqlitePool};
+use pinfold_sqlite::{Durability, IN_HEADER, Schema, SchemaError};
+use sqlx::sqlite::SqliteAutoVacuum;
+use sqlx::{Connection as _, SqliteConnection, SqlitePool};
 
 use super::Failure;
 
 /// Version of the tables and of `IndexedPin`. An index with another version is rebuilt.
-const VERSION: i64 = 3;
+const SCHEMA: Schema = Schema { version: 3, version_query: IN_HEADER, tables: TABLES, steps: &[] };
 /// Replaces the version while an index is being built.
 const UNFINISHED: i64 = -1;
-const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Maximum time that a search waits for a free database connection.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of database connections for searches.
@@ -22,10 +22,8 @@ const READERS: u32 = 4;
 const CHECKPOINT_PAGES: &str = "8000";
 /// Size to which the WAL is truncated after a checkpoint.
 const MAX_IDLE_WAL_BYTES: &str = "67108864";
-/// Sizes of the page caches. SQLite interprets negative numbers as KiB. The caches are small, because the kernel also
-/// caches the file.
-const WRITER_CACHE: &str = "-4096";
-const READER_CACHE: &str = "-512";
+/// Size of the writer's page cache. It is small, because the kernel also caches the file.
+const WRITER_CACHE_KIB: u32 = 4096;
 /// Number of collected rows that are read ahead while the index is written.
 const ROWS_AHEAD: usize = 1_000;
 
@@ -36,7 +34,6 @@ const ROWS_AHEAD: usize = 1_000;
 /// - `removed` contains the most recently deleted pins.
 /// - `runs` contains, for each earlier run of the writer, the number of the last change that reached the disk.
 const TABLES: &str = "
-BEGIN;
 CREATE TABLE pins (id INTEGER PRIMARY KEY, cid BLOB NOT NULL, change INTEGER NOT NULL, v BLOB NOT NULL) STRICT;
 CREATE UNIQUE INDEX pins_by_cid ON pins (cid);
 CREATE INDEX pins_by_change ON pins (change);
@@ -54,7 +51,6 @@ CREATE TABLE status (
 ) STRICT;
 INSERT INTO status VALUES (1, abs(random() % 4294967296), 0, 0, NULL);
 PRAGMA user_version = 3;
-COMMIT;
 ";
 
 /// Prepares an empty index for many pins, which are then inserted in the order of their IDs. Their terms and CIDs have
@@ -90,27 +86,15 @@ CREATE TABLE lists (
 ) STRICT, WITHOUT ROWID;
 ";
 
-fn options(path: &Path) -> SqliteConnectOptions {
-    SqliteConnectOptions::new()
-        .filename(path)
-        .vfs(SQLITE_VFS)
-        .busy_timeout(BUSY_TIMEOUT)
-        .journal_mode(SqliteJournalMode::Wal)
-        .synchronous(SqliteSynchronous::Normal)
-        .disable_statement_logging()
-}
-
 /// Opens the connection for writing, and creates the tables if the file is new.
 pub async fn open(path: &Path) -> Result<SqliteConnection, Failure> {
     const OPENING: &str = "open the index";
     // SQLite sorts many rows in temporary files. Put these files beside the index, because by default, they could be on
     // a small disk or in memory. This setting applies to the whole process.
     let folder = path.parent().unwrap_or(path).display().to_string().replace('\'', "''");
-    let options = options(path)
-        .create_if_missing(true)
+    let options = pinfold_sqlite::writer(path, WRITER_CACHE_KIB, Durability::AtCheckpoint)
         .auto_vacuum(SqliteAutoVacuum::Incremental)
         .pragma("temp_store_directory", format!("'{folder}'"))
-        .pragma("cache_size", WRITER_CACHE)
         .pragma("wal_autocheckpoint", CHECKPOINT_PAGES)
         .pragma("journal_size_limit", MAX_IDLE_WAL_BYTES);
     let mut connection = SqliteConnection::connect_with(&options).await.map_err(Failure::of(OPENING))?;
@@ -125,13 +109,13 @@ pub async fn open(path: &Path) -> Result<SqliteConnection, Failure> {
 }
 
 async fn prepare(connection: &mut SqliteConnection) -> Result<(), Failure> {
-    let failed = Failure::of("create the index");
-    let version = sqlx::query("PRAGMA user_version").fetch_one(&mut *connection).await.map_err(&failed)?;
-    match i64::from(version.get::<i32, _>(0)) {
-        VERSION => Ok(()),
-        0 => sqlx::raw_sql(TABLES).execute(connection).await.map(drop).map_err(failed),
-        UNFINISHED => Err(Failure::Damaged("the index was not built completely".to_owned())),
-        other => Err(Failure::Damaged(format!("the index has format {other}"))),
+    match SCHEMA.prepare(connection).await {
+        Ok(_) => Ok(()),
+        Err(SchemaError::Sqlite(error)) => Err(Failure::of("create the index")(error)),
+        Err(SchemaError::Unknown(UNFINISHED)) => Err(Failure::Damaged("the index was not built completely".to_owned())),
+        Err(SchemaError::Unknown(found) | SchemaError::Newer { found, .. }) => {
+            Err(Failure::Damaged(format!("the index has format {found}")))
+        }
     }
 }
 
@@ -139,13 +123,7 @@ async fn prepare(connection: &mut SqliteConnection) -> Result<(), Failure> {
 /// connection is closed, even after a crash.
 pub async fn create_lists() -> Result<SqliteConnection, Failure> {
     let failed = Failure::of("create a temporary file for the index");
-    let options = SqliteConnectOptions::new()
-        .filename("")
-        .create_if_missing(true)
-        .journal_mode(SqliteJournalMode::Off)
-        .pragma("cache_size", WRITER_CACHE)
-        .row_buffer_size(ROWS_AHEAD)
-        .disable_statement_logging();
+    let options = pinfold_sqlite::scratch(Path::new(""), WRITER_CACHE_KIB).row_buffer_size(ROWS_AHEAD);
     let mut connection = SqliteConnection::connect_with(&options).await.map_err(&failed)?;
     sqlx::raw_sql(LISTS).execute(&mut connection).await.map_err(failed)?;
     Ok(connection)
@@ -153,12 +131,5 @@ pub async fn create_lists() -> Result<SqliteConnection, Failure> {
 
 /// Returns the connection pool for searches, which opens connections on demand.
 pub fn readers(path: &Path) -> SqlitePool {
-    SqlitePoolOptions::new()
-        .max_connections(READERS)
-        .acquire_timeout(ACQUIRE_TIMEOUT)
-        .idle_timeout(None::<Duration>)
-        .max_lifetime(None::<Duration>)
-        // Connections to a local file do not break, so they need no test.
-        .test_before_acquire(false)
-        .connect_lazy_with(options(path).read_only(true).pragma("cache_size", READER_CACHE))
+    pinfold_sqlite::pool(pinfold_sqlite::reader(path), READERS, ACQUIRE_TIMEOUT)
 }

@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write as _;
 
-use pinfold_common::lists::pieces;
 use pinfold_proto::storage::IndexedPin;
+use pinfold_sqlite::lists::pieces;
 use sqlx::{AssertSqlSafe, Row as _, SqliteConnection};
 
 use super::writer::{id_range, statement};

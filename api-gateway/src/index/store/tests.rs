@@ -43,8 +43,8 @@ impl Open {
         let closing = store.closing().clone();
         let writing = tokio::spawn(async move {
             let ended = match start {
-                Start::Build => closing.race(writer.run()).await,
-                Start::Write => closing.race(writer.write_updates()).await,
+                Start::Build => closing.race(writer.run(&crate::index::Index::default().worker)).await,
+                Start::Write => closing.race(writer.write_updates(&crate::index::Index::default().worker)).await,
             };
             if let Some(failure) = ended {
                 panic!("{failure}");
@@ -500,7 +500,9 @@ async fn damage_that_a_search_finds_ends_the_writer() {
     sqlx::query("INSERT INTO pins VALUES (1, x'01', 1, x'ff')").execute(&mut other).await.unwrap();
     let found = store.search(&Query::default(), &Peers::new(), None, 10).await;
     assert!(matches!(found, Err(Failure::Damaged(_))), "{found:?}");
-    let ended = tokio::time::timeout(Duration::from_secs(60), writer.run()).await.unwrap();
+    let ended = tokio::time::timeout(Duration::from_secs(60), writer.run(&crate::index::Index::default().worker))
+        .await
+        .unwrap();
     assert!(matches!(ended, Failure::Damaged(_)), "{ended:?}");
     store.close().await;
     writer.close().await;

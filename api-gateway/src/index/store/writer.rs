@@ -11,15 +11,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::lists::pieces;
 use pinfold_common::pace::Pace;
 use pinfold_common::peerset::PeersHandle;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::workers::Worker;
 use pinfold_proto::connector::StatusCursor;
 use pinfold_proto::consensus::Cursor;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::PinInfo;
+use pinfold_sqlite::lists::pieces;
 use prost::Message as _;
 use sqlx::query::Query;
 use sqlx::sqlite::{Sqlite, SqliteArguments};
@@ -165,15 +166,15 @@ impl Writer {
 
     /// Builds the index if it has no pins yet, and then writes updates until a write fails. Dropping this future is
     /// safe: the database keeps only whole transactions, and an unfinished index is built again.
-    pub async fn run(&mut self) -> Failure {
-        match self.build().await {
-            Ok(()) => self.write_updates().await,
+    pub async fn run(&mut self, worker: &Worker) -> Failure {
+        match self.build(worker).await {
+            Ok(()) => self.write_updates(worker).await,
             Err(failure) => failure,
         }
     }
 
     /// Writes updates until a write fails.
-    pub(super) async fn write_updates(&mut self) -> Failure {
+    pub(super) async fn write_updates(&mut self, worker: &Worker) -> Failure {
         let mut pace = Pace::default();
         let mut group = Vec::with_capacity(MAX_UPDATES);
         loop {
@@ -187,6 +188,7 @@ impl Writer {
             {
                 group.push(request);
             }
+            let mut run = worker.begin().await;
             self.rows_read = 0;
             let last_change = self.change;
             let mut callers = Vec::with_capacity(group.len());
@@ -207,6 +209,8 @@ impl Writer {
             for done in callers {
                 let _ = done.send(());
             }
+            run.step((self.change - last_change).unsigned_abs()).await;
+            run.finish(&Ok::<_, Failure>(()));
         }
     }
 

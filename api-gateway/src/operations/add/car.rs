@@ -6,9 +6,9 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use bytes::Bytes;
 use futures::Stream;
+use ipfs_unixfs::car::{CarReader, links, unixfs_size};
+use ipfs_unixfs::{Block, is_identity};
 use pinfold_common::ids::{Cid, cid_from_bytes};
-use pinfold_common::unixfs::car::{CarReader, links, unixfs_size};
-use pinfold_common::unixfs::{Block, is_identity};
 use pinfold_common::{Error, Result};
 
 use super::importer::{QUEUE_BYTES, next_input};

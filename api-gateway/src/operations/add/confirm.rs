@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::types::PinInfo;
@@ -53,7 +54,7 @@ pub(super) async fn wait_until_pinned(target: &dyn Target, peer: PeerId, cid: &C
     const WHAT: &str = "garbage collection may remove the blocks, because they are not pinned";
     let mut progress = PinProgress::InProgress { blocks: 0, bytes: 0 };
     let mut last_progress = Instant::now();
-    let mut poll_interval = MIN_POLL_INTERVAL;
+    let mut backoff = Backoff::new(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
     loop {
         let answer = target.status(peer, cid, index).await;
         match answer.as_ref().map(progress_of) {
@@ -69,7 +70,6 @@ pub(super) async fn wait_until_pinned(target: &dyn Target, peer: PeerId, cid: &C
             let why = answer.err().map_or_else(|| "the pin is not complete".to_owned(), |error| error.message);
             return Err(Error::outcome_unknown(format!("{WHAT}: no progress for {seconds}s: {why}")));
         }
-        tokio::time::sleep(poll_interval).await;
-        poll_interval = (2 * poll_interval).min(MAX_POLL_INTERVAL);
+        tokio::time::sleep(backoff.pause()).await;
     }
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use ipfs_unixfs::{
+    Attributes, Block, CidFormat, DirectoryEntries, FileBuilder, MAX_UPLOAD_ROOTS, Node, Splitter, symlink,
+};
 use pinfold_common::ids::shorten;
-use pinfold_common::unixfs::MAX_UPLOAD_ROOTS;
-use pinfold_common::unixfs::{Attributes, Block, CidFormat, DirectoryEntries, FileBuilder, Node, Splitter, symlink};
 use pinfold_common::{Cid, Error, Result};
 
 use super::memory::Reservation;

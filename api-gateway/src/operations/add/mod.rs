@@ -18,9 +18,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
+use ipfs_unixfs::{Attributes, Block, is_leaf};
 use pinfold_common::pin::Pin;
-use pinfold_common::unixfs::is_leaf;
-use pinfold_common::unixfs::{Attributes, Block};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::{Permission, types};
 use tokio::sync::mpsc;

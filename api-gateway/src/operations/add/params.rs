@@ -1,8 +1,8 @@
 //! The options of an upload and their defaults. Error messages are those of IPFS Cluster, because clients compare them.
 
+use ipfs_unixfs::{Attributes, Chunker, CidFormat, Layout};
 use multihash_codetable::Code;
 use pinfold_common::pin::PinOptions;
-use pinfold_common::unixfs::{Attributes, Chunker, CidFormat, Layout};
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::types::Kept;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use pinfold_common::unixfs::Block;
+use ipfs_unixfs::Block;
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector;
 use tokio::sync::mpsc;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use ipfs_unixfs::{Attributes, Node};
 use pinfold_common::ids::{MAX_PATH_BYTES, shorten};
-use pinfold_common::unixfs::{Attributes, Node};
 use pinfold_common::{Error, Result};
 
 /// Maximum length of a file name sent by a client.

@@ -4,8 +4,8 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use ipfs_unixfs::{Block, Node, is_identity};
 use pinfold_common::pin::{PinOptions, PinRequest};
-use pinfold_common::unixfs::{Block, Node, is_identity};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::types;
 use tokio::sync::mpsc;

@@ -74,9 +74,6 @@ pub const IGNORED_SECTIONS: &[(&str, &str)] = &[
 pub const SECTION_ALIASES: &[(&str, &str)] =
     &[("monitor.monbasic", "monitor.pubsubmon"), ("pin_tracker.maptracker", "pin_tracker.stateless")];
 
-/// Default of `ipfs.embedded.fetch_parallel`.
-pub const DEFAULT_FETCH_PARALLEL: &str = "24";
-
 /// The comment above a key is its description in the documentation. Below the comment are the path of the key, its
 /// type, its default as JSON, and its use.
 macro_rules! keys {
@@ -396,7 +393,7 @@ pub const KEYS: &[Key] = keys! {
     /// Trustless gateways from which the node fetches content that no peer and no provider has.
     "ipfs.embedded.gateways", Texts, "[]", Shown;
     /// Number of blocks of a pin that are fetched at the same time.
-    "ipfs.embedded.fetch_parallel", Uint, DEFAULT_FETCH_PARALLEL, Hidden;
+    "ipfs.embedded.fetch_parallel", Uint, "24", Hidden;
 
     /// Listen addresses. An empty list turns the gateway off.
     "ipfs.gateway.http_listen_multiaddress", Multiaddrs, "\"/ip4/127.0.0.1/tcp/8080\"", Shown;

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pinfold_sqlite::{IN_HEADER, Schema, Step};
 use sqlx::sqlite::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
@@ -33,8 +34,13 @@ const MAX_QUEUED_WRITES: usize = 1024;
 const GROUPS_PER_READ: i64 = 16;
 const MAX_READERS: usize = 2;
 const VERSION: i64 = 2;
-const SCHEMA: &str = "
-    BEGIN;
+const SCHEMA: Schema = Schema {
+    version: VERSION,
+    version_query: IN_HEADER,
+    tables: TABLES,
+    steps: &[Step { from: 1, statements: MIGRATE_FROM_1 }],
+};
+const TABLES: &str = "
     CREATE TABLE groups (
         first INTEGER PRIMARY KEY,
         last INTEGER NOT NULL,
@@ -44,15 +50,12 @@ const SCHEMA: &str = "
     );
     CREATE TABLE facts (name TEXT PRIMARY KEY, value BLOB NOT NULL, sum INTEGER) WITHOUT ROWID;
     PRAGMA user_version = 2;
-    COMMIT;
 ";
 /// Migrates from format 1 to 2, which adds checksums.
 const MIGRATE_FROM_1: &str = "
-    BEGIN IMMEDIATE;
     ALTER TABLE groups ADD COLUMN sum INTEGER;
     ALTER TABLE facts ADD COLUMN sum INTEGER;
     PRAGMA user_version = 2;
-    COMMIT;
 ";
 
 /// Selects every column that the checksum covers. The table has no index on `last`, so the subquery finds the first
@@ -103,9 +106,8 @@ impl Log {
 
     async fn load(path: &Path, cache_bytes: usize) -> Result<(SqliteConnection, Cache)> {
         let mut connection = sqlite::open_writer(path, Purpose::Log).await?;
-        if sqlite::prepare(&mut connection, path, VERSION, SCHEMA).await? == 1 {
-            let action = "migrate the log";
-            sqlx::raw_sql(MIGRATE_FROM_1).execute(&mut connection).await.map_err(Error::sqlite(action))?;
+        if sqlite::prepare(&mut connection, path, &SCHEMA).await? < VERSION {
+            SCHEMA.prepare(&mut connection).await.map_err(sqlite::schema_error(path))?;
         }
         if !sqlite::is_large(path) {
             sqlite::check_structure(&mut connection).await?;

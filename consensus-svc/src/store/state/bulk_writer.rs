@@ -26,7 +26,7 @@ impl BulkWriter {
     pub async fn create(folder: &Path) -> Result<BulkWriter> {
         let path = folder.join(INITIAL);
         let mut connection = sqlite::open_builder(&path).await?;
-        sqlite::prepare(&mut connection, &path, rows::VERSION, rows::SCHEMA).await?;
+        sqlite::prepare(&mut connection, &path, &rows::SCHEMA).await?;
         // This file has no WAL, so it never needs a checkpoint.
         let rows = Rows::open(connection, Arc::new(Statements::new()), Checkpointer::inline(u64::MAX)).await?;
         let mut writer = BulkWriter { rows };

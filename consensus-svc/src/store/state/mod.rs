@@ -29,6 +29,7 @@ mod ops;
 mod preview;
 mod read;
 mod rows;
+mod scratch_copy;
 mod session_key;
 mod snapshot;
 #[cfg(test)]
@@ -61,6 +62,7 @@ use ops::{Batch, Op};
 use preview::Preview;
 pub use read::{Chunk, Digest, Holding};
 use rows::{Mode, Rows, Statements};
+pub use scratch_copy::ScratchCopy;
 pub use session_key::rescue as rescue_session_key;
 pub use snapshot::{IncomingSnapshot, Reading, ReplacedState, StateSnapshot};
 use writer::Writer;
@@ -110,15 +112,12 @@ impl Facts {
 /// Creates the tables, or migrates them from an older format, and then verifies the file. Large files are verified
 /// later in the background, but immediately in a dry run.
 async fn prepare(connection: &mut SqliteConnection, path: &Path, mode: Mode) -> Result<()> {
-    let found = sqlite::prepare(connection, path, rows::VERSION, rows::SCHEMA).await?;
-    let migrations = rows::migrations_from(found);
-    if mode == Mode::DryRun || !migrations.is_empty() {
-        migrate(connection, "BEGIN IMMEDIATE").await?;
-        for migration in migrations {
-            migrate(connection, migration).await?;
-        }
+    let found = sqlite::prepare(connection, path, &rows::SCHEMA).await?;
+    if mode == Mode::DryRun || found < rows::VERSION {
+        execute(connection, "BEGIN IMMEDIATE").await?;
+        rows::SCHEMA.migrate(connection).await.map_err(sqlite::schema_error(path))?;
         if mode == Mode::Commit {
-            migrate(connection, "COMMIT").await?;
+            execute(connection, "COMMIT").await?;
         }
     }
     match mode {
@@ -127,7 +126,7 @@ async fn prepare(connection: &mut SqliteConnection, path: &Path, mode: Mode) -> 
     }
 }
 
-async fn migrate(connection: &mut SqliteConnection, sql: &'static str) -> Result<()> {
+async fn execute(connection: &mut SqliteConnection, sql: &'static str) -> Result<()> {
     sqlx::raw_sql(sql).execute(connection).await.map_err(Error::sqlite("migrate the state"))?;
     Ok(())
 }
@@ -216,27 +215,28 @@ impl State {
         sqlite::is_older(&files::current(folder)?, rows::VERSION).await
     }
 
-    /// Opens a state without a log, such as a backup, and leaves its files exactly as they are.
-    pub(super) async fn open_read_only(folder: &Path, failure: Failure) -> Result<State> {
+    /// Opens a state without a log, such as a backup, and leaves its files exactly as they are. A state of an older
+    /// format is migrated in a copy in the folder `scratch`. The caller must keep this copy until it closes the state.
+    pub(super) async fn open_read_only(
+        folder: &Path,
+        scratch: &Path,
+        failure: Failure,
+    ) -> Result<(State, Option<ScratchCopy>)> {
         let path = files::find(folder)?;
         let mut connection = sqlite::open_reader(&path).await.map_err(|error| error.in_file(&path))?;
         let found = sqlite::user_version(&mut connection).await.map_err(|error| error.in_file(&path))?;
         sqlite::refuse_newer(&path, found, rows::VERSION)?;
-        match found {
-            rows::VERSION => {}
-            rows::PREVIOUS_VERSION => migrate(&mut connection, rows::READ_PREVIOUS_VERSION).await?,
-            _ => {
-                return Err(Error::Refused(format!(
-                    "{} has format {found}, but without the Raft log, only the formats {} and {} can be read",
-                    path.display(),
-                    rows::PREVIOUS_VERSION,
-                    rows::VERSION
-                )));
-            }
+        if found < 1 {
+            return Err(Error::Refused(format!("{} has no format version, so it is not a state", path.display())));
+        }
+        if found < rows::VERSION {
+            connection.close().await.map_err(Error::sqlite("close a database"))?;
+            let copy = ScratchCopy::create(path, scratch).await?;
+            return Ok((State::open_dry_run(copy.folder(), failure).await?, Some(copy)));
         }
         sqlx::query("BEGIN").execute(&mut connection).await.map_err(Error::sqlite("read a state"))?;
         verify::verify_in_transaction(&mut connection).await.map_err(|error| error.in_file(&path))?;
-        State::start(folder, failure, connection, path, Mode::DryRun).await
+        Ok((State::start(folder, failure, connection, path, Mode::DryRun).await?, None))
     }
 
     /// Whether there is a state in the folder.

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use pinfold_proto::{storage, types};
+use pinfold_sqlite::{IN_HEADER, Schema, Step};
 use prost::Message;
 use sqlx::error::BoxDynError;
 use sqlx::sqlite::{SqliteArguments, SqliteConnection, SqliteRow};
@@ -19,7 +20,7 @@ use crate::store::record::{LogId, Membership};
 use crate::store::sqlite::{BatchStatement, MAX_ROWS, field};
 
 pub const VERSION: i64 = 4;
-/// The schema.
+/// The tables.
 ///
 /// - `pins` is ordered by row ID, and has a separate index by CID. CIDs are random, so ordering the table by CID would
 ///   reduce the write rate by two thirds.
@@ -28,9 +29,8 @@ pub const VERSION: i64 = 4;
 /// - [`super::objects`] describes `pin_objects` and its indexes.
 /// - Each row has a checksum of its contents. `pins_sum` is the sum of the checksums of all pins, so that missing rows
 ///   are detected.
-pub const SCHEMA: &str = concat!(
+pub const TABLES: &str = concat!(
     "
-    BEGIN;
     CREATE TABLE status (
         id INTEGER PRIMARY KEY CHECK (id = 1),
         applied BLOB,
@@ -76,7 +76,6 @@ pub const SCHEMA: &str = concat!(
     create_pin_objects!(),
     "
     PRAGMA user_version = 4;
-    COMMIT;
 "
 );
 /// Migrates from format 1 to 2, which adds checksums. An existing row gets its checksum when it is next written.
@@ -105,24 +104,17 @@ const MIGRATE_FROM_3: &str = concat!(
     PRAGMA user_version = 4;
 "
 );
-/// The migration from each older format to the next one, starting with format 1.
-static MIGRATIONS: [&str; 3] = [MIGRATE_FROM_1, MIGRATE_FROM_2, MIGRATE_FROM_3];
+pub const SCHEMA: Schema = Schema {
+    version: VERSION,
+    version_query: IN_HEADER,
+    tables: TABLES,
+    steps: &[
+        Step { from: 1, statements: MIGRATE_FROM_1 },
+        Step { from: 2, statements: MIGRATE_FROM_2 },
+        Step { from: 3, statements: MIGRATE_FROM_3 },
+    ],
+};
 
-/// Returns the migrations from the format `found` to [`VERSION`].
-pub fn migrations_from(found: i64) -> &'static [&'static str] {
-    &MIGRATIONS[usize::try_from(found - 1).unwrap_or(0).min(MIGRATIONS.len())..]
-}
-
-/// The previous format, which backups may still have.
-pub const PREVIOUS_VERSION: i64 = 3;
-/// Lets a read-only connection read a file with the format [`PREVIOUS_VERSION`]. Temporary views and tables replace
-/// those in the file.
-pub const READ_PREVIOUS_VERSION: &str = "
-    CREATE TEMP VIEW status AS SELECT id, applied, membership, cluster_id, lineage, pin_count, pruned_minute, peers_index,
-        pins_sum, NULL AS sum, 0 AS last_object FROM main.status;
-    CREATE TEMP TABLE pin_objects (id INTEGER PRIMARY KEY, v BLOB NOT NULL, sum INTEGER);
-    CREATE TEMP TABLE pin_object_counts (user TEXT PRIMARY KEY, n INTEGER NOT NULL);
-";
 const LOADING: &str = "load the state";
 const WRITING: &str = "write the state";
 const BEGIN: &str = "BEGIN IMMEDIATE";

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::ops::Op;
-use super::{Chunk, Meta, State, files, migrate, objects, read, rows, verify};
+use super::{Chunk, Meta, State, files, objects, read, rows, verify};
 use crate::store::disk_space::require_disk_space;
 use crate::store::error::{Error, Result};
 use crate::store::sqlite;
@@ -236,14 +236,11 @@ async fn migrate_snapshot(path: &Path) -> Result<()> {
     if found == 0 {
         return Err(Error::damaged("the snapshot has no format version"));
     }
-    let migrations = rows::migrations_from(found);
-    if migrations.is_empty() {
+    if found == rows::VERSION {
         return Ok(());
     }
     let mut connection = sqlite::open_builder(path).await?;
-    for migration in migrations {
-        migrate(&mut connection, migration).await?;
-    }
+    rows::SCHEMA.migrate(&mut connection).await.map_err(sqlite::schema_error(path))?;
     connection.close().await.map_err(Error::sqlite(RECEIVING))?;
     let path = path.to_owned();
     let synced = tokio::task::spawn_blocking(move || File::open(path)?.sync_all());

@@ -379,7 +379,7 @@ async fn snapshots_use_the_current_page_size() {
         if created_with != ours {
             let options = SqliteConnectOptions::new().filename(&path).create_if_missing(true).page_size(4096);
             let mut connection = options.connect().await.unwrap();
-            sqlx::raw_sql(rows::SCHEMA).execute(&mut connection).await.unwrap();
+            sqlx::raw_sql(rows::TABLES).execute(&mut connection).await.unwrap();
             connection.close().await.unwrap();
         }
         let state = open(&folder).await;

@@ -390,7 +390,7 @@ impl Writer {
         let path = activated.await.map_err(|_| Error::Closed)??;
 
         let mut connection = sqlite::open_writer(&path, Purpose::State).await?;
-        sqlite::prepare(&mut connection, &path, rows::VERSION, rows::SCHEMA).await?;
+        sqlite::prepare(&mut connection, &path, &rows::SCHEMA).await?;
         let (view, meta) = rows::load_status(&mut connection).await?;
         let checkpointer = Checkpointer::background(&path, &shared.failure, STATE_WAL_BYTES)?;
         let rows = Rows::open(connection, statements, checkpointer).await?;

@@ -1,5 +1,6 @@
 //! `ctl add <path or URL>…`: streams files, folders and URLs to the gateway, and shows the progress.
 
+pub mod arguments;
 mod gateway;
 mod sources;
 
@@ -15,8 +16,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use self::sources::{Sender, SourceOptions, read_all, sources, total_size};
 use super::pin::{options, request_key, user_allocations};
 use super::wait::{self, Target};
-use crate::cli::{Add, Encoding};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::add::arguments::Add;
 use crate::{output, progress};
 
 /// Maximum number of batches of messages waiting to be sent.

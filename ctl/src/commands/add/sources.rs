@@ -16,8 +16,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use crate::cli::Add;
 use crate::client::{Failure, Outcome};
+use crate::commands::add::arguments::Add;
 use crate::output;
 
 /// Maximum size of the file data in one message. A batch of messages is sent when it has reached this size.

@@ -10,6 +10,19 @@ use pinfold_common::config::{Args, FILE_NAME};
 use crate::cli::{DEFAULT_HOST, Global};
 use crate::client::{Failure, Outcome};
 
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Config {
+    /// Show all settings with their values, and where each value comes from: service.json, an environment variable, or
+    /// the default. Secrets are hidden
+    Show {
+        /// Show and explain only these keys or sections, such as `repin` or `cluster.peername`
+        keys: Vec<String>,
+    },
+    /// Check the configuration for errors and for settings without effect. The exit code is 1 if the peer could not
+    /// start
+    Check,
+}
+
 /// Returns the location of the local peer's configuration.
 pub fn args(global: &Global) -> Args {
     Args { folder: global.config.clone(), ..Args::default() }

@@ -17,11 +17,26 @@ use pinfold_common::files::PRIVATE;
 use pinfold_common::time::Timestamp;
 use serde_json::json;
 
-use crate::cli::{Bundle, Encoding, Global};
+use crate::cli::{Encoding, Global};
 use crate::client::{Failure, Outcome};
 use crate::commands::config;
 use crate::output;
 use secrets::Secrets;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Debug {
+    /// Write an archive with versions, settings, logs, metrics and the findings of `ctl doctor`, without secrets.
+    ///
+    /// Also works while the peer is stopped. Prints a list of the files in the archive.
+    Bundle(Bundle),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Bundle {
+    /// File to write [default: pinfold-debug-<time>.tar.gz in the current folder]
+    #[arg(short, long, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+}
 
 /// A file of the archive, or the reason why it is missing.
 pub struct Item {

@@ -106,7 +106,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::commands::program::Cli;
 
     #[test]
     fn secrets_are_removed_wherever_they_appear() {

@@ -6,15 +6,28 @@ mod verify;
 
 use std::path::{Path, PathBuf};
 
-use pinfold_common::unixfs::EntityKind;
+use ipfs_unixfs::EntityKind;
 use serde::Serialize;
 
 use self::names::entry_name;
 use self::save::{Conflict, Saver};
-use crate::cli::{Encoding, Get};
+use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Failure, Outcome};
 use crate::content::{ClusterBlocks, resolve};
 use crate::{output, progress};
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Get {
+    /// CID of a file or a folder, or a path such as <cid>/photos/one.jpg
+    pub path: ContentPath,
+    /// Destination: a file is saved as DIR/<name>, and a folder as DIR [default: ./<name>, where <name> is the last part
+    /// of PATH]
+    #[arg(short, long, value_name = "DIR")]
+    pub output: Option<PathBuf>,
+    /// Replace existing files whose content differs
+    #[arg(short, long)]
+    pub force: bool,
+}
 
 #[derive(Serialize)]
 struct SavedJson {

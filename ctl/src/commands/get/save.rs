@@ -10,10 +10,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::ProgressBar;
+use ipfs_unixfs::content::{BlockSource as _, ReadError, list, load, read_file};
+use ipfs_unixfs::{Attributes, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Verified, codec};
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
-use pinfold_common::content::{BlockSource as _, ReadError, list, load, read_file};
-use pinfold_common::unixfs::{Attributes, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Verified, codec};
 
 use super::names::{entry_name, stays_inside};
 use super::verify::{is_leaf_with, verified_bytes};

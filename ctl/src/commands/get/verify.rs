@@ -5,12 +5,10 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
+use ipfs_unixfs::content::{BlockSource, ReadError, load};
+use ipfs_unixfs::{Attributes, CidFormat, EntityKind, FileBuilder, FileNode, Layout, MAX_BLOCK_BYTES, Verified, codec};
 use multihash_codetable::Code;
 use pinfold_common::Cid;
-use pinfold_common::content::{BlockSource, ReadError, load};
-use pinfold_common::unixfs::{
-    Attributes, CidFormat, EntityKind, FileBuilder, FileNode, Layout, MAX_BLOCK_BYTES, Verified, codec,
-};
 
 /// Returns the number of correct bytes at the start of `file`.
 pub async fn verified_bytes<S: BlockSource>(blocks: &S, root: &FileNode, file: &File) -> Result<u64, ReadError> {

@@ -2,14 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::path::PathBuf;
 
 use pinfold_common::ids;
 use pinfold_common::json::ConnectGraphJson;
 use pinfold_proto::api::GraphRequest;
 
-use crate::cli::HealthGraph;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct HealthGraph {
+    /// Write to this file instead of standard output
+    #[arg(short, long)]
+    pub file: Option<PathBuf>,
+    /// Include IPFS nodes that do not belong to the cluster
+    #[arg(long)]
+    pub all_ipfs_peers: bool,
+}
 
 pub async fn run(client: &Client, arguments: HealthGraph) -> Outcome {
     let reply = client.cluster().graph(GraphRequest {}).await?.into_inner();

@@ -5,3 +5,27 @@ pub mod graph;
 pub mod metrics;
 pub mod ready;
 pub mod summary;
+
+use crate::commands::health::graph::HealthGraph;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct HealthPage {
+    /// If no subcommand is given, `ctl health` prints a summary.
+    #[command(subcommand)]
+    pub command: Option<Health>,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Health {
+    /// Show whether each service of the contacted peer is ready. On the machine of the peer, this needs no credentials
+    Ready,
+    /// List the names of all metrics, or show the latest values of one metric
+    Metrics {
+        /// Metric to show. If omitted, the names of all metrics are listed
+        name: Option<String>,
+    },
+    /// List alerts about the peers, newest first, including resolved ones
+    Alerts,
+    /// Print the connections between peers and IPFS nodes as a Graphviz graph
+    Graph(HealthGraph),
+}

@@ -8,6 +8,8 @@ mod kubo;
 mod service;
 
 use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use multiaddr::{Multiaddr, Protocol};
@@ -19,10 +21,58 @@ use pinfold_proto::{api, types};
 use self::kubo::Kubo;
 use self::service::Service;
 use super::pin::bulk::{Bulk, Run, retrying};
-use crate::cli::{Encoding, Import, ImportOptions};
+use crate::cli;
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 
 const PARALLEL_LOOKUPS: usize = 16;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Import {
+    /// Import pins from a service that supports the IPFS Pinning Service API, such as Pinata or Filebase
+    Service(ImportService),
+    /// Import the pins of a Kubo node
+    Kubo(ImportKubo),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ImportService {
+    /// URL of the service's API (https://…), the same as for `ipfs pin remote service add`
+    pub url: String,
+    /// File that contains your access token for the service
+    #[arg(long, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub options: ImportOptions,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ImportKubo {
+    /// Address of the Kubo node's RPC API, as a multiaddress, host:port or URL
+    #[arg(default_value = "/ip4/127.0.0.1/tcp/5001")]
+    pub address: String,
+    /// File that contains the access token, if the Kubo node requires one (API.Authorizations)
+    #[arg(long, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub options: ImportOptions,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ImportOptions {
+    /// Number of copies of each pin; -1 for a copy on every peer [default: the configured replication factors]
+    #[arg(short, long, allow_negative_numbers = true, value_name = "N")]
+    pub replication: Option<i32>,
+    /// List what would be pinned, without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not wait until the cluster has fetched the content
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Maximum time to wait until the cluster has fetched the content; 0 for no limit
+    #[arg(long, value_parser = cli::duration, default_value = "0s", value_name = "DURATION", conflicts_with = "no_wait")]
+    pub wait_timeout: Duration,
+}
 
 /// A pin to import, as described by the service or node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
+use pinfold_common::backoff::Backoff;
 use pinfold_common::error::root_cause;
 use pinfold_common::time::Timestamp;
 use reqwest::header::RETRY_AFTER;
@@ -187,7 +188,7 @@ impl Service {
     }
 
     async fn fetch(&self) -> Outcome<Page> {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
         for attempt in 1.. {
             let (message, asked) = match self.fetch_once().await {
                 Ok(page) => return Ok(page),
@@ -196,10 +197,9 @@ impl Service {
                     return Err(self.failure(&message));
                 }
             };
-            let pause_now = asked.unwrap_or(pause).min(MAX_PAUSE);
+            let pause_now = asked.unwrap_or(backoff.pause()).min(MAX_PAUSE);
             output::note(format_args!("{message}; trying again in {} s", pause_now.as_secs()));
             tokio::time::sleep(pause_now).await;
-            pause *= 2;
         }
         Err(self.failure("too many attempts"))
     }

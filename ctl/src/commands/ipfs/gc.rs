@@ -9,12 +9,19 @@ use pinfold_common::ids;
 use pinfold_common::json::{GcKeyJson, GlobalRepoGcJson, RepoGcJson};
 use pinfold_proto::api::{CollectGarbageReply, CollectGarbageRequest};
 
-use crate::cli::{Encoding, IpfsGc};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct IpfsGc {
+    /// Run garbage collection only on the contacted peer's IPFS node
+    #[arg(long)]
+    pub local: bool,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: IpfsGc) -> Outcome {
     let request = CollectGarbageRequest { local: arguments.local };

@@ -10,8 +10,9 @@ use serde_json::Value;
 use super::exchange::{self, Exchange, WORK, hand_over};
 use super::original::{self, Original};
 use super::{KEPT, LEFT, PINSET, command, run_service};
-use crate::cli::{Global, Migrate};
+use crate::cli::Global;
 use crate::client::{Failure, Outcome};
+use crate::commands::migrate::arguments::Migrate;
 use crate::output;
 
 /// Folders that a peer locks while it is running.

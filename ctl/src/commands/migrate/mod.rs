@@ -4,6 +4,7 @@
 //! subfolder, and the new files into their place. If it is interrupted, the next run completes the exchange. The old
 //! files stay unchanged, so that `--undo` can restore them.
 
+pub mod arguments;
 mod back;
 mod exchange;
 mod new_peer;
@@ -28,9 +29,10 @@ use self::original::Original;
 use self::pinset::Summary;
 use self::report::Report;
 use self::settings::Converted;
-use crate::cli::{Global, Migrate};
+use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::commands::config;
+use crate::commands::migrate::arguments::Migrate;
 use crate::local::Programs;
 use crate::output::{self, count};
 

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::original::Original;
 use super::settings::{Converted, convert};
-use crate::cli::Migrate;
 use crate::client::{Failure, Outcome};
+use crate::commands::migrate::arguments::Migrate;
 use crate::commands::{config, init};
 use crate::local::Programs;
 

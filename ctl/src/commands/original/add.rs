@@ -8,9 +8,13 @@ use pinfold_proto::api;
 
 use super::flags::Given;
 use super::pins::{expire_in, metadata};
-use crate::cli::{Add, Encoding, Expiry, PeerIdArg, PinOptions, Wait};
+use crate::cli::{Encoding, PeerIdArg};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::add;
+use crate::commands::add::arguments::Add;
+use crate::commands::pin::options::Expiry;
+use crate::commands::pin::options::PinOptions;
+use crate::commands::wait::Wait;
 use crate::commands::wait::{self, Target};
 use crate::output;
 

@@ -11,7 +11,7 @@ use pinfold_proto::api::{StatusAllRequest, StatusRequest};
 use super::definition::{Action, CTL};
 use super::flags::{Given, Position, parse};
 use super::{add, pins, words};
-use crate::cli::{self, CidArg, DEFAULT_HOST, Encoding, Format, Global};
+use crate::cli::{CidArg, DEFAULT_HOST, Encoding, Format, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::{exit_code, health, id, ipfs, peers, pin, recover, version};
 use crate::output::Stdout;
@@ -175,7 +175,8 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
             let cid = cids(given)?.into_iter().next().map(CidArg);
             // As in `ipfs-cluster-ctl`, an unknown type selects all pins.
             let filter = given.text("filter").filter(|text| PinType::parse_filter(text).is_ok()).unwrap_or("all");
-            let arguments = cli::PinLs { cid, filter: filter.to_owned(), conditions: cli::Conditions::default() };
+            let arguments =
+                pin::ls::PinLs { cid, filter: filter.to_owned(), conditions: pin::conditions::Conditions::default() };
             pin::ls::run(&connect().await?, encoding, arguments).await
         }
         Action::Status => {
@@ -188,12 +189,12 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
         }
         Action::Recover => {
             let cid = cids(given)?.into_iter().next().map(CidArg);
-            recover::run(&connect().await?, encoding, cli::Recover { cid, local }).await
+            recover::run(&connect().await?, encoding, recover::Recover { cid, local }).await
         }
         Action::Version => version::run(&connect().await?, encoding).await,
         Action::HealthGraph => {
             let file = given.text("file").filter(|path| !path.is_empty()).map(Into::into);
-            let arguments = cli::HealthGraph { file, all_ipfs_peers: given.is_on("all-ipfs-peers") };
+            let arguments = health::graph::HealthGraph { file, all_ipfs_peers: given.is_on("all-ipfs-peers") };
             health::graph::run(&connect().await?, arguments).await
         }
         Action::HealthMetrics => {
@@ -205,7 +206,7 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
             Encoding::Json => output::print_json(&None::<()>),
             Encoding::Text => Ok(()),
         },
-        Action::IpfsGc => match ipfs::gc::run(&connect().await?, encoding, cli::IpfsGc { local }).await {
+        Action::IpfsGc => match ipfs::gc::run(&connect().await?, encoding, ipfs::gc::IpfsGc { local }).await {
             // The output lists the errors of single nodes. They do not change the exit code.
             Err(Failure::Exit(_)) => Ok(()),
             result => result,

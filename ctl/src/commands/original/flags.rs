@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pinfold_common::http::query::parse_bool;
+use pinfold_common::query::parse_bool;
 use pinfold_common::time::parse_go_duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,10 +10,12 @@ use pinfold_common::time::{Timestamp, parse_go_duration};
 use pinfold_proto::{api, types};
 
 use super::flags::Given;
-use crate::cli::{Encoding, PinResult, Wait};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::options::PinResult;
 use crate::commands::pin::{self, parse_target, print_result};
 use crate::commands::wait::Target;
+use crate::commands::wait::Wait;
 
 /// A pin request with its target.
 pub struct Request {

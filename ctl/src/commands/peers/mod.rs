@@ -7,3 +7,62 @@ pub mod invite;
 pub mod ls;
 pub mod maintenance;
 pub mod rm;
+
+use std::time::Duration;
+
+use crate::cli;
+use crate::cli::PeerIdArg;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Peers {
+    /// List all peers with their addresses and IPFS nodes
+    Ls,
+    /// Print the command that adds a new machine to the cluster.
+    ///
+    /// The printed command contains the cluster secret. Treat it like a password: anyone who has it can join the
+    /// cluster, until you change the secret with `ctl secret rotate`.
+    Invite,
+    /// Add a running peer to the cluster. The peer must not have any pins yet
+    Add {
+        /// ID of the peer
+        peer: PeerIdArg,
+        /// Multiaddress of the new peer's consensus service (/ip4/…/tcp/9096); not needed if the contacted peer has it
+        /// in cluster.peer_addresses
+        address: Option<String>,
+    },
+    /// Remove a peer from the cluster after copying its pins to other peers.
+    ///
+    /// The cluster carries out the removal even if this command is interrupted. `ctl peers undrain` cancels the
+    /// removal.
+    Rm {
+        /// ID of the peer
+        peer: PeerIdArg,
+        /// Remove the peer at once, even if it has the only copy of a pin
+        #[arg(long)]
+        force: bool,
+    },
+    /// Print a hash of the contacted peer's pinset, and its log index. If two peers print different hashes for the same
+    /// index, their pinsets differ
+    Digest,
+    /// Move all pins from a peer to other peers, and place no new pins on it. The peer stays a member
+    Drain {
+        /// ID of the peer
+        peer: PeerIdArg,
+    },
+    /// Stop draining a peer, and cancel its removal if one is pending
+    Undrain {
+        /// ID of the peer
+        peer: PeerIdArg,
+    },
+    /// Announce planned downtime of a peer, during which its pins are not copied to other peers
+    Maintenance {
+        /// ID of the peer
+        peer: PeerIdArg,
+        /// Expected downtime, starting now, such as 2h or 30m
+        #[arg(long = "for", value_parser = cli::duration, value_name = "DURATION", required_unless_present = "end")]
+        duration: Option<Duration>,
+        /// End the maintenance now
+        #[arg(long, conflicts_with = "duration")]
+        end: bool,
+    },
+}

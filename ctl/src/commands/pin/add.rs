@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read, Take};
 use std::path::Path;
+use std::path::PathBuf;
 
 use pinfold_common::Cid;
 use pinfold_common::ids::{MAX_CID_TEXT_BYTES, parse_cid};
@@ -11,12 +12,42 @@ use pinfold_proto::api;
 
 use super::bulk::{Bulk, Run};
 use super::{change, parse_target, print_result, request_key};
-use crate::cli::{Encoding, PinAdd};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::options::PinOptions;
+use crate::commands::pin::options::PinResult;
 use crate::commands::wait::Target;
 
 /// Maximum length of a line in a file of CIDs.
 const MAX_LINE_BYTES: usize = MAX_CID_TEXT_BYTES + MAX_NAME_BYTES;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinAdd {
+    /// Content to pin: a CID, /ipfs/<cid>/a/b or /ipns/<name>
+    #[arg(value_name = "CID|PATH")]
+    pub target: Option<String>,
+    /// Pin all CIDs in this file, or from standard input if FILE is -. Each line contains a CID, optionally followed by
+    /// a name
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "no_status", "wait_limit"])]
+    pub from_file: Option<PathBuf>,
+    /// With --from-file: list what would be pinned, without changing anything
+    #[arg(long, requires = "from_file")]
+    pub dry_run: bool,
+    /// Number of copies; 0 for the configured default, -1 for a copy on every peer. Sets both --replication-min and
+    /// --replication-max
+    #[arg(short, long, allow_negative_numbers = true, value_name = "N")]
+    pub replication: Option<i32>,
+    /// Pin mode: `recursive`, or `direct` for only a single block [default: recursive]
+    #[arg(long, value_parser = ["recursive", "direct"])]
+    pub mode: Option<String>,
+    #[command(flatten)]
+    pub options: PinOptions,
+    /// Remove the pin's existing metadata before applying --metadata
+    #[arg(long)]
+    pub clear_metadata: bool,
+    #[command(flatten)]
+    pub result: PinResult,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outcome {
     let request = api::PinRequest {

@@ -11,9 +11,16 @@ use pinfold_proto::{api, types};
 use serde::Serialize;
 
 use super::outside::Outside;
-use crate::cli::{Encoding, PinExplain};
+use crate::cli::CidArg;
+use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output::{self, count, one_line, size_text};
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinExplain {
+    /// CID of the pin
+    pub cid: CidArg,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinExplain) -> Outcome {
     let cid = arguments.cid.0.to_bytes();

@@ -5,12 +5,25 @@ use pinfold_common::pin::PinType;
 use pinfold_common::status::Filter;
 use pinfold_proto::{api, types};
 
-use crate::cli::{Conditions, Encoding, PinLs};
+use crate::cli::CidArg;
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::conditions::Conditions;
 use crate::output;
 
 /// Number of pins per page of a search.
 const PAGE: u32 = 1000;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinLs {
+    /// CID of the pin to show. If omitted, all pins are listed
+    pub cid: Option<CidArg>,
+    /// Types of pins to list: all, pin, meta-pin, clusterdag-pin, shard-pin
+    #[arg(long, default_value = "all")]
+    pub filter: String,
+    #[command(flatten)]
+    pub conditions: Conditions,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outcome {
     if let Some(cid) = arguments.cid {

@@ -2,8 +2,10 @@
 
 pub mod add;
 pub mod bulk;
+pub mod conditions;
 pub mod explain;
 pub mod ls;
+pub mod options;
 mod outside;
 pub mod rm;
 pub mod set;
@@ -21,13 +23,66 @@ use pinfold_proto::{api, types};
 use rand::Rng as _;
 
 use super::wait::{self, Target};
-use crate::cli::{Encoding, Expiry, PinOptions, PinResult};
+use crate::cli::CidArg;
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::add::PinAdd;
+use crate::commands::pin::explain::PinExplain;
+use crate::commands::pin::ls::PinLs;
+use crate::commands::pin::options::Expiry;
+use crate::commands::pin::options::PinOptions;
+use crate::commands::pin::options::PinResult;
+use crate::commands::pin::rm::PinRm;
+use crate::commands::pin::set::PinSet;
+use crate::commands::pin::update::PinUpdate;
 use crate::output;
 
 /// Delay between a change and the request for its status, if `--wait` is not given. Most changes complete within this
 /// time.
 const STATUS_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, arg_required_else_help = true)]
+pub struct PinArguments {
+    #[command(subcommand)]
+    pub command: Option<PinCommand>,
+    #[command(flatten)]
+    pub add: PinAdd,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum PinCommand {
+    /// Pin a CID or a path, or change an existing pin.
+    ///
+    /// If the CID is already pinned, only the options that you specify change. To clear an option, use --name "",
+    /// --expire-in never, --origins "" or --clear-metadata.
+    Add(PinAdd),
+    /// Unpin a CID, a path, or all pins that match --filter
+    Rm(PinRm),
+    /// Change the options of all pins that match --filter.
+    ///
+    /// For example, `ctl pin set --filter name=backup-* --replication 3` changes the number of copies of these pins,
+    /// and keeps their other options. To change a single pin, use `ctl pin add`.
+    Set(PinSet),
+    /// Pin a new version of some content, with the options of the existing pin. IPFS nodes fetch only the changed
+    /// blocks
+    Update(PinUpdate),
+    /// List all pins, search for pins, or show one pin.
+    ///
+    /// If you specify several conditions, a pin must meet all of them. For example, `ctl pin ls --name-contains backup
+    /// --status pin_error` lists the backups that could not be pinned. Search results begin with the newest pin.
+    Ls(Box<PinLs>),
+    /// Explain the status of a pin on each peer, and how to fix problems
+    Explain(PinExplain),
+    /// Hash every block of a pin on every holder, and repair the copies.
+    ///
+    /// Blocks that are missing or damaged are fetched from other peers. If that fails, the command names the files that
+    /// are affected. It exits with 1 unless every holder has a complete copy afterwards.
+    Verify {
+        /// CID of the pin
+        cid: CidArg,
+    },
+}
 
 /// Converts the command-line options of a pin.
 pub fn options(arguments: &PinOptions) -> Outcome<types::PinOptions> {

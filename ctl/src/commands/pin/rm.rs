@@ -6,10 +6,31 @@ use pinfold_proto::{api, types};
 
 use super::bulk::{Bulk, CidFile, Run, Selection};
 use super::{is_kept, parse_target, print_result, request_key};
-use crate::cli::{Encoding, PinRm};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::options::PinResult;
 use crate::commands::wait::Target;
+use crate::filter::Condition;
 use crate::output;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinRm {
+    /// Content to unpin: a CID, /ipfs/<cid>/a/b or /ipns/<name>
+    #[arg(value_name = "CID|PATH", required_unless_present = "filter", conflicts_with = "filter")]
+    pub target: Option<String>,
+    /// Unpin all pins that match name=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this option is
+    /// repeated, a pin must match every pattern
+    #[arg(long, value_name = "FIELD=PATTERN", conflicts_with_all = ["no_status", "wait"])]
+    pub filter: Vec<Condition>,
+    /// With --filter: list what would be unpinned, without changing anything
+    #[arg(long, requires = "filter")]
+    pub dry_run: bool,
+    /// With --filter: unpin without asking for confirmation
+    #[arg(short, long, requires = "filter")]
+    pub force: bool,
+    #[command(flatten)]
+    pub result: PinResult,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outcome {
     let Some(target) = &arguments.target else { return remove_matching(client, encoding, &arguments).await };

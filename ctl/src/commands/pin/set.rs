@@ -4,8 +4,30 @@ use pinfold_proto::api;
 
 use super::bulk::{Bulk, Run, Selection};
 use super::change;
-use crate::cli::{Encoding, PinSet};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::options::PinOptions;
+use crate::filter::Condition;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinSet {
+    /// Change all pins that match name=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this option is
+    /// repeated, a pin must match every pattern
+    #[arg(long, value_name = "FIELD=PATTERN", required = true)]
+    pub filter: Vec<Condition>,
+    /// List the matching pins, without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Number of copies; 0 for the configured default, -1 for a copy on every peer. Sets both --replication-min and
+    /// --replication-max
+    #[arg(short, long, allow_negative_numbers = true, value_name = "N")]
+    pub replication: Option<i32>,
+    #[command(flatten)]
+    pub options: PinOptions,
+    /// Remove the existing metadata before applying --metadata
+    #[arg(long)]
+    pub clear_metadata: bool,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outcome {
     let change = change(arguments.replication, &arguments.options)?;

@@ -1,5 +1,7 @@
 //! `ctl pin update <existing> <new>`: pins new content with the options of an existing pin, which stays pinned.
 
+use std::time::Duration;
+
 use pinfold_common::json::PinSource;
 use pinfold_common::pin::Pin;
 use pinfold_common::time::Timestamp;
@@ -7,9 +9,29 @@ use pinfold_proto::api;
 
 use super::add::submit;
 use super::{parse_target, print_result};
-use crate::cli::{Encoding, PinUpdate};
+use crate::cli;
+use crate::cli::CidArg;
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::options::PinResult;
 use crate::commands::wait::Target;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinUpdate {
+    /// CID of the existing pin, which stays pinned
+    pub existing: CidArg,
+    /// New content to pin: a CID, /ipfs/<cid>/a/b or /ipns/<name>
+    #[arg(value_name = "CID|PATH")]
+    pub target: String,
+    /// Name of the new pin. If empty, the name of the existing pin is used
+    #[arg(short, long, default_value = "", hide_default_value = true)]
+    pub name: String,
+    /// Time after which the new pin expires, such as 12h or 1h30m
+    #[arg(long, value_parser = cli::duration, value_name = "DURATION")]
+    pub expire_in: Option<Duration>,
+    #[command(flatten)]
+    pub result: PinResult,
+}
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinUpdate) -> Outcome {
     let cid = parse_target(&arguments.target)?;

@@ -5,6 +5,9 @@
 //! is set only while the pending operation is scheduled. Pins that were given up are not scheduled, and neither are
 //! unpin operations that wait for approval. See `docs/reference/pin-life-cycle.md`.
 
+use std::time::Duration;
+
+use pinfold_common::backoff::Backoff;
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types::{self, Reason};
@@ -49,9 +52,10 @@ impl Rules {
     /// either direction.
     fn backoff_ms(&self, attempts: u32, reason: Reason, jitter: f64) -> i64 {
         let longest = if is_caused_by_node(reason) { MAX_NODE_BACKOFF_MS } else { i64::MAX };
-        let doubled = self.first_backoff_ms.saturating_mul(1_i64 << attempts.saturating_sub(1).min(30));
-        let capped = doubled.min(self.last_backoff_ms).min(longest).max(self.first_backoff_ms.min(longest));
-        (capped as f64 * (0.75 + 0.5 * jitter.clamp(0.0, 1.0))) as i64
+        let limited = |ms: i64| Duration::from_millis(ms.min(longest).unsigned_abs());
+        let (first, last) = (limited(self.first_backoff_ms), limited(self.last_backoff_ms));
+        let pause = Backoff::new(first, last.max(first)).after(attempts.max(1));
+        (pause.as_millis() as f64 * (0.75 + 0.5 * jitter.clamp(0.0, 1.0))) as i64
     }
 }
 

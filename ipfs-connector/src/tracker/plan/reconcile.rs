@@ -122,7 +122,7 @@ mod tests {
     use pinfold_proto::types::Reason;
 
     use super::*;
-    use crate::plan::item::Fetched;
+    use crate::tracker::plan::item::Fetched;
 
     #[test]
     fn guard_triggers_above_its_limits_after_a_suspicious_comparison() {

@@ -13,11 +13,10 @@ mod slots;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-use crate::plan::item::{ChangedRow, Fetched, Item, Operation, Ownership, PriorityClass};
-use crate::plan::operation::{Outcome, record_progress};
-
-use ready_queues::{ReadyQueue, ReadyQueues};
-use slots::Slots;
+use self::ready_queues::{ReadyQueue, ReadyQueues};
+use self::slots::Slots;
+use crate::tracker::plan::item::{ChangedRow, Fetched, Item, Operation, Ownership, PriorityClass};
+use crate::tracker::plan::operation::{Outcome, record_progress};
 
 /// Maximum number of CIDs that `Uncertain` remembers.
 const MAX_UNCERTAIN: usize = 4096;

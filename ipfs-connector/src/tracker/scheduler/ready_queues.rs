@@ -4,9 +4,8 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
-use crate::plan::item::{ChangedRow, Item, Operation, PriorityClass};
-
 use super::{Position, Read};
+use crate::tracker::plan::item::{ChangedRow, Item, Operation, PriorityClass};
 
 /// Number of rows per read of the table.
 pub const BATCH: usize = 256;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Latency;
 use super::limit::ConcurrencyLimit;
-use crate::plan::item::Operation;
+use crate::tracker::plan::item::Operation;
 
 /// Maximum number of concurrent unpin operations. A few are enough to hide the latency of the node.
 pub const MAX_UNPINS: usize = 4;

@@ -5,8 +5,8 @@ use pinfold_proto::types;
 use super::ready_queues::{BATCH, EARLY_RESCAN_INTERVAL, NEWEST_INTERVAL, NEWEST_WAITING, RESCAN_INTERVAL};
 use super::slots::{MAX_UNPINS, MAX_WITHOUT_SLOT};
 use super::*;
-use crate::plan::item::{Assignment, PinsetEntry};
-use crate::plan::operation::{Rules, apply_entry};
+use crate::tracker::plan::item::{Assignment, PinsetEntry};
+use crate::tracker::plan::operation::{Rules, apply_entry};
 
 const MAX_PINS: usize = 8;
 

@@ -31,11 +31,10 @@ use sqlx::SqlitePool;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::rows::Statements;
 use crate::error::{ConnectorError, Result};
-use crate::plan::item::{ChangedRow, HoldReason, Item, Operation, PinsetEntry, PriorityClass};
-use crate::plan::operation::Rules;
-
-use rows::Statements;
+use crate::tracker::plan::item::{ChangedRow, HoldReason, Item, Operation, PinsetEntry, PriorityClass};
+use crate::tracker::plan::operation::Rules;
 pub use status_changes::StatusChanges;
 
 pub const DATABASE: &str = "tracker.db";
@@ -243,7 +242,7 @@ impl Store {
         let path = folder.join(DATABASE);
         let mut connection = schema::connect(&path).await?;
         let opened = schema::prepare(&mut connection).await?;
-        let readers = schema::readers(&path, READERS).await?;
+        let readers = schema::readers(&path, READERS);
         let shared = Arc::new(Shared {
             position: watch::Sender::new(opened.cursor.as_ref().map_or(0, |cursor| cursor.index)),
             cursor: Mutex::new(opened.cursor),

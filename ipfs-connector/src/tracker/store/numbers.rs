@@ -1,7 +1,7 @@
 //! The numbers that stand for the tracker's enums on disk. Existing numbers must never change. In the columns `todo`
 //! and `hold`, 0 means `None`.
 
-use crate::plan::item::{Assignment, HoldReason, Operation, Ownership, PriorityClass};
+use crate::tracker::plan::item::{Assignment, HoldReason, Operation, Ownership, PriorityClass};
 
 impl Assignment {
     pub const fn number(self) -> i64 {

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use pinfold_common::lists::{LENGTHS, pieces};
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types::Reason;
+use pinfold_sqlite::lists::{LENGTHS, pieces};
 use sqlx::query::QueryScalar;
 use sqlx::sqlite::{Sqlite, SqliteArguments, SqliteRow};
 use sqlx::{AssertSqlSafe, Row as _, SqliteConnection};
 
 use super::{IncompleteRow, RowUpdate, store_error};
 use crate::error::{ConnectorError, Result};
-use crate::plan::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PriorityClass};
+use crate::tracker::plan::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PriorityClass};
 
 /// A filter that selects only these statuses uses the index `items_in_error`. No row has the status `ClusterError`, but
 /// filters may contain it.

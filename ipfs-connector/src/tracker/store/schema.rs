@@ -3,28 +3,34 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pinfold_common::files::SQLITE_VFS;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::Cursor;
+use pinfold_sqlite::{Durability, IN_HEADER, Prepared, Schema, SchemaError, Step};
 use prost::Message as _;
-use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 use sqlx::{Connection as _, Row as _, SqliteConnection, SqlitePool};
 
 use super::{Counts, store_error};
 use crate::error::{ConnectorError, Result};
 
-/// Schema version, stored as `PRAGMA user_version`.
-const VERSION: i64 = 5;
-const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+const SCHEMA: Schema = Schema {
+    version: 5,
+    version_query: IN_HEADER,
+    tables: TABLES,
+    steps: &[
+        Step { from: 1, statements: FROM_1 },
+        Step { from: 2, statements: FROM_2 },
+        Step { from: 3, statements: FROM_3_OR_4 },
+        Step { from: 4, statements: FROM_3_OR_4 },
+    ],
+};
+/// Maximum time that a query waits for a free connection.
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the WAL, in pages, that triggers a checkpoint. A large WAL saves work, because a checkpoint copies a page
 /// only once, however often it has changed.
 const CHECKPOINT_PAGES: &str = "8000";
-/// Size of the writer's page cache. SQLite reads a negative number as KiB. The cache is small, because the kernel
-/// caches the file too.
-const WRITER_CACHE: &str = "-4096";
-/// Size of each reader's page cache.
-const READER_CACHE: &str = "-512";
+/// Size of the writer's page cache. The cache is small, because the kernel caches the file too.
+const WRITER_CACHE_KIB: u32 = 4096;
 /// Maximum number of rows that a query reads in advance.
 const ROW_BUFFER: usize = 256;
 
@@ -72,12 +78,14 @@ CREATE INDEX items_held ON items (hold, cid) WHERE hold > 0;
 ALTER TABLE items ADD COLUMN blocks INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE items ADD COLUMN bytes INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE items ADD COLUMN last_block INTEGER;
+PRAGMA user_version = 2;
 ";
 
 /// Migration from version 2: failed pins get their own priority class. Only scheduled rows are updated, because an
 /// index finds them quickly. The others are updated when they are scheduled again.
 const FROM_2: &str = "
 UPDATE items SET lane = 4 WHERE lane = 0 AND next_try IS NOT NULL AND attempts > 0;
+PRAGMA user_version = 3;
 ";
 
 /// Migration from version 3 or 4, in which the index of failed rows has another condition.
@@ -101,63 +109,32 @@ pub(super) struct Opened {
     pub counts: Counts,
 }
 
-fn options(path: &Path) -> SqliteConnectOptions {
-    SqliteConnectOptions::new()
-        .filename(path)
-        .vfs(SQLITE_VFS)
-        .busy_timeout(BUSY_TIMEOUT)
-        .journal_mode(SqliteJournalMode::Wal)
-        .synchronous(SqliteSynchronous::Normal)
-        .row_buffer_size(ROW_BUFFER)
-}
-
 /// Opens the writer's connection.
 pub(super) async fn connect(path: &Path) -> Result<SqliteConnection> {
-    let options = options(path)
-        .create_if_missing(true)
-        .pragma("cache_size", WRITER_CACHE)
+    let options = pinfold_sqlite::writer(path, WRITER_CACHE_KIB, Durability::AtCheckpoint)
+        .row_buffer_size(ROW_BUFFER)
         .pragma("wal_autocheckpoint", CHECKPOINT_PAGES);
     SqliteConnection::connect_with(&options).await.map_err(store_error("open tracker.db"))
 }
 
-pub(super) async fn readers(path: &Path, count: u32) -> Result<SqlitePool> {
-    let options = options(path).read_only(true).pragma("cache_size", READER_CACHE);
-    SqlitePoolOptions::new()
-        .max_connections(count)
-        // Connections to a local file do not break, so they need no test.
-        .test_before_acquire(false)
-        .connect_with(options)
-        .await
-        .map_err(store_error("open tracker.db"))
+pub(super) fn readers(path: &Path, count: u32) -> SqlitePool {
+    pinfold_sqlite::pool(pinfold_sqlite::reader(path).row_buffer_size(ROW_BUFFER), count, ACQUIRE_TIMEOUT)
 }
 
 /// Creates or migrates the tables, and reads the stored state.
 pub(super) async fn prepare(connection: &mut SqliteConnection) -> Result<Opened> {
-    let version: i64 = sqlx::query_scalar("PRAGMA user_version")
-        .fetch_one(&mut *connection)
-        .await
-        .map_err(store_error("read the schema version"))?;
-    match version {
-        0 => {
-            change_tables(connection, &[TABLES]).await?;
-            // If this database replaces a lost one, this peer may have created any of the pins that the node already
-            // has.
-            set_meta(connection, REBUILT_KEY, &i64::MAX.to_be_bytes()).await?;
+    match SCHEMA.prepare(connection).await {
+        // If this database replaces a lost one, this peer may have created any of the pins that the node already has.
+        Ok(Prepared::Created) => set_meta(connection, REBUILT_KEY, &i64::MAX.to_be_bytes()).await?,
+        Ok(Prepared::Migrated | Prepared::Current) => {}
+        Err(error @ SchemaError::Newer { .. }) => {
+            let advice = "install that version again, or delete the folder tracker/ so that this one rebuilds it";
+            return Err(Error::new(Code::Incompatible, format!("tracker/tracker.db {error}; {advice}")).into());
         }
-        1 => change_tables(connection, &[FROM_1, FROM_2, FROM_3_OR_4]).await?,
-        2 => change_tables(connection, &[FROM_2, FROM_3_OR_4]).await?,
-        3 | 4 => change_tables(connection, &[FROM_3_OR_4]).await?,
-        VERSION => {}
-        later if later > VERSION => {
-            let text = format!(
-                "tracker/tracker.db has format {later}, but this version supports up to {VERSION}: it was written by a \
-                 later Pinfold; install that version again, or delete the folder tracker/ so that this one rebuilds it"
-            );
-            return Err(Error::new(Code::Incompatible, text).into());
+        Err(SchemaError::Unknown(version)) => {
+            return Err(ConnectorError::Corrupt { what: format!("unknown schema version {version}") });
         }
-        other => {
-            return Err(ConnectorError::Corrupt { what: format!("unknown schema version {other}") });
-        }
+        Err(SchemaError::Sqlite(error)) => return Err(store_error("change the tables")(error)),
     }
     let cursor = meta(connection, CURSOR_KEY)
         .await?
@@ -176,14 +153,6 @@ pub(super) async fn prepare(connection: &mut SqliteConnection) -> Result<Opened>
         counts.add(TrackerStatus::from_bit(u32::try_from(status).unwrap_or(0)), row.get(1));
     }
     Ok(Opened { cursor, rebuilt_index: rebuilt.map_or(0, u64::from_be_bytes), node, counts })
-}
-
-async fn change_tables(connection: &mut SqliteConnection, steps: &[&'static str]) -> Result<()> {
-    let mut transaction = connection.begin().await.map_err(store_error("begin a transaction"))?;
-    for statements in steps {
-        sqlx::raw_sql(*statements).execute(&mut *transaction).await.map_err(store_error("change the tables"))?;
-    }
-    transaction.commit().await.map_err(store_error("change the tables"))
 }
 
 async fn meta(connection: &mut SqliteConnection, key: &'static str) -> Result<Option<Vec<u8>>> {

@@ -1,8 +1,8 @@
 use pinfold_proto::types::{self, Reason};
 
 use super::*;
-use crate::plan::item::{Assignment, Ownership};
-use crate::plan::operation::{self, Outcome};
+use crate::tracker::plan::item::{Assignment, Ownership};
+use crate::tracker::plan::operation::{self, Outcome};
 
 const OWN: &[u8] = b"own";
 

@@ -21,8 +21,8 @@ use super::{
     schema, store_error,
 };
 use crate::error::{ConnectorError, Result};
-use crate::plan::item::{Assignment, ChangedRow, Item};
-use crate::plan::operation::{self, Rules};
+use crate::tracker::plan::item::{Assignment, ChangedRow, Item};
+use crate::tracker::plan::operation::{self, Rules};
 
 /// Maximum number of commands per transaction.
 const MAX_COMMANDS: usize = 512;

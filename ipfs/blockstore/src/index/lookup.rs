@@ -2,15 +2,14 @@
 
 use std::collections::HashMap;
 
+use pinfold_base::Cid;
+use pinfold_sqlite::lists::pieces;
 use sqlx::{Connection as _, QueryBuilder, Sqlite, SqliteConnection};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use pinfold_common::Cid;
-use pinfold_common::lists::pieces;
-
 use super::{PinRow, failed, pin_row};
-use crate::node::Result;
+use crate::Result;
 
 /// Maximum number of CIDs in one query.
 const AT_ONCE: usize = 128;

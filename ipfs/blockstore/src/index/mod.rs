@@ -15,22 +15,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
+use pinfold_base::ids::cid_from_bytes;
+use pinfold_base::shutdown::Shutdown;
+use pinfold_base::tasks::finite;
+use pinfold_base::{Cid, PinMode};
+use pinfold_sqlite::{Durability, Schema, SchemaError};
+use sqlx::SqliteConnection;
 use sqlx::{ConnectOptions as _, Row as _, SqlitePool};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use pinfold_common::Cid;
-use pinfold_common::files::SQLITE_VFS;
-use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::PinMode;
-use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tasks::finite;
-
+use self::lookup::Lookup;
+use self::writer::{BlockChange, Change, PinChange};
 use super::key::Key;
-use crate::node::{NodeError, PinState, Result};
-use lookup::Lookup;
-use writer::{BlockChange, Change, PinChange};
+use crate::{PinState, Result, StoreError};
 
 const FILE: &str = "index.db";
 const READERS: u32 = 4;
@@ -38,14 +36,14 @@ const READERS: u32 = 4;
 const QUEUED_CHANGES: usize = 256;
 /// Maximum number of lookups that wait for the reader. When the queue is full, callers wait.
 const QUEUED_LOOKUPS: usize = 1024;
-/// Size of a connection's page cache. SQLite reads a negative number as KiB.
-const WRITER_CACHE: &str = "-2048";
-const READER_CACHE: &str = "-512";
-const BUSY_DEADLINE: Duration = Duration::from_secs(10);
-/// Version of the tables below, of the block files and of the journal. A folder with another version is refused.
-const SCHEMA_VERSION: i64 = 1;
+const WRITER_CACHE_KIB: u32 = 2048;
+/// Maximum time that a listing waits for a free connection.
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The version also describes the block files and the journal.
+const SCHEMA: Schema =
+    Schema { version: 1, version_query: "SELECT value FROM meta WHERE key = 'schema'", tables: TABLES, steps: &[] };
 
-const SCHEMA: &str = "
+const TABLES: &str = "
 CREATE TABLE IF NOT EXISTS meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 -- held_until: the block is safe from garbage collection until this time (Unix seconds)
 CREATE TABLE IF NOT EXISTS blocks (multihash BLOB PRIMARY KEY, size INTEGER NOT NULL, held_until INTEGER NOT NULL)
@@ -109,43 +107,24 @@ impl Index {
     /// Opens the database. This writes nothing to an existing one, so that it succeeds on a full disk. If a task of the
     /// index panics, it triggers `shutdown`.
     pub async fn open(folder: &Path, shutdown: &Shutdown) -> Result<Index> {
-        let options = SqliteConnectOptions::new()
-            .filename(folder.join(FILE))
-            .vfs(SQLITE_VFS)
-            .create_if_missing(true)
-            .journal_mode(SqliteJournalMode::Wal)
-            .synchronous(SqliteSynchronous::Full)
-            .busy_timeout(BUSY_DEADLINE)
-            .disable_statement_logging();
-        let writing = options.clone().pragma("cache_size", WRITER_CACHE);
-        let options = options.pragma("cache_size", READER_CACHE);
+        let path = folder.join(FILE);
+        let writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCommit);
         let mut connection = writing.connect().await.map_err(failed("open the database"))?;
-        sqlx::raw_sql(SCHEMA).execute(&mut connection).await.map_err(failed("create the tables"))?;
+        prepare(&mut connection).await?;
         let rows = sqlx::query("SELECT key, value FROM meta")
             .fetch_all(&mut connection)
             .await
             .map_err(failed("read the settings"))?;
         let meta =
             |key: &str| rows.iter().find(|row| row.get::<&str, _>(0) == key).map_or(0, |row| row.get::<i64, _>(1));
-        if meta("schema") != SCHEMA_VERSION {
-            return Err(NodeError::Refused(format!(
-                "embedded node: ipfs/index.db has format {}, but this version needs {SCHEMA_VERSION}: it was written by a \
-                 later Pinfold; install that version again, or replace the folder ipfs/ with a copy from before the \
-                 upgrade (`ctl backup` does not include it)",
-                meta("schema")
-            )));
-        }
+
         let counters = Arc::new(Counters {
             blocks: AtomicU64::new(unsigned(meta("blocks"))),
             bytes: AtomicU64::new(unsigned(meta("bytes"))),
             held_until: AtomicI64::new(meta("held_until")),
         });
-        let lookup_connection = options.clone().connect().await.map_err(failed("open the database"))?;
-        let readers = SqlitePoolOptions::new()
-            .max_connections(READERS)
-            // A connection to a file does not break, so there is no need to test it.
-            .test_before_acquire(false)
-            .connect_lazy_with(options);
+        let lookup_connection = pinfold_sqlite::reader(&path).connect().await.map_err(failed("open the database"))?;
+        let readers = pinfold_sqlite::pool(pinfold_sqlite::reader(&path), READERS, ACQUIRE_TIMEOUT);
         let (lookups, queue) = mpsc::channel(QUEUED_LOOKUPS);
         let closing = CancellationToken::new();
         let looking_up = lookup::run(lookup_connection, queue, closing.clone());
@@ -221,7 +200,7 @@ impl Index {
     }
 
     pub async fn pin(&self, cid: &Cid) -> Result<Option<PinRow>> {
-        let closed = || NodeError::Down("embedded node: the index is closed".into());
+        let closed = || StoreError::Closed("embedded node: the index is closed".into());
         let (answer, answered) = oneshot::channel();
         self.lookups.send(Lookup { cid: *cid, answer }).await.map_err(|_| closed())?;
         answered.await.map_err(|_| closed())?
@@ -272,16 +251,32 @@ impl Index {
 
     /// Sends a change to the writer and waits until it is on disk.
     async fn change<T>(&self, make: impl FnOnce(oneshot::Sender<Result<T>>) -> Change) -> Result<T> {
-        let closed = || NodeError::Down("embedded node: the index is closed".into());
+        let closed = || StoreError::Closed("embedded node: the index is closed".into());
         let (answer, answered) = oneshot::channel();
         self.changes.send(make(answer)).await.map_err(|_| closed())?;
         // The writer dropped the sender: it has stopped, or another change made the transaction fail.
-        answered.await.map_err(|_| NodeError::Other("embedded node: index: the change was not written".into()))?
+        answered.await.map_err(|_| StoreError::Other("embedded node: index: the change was not written".into()))?
+    }
+}
+
+async fn prepare(connection: &mut SqliteConnection) -> Result<()> {
+    // Earlier releases created the tables one by one, so a crash at the first start may have left only some of them.
+    let found = sqlx::query(SCHEMA.version_query).fetch_optional(&mut *connection).await;
+    if matches!(found, Ok(None)) {
+        sqlx::raw_sql(TABLES).execute(&mut *connection).await.map_err(failed("create the tables"))?;
+    }
+    match SCHEMA.prepare(connection).await {
+        Ok(_) => Ok(()),
+        Err(SchemaError::Sqlite(error)) => Err(failed("create the tables")(error)),
+        Err(error @ (SchemaError::Newer { .. } | SchemaError::Unknown(_))) => Err(StoreError::Refused(format!(
+            "embedded node: ipfs/index.db {error}; install that version again, or replace the folder ipfs/ with a copy \
+             from before the upgrade (`ctl backup` does not include it)"
+        ))),
     }
 }
 
 fn pin_row(row: &sqlx::sqlite::SqliteRow) -> Result<PinRow> {
-    let cid = cid_from_bytes(row.get(0)).map_err(|error| NodeError::Other(format!("embedded node: pins: {error}")))?;
+    let cid = cid_from_bytes(row.get(0)).map_err(|error| StoreError::Other(format!("embedded node: pins: {error}")))?;
     Ok(PinRow { cid, pinned: mode_of(row.get(1)), pinning: mode_of(row.get(2)), touched_at: row.get(3) })
 }
 
@@ -314,15 +309,15 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-fn failed(doing: &'static str) -> impl Fn(sqlx::Error) -> NodeError {
+fn failed(doing: &'static str) -> impl Fn(sqlx::Error) -> StoreError {
     move |error| {
         let text = format!("embedded node: index: cannot {doing}");
         match &error {
             // SQLITE_FULL: add the operating system's text, so that the message for a full disk is always the same.
             sqlx::Error::Database(inner) if inner.code().as_deref() == Some("13") => {
-                NodeError::DiskFull(format!("{text}: No space left on device: {error}"))
+                StoreError::DiskFull(format!("{text}: No space left on device: {error}"))
             }
-            _ => NodeError::Other(format!("{text}: {error}")),
+            _ => StoreError::Other(format!("{text}: {error}")),
         }
     }
 }
@@ -344,12 +339,13 @@ mod tests {
     #[tokio::test]
     async fn a_later_format_is_refused_with_the_way_back() {
         let folder = tempfile::tempdir().unwrap();
-        let options = SqliteConnectOptions::new().filename(folder.path().join(FILE)).create_if_missing(true);
+        let options =
+            sqlx::sqlite::SqliteConnectOptions::new().filename(folder.path().join(FILE)).create_if_missing(true);
         let mut later = options.connect().await.unwrap();
-        sqlx::raw_sql(SCHEMA).execute(&mut later).await.unwrap();
+        sqlx::raw_sql(TABLES).execute(&mut later).await.unwrap();
         sqlx::raw_sql("UPDATE meta SET value = 900 WHERE key = 'schema'").execute(&mut later).await.unwrap();
         sqlx::Connection::close(later).await.unwrap();
-        let Err(NodeError::Refused(message)) = Index::open(folder.path(), &Shutdown::new()).await else {
+        let Err(StoreError::Refused(message)) = Index::open(folder.path(), &Shutdown::new()).await else {
             panic!("the index was not refused");
         };
         assert!(message.contains("format 900") && message.contains("folder ipfs/"), "{message}");

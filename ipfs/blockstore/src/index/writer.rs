@@ -5,16 +5,14 @@
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
+use pinfold_base::{Cid, PinMode};
+use pinfold_sqlite::lists::{LENGTHS, owned_pieces, pieces};
 use sqlx::{Connection as _, QueryBuilder, Row as _, Sqlite, SqliteConnection};
 use tokio::sync::{mpsc, oneshot};
 
-use pinfold_common::Cid;
-use pinfold_common::lists::{LENGTHS, owned_pieces, pieces};
-use pinfold_common::pin::PinMode;
-
 use super::{BlockRow, Counters, failed, now, number_of, signed};
-use crate::node::embedded::key::Key;
-use crate::node::{NodeError, Result};
+use crate::key::Key;
+use crate::{Result, StoreError};
 
 /// Maximum number of changes in one transaction.
 const CHANGES_AT_ONCE: usize = 256;
@@ -305,7 +303,7 @@ fn reply_after_commit<T: Send + 'static>(
         let reply = match (committed, outcome) {
             (Ok(()), Some(value)) => Ok(value),
             (Err(error), _) => Err(error),
-            (Ok(()), None) => Err(NodeError::Other("embedded node: index: a failed change was committed".into())),
+            (Ok(()), None) => Err(StoreError::Other("embedded node: index: a failed change was committed".into())),
         };
         // The caller may be gone.
         let _ = answer.send(reply);

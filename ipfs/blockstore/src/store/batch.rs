@@ -7,10 +7,10 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::{Incoming, Shared, blocking};
-use crate::node::embedded::files::{BlockFiles, Comparison};
-use crate::node::embedded::index::BlockRow;
-use crate::node::embedded::key::Key;
-use crate::node::{NodeError, Result};
+use crate::files::{BlockFiles, Comparison};
+use crate::index::BlockRow;
+use crate::key::Key;
+use crate::{Result, StoreError};
 
 /// Maximum number of groups that are written in one batch, with one index transaction.
 const BATCH_GROUPS: usize = 256;
@@ -165,7 +165,7 @@ impl Plan {
         }
         self.rows.truncate(first_row);
         self.size_bytes = size_before;
-        let error = NodeError::DiskFull(format!(
+        let error = StoreError::DiskFull(format!(
             "embedded node: cannot store a block: the storage limit is reached ({size_before} of {} bytes are used)",
             shared.storage_max_bytes
         ));

@@ -2,18 +2,24 @@
 
 use std::sync::Arc;
 
+use ipfs_unixfs::Verified;
+use pinfold_base::Cid;
 use tokio::sync::Notify;
 
-use pinfold_common::Cid;
-use pinfold_common::unixfs::Verified;
-
 use super::Store;
-use crate::node::Result;
-use crate::node::embedded::files::Damage;
-use crate::node::embedded::key::Key;
+use crate::Result;
+use crate::files::Damage;
+use crate::key::Key;
 
 /// Number of rows that are compared with the files at a time.
 const ROWS_AT_ONCE: u32 = 500;
+
+/// A part of the index that has been compared with the files.
+pub struct Searched {
+    pub last: Key,
+    pub blocks: u64,
+    pub missing: u64,
+}
 
 impl Store {
     /// Moves the file of a damaged block to a separate folder, so that an intact copy can be stored, and requests a
@@ -70,15 +76,21 @@ impl Store {
     /// number.
     pub async fn find_missing(&self) -> Result<u64> {
         let (mut after, mut missing) = (None, 0);
-        loop {
-            let rows = self.index().blocks_after(after.as_ref(), ROWS_AT_ONCE).await?;
-            let Some(last) = rows.last() else { return Ok(missing) };
-            after = Some(last.key.clone());
-            let absent = self.absent(rows.into_iter().map(|row| row.key).collect()).await?;
-            if !absent.is_empty() {
-                missing += self.record_missing(absent).await?;
-            }
+        while let Some(part) = self.find_missing_after(after.as_ref()).await? {
+            missing += part.missing;
+            after = Some(part.last);
         }
+        Ok(missing)
+    }
+
+    /// Does a small part of [`find_missing`](Store::find_missing). Returns `None` if no block follows the key `after`.
+    pub async fn find_missing_after(&self, after: Option<&Key>) -> Result<Option<Searched>> {
+        let rows = self.index().blocks_after(after, ROWS_AT_ONCE).await?;
+        let Some(last) = rows.last().map(|row| row.key.clone()) else { return Ok(None) };
+        let blocks = rows.len() as u64;
+        let absent = self.absent(rows.into_iter().map(|row| row.key).collect()).await?;
+        let missing = if absent.is_empty() { 0 } else { self.record_missing(absent).await? };
+        Ok(Some(Searched { last, blocks, missing }))
     }
 
     /// Removes the rows of blocks whose files are missing, and requests replacements. Skips blocks that have been stored

@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use http::StatusCode;
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::content::BlockSource;
 use parking_lot::RwLock;
-use pinfold_common::content::BlockSource;
-use pinfold_common::memory::ReaderMemory;
-use pinfold_common::shutdown::Shutdown;
-use pinfold_common::unixfs::Verified;
-use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_base::memory::ReaderMemory;
+use pinfold_base::shutdown::Shutdown;
+use pinfold_base::{Cid, Code, Error, Result};
 
 use super::address::Namespace;
 use super::reply::Failure;
-use crate::node::embedded::NodeBlocks;
+use crate::Source;
 pub use rules::Rules;
 
 /// Interval at which the files are checked for changes.
@@ -63,7 +63,7 @@ impl Denylist {
     }
 
     /// Returns a source that refuses blocked blocks.
-    pub fn filter(&self, blocks: NodeBlocks) -> AllowedBlocks {
+    pub fn filter(&self, blocks: Source) -> AllowedBlocks {
         AllowedBlocks { blocks, rules: self.rules.read().clone() }
     }
 
@@ -78,7 +78,7 @@ impl Denylist {
 /// checked.
 #[derive(Clone)]
 pub struct AllowedBlocks {
-    blocks: NodeBlocks,
+    blocks: Source,
     rules: Arc<Rules>,
 }
 

@@ -6,9 +6,9 @@ use std::io::{BufRead, Read as _};
 
 use cid::multibase::Base;
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::Cid;
-use pinfold_common::http::query::{Plus, unescape};
-use pinfold_common::ids::{parse_cid, parse_peer_id, shorten};
+use pinfold_base::Cid;
+use pinfold_base::ids::{parse_cid, parse_peer_id, shorten};
+use pinfold_base::query::{Plus, unescape};
 
 use super::super::address::Namespace;
 

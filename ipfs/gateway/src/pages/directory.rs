@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use pinfold_common::Cid;
-use pinfold_common::size::size_text;
+use pinfold_base::Cid;
+use pinfold_base::size::size_text;
 
 use super::super::address::{Mount, Resource};
 use super::super::escape::{html, url_path};

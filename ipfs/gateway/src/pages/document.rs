@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use ipld_core::ipld::Ipld;
-use pinfold_common::Cid;
+use pinfold_base::Cid;
 
 use super::super::address::Resource;
 use super::super::escape::html;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use http::uri::Authority;
 use multiaddr::{Multiaddr, Protocol};
-use pinfold_common::address::with_transport;
+use pinfold_base::address::with_transport;
 
 /// Returns the address at which a client has reached this gateway, from the header `Host`. Behind a proxy, the gateway
 /// has no other way to know this address.

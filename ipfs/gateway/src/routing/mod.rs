@@ -2,23 +2,20 @@
 //! this cluster have a block, and at which addresses their gateways are.
 
 mod address;
-mod holders;
 mod record;
 
 use http::StatusCode;
 use multiaddr::Multiaddr;
-use pinfold_common::address::is_local;
-use pinfold_common::http::query::Query;
-use pinfold_common::ids::{parse_cid, parse_peer_id};
-use pinfold_common::{Cid, PeerId};
+use pinfold_base::address::is_local;
+use pinfold_base::ids::{parse_cid, parse_peer_id};
+use pinfold_base::query::Query;
+use pinfold_base::{Cid, PeerId};
 use serde_json::{Value, json};
 
+use self::record::{Filter, Record};
 use super::Shared;
 use super::reply::{Failure, Reply};
-use crate::node::{IpfsNode as _, NodeError};
-use record::{Filter, Record};
-
-pub use holders::Holders;
+use crate::Neighbour;
 
 /// Maximum number of records in a response, as the specification recommends.
 const MAX_RECORDS: usize = 100;
@@ -41,7 +38,7 @@ pub struct Question<'a> {
 
 pub async fn answer(shared: &Shared, question: &Question<'_>) -> Result<Reply, Failure> {
     let path: Vec<&str> = question.path.iter().map(String::as_str).collect();
-    let invalid = |error: pinfold_common::Error| Failure::new(StatusCode::UNPROCESSABLE_ENTITY, error.message);
+    let invalid = |error: pinfold_base::Error| Failure::new(StatusCode::UNPROCESSABLE_ENTITY, error.message);
     let client = Client::new(question);
     let (name, records) = match path.as_slice() {
         ["v1", "providers", cid] => {
@@ -79,41 +76,37 @@ impl Client {
         Client { is_local: reached_at.as_ref().is_some_and(is_local), reached_at }
     }
 
-    fn usable(&self, mut record: Record) -> Record {
-        record.addresses.retain(|address| self.is_local || !is_local(address));
-        record
+    fn usable(&self, Neighbour { id, mut addresses, .. }: Neighbour) -> Record {
+        addresses.retain(|address| self.is_local || !is_local(address));
+        Record { id, addresses }
     }
 }
 
 /// Returns the peers that have a block. If there are any, this peer is always included, because its gateway also serves
 /// the blocks of other peers.
 async fn providers(shared: &Shared, client: &Client, cid: &Cid) -> Result<Vec<Record>, Failure> {
-    let (block, others) = tokio::join!(shared.node.get_block_local(cid), shared.holders.ask(Some(cid)));
-    let has_block = block.map_err(failed)?.is_some();
-    let holders = others.into_iter().filter(|other| other.has_block).map(|other| client.usable(other.record));
+    let (block, others) = tokio::join!(shared.node.has_block(cid), shared.node.neighbours(Some(cid)));
+    let has_block = block.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.message))?;
+    let holders = others.into_iter().filter(|other| other.has_block).map(|other| client.usable(other));
     let mut records: Vec<Record> = holders.collect();
     if has_block || !records.is_empty() {
         let at = if has_block { 0 } else { records.len() };
-        records.insert(at, own_record(shared, client).await?);
+        records.insert(at, own_record(shared, client));
     }
     Ok(records)
 }
 
 async fn peers(shared: &Shared, client: &Client, id: &PeerId) -> Result<Vec<Record>, Failure> {
-    let own = own_record(shared, client).await?;
+    let own = own_record(shared, client);
     if own.id == *id {
         return Ok(vec![own]);
     }
-    let others = shared.holders.ask(None).await.into_iter().map(|other| client.usable(other.record));
+    let others = shared.node.neighbours(None).await.into_iter().map(|other| client.usable(other));
     Ok(others.filter(|record| record.id == *id).collect())
 }
 
-async fn own_record(shared: &Shared, client: &Client) -> Result<Record, Failure> {
-    let id = shared.node.id().await.map_err(failed)?.peer_id;
+fn own_record(shared: &Shared, client: &Client) -> Record {
+    let id = shared.node.id();
     let announced = shared.config.announced.iter().filter(|address| client.reached_at.as_ref() != Some(*address));
-    Ok(Record { id, addresses: client.reached_at.iter().chain(announced).cloned().collect() })
-}
-
-fn failed(error: NodeError) -> Failure {
-    Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
+    Record { id, addresses: client.reached_at.iter().chain(announced).cloned().collect() }
 }

@@ -1,8 +1,8 @@
 //! The records that the routing API returns, and the filters in the requests of its clients. This module does no I/O.
 
 use multiaddr::Multiaddr;
-use pinfold_common::PeerId;
-use pinfold_common::http::query::Query;
+use pinfold_base::PeerId;
+use pinfold_base::query::Query;
 use serde_json::{Value, json};
 
 /// Name of the protocol of trustless gateways in routing records.

@@ -5,16 +5,15 @@ use std::time::{Duration, SystemTime};
 
 use bytes::BytesMut;
 use http::{HeaderMap, StatusCode, header};
+use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified};
 use parking_lot::Mutex;
+use pinfold_base::Cid;
+use pinfold_base::error::root_cause;
 use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use pinfold_common::Cid;
-use pinfold_common::error::root_cause;
-use pinfold_common::unixfs::{MAX_BLOCK_BYTES, Verified};
-
-use crate::node::{NodeError, Result};
+use crate::{FetchError, Result};
 
 /// Maximum number of parallel requests to one gateway. Public gateways refuse clients that send too many.
 const PARALLEL_REQUESTS: u32 = 8;
@@ -84,7 +83,7 @@ impl Endpoint {
     fn check_not_busy(&self) -> Result<()> {
         let left = self.speed.lock().busy_until.and_then(|until| until.checked_duration_since(Instant::now()));
         let Some(left) = left else { return Ok(()) };
-        Err(NodeError::Busy(format!("{}: too many requests; waiting for {} s", self.host(), left.as_secs() + 1)))
+        Err(FetchError::Busy(format!("{}: too many requests; waiting for {} s", self.host(), left.as_secs() + 1)))
     }
 
     /// Returns the verified block, or `None` if the gateway does not have it.
@@ -92,7 +91,7 @@ impl Endpoint {
         let mut measurement = Measurement::start(self);
         let answer = match timeout(BLOCK_DEADLINE, self.ask(client, cid, &mut measurement)).await {
             Ok(answer) => answer,
-            Err(_) => Err(NodeError::Timeout(format!("{}: no answer within {BLOCK_DEADLINE:?}", self.host()))),
+            Err(_) => Err(FetchError::Timeout(format!("{}: no answer within {BLOCK_DEADLINE:?}", self.host()))),
         };
         measurement.outcome = match &answer {
             Ok(Some(_)) => Outcome::Found,
@@ -104,7 +103,7 @@ impl Endpoint {
 
     async fn ask(&self, client: &Client, cid: &Cid, measurement: &mut Measurement<'_>) -> Result<Option<Verified>> {
         let host = self.host();
-        let failed = |error: &dyn std::fmt::Display| NodeError::Down(format!("{host}: {error}"));
+        let failed = |error: &dyn std::fmt::Display| FetchError::Down(format!("{host}: {error}"));
         let _permit = self.requests.acquire().await.map_err(|error| failed(&error))?;
         self.check_not_busy()?;
         measurement.started = Some(Instant::now());
@@ -120,7 +119,7 @@ impl Endpoint {
                     return Err(failed(&format!("answered {status}")));
                 };
                 self.speed.lock().busy_until = Some(Instant::now() + pause);
-                return Err(NodeError::Busy(format!("{host}: answered {status}")));
+                return Err(FetchError::Busy(format!("{host}: answered {status}")));
             }
         }
         let mut data = BytesMut::new();
@@ -130,7 +129,7 @@ impl Endpoint {
             }
             data.extend_from_slice(&chunk);
         }
-        Verified::check(*cid, data.freeze()).map(Some).map_err(|error| NodeError::from(error).context(host))
+        Verified::check(*cid, data.freeze()).map(Some).map_err(|error| FetchError::Refused(format!("{host}: {error}")))
     }
 }
 

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ipfs_unixfs::Verified;
 use reqwest::{Client, Url, redirect};
-
-use pinfold_common::unixfs::Verified;
 
 use super::endpoint::Endpoint;
 use super::{BlockExchange, Want};
-use crate::node::{NodeError, Result};
+use crate::{FetchError, Result};
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -28,13 +27,13 @@ impl Gateways {
             .connect_timeout(CONNECT_DEADLINE)
             .user_agent(concat!("pinfold/", env!("CARGO_PKG_VERSION")))
             .build()
-            .map_err(|error| NodeError::Refused(format!("gateways: {error}")))?;
+            .map_err(|error| FetchError::Refused(format!("gateways: {error}")))?;
         Ok(Gateways { client, gateways })
     }
 }
 
 fn parse(text: &str) -> Result<Endpoint> {
-    let unusable = |why: &dyn std::fmt::Display| NodeError::Refused(format!("gateway {text:?}: {why}"));
+    let unusable = |why: &dyn std::fmt::Display| FetchError::Refused(format!("gateway {text:?}: {why}"));
     let base = Url::parse(text).map_err(|error| unusable(&error))?;
     if !matches!(base.scheme(), "http" | "https") || base.host().is_none() {
         return Err(unusable(&"must be http://… or https://…"));
@@ -54,7 +53,7 @@ impl BlockExchange for Gateways {
             match gateway.get(&self.client, &want.cid).await {
                 Ok(Some(block)) => return Ok(Some(block)),
                 Ok(None) => {}
-                Err(_) if matches!(last_error, Some(NodeError::Busy(_))) => {}
+                Err(_) if matches!(last_error, Some(FetchError::Busy(_))) => {}
                 Err(error) => last_error = Some(error),
             }
         }

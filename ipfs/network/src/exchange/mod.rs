@@ -1,12 +1,34 @@
-//! The sources from which the embedded node fetches missing blocks: the connectors of other peers, providers on the public
-//! IPFS network that can be reached over HTTP, and configured gateways.
+//! Sources of blocks: providers on the public IPFS network that can be reached over HTTP, and configured gateways. The
+//! owner of a node can add further sources.
 
 mod endpoint;
 mod gateways;
-mod peers;
 mod providers;
 
-pub use crate::node::sources::{BlockExchange, Sources, Want};
+use async_trait::async_trait;
+use ipfs_unixfs::Verified;
+use pinfold_base::Cid;
+
+use crate::Result;
+
 pub use gateways::Gateways;
-pub use peers::PeerExchange;
 pub use providers::Providers;
+
+/// A block to fetch, and the root of its DAG. A peer that had one block of a DAG probably has the other blocks too.
+#[derive(Clone, Copy, Debug)]
+pub struct Want {
+    pub cid: Cid,
+    pub root: Cid,
+}
+
+/// A source of blocks. All requests can be cancelled by dropping them.
+#[async_trait]
+pub trait BlockExchange: Send + Sync + 'static {
+    /// Name for error messages, such as "other peers".
+    fn name(&self) -> &'static str;
+
+    /// Returns the verified block, or `None` if no queried node has it. The error `NoProviders` has the same meaning as
+    /// `None`, but lists the queried nodes. After any other error, nodes that could not be queried may have the block.
+    /// `Busy` means that such a node is worth waiting for.
+    async fn fetch(&self, want: Want) -> Result<Option<Verified>>;
+}

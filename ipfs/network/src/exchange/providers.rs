@@ -7,17 +7,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
+use pinfold_base::Cid;
 use reqwest::Url;
 use tokio::time::{Instant, sleep_until};
 
-use pinfold_common::Cid;
-use pinfold_common::unixfs::Verified;
-
 use super::endpoint::Endpoint;
 use super::{BlockExchange, Want};
-use crate::node::{NodeError, Result};
 use crate::routers::{Answers, LookUp, Routers};
+use crate::{FetchError, Result};
 
 /// Maximum number of providers that are asked at the same time for one block.
 const PARALLEL_REQUESTS: usize = 3;
@@ -143,7 +142,7 @@ impl Providers {
                         Ok(None) => attempts.problems.push(format!("{}: not found", endpoint.host())),
                         Err(error) => {
                             attempts.has_failed = true;
-                            attempts.is_busy |= matches!(error, NodeError::Busy(_));
+                            attempts.is_busy |= matches!(error, FetchError::Busy(_));
                             attempts.problems.push(error.to_string());
                         }
                     }
@@ -191,22 +190,22 @@ impl BlockExchange for Providers {
 }
 
 impl Attempts {
-    fn busy(mut self) -> NodeError {
+    fn busy(mut self) -> FetchError {
         self.problems.truncate(MAX_PROBLEMS);
-        NodeError::Busy(self.problems.join("; "))
+        FetchError::Busy(self.problems.join("; "))
     }
 
     /// Returns an error that summarises the answers of the routers and providers. It is `Down` if requests have failed,
     /// so that a retry may succeed, and `NoProviders` if nobody seems to have the block.
-    fn explain(mut self, answers: &Answers) -> NodeError {
+    fn explain(mut self, answers: &Answers) -> FetchError {
         let routers = answers.routers.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
         if self.asked.is_empty() {
             let message = format!("no provider found: {routers}");
             let has_answer = answers.routers.iter().any(|answer| answer.problem.is_none() || answer.providers > 0);
-            return if has_answer { NodeError::NoProviders(message) } else { NodeError::Down(message) };
+            return if has_answer { FetchError::NoProviders(message) } else { FetchError::Down(message) };
         }
         self.problems.truncate(MAX_PROBLEMS);
         let message = format!("no provider sent the block: {routers}; {}", self.problems.join("; "));
-        if self.has_failed { NodeError::Down(message) } else { NodeError::NoProviders(message) }
+        if self.has_failed { FetchError::Down(message) } else { FetchError::NoProviders(message) }
     }
 }

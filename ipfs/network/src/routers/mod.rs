@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::{StatusCode, header};
-use pinfold_common::config::File;
-use pinfold_common::error::root_cause;
-use pinfold_common::ids::shorten;
-use pinfold_common::{Cid, Error, Result};
+use pinfold_base::error::root_cause;
+use pinfold_base::ids::shorten;
+use pinfold_base::{Cid, Error, Result};
 use reqwest::{Client, redirect};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -27,8 +26,9 @@ pub use records::{Layout, Records};
 
 pub use reqwest::Url;
 
-const ROUTERS: &str = "ipfs.routers";
-const ALLOW_PRIVATE: &str = "ipfs.allow_private_providers";
+/// Names of the settings, for messages.
+pub const ROUTERS: &str = "ipfs.routers";
+pub const ALLOW_PRIVATE: &str = "ipfs.allow_private_providers";
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Timeout for the answer of one router. Providers that arrive before the timeout are used.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
@@ -96,13 +96,6 @@ pub struct LookUp {
 }
 
 impl Routers {
-    /// Reads the configuration. Returns `None` if it names no routers.
-    pub fn from_file(file: &File) -> Result<Option<Routers>> {
-        let private_providers =
-            if file.bool(ALLOW_PRIVATE)? { PrivateProviders::Use } else { PrivateProviders::Ignore };
-        Routers::new(&file.strings(ROUTERS)?, private_providers)
-    }
-
     /// Returns `None` if `urls` is empty.
     pub fn new(urls: &[String], private_providers: PrivateProviders) -> Result<Option<Routers>> {
         if urls.is_empty() {
@@ -267,17 +260,15 @@ impl fmt::Display for Answer {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::*;
 
     #[test]
     fn invalid_routers_are_named_and_an_empty_list_prevents_look_ups() {
-        let read = |value| Routers::from_file(&File::defaults().with(ROUTERS, value));
-        assert!(read(json!([])).unwrap().is_none());
-        assert!(!Routers::from_file(&File::defaults()).unwrap().unwrap().urls().is_empty());
+        let read = |urls: &[String]| Routers::new(urls, PrivateProviders::Ignore);
+        assert!(read(&[]).unwrap().is_none());
         for bad in ["nonsense", "ftp://a.example", "http://"] {
-            let error = read(json!([bad])).unwrap_err();
+            let error = read(&[bad.to_owned()]).unwrap_err();
             assert!(error.message.starts_with(ROUTERS), "{error}");
         }
     }

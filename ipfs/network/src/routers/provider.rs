@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use multiaddr::{Multiaddr, Protocol};
-use pinfold_common::address::{host_port, is_public};
+use pinfold_base::address::{host_port, is_public};
 use reqwest::Url;
 
 /// Returns the URL of an address such as `/dns4/a.example/tcp/443/tls/http`. `None` if it has another transport.

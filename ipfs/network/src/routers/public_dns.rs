@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use pinfold_common::address::is_public;
+use pinfold_base::address::is_public;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 pub struct PublicDns;

@@ -5,12 +5,11 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use pinfold_common::Cid;
-use pinfold_common::unixfs::{Child, Entity, EntityKind, Link, inline_data, is_leaf};
+use ipfs_unixfs::{Child, Entity, EntityKind, Link, inline_data, is_leaf};
+use pinfold_base::Cid;
 
 use super::LocalBlocks;
-use crate::node::Result;
+use crate::Result;
 
 /// Maximum number of paths in the result.
 const MAX_PATHS: usize = 500;

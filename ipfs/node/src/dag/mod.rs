@@ -2,24 +2,18 @@
 //! complete copy means the same for both: every block has been read and hashed.
 
 mod affected;
-mod keyset;
-mod stack;
 mod walk;
 
 use std::path::Path;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ipfs_network::exchange::Want;
+use ipfs_unixfs::links;
+use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
 
-use pinfold_common::Cid;
-use pinfold_common::pin::PinMode;
-use pinfold_common::unixfs::links;
-
-use super::sources::Want;
 use super::{Check, Findings, Result, VerifyEvent};
-pub use keyset::{KeyHasher, KeySet};
-pub use stack::CidStack;
 pub use walk::{Purpose, Walk};
 
 /// The blocks of one node. Implementations limit how many calls run at the same time.

@@ -4,15 +4,15 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use ipfs_blockstore::keyset::KeySet;
+use ipfs_blockstore::stack::CidStack;
+use ipfs_network::exchange::Want;
+use ipfs_unixfs::{inline_data, is_leaf};
+use pinfold_base::{Cid, PinMode};
 use tokio::time::{Duration, Instant, timeout};
 
-use pinfold_common::Cid;
-use pinfold_common::pin::PinMode;
-use pinfold_common::unixfs::{inline_data, is_leaf};
-
-use super::{CidStack, KeySet, LocalBlocks};
-use crate::node::sources::Want;
-use crate::node::{Check, Findings, MissingBlock, NodeError, Result};
+use super::LocalBlocks;
+use crate::{Check, Findings, MissingBlock, NodeError, Result};
 
 /// Maximum number of parallel visits. Most of them wait for the disk, where they share a flush.
 const RUNNING_VISITS: usize = 256;

@@ -1,11 +1,11 @@
 //! Extracts the links of a block. The blocks come from uploads, so they may be malicious.
 
 use bytes::Bytes;
+use pinfold_base::{Cid, Error, Result};
 
 use super::super::dag::{Block, is_identity};
 use super::super::links::links as direct_links;
 use super::super::node::{Entity, EntityKind};
-use crate::{Cid, Error, Result};
 
 /// Returns the CIDs that a block links to. If a link is an identity CID, which contains a whole block, returns the
 /// links of that inner block instead.

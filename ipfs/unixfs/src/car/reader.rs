@@ -4,9 +4,9 @@
 //! of the block. The header and each section begin with their length. A version 2 file has a header with the position
 //! of an embedded version 1 file. Its index is ignored here.
 
-use crate::ids::{Cid, MAX_CID_BYTES, cid_from_bytes};
-use crate::{Error, Result};
 use bytes::{Buf as _, Bytes, BytesMut};
+use pinfold_base::ids::{Cid, MAX_CID_BYTES, cid_from_bytes};
+use pinfold_base::{Error, Result};
 use serde::Deserialize;
 
 use super::super::dag::{Block, MAX_BLOCK_BYTES};

@@ -1,9 +1,9 @@
 //! Encodes CAR files of version 1.
 
+use pinfold_base::Cid;
 use serde::Serialize;
 
 use super::super::dag::Block;
-use crate::Cid;
 
 #[derive(Serialize)]
 struct Header<'a> {
@@ -44,7 +44,7 @@ mod tests {
 
     use super::super::CarReader;
     use super::*;
-    use crate::unixfs::{CidFormat, FileBuilder, Layout};
+    use crate::{CidFormat, FileBuilder, Layout};
 
     #[test]
     fn a_written_file_can_be_read_again() {

@@ -4,9 +4,9 @@
 mod buzhash;
 mod rabin;
 
-use crate::ids::shorten;
-use crate::{Error, Result};
 use bytes::{Bytes, BytesMut};
+use pinfold_base::ids::shorten;
+use pinfold_base::{Error, Result};
 
 use self::buzhash::Buzhash;
 use self::rabin::Rabin;

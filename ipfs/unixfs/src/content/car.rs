@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::stream::{self, Stream};
+use pinfold_base::Cid;
 
 use super::ReadError;
 use super::directory::{below, shard_of};
@@ -11,9 +12,8 @@ use super::file::{Expected, visits};
 use super::resolve::Resolved;
 use super::source::BlockSource;
 use super::walk::{Visit, Walk};
-use crate::Cid;
-use crate::unixfs::car::writer::{begin_section, header};
-use crate::unixfs::{
+use crate::car::writer::{begin_section, header};
+use crate::{
     Child, Entity, EntityKind, Link, MAX_BLOCK_BYTES, Piece, Verified, codec, dag_pb_links, is_identity, is_leaf, links,
 };
 

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use futures::stream::{self, Stream};
+use pinfold_base::Cid;
 
 use super::ReadError;
 use super::source::BlockSource;
 use super::walk::{Visit, Walk};
-use crate::Cid;
-use crate::unixfs::{Child, Entity, EntityKind, InvalidBlock, Link, Shard};
+use crate::{Child, Entity, EntityKind, InvalidBlock, Link, Shard};
 
 /// Expected size of a node of a sharded directory.
 const SHARD_BYTES: u64 = 16 * 1024;

@@ -1,8 +1,9 @@
 //! Reasons why content cannot be read.
 
-use crate::ids::shorten;
-use crate::unixfs::InvalidBlock;
-use crate::{Cid, Code, Error};
+use pinfold_base::ids::shorten;
+use pinfold_base::{Cid, Code, Error};
+
+use crate::InvalidBlock;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {

@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::stream::{self, Stream};
+use pinfold_base::Cid;
 
 use super::ReadError;
 use super::source::{BlockSource, read_block};
 use super::walk::{Visit, Walk};
-use crate::Cid;
-use crate::unixfs::{Entity, EntityKind, FileNode, InvalidBlock, Piece, Verified};
+use crate::{Entity, EntityKind, FileNode, InvalidBlock, Piece, Verified};
 
 /// Number of bytes that may be read from blocks to get one byte of a file. Files from Kubo need fewer than 256, even if
 /// each leaf contains only one byte. In a malicious file, it could be millions.

@@ -1,9 +1,10 @@
 //! Resolves paths through directories, including sharded ones, and through dag-cbor and dag-json blocks.
 
+use pinfold_base::Cid;
+
 use super::ReadError;
 use super::source::{BlockSource, read_block};
-use crate::Cid;
-use crate::unixfs::path::{Continuation, follow};
+use crate::path::{Continuation, follow};
 
 /// Maximum number of segments of a path.
 pub const MAX_SEGMENTS: usize = 256;

@@ -2,10 +2,11 @@
 
 use std::future::Future;
 
+use pinfold_base::memory::ReaderMemory;
+use pinfold_base::{Cid, Error, Result};
+
 use super::ReadError;
-use crate::memory::ReaderMemory;
-use crate::unixfs::Verified;
-use crate::{Cid, Error, Result};
+use crate::Verified;
 
 /// Provides blocks by their CIDs. Clones share their connections, so cloning is cheap.
 pub trait BlockSource: Clone + Send + Sync + 'static {

@@ -4,6 +4,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use pinfold_base::Cid;
+use pinfold_base::ids::MAX_PATH_BYTES;
 use tar::{Builder, EntryType, Header};
 
 use super::ReadError;
@@ -11,9 +13,7 @@ use super::directory::list;
 use super::file::{load, read_file};
 use super::resolve::MAX_SEGMENTS;
 use super::source::BlockSource;
-use crate::Cid;
-use crate::ids::MAX_PATH_BYTES;
-use crate::unixfs::{Attributes, EntityKind, Link};
+use crate::{Attributes, EntityKind, Link};
 
 /// Size of the blocks of an archive. The data of each file is padded to a multiple of this size.
 const BLOCK_BYTES: u64 = 512;

@@ -1,3 +1,5 @@
+mod properties;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,17 +10,17 @@ use ipld_core::ipld;
 use ipld_dagpb::{PbLink, PbNode};
 use multihash_codetable::{Code, MultihashDigest as _};
 use parking_lot::Mutex;
+use pinfold_base::memory::{MemoryLimit, ReaderMemory};
+use pinfold_base::shutdown::Shutdown;
+use pinfold_base::{Cid, Error, Result};
 use tokio::sync::{Semaphore, watch};
 
 use super::walk::{Visit, Walk};
 use super::*;
-use crate::memory::{MemoryLimit, ReaderMemory};
-use crate::shutdown::Shutdown;
-use crate::unixfs::car::CarReader;
-use crate::unixfs::{
+use crate::car::CarReader;
+use crate::{
     Attributes, Block, CidFormat, DirectoryEntries, EntityKind, FileBuilder, FileNode, Layout, Node, Verified, codec,
 };
-use crate::{Cid, Error, Result};
 
 const FORMAT: CidFormat = CidFormat { version: cid::Version::V1, hash: Code::Sha2_256, raw_leaves: true };
 
@@ -268,7 +270,7 @@ async fn content_before_a_missing_block_is_returned() {
 async fn a_file_that_is_larger_than_its_parent_says_is_refused() {
     let source = Memory::default();
     let leaf = source.add(codec::RAW, b"0123456789".to_vec());
-    let parts = vec![crate::unixfs::Part { cid: leaf, bytes: 4 }];
+    let parts = vec![crate::Part { cid: leaf, bytes: 4 }];
     let node = FileNode::new(&leaf, Bytes::new(), parts).unwrap();
     assert!(matches!(collect(read_file(source, &node, 0..4)).await, Err(ReadError::Invalid(_))));
 }
@@ -282,7 +284,7 @@ async fn a_file_whose_blocks_contain_almost_nothing_of_it_is_refused() {
     // UnixFS data of a file with the content "a", followed by an empty part.
     let data = Some(Bytes::from_static(&[0x08, 2, 0x12, 1, b'a', 0x18, 1, 0x20, 0]));
     let leaf = source.add(codec::DAG_PB, PbNode { links: vec![padding], data }.into_bytes());
-    let parts = vec![crate::unixfs::Part { cid: leaf, bytes: 1 }; 100];
+    let parts = vec![crate::Part { cid: leaf, bytes: 1 }; 100];
     let node = FileNode::new(&leaf, Bytes::new(), parts).unwrap();
     assert_eq!(collect(read_file(source.clone(), &node, 0..5)).await.unwrap(), b"aaaaa");
     assert!(matches!(collect(read_file(source, &node, 0..100)).await, Err(ReadError::Invalid(_))));

@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 
+use pinfold_base::Cid;
+
 use super::ReadError;
-use crate::Cid;
-use crate::unixfs::is_leaf;
+use crate::is_leaf;
 
 /// Maximum number of blocks in a CAR file without duplicates. Remembering them takes about 140 MB of memory, or twice
 /// as much if all of them have links.

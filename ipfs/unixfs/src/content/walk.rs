@@ -4,15 +4,15 @@
 use std::collections::VecDeque;
 
 use futures::FutureExt as _;
+use pinfold_base::memory::Reservation;
+use pinfold_base::{Cid, Error, Result};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::ReadError;
 use super::source::BlockSource;
 use super::visited::Visited;
-use crate::memory::Reservation;
-use crate::unixfs::{MAX_BLOCK_BYTES, Verified};
-use crate::{Cid, Error, Result};
+use crate::{MAX_BLOCK_BYTES, Verified};
 
 /// Approximate total size of the blocks in one request. Larger requests cause fewer switches between threads, but need
 /// more memory.

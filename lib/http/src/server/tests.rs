@@ -6,16 +6,16 @@ use futures::StreamExt as _;
 use http::HeaderMap;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
+use pinfold_common::config::File;
+use pinfold_common::memory::held;
+use pinfold_common::rotating_file;
+use pinfold_common::telemetry::output::LogFile;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 
 use super::*;
-use crate::config::File;
-use crate::http::ConnectionLimits;
-use crate::memory::held;
-use crate::rotating_file;
-use crate::telemetry::output::LogFile;
+use crate::ConnectionLimits;
 
 /// Tells the handler to close the connection of a request for `/large`.
 static CLOSE: Notify = Notify::const_new();

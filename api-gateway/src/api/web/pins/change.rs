@@ -1,7 +1,7 @@
 //! Pins content, and changes one pin.
 
-use pinfold_common::http::query::Query;
 use pinfold_common::ids::parse_cid;
+use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use pinfold_common::http::query::Query;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Result};
 use pinfold_proto::Permission;

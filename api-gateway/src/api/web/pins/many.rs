@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use http::StatusCode;
 use maud::{Markup, PreEscaped, html};
-use pinfold_common::http::query::Query;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::phrases::copies;
+use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::Permission;

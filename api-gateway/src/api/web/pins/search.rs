@@ -2,8 +2,8 @@
 //! together, as in `team="web design"`. Pure functions.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use pinfold_common::http::query::Query;
 use pinfold_common::ids::{parse_cid, parse_peer_id};
+use pinfold_common::query::Query;
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::types::KeyValue;

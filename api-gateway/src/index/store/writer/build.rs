@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use pinfold_common::pace::Pace;
+use pinfold_common::workers::{Run, Worker};
 use tokio::time::timeout;
 
 use super::lists::{Entry, Lists};
@@ -28,14 +29,14 @@ const WRITTEN_PER_CHANGE: usize = 8;
 
 impl Writer {
     /// Builds the index if it has no pins.
-    pub(super) async fn build(&mut self) -> Result<(), Failure> {
+    pub(super) async fn build(&mut self, worker: &Worker) -> Result<(), Failure> {
         if *self.shared.stage.borrow() == Stage::Built {
             return Ok(());
         }
-        let mut pace = Pace::default();
+        let (mut pace, mut run) = (Pace::default(), worker.begin().await);
         let lists = self.collect(&mut pace).await?;
         sqlx::raw_sql(schema::START_BUILDING).execute(&mut self.connection).await.map_err(Failure::of(WRITING))?;
-        self.write_lists(lists, &mut pace).await?;
+        self.write_lists(lists, &mut pace, &mut run).await?;
         sqlx::raw_sql(schema::SORT_KEYS).execute(&mut self.connection).await.map_err(Failure::of(WRITING))?;
         let positions = self.shared.positions.lock().clone();
         self.execute("BEGIN IMMEDIATE").await?;
@@ -44,6 +45,7 @@ impl Writer {
         self.execute("COMMIT").await?;
         self.shared.change.send_replace(self.change);
         self.shared.stage.send_replace(Stage::Built);
+        run.finish(&Ok::<_, Failure>(()));
         Ok(())
     }
 
@@ -82,7 +84,7 @@ impl Writer {
     }
 
     /// Writes all pins in the order of their IDs.
-    async fn write_lists(&mut self, mut lists: Lists, pace: &mut Pace) -> Result<(), Failure> {
+    async fn write_lists(&mut self, mut lists: Lists, pace: &mut Pace, run: &mut Run) -> Result<(), Failure> {
         let pins = lists.count_pins().await?;
         let members = self.members();
         let mut written = 0;
@@ -92,6 +94,7 @@ impl Writer {
             let Entry { cid, peer, value } = next?;
             if rows.len() >= CHUNK && !rows.contains_key(&cid) {
                 self.shared.stage.send_replace(Stage::Building { pins, written: Some(written) });
+                run.step(rows.len() as u64).await;
                 pace.wait().await;
                 pace.record(rows.len() / WRITTEN_PER_CHANGE);
                 self.write_part(std::mem::take(&mut rows)).await?;
@@ -105,6 +108,7 @@ impl Writer {
                 Some(peer) => entry::report(row.now.as_ref(), &cid, &peer, Some(decode(&value)?)),
             };
         }
+        run.count(rows.len() as u64);
         self.write_part(rows).await
     }
 

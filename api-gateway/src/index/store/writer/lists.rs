@@ -3,8 +3,8 @@
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use pinfold_common::lists::pieces;
 use pinfold_proto::types::{Pin, PinInfo};
+use pinfold_sqlite::lists::pieces;
 use prost::Message as _;
 use sqlx::{Row as _, SqliteConnection};
 

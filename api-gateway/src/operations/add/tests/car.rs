@@ -1,11 +1,11 @@
 //! Tests of CAR uploads.
 
+use ipfs_unixfs::MAX_BLOCK_BYTES;
+use ipfs_unixfs::codec::{DAG_CBOR, DAG_PB, RAW};
 use multihash_codetable::{Code as Hash, MultihashDigest as _};
 use pinfold_common::Code;
 
 use super::*;
-use pinfold_common::unixfs::MAX_BLOCK_BYTES;
-use pinfold_common::unixfs::codec::{DAG_CBOR, DAG_PB, RAW};
 
 const SMALL_CAR: &[u8] = include_bytes!("../../../../../tests/testdata/cids/small.car");
 /// The blocks of [`SMALL_CAR`] in a CAR file of version 2 with an index, written by go-car.

@@ -4,9 +4,9 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ipfs_unixfs::Chunker;
 use pinfold_common::Code;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::unixfs::Chunker;
 
 use super::super::sink::{BATCH_BYTES, QUEUE_BATCHES};
 use super::content::Content;

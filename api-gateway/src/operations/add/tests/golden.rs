@@ -1,8 +1,7 @@
 //! Compares CIDs, sizes and the order of events with those of Kubo, which are recorded in tests/testdata/cids.
 
+use ipfs_unixfs::{Chunker, Layout, Mtime};
 use serde::Deserialize;
-
-use pinfold_common::unixfs::{Chunker, Layout, Mtime};
 
 use super::content::Content;
 use super::*;

@@ -222,9 +222,9 @@ async fn ids_are_unique_and_ascending() {
     assert_eq!(ids, [5_000_003, 5_000_002, 5_000_001, 5_000_000]);
 }
 
-/// A backup in the previous format is read without changing it. A state in use is migrated.
+/// A backup in an older format is read without changing it. A state in use is migrated.
 #[tokio::test]
-async fn a_state_of_the_previous_format_is_read_and_migrated() {
+async fn a_state_of_an_older_format_is_read_and_migrated() {
     let folder = TempDir::new().unwrap();
     let state = open(&folder).await;
     state.apply(vec![found(1), put(2, vec![pin(b"a", &[0]), pin(b"b", &[1])], 0)]).await.unwrap();
@@ -244,11 +244,15 @@ async fn a_state_of_the_previous_format_is_read_and_migrated() {
     connection.close().await.unwrap();
 
     let before = std::fs::read(&path).unwrap();
-    let backup = State::open_read_only(folder.path(), Failure::default()).await.unwrap();
+    let scratch = folder.path().join("scratch");
+    std::fs::create_dir(&scratch).unwrap();
+    std::fs::write(scratch.join("CURRENT"), "left by an interrupted command").unwrap();
+    let (backup, copy) = State::open_read_only(folder.path(), &scratch, Failure::default()).await.unwrap();
     assert_eq!(backup.list_dry_run(b"", 10).await.unwrap().pins.len(), 2);
     assert!(backup.list_objects_dry_run(0, 10).await.unwrap().is_empty());
     backup.close().await;
-    assert!(std::fs::read(&path).unwrap() == before);
+    drop(copy);
+    assert!(std::fs::read(&path).unwrap() == before && !scratch.exists());
 
     let state = open(&folder).await;
     state.apply(vec![add(3, b"a", 2, 0, object("ann", "", "files"))]).await.unwrap();

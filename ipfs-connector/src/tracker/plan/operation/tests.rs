@@ -1,3 +1,5 @@
+mod properties;
+
 use super::*;
 
 const OWN: &[u8] = b"own";

@@ -1,0 +1,60 @@
+//! The options of a pin, for all commands that create or change pins.
+
+use std::time::Duration;
+
+use crate::cli;
+use crate::cli::PeerIdArg;
+use crate::commands::wait::Wait;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinOptions {
+    /// Minimum number of copies; 0 for the configured default, -1 for a copy on every peer
+    #[arg(long, alias = "rmin", allow_negative_numbers = true, value_name = "N")]
+    pub replication_min: Option<i32>,
+    /// Maximum number of copies
+    #[arg(long, alias = "rmax", allow_negative_numbers = true, value_name = "N")]
+    pub replication_max: Option<i32>,
+    /// IDs of preferred peers, separated by commas. If they are not available, other peers store the content
+    #[arg(long, visible_alias = "allocs", value_delimiter = ',', value_name = "PEER,…")]
+    pub allocations: Vec<PeerIdArg>,
+    /// Name of the pin; "" for no name
+    #[arg(short, long)]
+    pub name: Option<String>,
+    /// Unpin automatically after this time, such as 12h or 1h30m; "never" for no expiry
+    #[arg(long, value_name = "DURATION")]
+    pub expire_in: Option<Expiry>,
+    /// IPFS nodes to fetch the content from: multiaddresses with /p2p/<peer ID>, separated by commas; "" for none
+    #[arg(long, value_delimiter = ',', value_name = "ADDRESS,…")]
+    pub origins: Option<Vec<String>>,
+    /// Metadata as key=value; repeatable
+    #[arg(long, value_parser = cli::key_value, value_name = "KEY=VALUE")]
+    pub metadata: Vec<(String, String)>,
+}
+
+/// When a pin expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    Never,
+    After(Duration),
+}
+
+impl std::str::FromStr for Expiry {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Expiry, String> {
+        if text == "never" { Ok(Expiry::Never) } else { cli::duration(text).map(Expiry::After) }
+    }
+}
+
+/// Options shared by the commands that change a single pin.
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinResult {
+    /// Print the pin's options and allocations instead of its status
+    #[arg(long, visible_alias = "ns")]
+    pub no_status: bool,
+    /// Wait until the IPFS nodes have pinned or unpinned the content
+    #[arg(short, long)]
+    pub wait: bool,
+    #[command(flatten)]
+    pub waiting: Wait,
+}

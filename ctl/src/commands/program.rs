@@ -1,0 +1,289 @@
+//! The list of commands, and how the command line is parsed. Commands and flags keep the names that they have in
+//! `ipfs-cluster-ctl`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Arg;
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+
+use super::add::arguments::Add;
+use super::approve::Approve;
+use super::backup::Backup;
+use super::config::Config;
+use super::daemon::Daemon;
+use super::debug::Debug;
+use super::export::Export;
+use super::get::Get;
+use super::health::HealthPage;
+use super::import::Import;
+use super::init::Init;
+use super::install::Install;
+use super::ipfs::Ipfs;
+use super::join::Join;
+use super::log::Log;
+use super::migrate::arguments::Migrate;
+use super::peers::Peers;
+use super::pin::PinArguments;
+use super::rebalance::Rebalance;
+use super::recover::Recover;
+use super::repin::Repin;
+use super::secret::Secret;
+use super::state::State;
+use super::status::Status;
+use super::token::Token;
+use super::up::Up;
+use super::user::User;
+use super::watch::Watch;
+use super::workers::Workers;
+use crate::cli::ContentPath;
+use crate::cli::DEFAULT_HOST;
+use crate::cli::Format;
+use crate::cli::Global;
+
+/// What `--version` prints after the name of the program. Scripts read the number, so it stays the second word.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (Pinfold)");
+
+const AFTER_HELP: &str = "\
+Exit codes: 0 success; 1 local or network error; 2 the cluster returned an error; 62 --wait timed out.
+
+First steps:
+  ctl up                        run a local cluster of three peers with a web page
+  ctl add --wait picture.jpg    add a file and wait until it is pinned
+  ctl status <cid>              show the status of a CID on each peer
+  ctl get <cid>                 save the file on this machine";
+
+/// Heading of the options that every command has. Help texts list them after the options of the command itself.
+const GLOBAL_OPTIONS: &str = "Global options";
+
+/// Manages a Pinfold cluster, which keeps content pinned on a set of IPFS nodes.
+#[derive(Debug, Parser)]
+#[command(name = "ctl", version = VERSION, after_help = AFTER_HELP, propagate_version = true)]
+pub struct Cli {
+    #[command(flatten, next_help_heading = GLOBAL_OPTIONS)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// ID of the flag `-o`.
+const FORMAT_FLAG: &str = "format-of-output";
+
+impl Cli {
+    /// The definition of the command line. Every command has `-o FORMAT`, unless it uses `-o` for something else.
+    pub fn definition() -> clap::Command {
+        with_format_flag(Cli::command())
+    }
+
+    /// Parses the arguments. The first one is the name of the program.
+    pub fn parse_arguments(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
+        let mut definition = Cli::definition();
+        let matches = definition.try_get_matches_from_mut(arguments)?;
+        let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
+        cli.global.format = format_flag(&matches).or(cli.global.format);
+        // `doctor` examines only one peer. If both --config and PINFOLD_HOST name one, --config takes precedence.
+        if matches!(cli.command, Command::Doctor)
+            && matches.value_source("config") == Some(ValueSource::CommandLine)
+            && matches.value_source("host") == Some(ValueSource::EnvVariable)
+        {
+            cli.global.host = vec![DEFAULT_HOST.to_owned()];
+        }
+        Ok(cli)
+    }
+}
+
+fn with_format_flag(command: clap::Command) -> clap::Command {
+    let uses_flag = |arg: &Arg| arg.get_short() == Some('o') || arg.get_long() == Some("output");
+    let subcommands: Vec<String> = command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
+    let flag = Arg::new(FORMAT_FLAG)
+        .short('o')
+        .long("output")
+        .value_name("FORMAT")
+        .value_parser(clap::value_parser!(Format))
+        .hide_possible_values(true)
+        .help_heading(GLOBAL_OPTIONS)
+        .help("Same as --enc");
+    let command = if command.get_arguments().any(uses_flag) { command } else { command.arg(flag) };
+    subcommands.into_iter().fold(command, |command, name| command.mut_subcommand(name, with_format_flag))
+}
+
+/// Returns the format that the last `-o` flag selects. The flag may be anywhere after the name of the program.
+fn format_flag(matches: &ArgMatches) -> Option<Format> {
+    let of_subcommand = matches.subcommand().and_then(|(_, matches)| format_flag(matches));
+    of_subcommand.or_else(|| matches.try_get_one::<Format>(FORMAT_FLAG).ok().flatten().copied())
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run a local cluster with several peers on this machine
+    Up(Up),
+    /// Run a peer in the foreground, and restart its services if they fail
+    Daemon(Daemon),
+    /// Create a peer's configuration (service.json) and identity (identity.json)
+    Init(Init),
+    /// Show and check the configuration of the local peer
+    #[command(subcommand)]
+    Config(Config),
+    /// Create a new peer that joins a cluster, and run it.
+    ///
+    /// To get an invitation, run `ctl peers invite` on an existing peer. If the new peer will run under systemd or in a
+    /// container, use `ctl init --join` instead, or set PINFOLD_INVITATION.
+    Join(Join),
+    /// Find problems with a peer and its cluster, and explain how to solve them.
+    ///
+    /// By default, examines the local peer, even if it is stopped. With --host, examines the running peer at that
+    /// address. The exit code is 1 if a problem needs action.
+    Doctor,
+    /// Collect information for a bug report
+    #[command(subcommand)]
+    Debug(Debug),
+    /// Set up this machine to start a peer at boot
+    #[command(subcommand)]
+    Install(Install),
+    /// Convert a stopped IPFS Cluster peer to Pinfold, with its configuration, identity and pins.
+    ///
+    /// Run this command on one peer first, then with --join on each of the others. All content stays on the IPFS nodes,
+    /// and the files of IPFS Cluster are kept. To return to IPFS Cluster with the current pins, use --undo.
+    ///
+    /// If the command is interrupted, run it again.
+    Migrate(Migrate),
+    /// Import pins from a hosted pinning service or a Kubo node.
+    ///
+    /// The cluster fetches the content from the old service or node, which must stay online until the command ends. If
+    /// the command is interrupted, run it again: pins that already exist keep their options. If some content cannot be
+    /// fetched, the command lists it and ends with exit code 2, and the cluster keeps trying.
+    #[command(subcommand)]
+    Import(Import),
+    /// Show the ID, the addresses and the IPFS node of the contacted peer
+    Id,
+    /// Show the version of the contacted peer
+    Version,
+    /// List, add, drain and remove peers of the cluster
+    #[command(subcommand)]
+    Peers(Peers),
+    /// Change the cluster secret, which all peers share
+    #[command(subcommand)]
+    Secret(Secret),
+    /// Add files and folders to IPFS, and pin them in the cluster.
+    ///
+    /// If the content is already pinned, only the options that you specify are changed.
+    Add(Add),
+    /// Download a file or a folder from the cluster.
+    ///
+    /// You can contact any peer, even if the content is stored on others. `ctl` verifies that every block matches its
+    /// CID. To resume an interrupted download, run the same command again.
+    Get(Get),
+    /// Write the content of a file to standard output, as in `ctl cat <cid>/notes.txt | less`
+    Cat {
+        /// CID of the file, or a path to it, such as <cid>/notes.txt
+        path: ContentPath,
+    },
+    /// List the files and subfolders of a folder, with their CIDs and sizes
+    Ls {
+        /// CID of the folder, or a path to it, such as <cid>/photos
+        path: ContentPath,
+    },
+    /// Export content as a CAR file, which `ctl add --format car` and other IPFS software can read
+    Export(Export),
+    /// Pin, unpin and list content; `ctl pin <cid>` is short for `ctl pin add <cid>`
+    Pin(Box<PinArguments>),
+    /// Show the status of pins on each peer
+    Status(Status),
+    /// Show changes to pins and their status as they happen, until you press Ctrl-C.
+    ///
+    /// If the connection breaks, the command reconnects and continues after the last change.
+    Watch(Watch),
+    /// Retry failed pin and unpin operations
+    Recover(Recover),
+    /// Inspect and control automatic re-replication
+    #[command(subcommand)]
+    Repin(Repin),
+    /// Distribute pins evenly across the peers
+    Rebalance(Rebalance),
+    /// List and approve unpin operations that the cluster has held back as possible mistakes
+    Approve(Approve),
+    /// Maintain the IPFS nodes of the cluster
+    #[command(subcommand)]
+    Ipfs(Ipfs),
+    /// Show cluster health: replication, peers and alerts
+    Health(HealthPage),
+    /// List the maintenance that runs in the background, and pause or throttle it.
+    ///
+    /// A pause or a throttle applies to all peers, and ends when a peer restarts. The search index is shown and changed
+    /// only on the contacted peer.
+    Workers(Workers),
+    /// Show and change the log levels of running peers
+    #[command(subcommand)]
+    Log(Log),
+    /// Export the pinset of a running peer; for a stopped peer, use `consensus-svc state export`
+    #[command(subcommand)]
+    State(State),
+    /// Create, list and restore backups of a peer's state
+    #[command(subcommand)]
+    Backup(Backup),
+    /// Manage the cluster's users. Once there is a user, every request needs credentials
+    #[command(subcommand)]
+    User(User),
+    /// Manage the API tokens that programs use to log in
+    #[command(subcommand)]
+    Token(Token),
+    /// Print a shell completion script.
+    ///
+    /// For bash, add this line to ~/.bashrc: source <(ctl completions bash)
+    Completions { shell: clap_complete::Shell },
+    /// Write the man pages of all commands to a folder
+    #[command(name = "man-pages")]
+    ManPages {
+        /// Folder for the pages, which is created if it does not exist
+        folder: PathBuf,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Encoding;
+    use crate::commands::pin::PinCommand;
+
+    fn parse(words: &[&str]) -> Result<Cli, clap::Error> {
+        Cli::parse_arguments(words.iter().map(OsString::from))
+    }
+
+    #[test]
+    fn every_command_has_a_flag_for_its_format_except_those_that_write_files() {
+        for words in [&["ctl", "pin", "ls", "-o", "jsonl"][..], &["ctl", "-o", "jsonl", "pin", "ls"]] {
+            assert_eq!(parse(words).unwrap().global.format, Some(Format::Jsonl), "{words:?}");
+        }
+        let get = parse(&["ctl", "--enc", "json", "get", "bafkqaaa", "-o", "photos"]).unwrap();
+        assert_eq!(get.global.encoding(), Encoding::Json);
+        let Command::Get(arguments) = get.command else { panic!() };
+        assert_eq!(arguments.output, Some("photos".into()));
+        assert_eq!(parse(&["ctl", "id"]).unwrap().global.format, None);
+    }
+
+    #[test]
+    fn help_lists_the_options_of_a_command_before_the_global_ones() {
+        let help = parse(&["ctl", "get", "--help"]).unwrap_err().to_string();
+        let [own, heading, global] = ["--force", GLOBAL_OPTIONS, "--host"].map(|text| help.find(text).unwrap());
+        assert!(own < heading && heading < global, "{help}");
+    }
+
+    #[test]
+    fn the_command_tree_is_valid_and_pin_defaults_to_pin_add() {
+        Cli::definition().debug_assert();
+        let cid = "QmYwAPJzv5CZsnA625s3Xf2nemtYgPpHdWEz79ojWnPbdG";
+        for words in [vec!["ctl", "pin", cid], vec!["ctl", "pin", "add", cid], vec!["ctl", "pin", cid, "-r", "-1"]] {
+            let cli = Cli::try_parse_from(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+            let Command::Pin(pin) = cli.command else { panic!() };
+            let add = match pin.command {
+                Some(PinCommand::Add(add)) => add,
+                Some(other) => panic!("{other:?}"),
+                None => pin.add,
+            };
+            assert_eq!(add.target.as_deref(), Some(cid));
+        }
+        assert!(Cli::try_parse_from(["ctl", "status", "nonsense"]).is_err());
+    }
+}

@@ -1,0 +1,90 @@
+//! Runs the IPFS gateway (`ipfs-gateway`) on its port, with the embedded node and the other peers as its sources.
+
+mod config;
+mod holders;
+
+use async_trait::async_trait;
+use http::{Request, Response};
+use ipfs_gateway::{Gateway, Neighbour, PROBE, Search, Source};
+use ipfs_network::routers::Routers;
+use ipfs_node::{EmbeddedNode, Reach};
+use pinfold_common::memory::ReaderMemory;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::{Cid, PeerId, Result};
+use pinfold_http::{Body, CloseConnection, Handler, bind, serve};
+use tokio::net::TcpListener;
+
+pub use config::GatewayConfig;
+pub use holders::Holders;
+
+/// The open ports of the gateway.
+pub struct GatewayPorts {
+    config: GatewayConfig,
+    listeners: Vec<TcpListener>,
+}
+
+impl GatewayPorts {
+    pub async fn bind(config: GatewayConfig) -> Result<GatewayPorts> {
+        let listeners = bind(&config.http).await?;
+        Ok(GatewayPorts { config, listeners })
+    }
+
+    /// Serves requests until `shutdown`. `routers` are asked for the records of IPNS names.
+    pub async fn serve(
+        self,
+        node: EmbeddedNode,
+        routers: Option<Routers>,
+        holders: Holders,
+        shutdown: Shutdown,
+    ) -> Result<()> {
+        let GatewayPorts { config, listeners } = self;
+        let gateway = Gateway::new(config.options, ClusterNode { node, reach: config.reach, holders }, routers).await?;
+        let serving = serve(&config.http, listeners, Port(gateway.clone()), shutdown.clone());
+        let (served, ()) = tokio::join!(serving, gateway.watch_denylists(shutdown));
+        served
+    }
+}
+
+#[derive(Clone)]
+struct Port(Gateway);
+
+impl Handler for Port {
+    fn is_health_check<B>(request: &Request<B>) -> bool {
+        request.uri().path() == PROBE
+    }
+
+    async fn handle(self, request: Request<Body>) -> Response<Body> {
+        let (head, _) = request.into_parts();
+        self.0.answer(&head, CloseConnection::signal_of(&head.extensions)).await
+    }
+}
+
+/// The embedded node, with the other peers as its neighbours.
+struct ClusterNode {
+    node: EmbeddedNode,
+    reach: Reach,
+    holders: Holders,
+}
+
+#[async_trait]
+impl ipfs_gateway::Node for ClusterNode {
+    fn id(&self) -> PeerId {
+        self.node.node_id().peer_id
+    }
+
+    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {
+        let reach = match search {
+            Search::OwnDisk => Reach::Disk,
+            Search::AllSources => self.reach,
+        };
+        Source::new(self.node.blocks(root, reach, memory))
+    }
+
+    async fn has_block(&self, cid: &Cid) -> Result<bool> {
+        Ok(self.node.get_block_local(cid).await?.is_some())
+    }
+
+    async fn neighbours(&self, cid: Option<&Cid>) -> Vec<Neighbour> {
+        self.holders.ask(cid).await
+    }
+}

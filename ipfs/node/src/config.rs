@@ -1,0 +1,56 @@
+//! The options of the embedded node.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ipfs_network::routers::Routers;
+use multiaddr::Multiaddr;
+use pinfold_base::shutdown::Shutdown;
+
+use crate::DEFAULT_PROTECTION;
+
+/// Default number of blocks that one pin fetches in parallel.
+const FETCH_PARALLEL: usize = 24;
+
+/// Settings of the embedded node.
+#[derive(Clone, Debug)]
+pub struct EmbeddedConfig {
+    /// The node's folder, `<peer folder>/ipfs`. It is created if it does not exist.
+    pub folder: PathBuf,
+    /// Maximum total size of all blocks. By default, the current size plus `DEFAULT_SHARE_OF_FREE` percent of the free
+    /// space at the start.
+    pub storage_max_bytes: Option<u64>,
+    /// Delegated routers, which name providers for content that no peer has. `None` prevents such look-ups.
+    pub routers: Option<Routers>,
+    /// URLs of trustless gateways, queried in this order after the other peers and the providers.
+    pub gateways: Vec<String>,
+    /// Number of blocks that one pin fetches in parallel; at least 1.
+    pub fetch_parallel: usize,
+    /// Maximum time without progress before a pin is given up.
+    pub pin_timeout: Duration,
+    /// Time for which a new block is protected from garbage collection.
+    pub protection: Duration,
+    /// URL of the IPFS gateway that serves this node's content.
+    pub own_gateway: Option<String>,
+    /// Addresses at which other IPFS nodes reach this peer's IPFS gateway.
+    pub own_addresses: Vec<Multiaddr>,
+    /// Triggered if a task of the node panics.
+    pub shutdown: Shutdown,
+}
+
+impl EmbeddedConfig {
+    pub fn new(folder: impl Into<PathBuf>) -> EmbeddedConfig {
+        EmbeddedConfig {
+            folder: folder.into(),
+            storage_max_bytes: None,
+            routers: None,
+            gateways: Vec::new(),
+            fetch_parallel: FETCH_PARALLEL,
+            pin_timeout: Duration::from_secs(120),
+            protection: DEFAULT_PROTECTION,
+            own_gateway: None,
+            own_addresses: Vec::new(),
+            shutdown: Shutdown::new(),
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The requests that an IPFS node takes, and its results.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use multiaddr::Multiaddr;
+use pinfold_base::disk::Disk;
+use pinfold_base::{Cid, PeerId, PinMode};
+
+use crate::Result;
+
+/// Default time for which a new block is protected from garbage collection. Kubo has no such protection.
+pub const DEFAULT_PROTECTION: Duration = Duration::from_secs(3600);
+
+/// The data of a block, with its CID.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Block {
+    pub cid: Cid,
+    pub data: Bytes,
+}
+
+/// Blocks to be stored. An error in the stream aborts the operation.
+pub type Blocks = BoxStream<'static, Result<Block>>;
+
+/// The events of one pin: any number of `PinEvent::Progress`, followed by one `PinEvent::Done` or one error. Dropping
+/// the stream cancels the pin. Blocks that were already fetched may stay on the node's disk.
+pub type PinEvents = BoxStream<'static, Result<PinEvent>>;
+
+/// The events of one verification: any number of `VerifyEvent::Progress`, followed by one `VerifyEvent::Done` or one
+/// error. Dropping the stream cancels the verification.
+pub type VerifyEvents = BoxStream<'static, Result<VerifyEvent>>;
+
+/// The roots of DAGs that a garbage collection must keep, as far as they are on disk. An error in the stream ends the
+/// collection before it removes anything.
+pub type Roots = BoxStream<'static, Result<Cid>>;
+
+/// The node's pins, in no particular order. If the stream ends with an error, the list is incomplete.
+pub type PinList = BoxStream<'static, Result<(Cid, PinMode)>>;
+
+/// The results of a garbage collection: removed blocks, and blocks that could not be removed. If the collection itself
+/// fails, the last result is an `Err`.
+pub type GcEvents = BoxStream<'static, Result<GcEvent>>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeId {
+    pub peer_id: PeerId,
+    /// Multiaddresses, most of which end in `/p2p/<id>`. The embedded node has only those of its HTTP gateway.
+    pub addresses: Vec<String>,
+    /// Name and version, such as `kubo/0.44.0/`.
+    pub agent: String,
+}
+
+/// A request to pin a CID.
+#[derive(Clone, Debug)]
+pub struct PinAdd {
+    pub cid: Cid,
+    pub mode: PinMode,
+    /// Addresses of IPFS nodes that may have the content. The node connects to the first `MAX_ORIGINS_DIALED` of them
+    /// and ignores failures.
+    pub origins: Vec<Multiaddr>,
+    /// The root of a similar DAG. If it is already pinned, the node needs to fetch only the blocks that differ.
+    pub pin_update: Option<Cid>,
+}
+
+/// Maximum number of origins that a node connects to for one pin.
+pub const MAX_ORIGINS_DIALED: usize = 10;
+
+impl PinAdd {
+    /// Creates a request without origins or other hints.
+    pub fn new(cid: Cid, mode: PinMode) -> PinAdd {
+        PinAdd { cid, mode, origins: Vec::new(), pin_update: None }
+    }
+}
+
+/// The number and total size of the DAG's blocks found on disk so far. Neither value decreases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PinProgress {
+    pub blocks: u64,
+    /// Total size in bytes; 0 if the node does not report it.
+    pub bytes: u64,
+}
+
+impl PinProgress {
+    pub(crate) fn add_block(&mut self, bytes: u64) {
+        self.blocks += 1;
+        self.bytes += bytes;
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PinEvent {
+    Progress(PinProgress),
+    /// The pin is recorded, and all of its blocks are on the node's disk and have been hashed.
+    Done(PinProgress),
+}
+
+/// How thoroughly a copy is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// Look for a missing block, and end at the first one. Leaves need not be hashed.
+    Presence,
+    /// Hash every block, and end at the first one that is missing or damaged.
+    Hashes,
+    /// Hash every block, and fetch those that are missing or damaged.
+    Repair,
+    /// Like `Repair`, but also name the files that need blocks which cannot be fetched.
+    RepairAndName,
+}
+
+/// What a verification has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// The intact blocks, including repaired ones.
+    pub progress: PinProgress,
+    /// Number of blocks that were fetched.
+    pub repaired: u64,
+    /// Number of blocks that are missing or damaged. Blocks below them are not counted.
+    pub missing: u64,
+    pub first_missing: Option<MissingBlock>,
+    /// The paths of files and directories that need the missing blocks.
+    pub files: Vec<String>,
+    /// Whether `files` is incomplete.
+    pub more_files: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingBlock {
+    pub cid: Cid,
+    /// A message that names the block, and says why it could not be fetched.
+    pub why: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VerifyEvent {
+    Progress(Findings),
+    Done(Findings),
+}
+
+/// The result of storing the blocks of an upload.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PutReport {
+    /// Number and total size of the blocks.
+    pub blocks: u64,
+    pub bytes: u64,
+    /// Whether a garbage collection ran at the same time, and may have removed some of the blocks.
+    pub may_be_collected: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GcEvent {
+    Removed(Cid),
+    /// An error message, for example about a block that could not be removed. The collection continues.
+    Failed(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RepoStat {
+    pub size_bytes: u64,
+    pub storage_max_bytes: u64,
+    /// Number of blocks; `None` if counting them takes too long, as in Kubo.
+    pub blocks: Option<u64>,
+    /// The file system that contains the blocks; `None` if unknown.
+    pub disk: Option<Disk>,
+}
+
+impl RepoStat {
+    /// Space for new blocks. Both the node's own limit and the file system can restrict it.
+    pub fn free_bytes(&self) -> u64 {
+        let allowed = self.storage_max_bytes.saturating_sub(self.size_bytes);
+        self.disk.map_or(allowed, |disk| allowed.min(disk.free_bytes))
+    }
+}

@@ -1,0 +1,28 @@
+//! What every part of Pinfold needs, including the IPFS node in `ipfs/`: errors, IDs, files, times, and the patterns
+//! for background work. This crate knows nothing of the cluster or its configuration.
+
+pub mod address;
+pub mod backoff;
+pub mod disk;
+pub mod error;
+pub mod files;
+#[cfg(feature = "grpc")]
+mod grpc;
+pub mod ids;
+pub mod memory;
+pub mod pace;
+mod pin_mode;
+pub mod query;
+pub mod shutdown;
+pub mod size;
+pub mod streamed;
+pub mod tasks;
+pub mod time;
+pub mod worker;
+
+pub use error::{Code, Error, Result};
+pub use ids::{Cid, PeerId};
+pub use pin_mode::PinMode;
+
+/// Release version, for display. Whether peers are compatible depends on the version of their protocol.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

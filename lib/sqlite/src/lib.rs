@@ -1,0 +1,74 @@
+//! How Pinfold opens and migrates its SQLite databases. Each store adds the options that only it needs.
+
+pub mod lists;
+mod schema;
+
+use std::path::Path;
+use std::time::Duration;
+
+use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
+use sqlx::{ConnectOptions as _, SqlitePool};
+
+pub use schema::{IN_HEADER, Prepared, Schema, SchemaError, Step, version};
+
+/// SQLite VFS with which only one process can open a database. It keeps the WAL index on the heap, because writing to
+/// the usual memory-mapped `-shm` file could raise SIGBUS on a full disk.
+pub const VFS: &str = "unix-excl";
+/// Maximum time to wait for a lock that another connection holds. Each file has a single writer, so writers never wait
+/// for each other.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size of a reader's page cache. It can be small, because the kernel caches the file too.
+const READER_CACHE_KIB: u32 = 512;
+
+/// When a commit is safe from a power failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Durability {
+    /// As soon as it returns.
+    AtCommit,
+    /// After the next checkpoint. Until then, the newest commits may be undone, but the database stays consistent.
+    AtCheckpoint,
+}
+
+/// The options that all connections have.
+pub fn options(path: &Path, cache_kib: u32) -> SqliteConnectOptions {
+    SqliteConnectOptions::new()
+        .filename(path)
+        .vfs(VFS)
+        .busy_timeout(BUSY_TIMEOUT)
+        // SQLite reads a negative number as KiB.
+        .pragma("cache_size", format!("-{cache_kib}"))
+        .disable_statement_logging()
+}
+
+/// The options of the only connection that writes a database. It creates the file if necessary.
+pub fn writer(path: &Path, cache_kib: u32, durability: Durability) -> SqliteConnectOptions {
+    let synchronous = match durability {
+        Durability::AtCommit => SqliteSynchronous::Full,
+        Durability::AtCheckpoint => SqliteSynchronous::Normal,
+    };
+    options(path, cache_kib).create_if_missing(true).journal_mode(SqliteJournalMode::Wal).synchronous(synchronous)
+}
+
+pub fn reader(path: &Path) -> SqliteConnectOptions {
+    options(path, READER_CACHE_KIB).read_only(true)
+}
+
+/// The options of a database that is thrown away after a crash, and therefore needs neither a journal nor syncs. With
+/// an empty path, the file has no name, and the system deletes it when the connection ends.
+pub fn scratch(path: &Path, cache_kib: u32) -> SqliteConnectOptions {
+    let options = options(path, cache_kib).create_if_missing(true);
+    options.journal_mode(SqliteJournalMode::Off).synchronous(SqliteSynchronous::Off)
+}
+
+/// Returns a pool that opens up to `count` connections on demand and keeps them. A query fails if no connection is free
+/// within `patience`.
+pub fn pool(options: SqliteConnectOptions, count: u32, patience: Duration) -> SqlitePool {
+    SqlitePoolOptions::new()
+        .max_connections(count)
+        .acquire_timeout(patience)
+        .idle_timeout(None::<Duration>)
+        .max_lifetime(None::<Duration>)
+        // Connections to a local file do not break, so they need no test.
+        .test_before_acquire(false)
+        .connect_lazy_with(options)
+}
