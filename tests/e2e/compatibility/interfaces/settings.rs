@@ -1,0 +1,50 @@
+//! Describes the keys of `service.json` by the explanations of `ctl config show`. Defaults are left out, because they
+//! may change.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use pinfold_common::config::keys::{Key, Use};
+
+use super::Facts;
+use crate::compatibility::release::{Release, documents};
+
+pub async fn describe(release: &Release, peer: &Path) -> Facts {
+    let show = async |arguments: &[&str]| {
+        let all = [&["--config", peer.to_str().unwrap(), "config", "show"], arguments].concat();
+        release.prints("ctl", &all).await
+    };
+    // `ctl` lists only the keys that have an effect. It explains the others if it is asked for them.
+    let listed = documents(&show(&["--enc", "json"]).await).remove(0);
+    let unlisted = Key::all().filter(|key| matches!(key.usage, Use::Ignored | Use::Alias(_))).map(|key| key.path);
+    let keys: Vec<&str> =
+        listed.as_array().unwrap().iter().map(|key| key["key"].as_str().unwrap()).chain(unlisted).collect();
+
+    let mut facts = Facts::new();
+    let settings = documents(&show(&[&["--enc", "json"], &keys[..]].concat()).await).remove(0);
+    let types = types(&show(&keys).await);
+    for setting in settings.as_array().unwrap() {
+        let key = setting["key"].as_str().unwrap();
+        facts.insert(format!("setting {key}"));
+        if let Some(kind) = types.get(key) {
+            facts.insert(format!("setting {key}: {kind}, variable {}", setting["variable"].as_str().unwrap()));
+        }
+    }
+    facts
+}
+
+/// Returns the type of each key that has an effect. An old name has the type of the key that it stands for.
+fn types(explanations: &str) -> BTreeMap<String, String> {
+    let (mut types, mut key) = (BTreeMap::new(), "");
+    for line in explanations.lines() {
+        if !line.starts_with(' ') {
+            key = line.split([' ', ':']).next().unwrap();
+        } else if let Some((kind, _)) = line.strip_prefix("  Type: ").and_then(|rest| rest.split_once(". ")) {
+            types.insert(key.to_owned(), kind.to_owned());
+        }
+    }
+    for (old, new) in explanations.lines().filter_map(|line| line.split_once(": old name of ")) {
+        types.insert(old.to_owned(), types[new].clone());
+    }
+    types
+}

@@ -1,0 +1,99 @@
+//! Lets a release create its samples. It uses only commands that the release has.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use pinfold_test_http::{Client, Request};
+use pinfold_tests::cluster::eventually;
+use pinfold_tests::content;
+use serde_json::json;
+
+use super::folder::{self, PEERS};
+use super::local_cluster::{LocalCluster, USER, password, ports, reserve_ports};
+use super::{CLUSTER, CONTENTS, Contents, EXPORT, is_pinned_everywhere};
+use crate::compatibility::release::{Release, documents};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes to tests/testdata/releases"]
+async fn record_samples() {
+    let release = Release::to_record();
+    let archive = release.new_file(CLUSTER).await;
+    let _ports = reserve_ports().await;
+    let folder = tempfile::tempdir().unwrap();
+    folder::write_identities(folder.path());
+    let mut cluster = LocalCluster::start(&release, folder.path(), PEERS).await;
+    eventually("the metrics of all peers", || async {
+        let metrics = cluster.ctl(&["health", "metrics", "freespace"]).await;
+        (metrics.lines().count() == usize::from(PEERS)).then_some(())
+    })
+    .await;
+
+    let files = add_files(&cluster, &folder.path().join("upload")).await;
+    add_pins(&cluster).await;
+    let mut lists = BTreeMap::new();
+    if release.output("ctl", &["user", "--help"], "").await.status.success() {
+        add_users_and_their_pins(&mut cluster).await;
+        for noun in ["user", "token"] {
+            lists.insert(noun.to_owned(), documents(&cluster.ctl(&["--enc", "json", noun, "ls"]).await));
+        }
+    }
+    eventually("all copies", || async { is_pinned_everywhere(&cluster).await.then_some(()) }).await;
+    let export = cluster.ctl(&["state", "export", "--consistent"]).await;
+    cluster.ctl(&["backup", "create"]).await;
+    cluster.stop().await;
+
+    let contents = serde_json::to_string_pretty(&Contents { files, lists }).unwrap();
+    fs::write(&archive, folder::pack(folder.path())).unwrap();
+    fs::write(archive.with_file_name(EXPORT), export).unwrap();
+    fs::write(archive.with_file_name(CONTENTS), contents + "\n").unwrap();
+}
+
+/// Uploads a file of several blocks and a folder. Returns the text of each file by its IPFS path.
+async fn add_files(cluster: &LocalCluster, upload: &Path) -> BTreeMap<String, String> {
+    let long: String = (0..20).map(|number| format!("line {number}\n")).collect();
+    let texts = [("long.txt", long.as_str()), ("sub/short.txt", "hello\n")];
+    fs::create_dir_all(upload.join("sub")).unwrap();
+    for (name, text) in texts {
+        fs::write(upload.join(name), text).unwrap();
+    }
+    let add = async |path: &Path, options: &[&str]| {
+        let arguments = [&["add", "--quieter", "--chunker", "size-64", path.to_str().unwrap()], options].concat();
+        cluster.ctl(&arguments).await.trim().to_owned()
+    };
+    let everywhere = ["--replication-min", "-1", "--replication-max", "-1"];
+    let file =
+        add(&upload.join("long.txt"), &[&["--name", "file", "--cid-version", "1"], &everywhere[..]].concat()).await;
+    let top = add(upload, &["--recursive", "--name", "folder"]).await;
+    let inner = texts.map(|(name, text)| (format!("/ipfs/{top}/{name}"), text.to_owned()));
+    inner.into_iter().chain([(format!("/ipfs/{file}"), long.clone())]).collect()
+}
+
+/// Creates pins with various options, and one that is removed again.
+async fn add_pins(cluster: &LocalCluster) {
+    let pins: [(&str, &[&str]); 4] = [
+        ("described", &["--name", "Grüße", "--metadata", "a=1", "--metadata", "b=2"]),
+        ("expiring", &["--expire-in", "876000h", "--replication-min", "1", "--replication-max", "3"]),
+        ("direct", &["--mode", "direct"]),
+        ("removed", &[]),
+    ];
+    for (text, options) in pins {
+        let cid = content::identity_cid(text).to_string();
+        cluster.ctl(&[&["pin", "add", "--no-status", &cid], options].concat()).await;
+    }
+    cluster.ctl(&["pin", "rm", "--no-status", &content::identity_cid("removed").to_string()]).await;
+}
+
+/// Creates a user, a token, a pin with an owner, and a pin object of the Pinning Service API.
+async fn add_users_and_their_pins(cluster: &mut LocalCluster) {
+    cluster.ctl_with_input(&["user", "add", USER], &password()).await;
+    cluster.has_users = true;
+    cluster.ctl(&["pin", "add", "--no-status", &content::identity_cid("owned").to_string()]).await;
+    let create = ["--enc", "json", "token", "create", "--role", "pin", "--name", "uploads", "--expires-in", "never"];
+    let token = documents(&cluster.ctl(&create).await)[0]["token"].as_str().unwrap().to_owned();
+    let object = json!({"cid": content::identity_cid("object").to_string(), "name": "object", "meta": {"a": "1"}});
+    let request = Request::new("POST", "/pins").header("authorization", &format!("Bearer {token}"));
+    let client = Client::new(&format!("127.0.0.1:{}", ports(0).pinning));
+    let reply = client.send(&request.body("application/json", object.to_string())).await.unwrap();
+    assert_eq!(reply.status, 202, "{}", reply.text());
+}
