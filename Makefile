@@ -1,14 +1,17 @@
 # Run "make up" for a local cluster, "make test-quick" after a change, and "make check" and "make test" before a commit.
 # The other targets are benchmarks and fault tests.
 
-.PHONY: build up release check test test-quick test-upgrade chaos soak fuzz dist
+.PHONY: build build-tests up release check test test-quick test-upgrade chaos soak fuzz dist
 .PHONY: bench bench-peers bench-state bench-status bench-search bench-large bench-failover
 CARGO ?= cargo
 
-# Build all programs in target/debug. This includes those for tests, so that `make test` need not compile the
-# dependencies again with other features.
+# Build all programs in target/debug.
 build:
 	$(CARGO) build --workspace --bins
+
+# Build the programs and the tests at once. Tests turn on more features, so two commands would compile most crates twice.
+build-tests:
+	$(CARGO) build --workspace --all-targets
 
 # Run a local cluster of three peers with a web page, until Ctrl-C. UP="…" passes more options to `ctl up`.
 up: build
@@ -38,13 +41,11 @@ check:
 	fi
 
 # Run all tests. Tests that need a missing program (Kubo, Docker, Ansible, …) are skipped and listed at the end.
-test:
-	$(CARGO) build --workspace --bins
+test: build-tests
 	tests/run.sh $(CARGO)
 
 # Run the unit tests, the rules for code and documentation, and a few tests with real clusters.
-test-quick:
-	$(CARGO) build --workspace --bins
+test-quick: build-tests
 	@if command -v cargo-nextest >/dev/null; then \
 	  set -x; $(CARGO) nextest run --workspace --profile quick; \
 	else \
@@ -54,8 +55,7 @@ test-quick:
 
 # Upgrade a running cluster from the previous release to this source tree. Builds both. PREVIOUS="<commit>" upgrades
 # from another release.
-test-upgrade:
-	$(CARGO) build --workspace --bins
+test-upgrade: build-tests
 	tests/upgrade.sh $(CARGO)
 
 # Run the standard benchmarks. API=http://host:port benchmarks only the REST API of a running cluster instead.
@@ -98,8 +98,7 @@ bench-failover:
 	$(CARGO) test --release -p monitor-svc --lib -- --ignored --nocapture --test-threads=1
 
 # Run all fault tests with a new random seed. PINFOLD_CHAOS_SEED=n repeats a run; FAULT=name selects scenarios.
-chaos:
-	$(CARGO) build --workspace --bins
+chaos: build-tests
 	PINFOLD_CHAOS=all $(CARGO) test --workspace --test chaos -- --nocapture --include-ignored --test-threads=2 $(FAULT)
 
 # Put a cluster through a year's worth of failures and maintenance in an hour, and check that nothing is lost.

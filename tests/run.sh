@@ -10,9 +10,6 @@ logs=$(mktemp -d)
 trap 'rm -rf "$skipped" "$report" "$logs"' EXIT
 export PINFOLD_SKIPPED=$skipped PINFOLD_CHAOS_REPORT=$report
 
-# Build first, so that no program is replaced while a script runs it.
-"$cargo" test --workspace --no-run || exit 1
-
 run_scripts() {
   for script in "$@"; do
     local log=$logs/${script##*/} started=$SECONDS

@@ -19,7 +19,6 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::ids::shorten;
 use crate::secret::Secrets;
 use crate::tls::{ServiceKind, Tls, peer_of_certificate, server_name};
-use crate::write_coalescing::CoalescingStream;
 use crate::{Code, Error, PeerId, Result};
 
 pub use crate::trace::traced;
@@ -153,7 +152,7 @@ impl Channels {
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
                 let (target, tls) = (target.clone(), tls.clone());
-                async move { target.connect(&tls).await.map(|stream| TokioIo::new(CoalescingStream::new(stream))) }
+                async move { target.connect(&tls).await.map(TokioIo::new) }
             }))
     }
 }

@@ -40,7 +40,6 @@ pub mod terminal;
 pub mod tls;
 pub mod trace;
 pub mod wire_version;
-mod write_coalescing;
 
 pub mod workers;
 

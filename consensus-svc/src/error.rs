@@ -77,7 +77,7 @@ impl Fatal for Error {
                 | store::Error::Damaged(_)
                 | store::Error::Halt(Halt::UnknownCommand { .. }),
             ) => EXIT_REFUSED,
-            Error::Store(store::Error::Sqlite { .. } | store::Error::Io { .. } | store::Error::Slow(_)) => EXIT_DISK,
+            Error::Store(store::Error::Sqlite { .. } | store::Error::Io { .. }) => EXIT_DISK,
             Error::Store(store::Error::InUse(_)) => EXIT_LOCKED,
             Error::Store(
                 store::Error::Halt(Halt::Malformed { .. } | Halt::NotLoaded { .. }) | store::Error::Closed,

@@ -18,6 +18,7 @@ pub mod node;
 mod swarm;
 pub mod take_over;
 mod tracker;
+mod trigger;
 mod upload;
 
 use std::sync::Arc;
@@ -104,7 +105,7 @@ async fn run_with(
     let folder = config.folder.join(FOLDER);
     let store = store::Store::open(&folder, config.tracker.policy, shutdown.clone()).await?;
     let health = health::Health::default();
-    let trigger = informer::Trigger::every(config.informer_trigger_interval);
+    let trigger = trigger::Trigger::every(config.informer_trigger_interval);
     let (caught_up, is_caught_up) = watch::channel(false);
     let causes = tracker::causes::Causes::default();
     let (queue, queue_task) = tracker::queue::create(tracker::queue::Dependencies {

@@ -5,6 +5,7 @@ mod bad_inputs;
 mod browser;
 mod bulk;
 mod command_line;
+mod compatibility;
 mod configuration;
 mod content;
 mod daemon;

@@ -69,5 +69,5 @@ impl Cluster {
 /// The error for a failed read of the local state.
 pub fn unreadable(error: store::Error) -> Error {
     let message = format!("read the pinset: {error}");
-    if matches!(error, store::Error::Slow(_)) { Error::unavailable(message) } else { Error::internal(message) }
+    Error::internal(message)
 }

@@ -24,7 +24,6 @@ const WATCH_QUEUE: usize = 2;
 impl Peers for Services {
     async fn status(&self, _request: Request<StatusCall>) -> Result<Response<StatusReply>, Status> {
         let cluster = &self.cluster;
-        cluster.state.wait_for_answered().await.map_err(unreadable)?;
         let facts = cluster.state.facts();
         let raft = cluster.raft.status().borrow().clone();
         let role = match raft.role {

@@ -81,7 +81,7 @@ pub async fn join(
 pub fn is_empty(state: &State) -> bool {
     let never_arrived = |row: &&types::Peer| row.state() == types::peer::State::Removed && row.pending_since != 0;
     let facts = state.facts();
-    facts.peers.rows.values().filter(|row| !never_arrived(row)).count() == 1 && !state.may_have_pins()
+    facts.peers.rows.values().filter(|row| !never_arrived(row)).count() == 1 && state.pin_count() == 0
 }
 
 /// Moves this peer to another cluster. Its own cluster must have no pins and no other members. Returns the new node ID.

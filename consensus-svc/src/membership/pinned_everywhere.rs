@@ -85,7 +85,6 @@ impl EverywhereCheck {
         removed: &types::Peer,
     ) -> Result<bool> {
         let cluster = &membership.cluster;
-        cluster.state.wait_for_answered().await.map_err(unreadable)?;
         let applied = cluster.state.applied_index();
         let index = *self.index.get_or_insert(applied);
         let (last, _) = *self.last.get_or_insert((applied, Instant::now()));

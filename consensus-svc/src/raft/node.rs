@@ -213,7 +213,6 @@ impl Node {
         if proposal.0.size_bytes() > MAX_PROPOSAL_BYTES {
             return Err(ProposeError::Unavailable(format!("{proposal} is too large for one entry")));
         }
-        self.0.stores.state.look_up(&proposal.0);
         let (responder, completed) = ProgressResponder::<Types, ClientWriteResult<Types>>::complete_only();
         let request = self.0.raft.write(proposal).responder(responder).with_leader(LeaderId::new(term, self.0.id));
         let timeout = self.0.config.propose_timeout;

@@ -184,7 +184,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
 impl StateMachine {
     /// Queues entries for the state, and does not wait until they are applied. The answers to the proposals follow when
-    /// the state knows their outcomes.
+    /// the state has written them.
     async fn apply_batch(
         &mut self,
         records: Vec<Record>,

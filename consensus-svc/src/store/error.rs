@@ -30,9 +30,6 @@ pub enum Error {
     InUse(String),
     #[error(transparent)]
     Halt(#[from] Halt),
-    /// A read has waited too long for earlier changes. It can be repeated.
-    #[error("earlier changes were not written within {0:?}; the disk is slow or stalled")]
-    Slow(std::time::Duration),
     #[error("the store is closed")]
     Closed,
 }

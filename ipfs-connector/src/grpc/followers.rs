@@ -261,12 +261,12 @@ mod tests {
 
     use super::*;
     use crate::health::Health;
-    use crate::informer::Trigger;
     use crate::node::IpfsNode;
     use crate::tracker::causes::Causes;
     use crate::tracker::plan::item::PinsetEntry;
     use crate::tracker::store::{Change, Policy, Source, Store};
     use crate::tracker::{PAGE, UnfinishedPins, queue};
+    use crate::trigger::Trigger;
 
     const OWN: &[u8] = b"own";
 

@@ -21,9 +21,9 @@ use tonic::service::Routes;
 
 use crate::collection::Collector;
 use crate::health::Health;
-use crate::informer::Trigger;
 use crate::node::IpfsNode;
 use crate::tracker::Tracker;
+use crate::trigger::Trigger;
 use crate::upload::Uploads;
 
 pub use followers::ChangedStatuses;

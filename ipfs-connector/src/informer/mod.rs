@@ -7,7 +7,6 @@ mod refusal;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
@@ -18,13 +17,13 @@ use pinfold_common::{PeerId, Result};
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::monitor::{LatestMetricsCall, PublishCall};
 use pinfold_proto::types::{IpfsId, Metric};
-use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::health::Health;
 use crate::node::IpfsNode;
 use crate::tracker::store::Store;
+use crate::trigger::Trigger;
 
 /// Timeout of a request to monitor-svc.
 const PUBLISH_DEADLINE: Duration = Duration::from_secs(5);
@@ -65,28 +64,6 @@ pub enum Informer {
 pub struct ScheduledInformer {
     pub informer: Informer,
     pub ttl: Duration,
-}
-
-/// Counts events that may have changed the metrics. Every `interval`-th event publishes all metrics at once. Clones
-/// share the count.
-#[derive(Clone, Default)]
-pub struct Trigger {
-    interval: u64,
-    count: Arc<AtomicU64>,
-    fired: Arc<Notify>,
-}
-
-impl Trigger {
-    /// An interval of 0 disables the trigger.
-    pub fn every(interval: u64) -> Trigger {
-        Trigger { interval, ..Trigger::default() }
-    }
-
-    pub fn hit(&self) {
-        if self.interval > 0 && (self.count.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.interval) {
-            self.fired.notify_one();
-        }
-    }
 }
 
 pub struct Publisher {

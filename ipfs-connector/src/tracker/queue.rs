@@ -22,11 +22,11 @@ use super::worker::{Message, Worker};
 use super::{attempt, look_up};
 use crate::error::Result;
 use crate::health::Health;
-use crate::informer::Trigger;
 use crate::node::IpfsNode;
 use crate::tracker::plan::item::{ChangedRow, Item, Operation, PriorityClass};
 use crate::tracker::plan::operation::{self, Outcome};
 use crate::tracker::store::{RowUpdate, Store, now_ms};
+use crate::trigger::Trigger;
 
 /// Maximum number of messages that wait for the scheduler.
 const MESSAGE_QUEUE: usize = 1024;

@@ -14,10 +14,10 @@ use super::running::RunningAttempts;
 use super::scheduler::{Event, PauseReason};
 use super::wanted::WantedBlocks;
 use crate::health::Health;
-use crate::informer::Trigger;
 use crate::node::{IpfsNode, NodeError};
 use crate::tracker::plan::operation::Outcome;
 use crate::tracker::store::Store;
+use crate::trigger::Trigger;
 
 /// Timeout of the health check after an unexpected error.
 const NODE_CHECK_DEADLINE: Duration = Duration::from_secs(5);

@@ -16,7 +16,8 @@ use tokio::sync::oneshot;
 use super::Call;
 use super::pins::kept;
 use super::respond::{self, Answer};
-use crate::api::{multipart, pin_options};
+use crate::api::multipart;
+use crate::api::pin_options;
 use crate::operations::add::{AddParams, Event, Format, RunningUpload};
 
 /// Parameters of Kubo that the proxy rejects. It cannot ignore them, because they change the CIDs or where the content

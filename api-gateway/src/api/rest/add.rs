@@ -17,8 +17,9 @@ use tokio::sync::oneshot;
 
 use super::Call;
 use super::respond::{self, Answer, SuccessTrailer};
+use crate::api::multipart;
+use crate::api::pin_options;
 use crate::api::pipeline::request_key;
-use crate::api::{multipart, pin_options};
 use crate::operations::add::{AddParams, Event, Format, RunningUpload};
 
 const CHUNKED_OUTPUT: HeaderName = HeaderName::from_static("x-chunked-output");

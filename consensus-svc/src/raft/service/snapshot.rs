@@ -115,7 +115,7 @@ fn on_disk(error: store::Error) -> Error {
         _ if error.is_disk_full() => Code::StorageFull,
         store::Error::Refused(_) | store::Error::Newer(_) => Code::Incompatible,
         store::Error::Damaged(_) => Code::InvalidArgument,
-        store::Error::Slow(_) => Code::Unavailable,
+
         store::Error::Io { .. }
         | store::Error::Sqlite { .. }
         | store::Error::InUse(_)

@@ -5,7 +5,7 @@
 //! faster than [`STREAM_BYTES_PER_SECOND`]. Batches that arrive in between wait, and local reads do not see their
 //! changes yet.
 //!
-//! A batch is applied without delay if a caller still needs its outcome (see [`super::preview`]), or has called
+//! A batch is applied without delay if a caller still needs its outcome , or has called
 //! [`super::State::wait_applied`]. On followers, most batches wait. This leaves more processor time for confirming new
 //! log entries, for which clients are waiting.
 

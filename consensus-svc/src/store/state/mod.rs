@@ -26,7 +26,6 @@ mod object_search;
 mod object_tables;
 mod objects;
 mod ops;
-mod preview;
 mod read;
 mod rows;
 mod scratch_copy;
@@ -52,14 +51,13 @@ use super::checkpointer::{Checkpointer, STATE_WAL_BYTES};
 use super::error::{Error, Failure, Result};
 use super::readers::Readers;
 use super::recent_changes::RecentChanges;
-use super::record::{LogId, Membership, Proposal, Record};
+use super::record::{LogId, Membership, Record};
 use super::sqlite::{self, BatchStatement, Purpose};
 use crate::pinset::{Outcome, PeerTable, View};
 pub use bulk_writer::BulkWriter;
 pub use files::{INITIAL as INITIAL_FILE, Replaced, replace};
 pub use ops::Applied;
 use ops::{Batch, Op};
-use preview::Preview;
 pub use read::{Chunk, Digest, Holding};
 use rows::{Mode, Rows, Statements};
 pub use scratch_copy::ScratchCopy;
@@ -67,8 +65,6 @@ pub use session_key::rescue as rescue_session_key;
 pub use snapshot::{IncomingSnapshot, Reading, ReplacedState, StateSnapshot};
 use writer::Writer;
 
-/// Maximum time that a query waits for changes that this peer has acknowledged.
-const ANSWERED_DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
 /// Maximum number of queued operations.
 const MAX_QUEUED_OPS: usize = 1024;
 /// Maximum total size of queued commands. Each log entry counts as at least [`MIN_RECORD_BYTES`].
@@ -146,8 +142,7 @@ struct Shared {
     meta: Mutex<Meta>,
     pin_count: AtomicU64,
     applied: watch::Sender<u64>,
-    /// Index of the last entry that was answered before it was written.
-    answered: AtomicU64,
+
     /// Number of callers in [`State::wait_applied`].
     waiters: watch::Sender<usize>,
     facts: watch::Sender<Arc<Facts>>,
@@ -290,7 +285,7 @@ impl State {
             meta: Mutex::new(meta.clone()),
             pin_count: AtomicU64::new(view.pin_count),
             applied: watch::Sender::new(applied),
-            answered: AtomicU64::new(0),
+
             waiters: watch::Sender::new(0),
             facts: watch::Sender::new(Arc::new(Facts::of(&view))),
             recent: RecentChanges::starting_at(applied),
@@ -300,7 +295,7 @@ impl State {
             digests: tokio::sync::Mutex::default(),
             copies: tokio::sync::Mutex::default(),
         });
-        tokio::spawn(Writer { rows, view, preview: Preview::Empty, meta, path, shared: shared.clone() }.run(ops));
+        tokio::spawn(Writer { rows, view, meta, path, shared: shared.clone() }.run(ops));
         Ok(State { shared, queue, queue_bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)) })
     }
 
@@ -332,12 +327,7 @@ impl State {
             let _ = done.send(outcomes);
         });
         self.queue(records, 0, Some(done)).await?;
-        let outcomes = applied.await.map_err(|_| self.closed())??;
-        // A slow disk must not end the process. Queries wait for these changes by themselves.
-        match self.wait_for_answered().await {
-            Ok(()) | Err(Error::Slow(_)) => Ok(outcomes),
-            Err(error) => Err(error),
-        }
+        applied.await.map_err(|_| self.closed())?
     }
 
     /// Queues committed entries. Waits while the queue is full, but does not wait until the entries are applied.
@@ -348,14 +338,6 @@ impl State {
         let bytes = u32::try_from(bytes.clamp(1, MAX_QUEUED_BYTES)).unwrap_or(u32::MAX);
         let permit = self.queue_bytes.clone().acquire_many_owned(bytes).await.map_err(|_| self.closed())?;
         self.send(Op::Apply(Batch { records, unlogged, done, permit })).await
-    }
-
-    /// Starts to load the rows that a proposal needs, so that its outcome is known as soon as it is committed.
-    pub fn look_up(&self, proposal: &Arc<Proposal>) {
-        if preview::is_suitable(&proposal.command) {
-            // If the queue is full, the rows are loaded after the commit.
-            let _ = self.queue.try_send(Op::LookUp(proposal.clone()));
-        }
     }
 
     /// Waits until all queued changes are committed.
@@ -397,25 +379,9 @@ impl State {
         let _ = applied.wait_for(is_reached).await;
     }
 
-    /// Waits until all entries whose outcomes have been returned so far are applied. Queries call this, so that they
-    /// never miss a change that this peer has acknowledged.
-    pub async fn wait_for_answered(&self) -> Result<()> {
-        tokio::select! {
-            biased;
-            () = self.wait_applied(self.shared.answered.load(Ordering::Acquire)) => Ok(()),
-            () = self.queue.closed() => Err(self.closed()),
-            () = tokio::time::sleep(ANSWERED_DEADLINE) => Err(Error::Slow(ANSWERED_DEADLINE)),
-        }
-    }
-
     /// Number of pins in the pinset.
     pub fn pin_count(&self) -> u64 {
         self.shared.pin_count.load(Ordering::Acquire)
-    }
-
-    /// Whether the pinset has pins, or a request for a pin was answered but is not applied yet.
-    pub fn may_have_pins(&self) -> bool {
-        self.shared.answered.load(Ordering::Acquire) > self.applied_index() || self.pin_count() > 0
     }
 
     /// Returns the current peerset, settings and accounts.

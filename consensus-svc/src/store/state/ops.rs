@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use pinfold_proto::{storage, types};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -10,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use super::{Chunk, Meta};
 use crate::pinset::{self, Outcome};
 use crate::store::error::Result;
-use crate::store::record::{Payload, Proposal, Record};
+use crate::store::record::{Payload, Record};
 
 /// This is called once, with the outcome of each command.
 pub type Applied = Box<dyn FnOnce(Result<Vec<Option<Outcome>>>) + Send>;
@@ -20,7 +19,7 @@ pub struct Batch {
     pub records: Vec<Record>,
     /// Number of entries at the end of `records` that are not on disk in the log yet.
     pub unlogged: u64,
-    /// Called as soon as the outcomes are known, at the latest after the commit. `None` if no caller waits for them.
+    /// Called after the commit. `None` if no caller waits for the outcomes.
     pub done: Option<Applied>,
     /// This batch's share of the queue's limit in bytes.
     pub permit: OwnedSemaphorePermit,
@@ -44,8 +43,7 @@ impl Batch {
 
 pub enum Op {
     Apply(Batch),
-    /// Loads the rows that a proposal will need when it is committed.
-    LookUp(Arc<Proposal>),
+
     /// Reads pins on the writer's connection, which sees uncommitted changes.
     List {
         after: Vec<u8>,

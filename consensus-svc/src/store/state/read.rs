@@ -296,7 +296,6 @@ impl State {
     /// Returns a connection to the current file. If a snapshot replaces the file, the old one can be read for a few
     /// more seconds.
     pub(super) async fn reader(&self) -> Result<Reader> {
-        self.wait_for_answered().await?;
         let generation = self.generation();
         generation.readers.acquire().await.inspect_err(|error| self.failure().set_if_fatal(error, &generation.path))
     }

@@ -140,7 +140,6 @@ impl State {
     pub async fn copy(&self) -> Result<StateSnapshot> {
         let action = "copy the state";
         let _turn = self.shared.copies.lock().await;
-        self.wait_for_answered().await?;
         let path = files::new_snapshot_path(&self.shared.folder, "outgoing")?;
         let mut snapshot =
             StateSnapshot { path, meta: Meta::default(), pin_count: 0, size_bytes: 0, is_verified: false };

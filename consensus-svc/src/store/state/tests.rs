@@ -1,5 +1,4 @@
 mod objects;
-mod preview;
 
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::pinset::{Change, ItemOutcome};
 use crate::store::record::Payload;
+use crate::store::record::Proposal;
 
 const PEERS: [&[u8]; 3] = [b"peer-a", b"peer-b", b"peer-c"];
 

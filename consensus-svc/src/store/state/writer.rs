@@ -13,13 +13,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::batching::Batcher;
 use super::ops::{Batch, Op, commands, rows_named_by};
-use super::preview::Preview;
 use super::rows::{self, Allocation, ExistingRow, Mode, PinRow, Rows};
 use super::{Facts, Generation, Meta, Shared, files, objects, read};
 use crate::pinset::{self, Dirty, Halt, Outcome, View};
 use crate::store::checkpointer::{Checkpointer, STATE_WAL_BYTES};
 use crate::store::error::{Error, Result};
-use crate::store::record::{Membership, Payload, Proposal, Record};
+use crate::store::record::{Membership, Payload, Record};
 use crate::store::sqlite::{self, Purpose};
 
 /// Time for which a replaced file can still be read. It is longer than the time for which a reader waits for a
@@ -29,7 +28,7 @@ const RETIRE_AFTER: Duration = Duration::from_secs(15);
 pub struct Writer {
     pub rows: Rows,
     pub view: View,
-    pub preview: Preview,
+
     pub meta: Meta,
     pub path: PathBuf,
     pub shared: Arc<Shared>,
@@ -51,7 +50,7 @@ impl Writer {
                     next = other;
                     self.apply_batches(batcher.take()).await || self.checkpoint_if_needed().await
                 }
-                Op::LookUp(proposal) => self.look_up(&proposal).await.is_err(),
+
                 Op::List { after, limit, done } => {
                     let index = self.applied();
                     let result = read::chunk(&mut self.rows.connection, &after, limit, index).await;
@@ -116,51 +115,19 @@ impl Writer {
         let mut next = Some(Op::Apply(first));
         loop {
             match next {
-                Some(Op::Apply(mut batch)) => {
-                    let accepted = self.accept(&mut batch, batcher.last_index()).await;
-                    self.report_error(accepted)?;
+                Some(Op::Apply(batch)) => {
+                    let last = batcher.last_index().or(self.meta.applied.map(|id| id.index));
+                    self.report_error(check_order(last, &batch.records).and_then(|()| check_fields(&batch.records)))?;
                     batcher.add(batch);
                 }
-                Some(Op::LookUp(proposal)) => self.look_up(&proposal).await?,
                 other => return Ok(other),
             }
             next = batcher.next(ops).await;
         }
     }
 
-    /// Whether entries may be answered before they are written. A single voter must write them first. If the end of its
-    /// log is damaged, only a comparison with the state shows that acknowledged entries are missing.
-    fn may_answer_early(&self) -> bool {
-        !self.meta.membership.has_single_voter()
-    }
-
-    async fn look_up(&mut self, proposal: &Proposal) -> Result<()> {
-        if !self.may_answer_early() {
-            return Ok(());
-        }
-        let loaded = self.preview.load(&[&proposal.command], &self.view, &mut self.rows).await.map(drop);
-        self.report_error(loaded)
-    }
-
-    /// Checks a batch, and answers it if its outcomes can be computed in advance. `delayed` is the index of the last
-    /// entry that waits for the next transaction.
-    async fn accept(&mut self, batch: &mut Batch, delayed: Option<u64>) -> Result<()> {
-        check_order(delayed.or(self.meta.applied.map(|id| id.index)), &batch.records)?;
-        check_fields(&batch.records)?;
-        if batch.done.is_none() || !self.may_answer_early() {
-            self.preview = Preview::Unknown;
-        } else if let Some(outcomes) = self.preview.add(&batch.records, &self.view, &mut self.rows).await?
-            && let (Some(last), Some(done)) = (batch.records.last(), batch.done.take())
-        {
-            self.shared.answered.store(last.id.index, Ordering::Release);
-            done(Ok(outcomes));
-        }
-        Ok(())
-    }
-
     /// Applies all batches in one transaction. Returns true if the writer must end.
     async fn apply_batches(&mut self, batches: Vec<Batch>) -> bool {
-        self.preview = Preview::Empty;
         let (mut records, mut callers) = (Vec::new(), Vec::new());
         let mut unlogged = 0;
         for batch in batches {
@@ -408,7 +375,7 @@ impl Writer {
         shared.facts.send_replace(Arc::new(Facts::of(&view)));
         shared.applied.send_replace(applied);
         shared.unverified.send_replace(!is_verified);
-        Ok(Writer { rows, view, preview: Preview::Empty, meta, path, shared })
+        Ok(Writer { rows, view, meta, path, shared })
     }
 
     fn applied(&self) -> u64 {
