@@ -60,32 +60,32 @@ test-upgrade: build-tests
 
 # Run the standard benchmarks. API=http://host:port benchmarks only the REST API of a running cluster instead.
 bench:
-	$(CARGO) build --release --workspace --bins
-	target/release/bench $(if $(API),--api $(API)) $(BENCH)
+	$(CARGO) build --profile lto --workspace --bins
+	target/lto/bench $(if $(API),--api $(API)) $(BENCH)
 
 # Benchmark a cluster of 25 peers on this machine: 7 voters and 18 learners.
 bench-peers:
-	$(CARGO) build --release --workspace --bins
-	target/release/bench --large 25 $(BENCH)
+	$(CARGO) build --profile lto --workspace --bins
+	target/lto/bench --large 25 $(BENCH)
 
 # Benchmark pinsets of millions of pins: import, listing, restart and a joining peer. STATE="1000000" runs a single
 # size. Needs about 20 GB in TMPDIR.
 STATE ?= 1000000 10000000
 bench-state:
-	$(CARGO) build --release --workspace --bins
-	target/release/bench --state $(STATE) $(BENCH)
+	$(CARGO) build --profile lto --workspace --bins
+	target/lto/bench --state $(STATE) $(BENCH)
 
 # Benchmark the status endpoints with a million pins on each of three peers. STATUS="100000" sets another number.
 STATUS ?= 1000000
 bench-status:
-	$(CARGO) build --release --workspace --bins
-	target/release/bench --status $(STATUS) $(BENCH)
+	$(CARGO) build --profile lto --workspace --bins
+	target/lto/bench --status $(STATUS) $(BENCH)
 
 # Benchmark searches among a million pins, and what their index costs. SEARCH="100000" sets another number.
 SEARCH ?= 1000000
 bench-search:
-	$(CARGO) build --release --workspace --bins
-	target/release/bench --search $(SEARCH) $(BENCH)
+	$(CARGO) build --profile lto --workspace --bins
+	target/lto/bench --search $(SEARCH) $(BENCH)
 
 # Run all benchmarks with many peers or many pins.
 bench-large: bench-peers bench-state bench-status bench-search
@@ -93,9 +93,9 @@ bench-large: bench-peers bench-state bench-status bench-search
 # Kill peers of a cluster with many pins and check every pin afterwards. FAILOVER="seven" runs one part, see
 # `bench --help`. Then measure failure detection and allocation with a thousand peers.
 bench-failover:
-	$(CARGO) build --release --workspace --bins
-	target/release/bench --failover $(FAILOVER) $(BENCH)
-	$(CARGO) test --release -p monitor-svc --lib -- --ignored --nocapture --test-threads=1
+	$(CARGO) build --profile lto --workspace --bins
+	target/lto/bench --failover $(FAILOVER) $(BENCH)
+	$(CARGO) test --profile lto -p monitor-svc --lib -- --ignored --nocapture --test-threads=1
 
 # Run all fault tests with a new random seed. PINFOLD_CHAOS_SEED=n repeats a run; FAULT=name selects scenarios.
 chaos: build-tests

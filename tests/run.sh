@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the Rust tests and, beside them, the tests of the files in deploy/. Then lists the skipped tests, each with the
+# Runs the Rust tests, and the tests of the files in deploy/, two at a time. Then lists the skipped tests, each with the
 # missing program or permission.
 set -uo pipefail
 cd "$(dirname "$0")/.."
@@ -20,17 +20,18 @@ run_scripts() {
     fi
   done
 }
-run_scripts tests/compose.sh tests/deploy/systemd.sh tests/deploy/three-machines.sh tests/deploy/public-gateway.sh \
-  tests/deploy/packages.sh tests/deploy/training.sh tests/deploy/production.sh tests/deploy/containers.sh \
-  tests/deploy/kubernetes.sh tests/deploy/ansible.sh tests/deploy/monitoring.sh </dev/null &
 
 status=0
 if command -v cargo-nextest >/dev/null; then
   "$cargo" nextest run --workspace || status=1
 else
-  echo "Without cargo-nextest, the tests take about twice as long: cargo install cargo-nextest --locked"
+  echo "Without cargo-nextest, the tests take longer: cargo install cargo-nextest --locked"
   "$cargo" test --workspace --no-fail-fast || status=1
 fi
+run_scripts tests/compose.sh tests/deploy/ansible.sh tests/deploy/training.sh tests/deploy/packages.sh \
+  tests/deploy/systemd.sh tests/deploy/public-gateway.sh </dev/null &
+run_scripts tests/deploy/production.sh tests/deploy/monitoring.sh tests/deploy/kubernetes.sh \
+  tests/deploy/three-machines.sh tests/deploy/containers.sh </dev/null
 wait
 for log in "$logs"/*.failed; do
   if [ -e "$log" ]; then

@@ -48,21 +48,21 @@ SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
 export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$PWD=/pinfold --remap-path-prefix=$cargo_home=/cargo"
-export CARGO_PROFILE_DIST_STRIP=symbols
+export CARGO_PROFILE_LTO_STRIP=symbols
 
 sbom=$out/pinfold-$version.cdx.json
 deploy/packages/sbom.sh "$version" "${programs[@]}" > "$sbom"
 notices=$work/LICENSES-OF-DEPENDENCIES
 deploy/packages/notices.sh "$sbom" > "$notices"
 
-cargo_arguments=(--profile dist --locked "${programs[@]/#/--package=}" --bins)
+cargo_arguments=(--profile lto --locked "${programs[@]/#/--package=}" --bins)
 if [ "$PGO_PROFILE" = train ]; then
   # Zig cannot link the code that writes the counts. All other settings must be the same in both builds, because they
   # are part of the names of the functions.
   target=$(uname -m)-unknown-linux-gnu
   RUSTFLAGS="$RUSTFLAGS -Cprofile-generate" cargo build --target "$target" "${cargo_arguments[@]}"
   LLVM_PROFILE_FILE=$work/counts/%m.profraw \
-    timeout --foreground --verbose 1h deploy/packages/train.sh "$built/$target/dist"
+    timeout --foreground --verbose 1h deploy/packages/train.sh "$built/$target/lto"
   "$llvm_profdata" merge --output "$profile" "$work/counts"
 fi
 
@@ -77,7 +77,7 @@ build_with_profile() {
     cargo zigbuild --config target-applies-to-host=true --target "$1.$glibc" "${cargo_arguments[@]}"
 
   # The compiler silently ignores a profile whose functions have other names. These names depend on the ID of the crate.
-  mapfile -t libraries < <(ls -t "$built/$1"/dist/deps/libconsensus_svc-*.rlib)
+  mapfile -t libraries < <(ls -t "$built/$1"/lto/deps/libconsensus_svc-*.rlib)
   crate_id=$(ar t "${libraries[0]}" | grep -o 'consensus_svc\.[0-9a-f]*-cgu')
   if ! grep -qF "$crate_id" "$saved"; then
     echo "the profile was made with another compiler or other settings: run make dist with PGO_PROFILE=train," \
@@ -102,7 +102,7 @@ for architecture in "${architectures[@]}"; do
 
   name=pinfold-$version-$architecture
   mkdir -p "$work/$name/bin"
-  for program in "${programs[@]}"; do install "$built/$target/dist/$program" "$work/$name/bin/"; done
+  for program in "${programs[@]}"; do install "$built/$target/lto/$program" "$work/$name/bin/"; done
   needed=$(deploy/packages/glibc.sh "$work/$name/bin"/*)
   if [ "$(printf '%s\n' "$needed" "$glibc" | sort -V | tail -n 1)" != "$glibc" ]; then
     echo "the programs for $architecture need glibc $needed, which is newer than $glibc" >&2

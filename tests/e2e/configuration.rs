@@ -103,7 +103,15 @@ async fn a_service_names_settings_without_effect_when_it_starts() {
 /// If the code does not read a setting, the table of all settings must say that it has no effect.
 #[test]
 fn every_supported_key_is_read() {
-    let folders = ["common/src", "consensus-svc/src", "monitor-svc/src", "ipfs-connector/src", "api-gateway/src"];
+    let folders = [
+        "lib/http/src",
+        "ipfs/network/src",
+        "common/src",
+        "consensus-svc/src",
+        "monitor-svc/src",
+        "ipfs-connector/src",
+        "api-gateway/src",
+    ];
     let files = folders.into_iter().flat_map(rust_files).filter(|(file, _)| !file.contains("config/keys"));
     let code: String = files.map(|(_, text)| code(&text).unwrap()).collect();
     let supported = KEYS.iter().filter(|key| matches!(key.usage, Use::Shown | Use::Hidden));

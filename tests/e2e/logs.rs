@@ -206,11 +206,14 @@ fn every_log_component_consists_of_existing_modules() {
         for target in *targets {
             let mut path = target.split("::");
             let package = path.next().unwrap().replace('_', "-");
-            let folder = package.strip_prefix("pinfold-").unwrap_or(&package);
+            let short = package.trim_start_matches("pinfold-");
+            let folders = [short.to_owned(), format!("lib/{short}"), short.replace("ipfs-", "ipfs/")];
+            let folder = folders.into_iter().find(|folder| root().join(folder).is_dir()).unwrap_or_default();
             let module: Vec<&str> = std::iter::once("src").chain(path).collect();
             let module = format!("{folder}/{}", module.join("/"));
             let exists = match *target {
                 "openraft" => lock.contains("name = \"openraft\""),
+                prefix if prefix.ends_with('_') => lock.contains(&format!("name = \"{package}")),
                 "audit" => rust_files("api-gateway/src").iter().any(|(_, text)| text.contains("target: \"audit\"")),
                 _ => root().join(&module).is_dir() || root().join(format!("{module}.rs")).is_file(),
             };

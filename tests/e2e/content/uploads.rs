@@ -1,5 +1,7 @@
 //! Tests what the answer to an upload promises.
 
+use std::time::Duration;
+
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::ServiceKind;
@@ -8,6 +10,7 @@ use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored::{self, AS_PIECES};
+use serde_json::Value;
 
 use super::{EMBEDDED, cat, upload, without_retries};
 use crate::pinning::settled;
@@ -93,7 +96,18 @@ async fn a_pin_of_many_small_files_is_copied_in_the_first_attempt() {
     let reply = request.send(&cluster.peer(0).api).await.unwrap();
     let root = reply.lines::<AddedJson>().pop().unwrap();
     assert_eq!(root.name, "all");
-    settled(&cluster, 0, &root.cid.unwrap(), 2).await;
+    let cid = root.cid.unwrap();
+    // On a busy machine, the whole copy can take longer than one wait may, so each part of it has its own deadline.
+    for blocks in (3_000..=15_000).step_by(3_000) {
+        eventually("more blocks on both peers", || async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let explained = cluster.ctl_json(0, &["pin", "explain", &cid]).await;
+            let has_them = |peer: &Value| peer["status"] == "pinned" || peer["blocks"].as_u64() >= Some(blocks);
+            explained["peers"].as_array()?.iter().all(has_them).then_some(())
+        })
+        .await;
+    }
+    settled(&cluster, 0, &cid, 2).await;
 }
 
 // guarantees: P10
@@ -112,5 +126,5 @@ async fn errors_do_not_end_up_in_content() {
         assert!(code != 0 && out.is_empty() && !errors.is_empty(), "{arguments:?}: {code}: {out}");
     }
     let (code, out, _) = cluster.run_ctl(0, &["--enc", "json", "pin", "ls", &absent]).await;
-    assert!(code != 0 && serde_json::from_str::<serde_json::Value>(&out).unwrap()["code"] == 404, "{out}");
+    assert!(code != 0 && serde_json::from_str::<Value>(&out).unwrap()["code"] == 404, "{out}");
 }
