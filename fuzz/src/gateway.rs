@@ -1,23 +1,23 @@
 //! The public APIs of a peer whose other services do not respond. Requests are authenticated, parsed and checked as
 //! usual. Valid requests then fail, because the gateway cannot pass them on.
 
-use std::cell::{LazyCell};
-use std::time::{Duration};
+use std::cell::LazyCell;
+use std::time::Duration;
 
 use api_gateway::{Config, public_apis};
-use axum::body::{Body};
-use bytes::{Bytes};
-use futures::{FutureExt as _};
-use futures::future::{BoxFuture};
+use axum::body::Body;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt as _};
-use pinfold_common::config::{File};
-use pinfold_http::{Handler};
-use pinfold_common::identity::{Identity};
-use pinfold_common::shutdown::{Shutdown};
-use pinfold_common::tls::{ClusterSecret};
-use serde_json::{json};
+use http_body_util::BodyExt as _;
+use pinfold_common::config::File;
+use pinfold_common::identity::Identity;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::tls::ClusterSecret;
+use pinfold_http::Handler;
+use serde_json::json;
 
 /// Maximum duration of a request, on the clock of [`run`](crate::run).
 const DEADLINE: Duration = Duration::from_secs(3600);

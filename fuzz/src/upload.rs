@@ -1,18 +1,18 @@
 //! Uploads files to a simulated cluster, and checks that every successful upload has stored a complete DAG.
 
-use std::collections::{HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use api_gateway::add::{AddContext, AddParams, Allocation, Done, Input, Target, add};
-use bytes::{Bytes};
-use futures::{stream};
-use pinfold_common::ids::{cid_from_bytes};
-use pinfold_common::pin::{Pin, PinOptions, PinRequest};
+use api_gateway::add::{AddContext, AddParams, Allocation, Done, Input, Pinned, Target, add};
+use bytes::Bytes;
+use futures::stream;
 use ipfs_unixfs::{Verified, inline_data, links};
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::connector::{PutBlocks, PutBlocksReply};
-use pinfold_proto::types::{PinInfo};
-use tokio::sync::{mpsc};
+use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
+use pinfold_proto::types::PinInfo;
+use tokio::sync::mpsc;
 
 /// A simulated cluster with one peer, which stores every block in memory.
 #[derive(Default)]
@@ -20,6 +20,14 @@ struct Blocks(Mutex<HashMap<Cid, Bytes>>);
 
 #[async_trait::async_trait]
 impl Target for Blocks {
+    fn members(&self) -> Vec<PeerId> {
+        Vec::new()
+    }
+
+    async fn report_pinned(&self, _: PeerId, _: PinnedCall) -> Result<()> {
+        Err(Error::internal("uploads with `no_pin` are not pinned"))
+    }
+
     async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
         Ok(Allocation { peers: vec![PeerId::random()], everywhere: false, replication_factor_min: 1 })
     }
@@ -40,7 +48,7 @@ impl Target for Blocks {
         Err(Error::internal("uploads with `no_pin` need no status"))
     }
 
-    async fn pin(&self, _: PinRequest, _: Vec<u8>) -> Result<(Pin, u64)> {
+    async fn pin(&self, _: PinRequest, _: Vec<u8>) -> Result<Pinned> {
         Err(Error::internal("uploads with `no_pin` are not pinned"))
     }
 }

@@ -3,13 +3,13 @@
 
 #![no_main]
 
-use bytes::{Bytes};
-use libfuzzer_sys::{fuzz_target};
-use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::{Cid};
+use bytes::Bytes;
 use ipfs_unixfs::car::{links as links_of_upload, unixfs_size};
-use ipfs_unixfs::path::{follow};
+use ipfs_unixfs::path::follow;
 use ipfs_unixfs::{Block, Entity, EntityKind, Verified, codec, convert, is_identity, links};
+use libfuzzer_sys::fuzz_target;
+use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_common::Cid;
 
 fuzz_target!(|data: &[u8]| {
     let Some((choice, data)) = data.split_first() else { return };

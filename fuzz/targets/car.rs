@@ -3,10 +3,10 @@
 #![no_main]
 
 use api_gateway::add::{AddParams, Format, Input};
-use bytes::{Bytes};
-use libfuzzer_sys::{fuzz_target};
-use ipfs_unixfs::{Attributes};
-use pinfold_fuzz::upload::{upload};
+use bytes::Bytes;
+use ipfs_unixfs::Attributes;
+use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::upload::upload;
 
 fuzz_target!(|data: &[u8]| {
     let Some((size, file)) = data.split_first() else { return };

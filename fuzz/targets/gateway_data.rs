@@ -3,17 +3,17 @@
 
 #![no_main]
 
-use std::sync::{LazyLock};
+use std::sync::LazyLock;
 
-use ipfs_network::routers::{Layout, Records, gateway_url};
 use ipfs_gateway::{DenylistRules, find_redirect};
-use ipfs_network::ipns::{Record};
-use libfuzzer_sys::{fuzz_target};
-use libp2p_identity::{Keypair};
-use pinfold_common::{Cid};
-use pinfold_common::ids::{parse_cid};
-use pinfold_common::time::{Timestamp};
-use prost::encoding::{encode_varint};
+use ipfs_network::ipns::Record as IpnsRecord;
+use ipfs_network::routers::{Layout, Records, gateway_url};
+use libfuzzer_sys::fuzz_target;
+use libp2p_identity::Keypair;
+use pinfold_common::Cid;
+use pinfold_common::ids::parse_cid;
+use pinfold_common::time::Timestamp;
+use prost::encoding::encode_varint;
 
 static KEY: LazyLock<Keypair> = LazyLock::new(Keypair::generate_ed25519);
 static CID: LazyLock<Cid> = LazyLock::new(|| parse_cid("bafkqaaa").expect("a CID"));

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use libfuzzer_sys::{fuzz_target};
+use libfuzzer_sys::fuzz_target;
 use pinfold_common::query::{Plus, unescape};
 use pinfold_fuzz::{gateway, peer};
 

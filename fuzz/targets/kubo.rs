@@ -5,19 +5,19 @@
 #![no_main]
 
 use std::sync::{Arc, LazyLock, Mutex};
-use std::time::{Duration};
+use std::time::Duration;
 
-use futures::{StreamExt as _};
+use futures::StreamExt as _;
 use ipfs_connector::kubo::{KuboConfig, KuboNode};
 use ipfs_connector::node::{ForwardedCall, IpfsNode as _, PinAdd};
-use libfuzzer_sys::{fuzz_target};
-use pinfold_common::{Cid};
-use pinfold_common::ids::{parse_cid};
-use pinfold_common::pin::{PinMode};
-use tempfile::{TempDir};
+use libfuzzer_sys::fuzz_target;
+use pinfold_common::Cid;
+use pinfold_common::ids::parse_cid;
+use pinfold_common::pin::PinMode;
+use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::runtime::{Runtime};
+use tokio::runtime::Runtime;
 
 /// Maximum duration of a call. The simulated node always responds at once.
 const CALL_DEADLINE: Duration = Duration::from_secs(60);

@@ -8,12 +8,12 @@
 #![no_main]
 
 use api_gateway::add::{AddParams, Format, Input, clean_name};
-use bytes::{Bytes};
-use libfuzzer_sys::{fuzz_target};
-use pinfold_common::{Result};
-use pinfold_common::query::{Query};
+use bytes::Bytes;
 use ipfs_unixfs::{Attributes, Chunker, Layout};
-use pinfold_fuzz::upload::{upload};
+use libfuzzer_sys::fuzz_target;
+use pinfold_common::Result;
+use pinfold_common::query::Query;
+use pinfold_fuzz::upload::upload;
 
 fn params(query: &Query) -> Result<AddParams> {
     let raw_leaves = query.flag("raw-leaves", false)?;
