@@ -17,7 +17,7 @@ use ipfs_network::exchange::Want;
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
 use pinfold_base::backoff::Backoff;
-use pinfold_base::worker::{Run, Worker};
+use pinfold_base::worker::{FULL_SPEED, Run, Worker};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -82,7 +82,7 @@ pub async fn run(inner: Weak<Inner>, worker: Worker, found: Arc<Notify>) {
         let mut found_more = false;
         let replaced = tokio::select! {
             replaced = replacing => replaced,
-            never = report_while_paused(&inner, &worker, &found, is_new, &mut found_more) => match never {},
+            never = report_while_held_up(&inner, &worker, &found, is_new, &mut found_more) => match never {},
         };
         let Some(replaced) = replaced else { return };
         // The next attempt starts after a signal, or at the end of the interval.
@@ -97,9 +97,9 @@ pub async fn run(inner: Weak<Inner>, worker: Worker, found: Arc<Notify>) {
     }
 }
 
-/// A paused worker replaces nothing, so the copies that need a damaged block must stop counting as complete. Sets
-/// `found_more` for each signal that it takes from `found`.
-async fn report_while_paused(
+/// A paused or throttled worker may replace nothing for a long time, so the copies that need a damaged block must stop
+/// counting as complete. Sets `found_more` for each signal that it takes from `found`.
+async fn report_while_held_up(
     inner: &Weak<Inner>,
     worker: &Worker,
     found: &Notify,
@@ -110,8 +110,9 @@ async fn report_while_paused(
         if timeout(PAUSE_CHECK_INTERVAL, found.notified()).await.is_ok() {
             (is_new, *found_more) = (true, true);
         }
+        let status = worker.status();
         if is_new
-            && worker.status().pause().is_some()
+            && (status.pause().is_some() || status.throttle != Some(FULL_SPEED))
             && let Some(node) = inner.upgrade()
         {
             node.store.report_lasting_damage();
