@@ -108,6 +108,12 @@ impl Config {
             rest,
         })
     }
+
+    /// Fails if a file that the configuration names would keep the gateway from starting.
+    pub fn check_files(&self) -> Result<()> {
+        let others = self.pinning.iter().map(|(port, _)| port).chain(self.proxy.iter().map(|proxy| &proxy.http));
+        [&self.rest].into_iter().chain(others).try_for_each(pinfold_http::check_files)
+    }
 }
 
 /// Reads the section of an optional API. Returns `None` if the section is missing or its list of listen addresses is

@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     service::main(
         ServiceKind::Gateway,
         &Cli::parse().args,
-        |file, identity| Config::with_identity(file, identity).map(drop),
+        |file, identity| Config::with_identity(file, identity)?.check_files(),
         |file| {
             service::serve(ServiceKind::Gateway, &file.clone(), |shutdown| async move {
                 let config = Config::from_file(&file)?;

@@ -79,7 +79,7 @@ async fn a_gigabyte_is_imported_in_constant_memory_with_the_cid_of_kubo() {
         let mut content = Content::new(vector.seed);
         let data =
             (0..vector.bytes / PIECE_BYTES).map(move |_| Input::Data(Bytes::from(content.take(PIECE_BYTES as usize))));
-        let begin = [Input::File { path: "x".to_owned(), attributes: Attributes::default() }];
+        let begin = [Input::File { path: "x".into(), attributes: Attributes::default() }];
         let input = stream::iter(begin.into_iter().chain(data).chain([Input::EndOfFile]).map(Ok));
         let params = AddParams {
             cid_version: vector.cid_version,

@@ -1,16 +1,13 @@
-//! Reads the pins of a state export, and the pin objects after them, one JSON object at a time. Any white space may
-//! separate the JSON objects, and they may be indented. Error messages contain the line number.
+//! Reads the pins of a state export, and the pin objects after them, one JSON object at a time. Error messages
+//! contain the line number.
 
-use std::cell::Cell;
-use std::io::{self, Read};
-use std::rc::Rc;
+use std::io::Read;
 
 use pinfold_proto::types::PinObject;
-use serde_json::de::IoRead;
-use serde_json::{Deserializer, StreamDeserializer};
 
 use crate::factors::Factors;
 use crate::json::PinJson;
+use crate::json_objects::Objects;
 use crate::pin::{MAX_USER_BYTES, Pin, PinOptions, PinType, check_depth};
 use crate::{Error, Result};
 
@@ -20,34 +17,6 @@ const MAX_OBJECT_BYTES: u64 = 1 << 20;
 /// Maximum number of owners of one pin. Pinfold itself stores fewer.
 const MAX_OWNERS: usize = 100;
 
-/// A reader that counts the lines and bytes that it returns.
-struct CountingReader<R> {
-    inner: R,
-    position: Rc<Position>,
-}
-
-#[derive(Default)]
-struct Position {
-    lines: Cell<u64>,
-    object_bytes: Cell<u64>,
-}
-
-impl<R: Read> Read for CountingReader<R> {
-    /// Returns one byte at a time, so that the counts match what the JSON parser has consumed.
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(first) = buffer.first_mut() else { return Ok(0) };
-        let count = self.inner.read(std::slice::from_mut(first))?;
-        if count == 1 {
-            self.position.lines.set(self.position.lines.get() + u64::from(*first == b'\n'));
-            self.position.object_bytes.set(self.position.object_bytes.get() + 1);
-            if self.position.object_bytes.get() > MAX_OBJECT_BYTES {
-                return Err(io::Error::other(format!("an object of more than {MAX_OBJECT_BYTES} bytes")));
-            }
-        }
-        Ok(count)
-    }
-}
-
 /// A JSON object of an export.
 pub enum Entry {
     Pin(Box<Pin>),
@@ -56,8 +25,7 @@ pub enum Entry {
 
 /// Iterates over the pins of an export. [`Pins::next_entry`] also returns the pin objects.
 pub struct Pins<R: Read> {
-    objects: StreamDeserializer<'static, IoRead<CountingReader<R>>, PinJson>,
-    position: Rc<Position>,
+    objects: Objects<R, PinJson>,
     defaults: Factors,
     /// Number of pins without a valid type, which are imported as ordinary pins. IPFS Cluster exports their type as
     /// `bad-type`.
@@ -65,11 +33,9 @@ pub struct Pins<R: Read> {
 }
 
 impl<R: Read> Pins<R> {
-    /// `reader` should be buffered. Replication factors of 0 are replaced by `defaults`.
+    /// Replication factors of 0 are replaced by `defaults`.
     pub fn new(reader: R, defaults: Factors) -> Pins<R> {
-        let position = Rc::<Position>::default();
-        let counting = CountingReader { inner: reader, position: position.clone() };
-        Pins { objects: Deserializer::from_reader(counting).into_iter(), position, defaults, without_type: 0 }
+        Pins { objects: Objects::new(reader, MAX_OBJECT_BYTES), defaults, without_type: 0 }
     }
 
     fn entry(&mut self, mut object: PinJson) -> Result<Entry> {
@@ -108,21 +74,10 @@ impl<R: Read> Pins<R> {
 
     /// Returns the next pin or pin object.
     pub fn next_entry(&mut self) -> Option<Result<Entry>> {
-        self.position.object_bytes.set(0);
         let object = self.objects.next()?;
-        // Number of the line with the closing brace of the object.
-        let line = self.position.lines.get() + 1;
-        let entry = match object {
-            Ok(object) => self.entry(object),
-            Err(error) => {
-                // If the object spans several lines, the JSON library knows the exact line of the error.
-                let text = error.to_string();
-                let text = text.split(" at line ").next().unwrap_or_default().to_owned();
-                let line = if error.line() == 0 { line } else { error.line() as u64 };
-                return Some(Err(Error::invalid(format!("line {line}: {text}"))));
-            }
-        };
-        Some(entry.map_err(|error| error.context(format!("line {line}"))))
+        Some(
+            object.and_then(|(line, object)| self.entry(object).map_err(|error| error.context(format!("line {line}")))),
+        )
     }
 }
 
@@ -188,7 +143,7 @@ mod tests {
         for (bad, says) in [
             ("{", "key must be"),
             ("nonsense", "expected"),
-            ("[]", "cid: missing"),
+            ("[{}]", "cid: missing"),
             (r#"{"cid":"bafkq"}"#, "cid"),
             (r#"{"type":"pin"}"#, "cid: missing"),
             (r#"{"cid":{"/":"bafkqaaa"}}"#, "invalid type"),

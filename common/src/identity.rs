@@ -12,9 +12,9 @@ use prost::Message as _;
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 
-use crate::files::{PRIVATE, check_private, read_small, write_once};
+use crate::files::{PRIVATE, check_private, write_once};
 use crate::ids::parse_peer_id;
-use crate::{Code, Error, PeerId, Result};
+use crate::{Code, Error, PeerId, Result, text};
 
 pub const IDENTITY_FILE: &str = "identity.json";
 /// Environment variables that override the values in `identity.json`.
@@ -79,7 +79,7 @@ impl Identity {
     /// Parses a private key, encoded as base64 of libp2p's protobuf format. Returns an error if `id` is not its peer
     /// ID.
     pub fn parse(id: &str, private_key: &str) -> Result<Identity> {
-        let peer_id = parse_peer_id(id).map_err(|error| error.context("identity: id"))?;
+        let peer_id = parse_peer_id(id.trim()).map_err(|error| error.context("identity: id"))?;
         let encoded =
             STANDARD.decode(private_key.trim()).map_err(|_| Error::invalid("identity: private_key: not base64"))?;
         // Drop the library's error, because it may quote the private key.
@@ -178,7 +178,7 @@ fn load(folder: &Path, id: Option<String>, private_key: Option<String>) -> Resul
     }
     let named = |error: Error| error.context(path.display());
     let file = match read(&path)? {
-        Some(bytes) => serde_json::from_slice::<File>(&bytes)
+        Some(text) => serde_json::from_str::<File>(&text)
             // Drop the library's error, because it may quote the private key.
             .map_err(|_| named(Error::invalid("expected a JSON object with the fields id and private_key")))?,
         None => from_old_configuration(folder)?
@@ -189,15 +189,15 @@ fn load(folder: &Path, id: Option<String>, private_key: Option<String>) -> Resul
 
 /// Reads `cluster.id` and `cluster.private_key` from `service.json`.
 fn from_old_configuration(folder: &Path) -> Result<Option<File>> {
-    let Some(bytes) = read(&folder.join(CONFIGURATION_FILE))? else { return Ok(None) };
+    let Some(json) = read(&folder.join(CONFIGURATION_FILE))? else { return Ok(None) };
     // Ignore syntax errors here, because they are reported when the configuration is loaded.
-    let Ok(tree) = serde_json::from_slice::<serde_json::Value>(&bytes) else { return Ok(None) };
+    let Ok(tree) = serde_json::from_str::<serde_json::Value>(&json) else { return Ok(None) };
     let text = |key: &str| tree["cluster"][key].as_str().filter(|value| !value.is_empty()).map(str::to_owned);
     Ok(text("id").zip(text("private_key")).map(|(id, private_key)| File { id, private_key }))
 }
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    read_small(path, MAX_FILE_BYTES).map_err(|error| Error::invalid(format!("read {}: {error}", path.display())))
+fn read(path: &Path) -> Result<Option<String>> {
+    text::read(path, MAX_FILE_BYTES).map_err(|error| Error::invalid(format!("read {}: {error}", path.display())))
 }
 
 #[cfg(test)]

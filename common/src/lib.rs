@@ -16,6 +16,7 @@ pub mod gateway_url;
 pub mod identity;
 pub mod invitation;
 pub mod json;
+pub mod json_objects;
 pub mod member;
 pub mod metric;
 mod metric_help;
@@ -44,4 +45,7 @@ pub mod wire_version;
 pub mod workers;
 
 pub use pinfold_base::{Cid, Code, Error, PeerId, Result, VERSION};
-pub use pinfold_base::{address, backoff, disk, error, files, ids, memory, pace, query, shutdown, size, tasks, time};
+pub use pinfold_base::{
+    address, backoff, content_address, disk, error, files, http_client, ids, memory, pace, query, server_address,
+    shutdown, size, tasks, text, time,
+};

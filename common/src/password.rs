@@ -6,7 +6,7 @@ use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
 use rand::RngCore as _;
 
-use crate::{Error, Result};
+use crate::{Error, Result, text};
 
 const MIN_PASSWORD_CHARS: usize = 8;
 /// Maximum length of a password. Longer ones would not fit in an HTTP header.
@@ -64,7 +64,7 @@ pub fn read_new(user: &str) -> Result<String> {
         first
     } else {
         let mut line = String::new();
-        std::io::stdin().lock().read_line(&mut line).map_err(failed)?;
+        text::Reader::new(std::io::stdin().lock()).read_line(&mut line).map_err(failed)?;
         line.trim_end_matches(['\r', '\n']).to_owned()
     };
     check_new(&password)?;

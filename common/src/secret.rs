@@ -14,7 +14,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::files::{PRIVATE, read_small, write_atomically};
+use crate::files::{PRIVATE, write_atomically};
 use crate::{Error, Result};
 
 pub const SECRETS_FILE: &str = "secrets.json";
@@ -242,7 +242,7 @@ impl SecretFiles {
         match read(&path)? {
             None => Ok(File::default()),
             // The error does not quote the file, because it contains secrets.
-            Some(bytes) => serde_json::from_slice(&bytes)
+            Some(text) => serde_json::from_str(&text)
                 .map_err(|_| Error::invalid(format!("read {}: the file is damaged", path.display()))),
         }
     }
@@ -255,9 +255,9 @@ impl SecretFiles {
 
     fn configuration(&self) -> Result<Option<Value>> {
         let path = self.folder.join(CONFIGURATION_FILE);
-        let Some(bytes) = read(&path)? else { return Ok(None) };
+        let Some(text) = read(&path)? else { return Ok(None) };
         let invalid = |_| Error::invalid(format!("read {}: not valid JSON", path.display()));
-        serde_json::from_slice(&bytes).map(Some).map_err(invalid)
+        serde_json::from_str(&text).map(Some).map_err(invalid)
     }
 
     /// Replaces `cluster.secret` in `service.json`. All other settings and their order stay the same.
@@ -274,8 +274,9 @@ impl SecretFiles {
     }
 }
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    read_small(path, MAX_FILE_BYTES).map_err(|error| Error::internal(format!("read {}: {error}", path.display())))
+fn read(path: &Path) -> Result<Option<String>> {
+    crate::text::read(path, MAX_FILE_BYTES)
+        .map_err(|error| Error::internal(format!("read {}: {error}", path.display())))
 }
 
 fn write(path: &Path, content: &impl Serialize) -> Result<()> {

@@ -32,6 +32,9 @@ pub const EXIT_NOT_LEFT: u8 = 79;
 /// where `ctl` reads it. Standard input is a pipe that `ctl` keeps open, so that a service notices the end of `ctl`.
 pub const SUPERVISED: &str = "PINFOLD_SUPERVISED";
 
+/// With `--check-config`, lines on standard error that begin like this describe settings that have no effect.
+pub const WARNING: &str = "warning: ";
+
 /// An error that terminates a service.
 pub trait Fatal: Display + From<Error> {
     fn exit_code(&self) -> ExitCode;
@@ -80,7 +83,7 @@ impl Listeners {
 }
 
 /// Loads the configuration, starts telemetry and runs `work`. If the service fails, the last line of its log is the
-/// reason. With `--check-config`, only runs `check`, which reads the settings of this service.
+/// reason. With `--check-config`, only runs `check`, which reads the settings of this service and their files.
 pub fn main<E: Fatal>(
     service: ServiceKind,
     args: &Args,
@@ -88,7 +91,14 @@ pub fn main<E: Fatal>(
     work: impl FnOnce(File) -> Result<(), E>,
 ) -> ExitCode {
     if args.check_config {
-        let problems = problems(args, |file, identity| file.telemetry(service).and_then(|_| check(file, identity)));
+        let problems = problems(args, |file, identity| {
+            let log_file = file.telemetry(service)?.log.file;
+            log_file
+                .iter()
+                .try_for_each(|log| files::check_writable(&log.path))
+                .map_err(|error| error.context("logging.folder"))?;
+            check(file, identity).and_then(|()| file.check_ports())
+        });
         problems.iter().for_each(|problem| println!("{problem}"));
         return if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_REFUSED) };
     }

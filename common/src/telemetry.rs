@@ -138,7 +138,7 @@ fn export_traces(service: ServiceKind, options: &Telemetry, endpoint: &str) -> R
     let exporter = opentelemetry_otlp::SpanExporter::builder()
         .with_tonic()
         .with_endpoint(endpoint)
-        .with_tls_config(ClientTlsConfig::new().trust_anchors(webpki_roots::TLS_SERVER_ROOTS.to_vec()))
+        .with_tls_config(ClientTlsConfig::new().trust_anchors(crate::http_client::authorities().roots))
         .with_timeout(EXPORT_DEADLINE)
         .build()
         .map_err(|error| failed(&error))?;

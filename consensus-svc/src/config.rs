@@ -360,8 +360,8 @@ fn bootstrap_peers(file: &File, lists: &[String], own: &PeerId) -> Result<Vec<Kn
 
 /// Reads the peerstore. Skips invalid lines, as IPFS Cluster does, because the addresses are only hints.
 fn read_peerstore(path: &std::path::Path) -> Vec<KnownPeer> {
-    let Ok(text) = std::fs::read_to_string(path) else { return Vec::new() };
-    text.lines().filter(|line| line.starts_with('/')).filter_map(|line| known_peer(line).ok()).collect()
+    let Ok(text) = pinfold_common::text::read_to_string(path) else { return Vec::new() };
+    text.lines().filter_map(|line| known_peer(line).ok()).collect()
 }
 
 #[cfg(test)]

@@ -5,16 +5,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use pinfold_common::ids::{Cid, PeerId, parse_cid, parse_peer_id};
-use pinfold_common::time::parse_go_duration;
+use pinfold_common::content_address::{Content, to_cid};
+use pinfold_common::ids::{Cid, parse_cid};
+use pinfold_common::query::parse_switch;
+use pinfold_common::time::{OfDay, Timestamp, parse_duration, parse_time};
 
 /// Default API address: a peer on this machine.
 pub const DEFAULT_HOST: &str = "/ip4/127.0.0.1/tcp/9094";
 
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// API address of the peer to contact, as a multiaddress or host:port. If you list several, separated by commas,
-    /// `ctl` contacts the first peer that responds
+    /// API address of the peer to contact, as a host, host:port, URL or multiaddress. If you list several, separated by
+    /// commas, `ctl` contacts the first peer that responds
     #[arg(
         short = 'l',
         long,
@@ -28,8 +30,8 @@ pub struct Global {
     /// [default: table on a terminal, otherwise text]
     #[arg(id = "global-format", long = "enc", visible_alias = "encoding", value_name = "FORMAT", global = true)]
     pub format: Option<Format>,
-    /// Request timeout in seconds; 0 for no timeout
-    #[arg(short = 't', long, default_value_t = 0, global = true)]
+    /// Request timeout, in seconds or such as 2m; 0 for no timeout
+    #[arg(short = 't', long, default_value_t = 0, value_parser = seconds, global = true)]
     pub timeout: u64,
     /// API credentials as user:password. If only the user is given, `ctl` asks for the password
     #[arg(long, env = "CLUSTER_CREDENTIALS", hide_env_values = true, global = true)]
@@ -88,7 +90,7 @@ pub enum Encoding {
     Json,
 }
 
-/// A path to content: `<cid>` or `<cid>/a/b`, with or without `/ipfs/` at the start.
+/// A path to content: `<cid>` or `<cid>/a/b`, also with `/ipfs/` at the start or as a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContentPath {
     pub root: Cid,
@@ -99,10 +101,14 @@ impl std::str::FromStr for ContentPath {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ContentPath, String> {
-        if text.starts_with("/ipns/") {
+        let path = match Content::parse(text).map_err(|error| error.message)? {
+            Content::Cid(root) => return Ok(ContentPath { root, segments: Vec::new() }),
+            Content::Path(path) => path,
+        };
+        if path.starts_with("/ipns/") {
             return Err("IPNS names are not supported; use the CID that the name points to".to_owned());
         }
-        let mut segments = text.strip_prefix("/ipfs/").unwrap_or(text).split('/');
+        let mut segments = path.split('/').skip(2);
         let root = parse_cid(segments.next().unwrap_or_default()).map_err(|error| error.message)?;
         let segments = segments.filter(|segment| !segment.is_empty()).map(str::to_owned).collect();
         Ok(ContentPath { root, segments })
@@ -123,23 +129,12 @@ impl std::str::FromStr for CidArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<CidArg, String> {
-        parse_cid(text).map(CidArg).map_err(|error| error.message)
-    }
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct PeerIdArg(pub PeerId);
-
-impl std::str::FromStr for PeerIdArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<PeerIdArg, String> {
-        parse_peer_id(text.trim()).map(PeerIdArg).map_err(|error| error.message)
+        to_cid(text).map(CidArg).map_err(|error| error.message)
     }
 }
 
 pub fn duration(text: &str) -> Result<Duration, String> {
-    parse_go_duration(text).map_err(|error| error.message)
+    parse_duration(text).map_err(|error| error.message)
 }
 
 pub fn key_value(text: &str) -> Result<(String, String), String> {
@@ -147,4 +142,29 @@ pub fn key_value(text: &str) -> Result<(String, String), String> {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("must be key=value".to_owned()),
     }
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    text.parse().or_else(|_| duration(text).map(|duration| duration.as_secs_f64().ceil() as u64))
+}
+
+/// Parses a time, or a duration that stands for so long ago. A date stands for its first second.
+pub fn start_time(text: &str) -> Result<Timestamp, String> {
+    past_time(text, OfDay::Start)
+}
+
+/// Like [`start_time`], but a date stands for its last second.
+pub fn end_time(text: &str) -> Result<Timestamp, String> {
+    past_time(text, OfDay::End)
+}
+
+fn past_time(text: &str, of_day: OfDay) -> Result<Timestamp, String> {
+    match parse_duration(text) {
+        Ok(ago) => Ok(Timestamp::from_seconds(Timestamp::now().seconds - ago.as_secs().cast_signed())),
+        Err(_) => parse_time(text, of_day).map_err(|error| error.message),
+    }
+}
+
+pub fn switch(text: &str) -> Result<bool, String> {
+    parse_switch(text).ok_or_else(|| "must be true or false".to_owned())
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::error::root_cause;
-use pinfold_common::{Code, Error, address, password};
+use pinfold_common::server_address::{ServerAddress, Socket};
+use pinfold_common::{Code, Error, password};
 use pinfold_proto::api;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -15,6 +16,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::cli::Global;
 use crate::tls::{self, Connector, Trust};
 
+const DEFAULT_PORT: u16 = 9094;
 /// Maximum time to connect to one address.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// If a request receives no data for this time, the client sends an HTTP/2 ping.
@@ -90,7 +92,12 @@ impl Credentials {
     /// A token takes precedence over a password. A missing password is read from the terminal. Empty values are
     /// ignored, because a Compose file may set the environment variables to an empty value.
     fn read(global: &Global) -> Outcome<Credentials> {
-        let token = global.token.as_deref().filter(|token| !token.is_empty());
+        // A token that was read from a file can have its byte order mark and its line end.
+        let token = global
+            .token
+            .as_deref()
+            .map(|token| token.trim_start_matches('\u{feff}').trim())
+            .filter(|token| !token.is_empty());
         let pair = global.basic_auth.as_deref().filter(|pair| !pair.is_empty());
         let value = match (token, pair) {
             (Some(token), _) => format!("Bearer {token}"),
@@ -151,7 +158,7 @@ impl Client {
     }
 
     async fn connect_to(global: &Global, host: &str) -> Outcome<(String, Channel)> {
-        let authority = authority(host)?;
+        let (authority, has_https) = authority(host)?;
         let invalid = |error: &dyn std::fmt::Display| Failure::local("reading --host", error);
         let mut endpoint = Endpoint::from_shared(format!("http://{authority}"))
             .map_err(|error| invalid(&error))?
@@ -162,7 +169,7 @@ impl Client {
         if global.timeout > 0 {
             endpoint = endpoint.timeout(Duration::from_secs(global.timeout));
         }
-        let connected = if global.uses_tls() {
+        let connected = if global.uses_tls() || has_https {
             let trust = match &global.ca_cert {
                 Some(path) => Trust::File(path),
                 None if global.no_check_certificate => Trust::Everything,
@@ -216,14 +223,17 @@ impl Client {
     }
 }
 
-/// Converts a value of `--host` to `host:port`.
-fn authority(host: &str) -> Outcome<String> {
-    let authority = if host.starts_with('/') {
-        address::parse_multiaddr(host).and_then(|address| address::host_port(&address))
-    } else {
-        Ok(host.to_owned())
-    };
-    authority.map_err(|error| Failure::local("reading --host", error))
+/// Converts a value of `--host` to `host:port`, and says whether it asks for TLS. The path of a URL is ignored, so that
+/// the address of the web page works too.
+fn authority(host: &str) -> Outcome<(String, bool)> {
+    let server = ServerAddress::parse(host, DEFAULT_PORT).map_err(|error| Failure::local("reading --host", error))?;
+    match server.socket {
+        _ if server.credentials.is_some() => {
+            Err(Failure::local("reading --host", "pass the password with --basic-auth"))
+        }
+        Socket::Tcp(authority) => Ok((authority, server.uses_tls)),
+        Socket::Unix(_) => Err(Failure::local("reading --host", "the API has no Unix socket")),
+    }
 }
 
 /// Describes why a connection failed, and what the user can do.
@@ -243,7 +253,8 @@ pub async fn explain(global: &Global, failure: Failure) -> Failure {
     if global.uses_tls() || !matches!(failure, Failure::Broken(_)) {
         return failure;
     }
-    for authority in global.host.iter().filter_map(|host| authority(host).ok()) {
+    for (authority, _) in global.host.iter().filter_map(|host| authority(host).ok()).filter(|(_, has_https)| !has_https)
+    {
         if tls::is_used_by(&authority).await {
             return Failure::Network(format!("connect to {authority}: this address requires TLS; use --https"));
         }

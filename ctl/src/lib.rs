@@ -9,5 +9,6 @@ pub mod content;
 pub mod filter;
 pub mod local;
 pub mod output;
+pub mod peer_names;
 mod progress;
 mod tls;

@@ -13,12 +13,12 @@ use std::fmt::{Display, Write as _};
 use std::io::{IsTerminal as _, Write as _};
 
 use pinfold_common::departure::{self, DepartureJson};
+use pinfold_common::ids;
 use pinfold_common::json::{ErrorJson, IdJson, PinSource, PinWriter, StatusWriter, to_go_json};
 use pinfold_common::pin::{Pin, PinMode};
 use pinfold_common::status::{TrackerStatus, reason_name};
 use pinfold_common::terminal::is_harmful;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{PeerId, ids};
 use pinfold_proto::{api, types};
 use serde::Serialize;
 
@@ -105,7 +105,7 @@ pub fn print_json_text(documents: &str) -> Outcome {
 }
 
 /// Prints the result of `drain` and `undrain`.
-pub fn print_departure(encoding: Encoding, peer: &PeerId, departure: &types::Departure) -> Outcome {
+pub fn print_departure(encoding: Encoding, peer: &str, departure: &types::Departure) -> Outcome {
     match encoding {
         Encoding::Json => print_json(&DepartureJson::new(departure)),
         Encoding::Text => print(&format!("{peer} | {}\n", departure::text(departure))),
@@ -114,7 +114,7 @@ pub fn print_departure(encoding: Encoding, peer: &PeerId, departure: &types::Dep
 
 /// Prints the progress of a removal. JSON goes to stdout, and text to stderr, because `ipfs-cluster-ctl peers rm`
 /// prints nothing to stdout.
-pub fn print_removal(encoding: Encoding, peer: &PeerId, departure: &types::Departure) -> Outcome {
+pub fn print_removal(encoding: Encoding, peer: &str, departure: &types::Departure) -> Outcome {
     match encoding {
         Encoding::Json => print_json(&DepartureJson::new(departure)),
         Encoding::Text => {

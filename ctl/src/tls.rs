@@ -25,7 +25,7 @@ const HTTPS_PORT: u16 = 443;
 /// Which certificates a client accepts.
 #[derive(Clone, Copy, Debug)]
 pub enum Trust<'a> {
-    /// Certificates that a public certificate authority has signed.
+    /// Certificates that a public certificate authority has signed, or one that the system trusts.
     PublicAuthorities,
     /// Certificates in a PEM file, and certificates that an authority in this file has signed.
     File(&'a Path),
@@ -56,7 +56,7 @@ impl Connector {
             .map_err(|error| error.to_string())?;
         let listed = match trust {
             Trust::PublicAuthorities => {
-                let authorities = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+                let authorities = pinfold_common::http_client::authorities();
                 return Ok(Connector::from(builder.with_root_certificates(authorities).with_no_client_auth()));
             }
             Trust::File(path) => Some(Listed::load(path, provider.clone())?),
@@ -132,8 +132,9 @@ struct Listed {
 impl Listed {
     fn load(path: &Path, provider: Arc<CryptoProvider>) -> Result<Listed, String> {
         let unusable = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-        let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect::<Result<_, _>>)
+        let pem = pinfold_common::text::read_to_string(path).map_err(|error| unusable(&error))?;
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+            .collect::<Result<_, _>>()
             .map_err(|error| unusable(&error))?;
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(certificates.iter().cloned());

@@ -12,7 +12,7 @@ fuzz_target!(|data: &[u8]| {
     let Some((size, file)) = data.split_first() else { return };
     let uploaded = [usize::from(*size).max(1), file.len().max(1)].map(|size| {
         let pieces = file.chunks(size).map(|piece| Input::Data(Bytes::copy_from_slice(piece)));
-        let begin = Input::File { path: "x.car".to_owned(), attributes: Attributes::default() };
+        let begin = Input::File { path: "x.car".into(), attributes: Attributes::default() };
         let input = [begin].into_iter().chain(pieces).chain([Input::EndOfFile]).collect();
         let done = upload(AddParams { format: Format::Car, ..AddParams::default() }, input);
         done.map(|done| done.root).map_err(|error| error.message)

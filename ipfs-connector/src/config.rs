@@ -5,10 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipfs_network::exchange::Gateways;
 use ipfs_network::routers::Routers;
 use ipfs_network::routers::{ALLOW_PRIVATE, PrivateProviders, ROUTERS};
 use ipfs_node::EmbeddedConfig;
-use multiaddr::Multiaddr;
+use pinfold_common::files::check_writable;
+use pinfold_common::http_client;
+
 use pinfold_common::config::File;
 use pinfold_common::identity::Identity;
 use pinfold_common::ids::shorten;
@@ -19,7 +22,7 @@ use pinfold_proto::WIRE_VERSION;
 
 use crate::gateway::GatewayConfig;
 use crate::informer::{DiskMetric, Informer, ScheduledInformer};
-use crate::kubo::KuboConfig;
+use crate::kubo::{KuboConfig, KuboNode};
 use crate::tracker::store::Policy;
 
 /// The IPFS node of this peer.
@@ -63,6 +66,8 @@ pub struct TrackerConfig {
 }
 
 const BACKEND: &str = "ipfs.backend";
+const KUBO_ADDRESS: &str = "ipfs_connector.ipfshttp.node_multiaddress";
+const KUBO_SECRET: &str = "ipfs_connector.ipfshttp.auth_secret";
 const CONCURRENT_PINS: &str = "pin_tracker.stateless.concurrent_pins";
 const MAX_QUEUE: &str = "pin_tracker.stateless.max_pin_queue_size";
 const PRIORITY_AGE: &str = "pin_tracker.stateless.priority_pin_max_age";
@@ -103,6 +108,24 @@ impl Config {
         })
     }
 
+    /// Fails if an address or a file that the configuration names would keep the connector from starting. Returns
+    /// warnings about parts of the files that have no effect.
+    pub fn check_sources(&self) -> Result<Vec<String>> {
+        match &self.backend {
+            Backend::Kubo(kubo) => {
+                KuboNode::new(kubo.clone()).map_err(|error| Error::invalid(format!("{KUBO_ADDRESS}: {error}")))?;
+            }
+            Backend::Embedded(embedded) => {
+                Gateways::new(&embedded.gateways)
+                    .map_err(|error| Error::invalid(format!("ipfs.embedded.gateways: {error}")))?;
+                check_writable(&embedded.folder.join("lock")).map_err(|error| error.context("ipfs.embedded.folder"))?;
+            }
+        }
+        let Some(gateway) = &self.gateway else { return Ok(Vec::new()) };
+        pinfold_http::check_files(&gateway.http)?;
+        ipfs_gateway::check_denylists(&gateway.options.denylists)
+    }
+
     /// Removes the IPFS gateway, so that this peer does not announce an address at which another program listens.
     pub(crate) fn turn_gateway_off(&mut self) {
         self.gateway = None;
@@ -116,7 +139,11 @@ fn backend(file: &File) -> Result<Backend> {
     let pin_timeout = file.positive_duration("ipfs_connector.ipfshttp.pin_timeout")?;
     match file.string(BACKEND)?.as_str() {
         "kubo" => Ok(Backend::Kubo(KuboConfig {
-            api: node_address(file)?,
+            api: file.multiaddr(KUBO_ADDRESS)?,
+            headers: match file.string(KUBO_SECRET)?.as_str() {
+                "" => http::HeaderMap::new(),
+                secret => http_client::authorization(secret).map_err(|error| error.context(KUBO_SECRET))?,
+            },
             request_timeout: file.positive_duration("ipfs_connector.ipfshttp.ipfs_request_timeout")?,
             pin_timeout,
             unpin_timeout: file.positive_duration("ipfs_connector.ipfshttp.unpin_timeout")?,
@@ -149,10 +176,6 @@ fn backend(file: &File) -> Result<Backend> {
 fn routers(file: &File) -> Result<Option<Routers>> {
     let private = if file.bool(ALLOW_PRIVATE)? { PrivateProviders::Use } else { PrivateProviders::Ignore };
     Routers::new(&file.strings(ROUTERS)?, private)
-}
-
-fn node_address(file: &File) -> Result<Multiaddr> {
-    file.multiaddr("ipfs_connector.ipfshttp.node_multiaddress")
 }
 
 fn tracker(file: &File) -> Result<TrackerConfig> {

@@ -42,7 +42,11 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     // Threads inherit the priority, so set it before any thread starts. A failure does no harm.
     let _ = rustix::process::nice(NICENESS);
-    let check = |file: &_, identity: &_| Config::with_identity(file, identity).map(drop);
+    let check = |file: &_, identity: &_| {
+        let warnings = Config::with_identity(file, identity)?.check_sources()?;
+        warnings.iter().for_each(|warning| eprintln!("{}{warning}", service::WARNING));
+        Ok(())
+    };
     service::main(ServiceKind::Connector, &cli.args, check, |file| match cli.command {
         Some(Command::TakeOver { export }) => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

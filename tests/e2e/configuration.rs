@@ -61,6 +61,30 @@ async fn a_check_names_every_problem_of_every_service() {
 }
 
 #[tokio::test]
+async fn a_check_reads_files_as_the_peer_would() {
+    let folder = tempfile::tempdir().unwrap();
+    Identity::generate().save(folder.path()).unwrap();
+    let check = async |mut ipfs: Value| {
+        ipfs["backend"] = json!("embedded");
+        let configuration = json!({"cluster": {"secret": "5e".repeat(32)}, "repin": {"grace": "2d"}, "informer": {"disk": {}}, "ipfs": ipfs});
+        let text = format!("\u{feff}{configuration:#}").replace('\n', "\r\n");
+        write_atomically(&folder.path().join("service.json"), text.as_bytes(), PRIVATE).unwrap();
+        ctl_config(folder.path(), &["check"], &[]).await
+    };
+    std::fs::write(folder.path().join("a.deny"), "\u{feff}/ipfs/bafkqaaa\r\nnonsense\r\n").unwrap();
+    let (code, out) =
+        check(json!({"embedded": {"storage_max_bytes": "10GB"}, "gateway": {"denylists": ["a.deny"]}})).await;
+    assert!(code == 0 && out.contains("nonsense") && out.contains("line 2"), "{code} {out}");
+    for (ipfs, key) in [
+        (json!({"gateway": {"denylists": ["absent.deny"]}}), "absent.deny"),
+        (json!({"embedded": {"gateways": ["ftp://x"]}}), "ipfs.embedded.gateways"),
+    ] {
+        let (code, out) = check(ipfs).await;
+        assert!(code == 1 && out.contains(key), "{code} {out}");
+    }
+}
+
+#[tokio::test]
 async fn settings_are_shown_with_their_origin_and_without_secrets() {
     let folder = tempfile::tempdir().unwrap();
     write(folder.path(), &json!({"cluster": {"secret": "5e".repeat(32), "peername": "a"}}));

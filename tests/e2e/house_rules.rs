@@ -205,6 +205,7 @@ fn libraries_are_used_only_in_their_modules() {
             &[
                 "ipfs-connector/src/kubo/",
                 "ipfs/gateway/src/names.rs",
+                "lib/base/src/http_client.rs",
                 "ipfs/network/",
                 "api-gateway/src/certificates/",
                 "common/src/config/",

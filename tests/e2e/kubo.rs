@@ -98,3 +98,36 @@ async fn kubo_nodes_fetch_pinned_content_from_each_other() {
     })
     .await;
 }
+
+/// The owner of a node has protected it with a token, and has a direct pin of their own on it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_protected_kubo_node_can_be_used_and_keeps_the_pins_of_its_owner() {
+    if !are_met("a_protected_kubo_node_can_be_used_and_keeps_the_pins_of_its_owner", &[Need::Kubo]) {
+        return;
+    }
+    let users = json!({"cluster": {"AuthSecret": "bearer:open", "AllowedPaths": ["/api/v0"]}}).to_string();
+    let daemon = daemon::start_with(&[("API.Authorizations", &users)], &[]);
+    let ipfs = |arguments: &[&str]| {
+        let mut command = std::process::Command::new("ipfs");
+        let output = command
+            .args(["--api-auth", "bearer:open"])
+            .args(arguments)
+            .env("IPFS_PATH", daemon.folder.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    };
+    let file = daemon.folder.path().join("file");
+    std::fs::write(&file, content::bytes(6, 600_000)).unwrap();
+    let cid = ipfs(&["add", "-Q", "--pin=false", file.to_str().unwrap()]);
+    ipfs(&["pin", "add", "--recursive=false", "--name", "mine", &cid]);
+    let pins = || ipfs(&["pin", "ls", "--names", &cid]);
+
+    let settings = vec![("ipfs_connector.ipfshttp.auth_secret", json!("bearer:open"))];
+    let cluster = TestCluster::start_with(1, Ipfs::RunningKubo(vec![daemon.api.clone()]), settings).await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--name", "ours", &cid]).await;
+    assert_eq!(pins(), format!("{cid} recursive mine"));
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &cid]).await;
+    assert_eq!(pins(), format!("{cid} direct mine"));
+}

@@ -19,6 +19,7 @@ mod health;
 mod house_rules;
 mod https;
 mod importing;
+mod inputs;
 mod joining;
 mod kubo;
 mod logs;

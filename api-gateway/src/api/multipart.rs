@@ -1,6 +1,7 @@
 //! Reads uploads in `multipart/form-data`, the format in which Kubo's clients send files and directories. File names
 //! become names in a DAG, and are never used as paths on this machine.
 
+mod disposition;
 mod form;
 
 use std::future::poll_fn;
@@ -10,14 +11,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
+use bstr::BString;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName};
 use ipfs_unixfs::{Attributes, MAX_NANOSECONDS, Mtime};
 use multer::{Field, Multipart};
 use pinfold_common::ids::shorten;
-use pinfold_common::query::{Plus, unescape};
+use pinfold_common::query::{Plus, unescape_bytes};
 use pinfold_common::{Error, Result};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -151,7 +153,7 @@ async fn read(
         if ABSOLUTE_PATHS.iter().any(|name| field.headers().contains_key(name)) {
             tracing::debug!("ignoring the source path of a part, because local files are never read");
         }
-        let path = name_of(field.file_name().unwrap_or_default(), Plus::IsSpace)?;
+        let path = path_of(&field, Plus::IsSpace)?;
         let attributes = attributes_of(field.name().unwrap_or_default())?;
         let kind = field.content_type().map_or("", |kind| kind.essence_str()).to_owned();
         match kind.as_str() {
@@ -180,7 +182,7 @@ fn check_count(parts: u64) -> Result<()> {
 
 async fn send_file(
     mut field: Field<'_>,
-    path: String,
+    path: BString,
     attributes: Attributes,
     inputs: &mpsc::Sender<Result<Input>>,
 ) -> Result<(), ReadError> {
@@ -221,7 +223,7 @@ async fn with_deadline<T>(next: impl Future<Output = Result<T>>) -> Result<T, Re
     }
 }
 
-async fn read_target(field: &mut Field<'_>) -> Result<String, ReadError> {
+async fn read_target(field: &mut Field<'_>) -> Result<BString, ReadError> {
     let mut target = Vec::new();
     while let Some(data) = next_data(field).await? {
         target.extend_from_slice(&data);
@@ -229,13 +231,17 @@ async fn read_target(field: &mut Field<'_>) -> Result<String, ReadError> {
             return Err(Error::invalid(format!("target of a symlink: longer than {MAX_TARGET_BYTES} bytes")).into());
         }
     }
-    String::from_utf8(target).map_err(|_| Error::invalid("target of a symlink: not UTF-8").into())
+    Ok(target.into())
+}
+
+fn file_name(part: &Field<'_>) -> Option<Vec<u8>> {
+    disposition::file_name(part.headers().get(CONTENT_DISPOSITION)?.as_bytes())
 }
 
 /// Converts the file name of a part to a clean path. Percent escapes are decoded if all of them are valid.
-fn name_of(file_name: &str, plus: Plus) -> Result<String> {
-    let name = unescape(file_name, plus).unwrap_or(file_name.into());
-    clean_name(&name)
+fn path_of(part: &Field<'_>, plus: Plus) -> Result<BString> {
+    let name = file_name(part).unwrap_or_default();
+    clean_name(unescape_bytes(&name, plus).unwrap_or(name))
 }
 
 /// Parses the attributes that Kubo's clients append to the name of a part, as in
@@ -260,11 +266,17 @@ fn attributes_of(field_name: &str) -> Result<Attributes> {
     Ok(attributes)
 }
 
-/// Converts a file mode from Go to Unix. Go uses other bits for setuid, setgid and sticky.
-fn unix_mode(go_mode: u32) -> u32 {
-    const GO_SETUID_SETGID_STICKY: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
-    let special_bits = GO_SETUID_SETGID_STICKY.iter().filter(|(go, _)| go_mode & go != 0).map(|(_, unix)| unix);
-    go_mode & 0o777 | special_bits.sum::<u32>()
+/// The bits for setuid, setgid and sticky, in Go and in Unix.
+const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
+
+/// Converts a file mode from Go to Unix.
+pub fn unix_mode(go_mode: u32) -> u32 {
+    go_mode & 0o777 | SPECIAL_BITS.iter().filter(|(go, _)| go_mode & go != 0).map(|(_, unix)| unix).sum::<u32>()
+}
+
+/// Converts a file mode from Unix to Go.
+pub fn go_mode(unix_mode: u32) -> u32 {
+    unix_mode & 0o777 | SPECIAL_BITS.iter().filter(|(_, unix)| unix_mode & unix != 0).map(|(go, _)| go).sum::<u32>()
 }
 
 #[cfg(test)]
@@ -319,7 +331,7 @@ mod tests {
         for body in [
             "--B\nContent-Disposition: form-data; name=\"file\"; filename=\"../../etc/passwd\"\n\nx\n--B--\n",
             "--B\nContent-Disposition: form-data; name=\"file\"; filename=\"a%00b\"\n\nx\n--B--\n",
-            "--B\nContent-Disposition: form-data; name=\"file\"; filename=\"%2Fetc%2Fpasswd\"\n\nx\n--B--\n",
+            "--B\nContent-Disposition: form-data; name=\"file\"; filename=\"%2F..%2Fpasswd\"\n\nx\n--B--\n",
             "--B\nContent-Disposition: form-data; name=\"file\"; filename=\"a\"\n\nno end",
             "--B\nContent-Disposition: form-data; name=\"file\"; filename=\"a\"\nContent-Type: multipart/mixed; boundary=C\n\nx\n--B--\n",
             "--B\nContent-Disposition: form-data; name=\"file?mode=9\"; filename=\"a\"\n\nx\n--B--\n",
@@ -329,8 +341,8 @@ mod tests {
         ] {
             assert!(inputs_of(body).await.pop().is_none_or(|last| last.is_err()), "{body}");
         }
-        assert!(clean_name(&"a/".repeat(300)).is_err());
-        assert!(clean_name(&"a".repeat(5000)).is_err());
+        assert!(clean_name("a/".repeat(300)).is_err());
+        assert!(clean_name("a".repeat(5000)).is_err());
     }
 
     /// An endless body: `start`, followed by repetitions of `filler`.

@@ -8,7 +8,7 @@ use pinfold_common::ids::{parse_cid, parse_peer_id, shorten};
 use pinfold_common::json::mode_from_name;
 use pinfold_common::pin::{MAX_NAME_BYTES, MAX_ORIGINS, MAX_USER_ALLOCATIONS, PinMode, PinOptions, check_metadata};
 use pinfold_common::query::Query;
-use pinfold_common::time::{Timestamp, parse_go_duration};
+use pinfold_common::time::{Timestamp, parse_duration};
 use pinfold_common::{Error, PeerId, Result};
 
 const METADATA_PREFIX: &str = "meta-";
@@ -123,7 +123,7 @@ fn expire_at(query: &Query<'_>, now: Timestamp) -> Result<Timestamp> {
     }
     let too_short = || Error::invalid("expire-in duration too short");
     let positive = text.strip_prefix('-').unwrap_or(text);
-    let duration = parse_go_duration(positive)
+    let duration = parse_duration(positive)
         .map_err(|error| Error::invalid(format!("expire-in cannot be parsed: {}", error.message)))?;
     if positive != text || duration.as_secs() < MIN_EXPIRY_SECONDS {
         return Err(too_short());

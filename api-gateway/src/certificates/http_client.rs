@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use pinfold_common::{http_client, text};
 use reqwest::{Certificate, Client};
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -19,11 +20,11 @@ pub struct AcmeClient(Client);
 impl AcmeClient {
     /// Creates a client that trusts the public certificate authorities and those in `ca_file`.
     pub fn new(ca_file: Option<&Path>) -> Result<AcmeClient, String> {
-        let mut builder = Client::builder().timeout(DEADLINE);
+        let mut builder = http_client::builder().timeout(DEADLINE);
         if let Some(path) = ca_file {
             let unusable = |error: &dyn std::fmt::Display| format!("read {}: {error}", path.display());
-            let pem = std::fs::read(path).map_err(|error| unusable(&error))?;
-            for certificate in Certificate::from_pem_bundle(&pem).map_err(|error| unusable(&error))? {
+            let pem = text::read_to_string(path).map_err(|error| unusable(&error))?;
+            for certificate in Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| unusable(&error))? {
                 builder = builder.add_root_certificate(certificate);
             }
         }

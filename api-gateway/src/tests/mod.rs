@@ -1,6 +1,8 @@
 //! Tests of the gateway over HTTP and gRPC, with fake implementations of the other services. The expected responses are
 //! those recorded from IPFS Cluster in `tests/testdata/original/rest`.
 
+#[path = "../../../ipfs-connector/tests/daemon/mod.rs"]
+pub mod daemon;
 mod grpc_web;
 mod proxy;
 mod roles;

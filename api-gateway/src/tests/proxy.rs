@@ -52,13 +52,8 @@ async fn errors_have_the_format_of_kubo() {
         ("pin/ls?type=odd", 400, 1, "invalid type 'odd', must be one of {direct, indirect, recursive, all}"),
         ("pin/add", 400, 1, "argument \"arg\" is required"),
         ("pin/add?arg=bafkqaaa&recursive=perhaps", 400, 1, "parameter recursive invalid"),
-        ("add?nocopy=true", 400, 1, "request Content-Type isn't multipart/form-data"),
-        (
-            "add?max-file-links=1024\nContent-Type: multipart/form-data; boundary=B",
-            400,
-            1,
-            "parameter max-file-links: the cluster supports only 174",
-        ),
+        ("add?nocopy=False", 400, 1, "request Content-Type isn't multipart/form-data"),
+        ("add?nocopy=true", 400, 1, "parameter nocopy: not supported"),
         ("config/show", 403, 0, "config/show: not allowed; "),
         ("nope", 403, 0, "nope: not allowed; "),
     ] {
@@ -81,7 +76,7 @@ async fn blocks_that_are_too_large_or_malformed_are_refused() {
         // DAG-JSON encodes bytes as Base64, so the block is a third larger than the file.
         ("dag/put?input-codec=raw&store-codec=dag-json", "x".repeat(MAX_BLOCK_BYTES), "at most"),
         ("dag/put", "{\"a\":".to_owned(), "invalid dag-json"),
-        ("dag/put", format!("[{}0]", "0,".repeat(1_000_000)), "too many values"),
+        ("dag/put", format!("[{}0]", "{},".repeat(100_000)), "too many values"),
     ] {
         let head = "Content-Disposition: form-data; name=\"file\"; filename=\"a\"";
         let body = format!("--B\r\n{head}\r\n\r\n{content}\r\n--B--\r\n");

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt as _};
 use ipfs_unixfs::{Attributes, CidFormat, FileBuilder, Layout};
-use multihash_codetable::Code as Hash;
+
 use parking_lot::Mutex;
 use pinfold_common::channel::Channels;
 use pinfold_common::identity::Identity;
@@ -451,7 +451,7 @@ pub struct StoredFile {
 
 pub static FILE: LazyLock<StoredFile> = LazyLock::new(|| {
     let content: String = (0..40_000).map(|number| format!("{number}\n")).collect();
-    let format = CidFormat { version: cid::Version::V1, hash: Hash::Sha2_256, raw_leaves: true };
+    let format = CidFormat::V1;
     let mut file = FileBuilder::new(format, Layout::Balanced, Attributes::default());
     let mut blocks = Vec::new();
     for chunk in content.as_bytes().chunks(1000) {

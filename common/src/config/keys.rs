@@ -13,8 +13,10 @@ pub enum Kind {
     Text,
     /// A string or a list of strings.
     Texts,
-    /// A duration in Go's syntax, such as `1m30s`.
+    /// A duration such as `1m30s` or `30d`.
     Duration,
+    /// A number of bytes, or text such as `10GB`.
+    Size,
     Int,
     /// A non-negative integer.
     Uint,
@@ -36,6 +38,7 @@ impl Kind {
             Kind::Text => "text",
             Kind::Texts => "list of texts",
             Kind::Duration => "duration",
+            Kind::Size => "size",
             Kind::Int => "integer",
             Kind::Uint => "integer ≥ 0",
             Kind::Number => "number",

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::keys::{IGNORED_SECTIONS, KEYS, Key, Kind, SECTION_ALIASES, SECTIONS, Use, environment_name};
+use super::keys::{IGNORED_SECTIONS, KEYS, Key, SECTION_ALIASES, SECTIONS, Use, environment_name};
 use super::repeated::{self, Repeated};
-use super::secrets::{displayed_url, is_secret};
+use super::secrets::displayed_url;
 use super::tree::{ensure_object, find, insert};
+use super::values::{from_text, typed};
 use crate::error::root_cause;
 use crate::files::check_private;
-use crate::{Error, Result, address, ids, time};
+use crate::{Error, Result, http_client, text};
 
 pub const FILE_NAME: &str = "service.json";
 
@@ -55,14 +56,14 @@ pub struct Ignored {
 /// with U+FFFD.
 pub fn read(folder: &Path, environment: impl Iterator<Item = (OsString, OsString)>) -> Result<LoadedConfig> {
     let path = folder.join(FILE_NAME);
-    let mut text = std::fs::read_to_string(&path).map_err(|error| match error.kind() {
+    let mut text = text::read_to_string(&path).map_err(|error| match error.kind() {
         // Use `Error::invalid` for problems that a restart cannot solve: supervisors then do not restart the service.
         std::io::ErrorKind::NotFound => Error::invalid(format!(
             "{}: file not found; create it with `ctl --config {} init`",
             path.display(),
             folder.display()
         )),
-        std::io::ErrorKind::InvalidData => Error::invalid(format!("{}: not UTF-8", path.display())),
+        std::io::ErrorKind::InvalidData => Error::invalid(format!("{}: {error}", path.display())),
         std::io::ErrorKind::PermissionDenied => Error::invalid(format!("read {}: {error}", path.display())),
         _ => Error::internal(format!("read {}: {error}", path.display())),
     })?;
@@ -119,7 +120,7 @@ fn fetch(url: &str) -> Result<String> {
         return Err(Error::invalid(format!("source: {displayed:?} is not an http or https URL")));
     }
     let get = async {
-        let mut response = reqwest::Client::builder().timeout(SOURCE_DEADLINE).build()?.get(url).send().await?;
+        let mut response = http_client::builder().timeout(SOURCE_DEADLINE).build()?.get(url).send().await?;
         let mut body = Vec::new();
         while body.len() <= SOURCE_MAX_BYTES
             && let Some(chunk) = response.chunk().await?
@@ -142,7 +143,7 @@ fn fetch(url: &str) -> Result<String> {
     if body.len() > SOURCE_MAX_BYTES {
         return Err(failed(&format!("larger than {SOURCE_MAX_BYTES} bytes")));
     }
-    String::from_utf8(body).map_err(|_| failed(&"not UTF-8"))
+    text::decode(&body).map_err(|error| failed(&error))
 }
 
 impl LoadedConfig {
@@ -182,8 +183,8 @@ impl LoadedConfig {
                     Use::Alias(of) => of,
                     Use::Shown | Use::Hidden => key.path,
                 };
-                match check(key, value) {
-                    Ok(()) => insert(&mut self.tree, target, value.clone()),
+                match typed(key, value.clone()) {
+                    Ok(value) => insert(&mut self.tree, target, value),
                     Err(error) => self.problems.push(error.context(name)),
                 }
             } else {
@@ -210,7 +211,7 @@ impl LoadedConfig {
                 Use::Alias(of) => of,
                 Use::Shown | Use::Hidden => key.path,
             };
-            match from_text(key, &text).and_then(|value| check(key, &value).map(|()| value)) {
+            match from_text(key, &text) {
                 Ok(value) => {
                     insert(&mut self.tree, target, value);
                     self.variables.insert(target, name);
@@ -267,81 +268,6 @@ pub fn closest_name(path: &str) -> Option<&'static str> {
     let all = KEYS.iter().map(|key| key.path).chain(SECTIONS.iter().map(|section| section.path));
     let (distance, known) = all.map(|known| (strsim::damerau_levenshtein(known, path), known)).min()?;
     (distance <= path.len() / 3 + 1).then_some(known)
-}
-
-/// Checks that a value has the type of its key.
-pub fn check(key: &Key, value: &Value) -> Result<()> {
-    let is_string = |value: &Value| value.is_string();
-    let bad = |needed: &str| Err(wrong_value(key, needed, &value.to_string()));
-    match key.kind {
-        Kind::Text if !is_string(value) => bad("a string"),
-        Kind::Texts if !(value.is_null() || is_string(value) || is_list(value)) => bad("a string or a list of strings"),
-        Kind::Duration => match value.as_str() {
-            None => bad("a duration such as \"1m30s\""),
-            Some(text) => time::parse_go_duration(text).map(|_| ()).map_err(|error| error.context(key.path)),
-        },
-        Kind::Int if value.as_i64().is_none() => bad("an integer"),
-        Kind::Uint if value.as_u64().is_none() => bad("a non-negative integer"),
-        Kind::Number if value.as_f64().is_none() => bad("a number"),
-        Kind::Bool if value.as_bool().is_none() => bad("true or false"),
-        Kind::Multiaddr | Kind::Multiaddrs => {
-            let single = key.kind == Kind::Multiaddr;
-            if !(is_string(value) || !single && (is_list(value) || value.is_null())) {
-                return bad(if single { "a multiaddress" } else { "a multiaddress or a list of multiaddresses" });
-            }
-            let texts = value.as_array().map_or_else(|| vec![value], |list| list.iter().collect());
-            for text in texts.into_iter().filter_map(Value::as_str).filter(|text| !text.is_empty()) {
-                address::parse_multiaddr(text).map_err(|error| error.context(key.path))?;
-            }
-            Ok(())
-        }
-        Kind::Map if !(value.is_null() || is_object_of(value, is_string)) => bad("an object with string values"),
-        Kind::Lists if !(value.is_null() || is_object_of(value, is_list)) => {
-            bad("an object whose values are lists of strings")
-        }
-        Kind::Text | Kind::Texts | Kind::Int | Kind::Uint | Kind::Number | Kind::Bool | Kind::Map | Kind::Lists => {
-            Ok(())
-        }
-    }
-}
-
-/// Returns the error for a value of the wrong type. The message does not quote secrets, because errors are logged.
-fn wrong_value(key: &Key, needed: &str, value: &str) -> Error {
-    let quoted = if is_secret(key.path) { String::new() } else { format!(", not {}", ids::shorten(value)) };
-    Error::invalid(format!("{}: expected {needed}{quoted}", key.path))
-}
-
-fn is_list(value: &Value) -> bool {
-    value.as_array().is_some_and(|list| list.iter().all(Value::is_string))
-}
-
-fn is_object_of(value: &Value, of: impl Fn(&Value) -> bool) -> bool {
-    value.as_object().is_some_and(|entries| entries.values().all(of))
-}
-
-/// Parses the text of a variable or a flag. Lists are separated by commas, and maps have the form
-/// `key:value,key:value`.
-pub fn from_text(key: &Key, text: &str) -> Result<Value> {
-    let bad = |needed: &str| wrong_value(key, needed, &format!("{text:?}"));
-    let parts = || text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    Ok(match key.kind {
-        Kind::Text | Kind::Duration | Kind::Multiaddr => Value::String(text.to_owned()),
-        Kind::Texts | Kind::Multiaddrs => parts().map(|part| Value::String(part.to_owned())).collect(),
-        Kind::Int => text.parse::<i64>().map_err(|_| bad("an integer"))?.into(),
-        Kind::Uint => text.parse::<u64>().map_err(|_| bad("a non-negative integer"))?.into(),
-        Kind::Number => text.parse::<f64>().map_err(|_| bad("a number"))?.into(),
-        Kind::Bool => match text {
-            "true" | "1" => true.into(),
-            "false" | "0" => false.into(),
-            _ => return Err(bad("true or false")),
-        },
-        Kind::Map => {
-            let pairs = parts().map(|part| part.split_once(':').ok_or_else(|| bad("key:value,key:value")));
-            let pairs = pairs.map(|pair| pair.map(|(key, value)| (key.to_owned(), Value::String(value.to_owned()))));
-            Value::Object(pairs.collect::<Result<_>>()?)
-        }
-        Kind::Lists => serde_json::from_str(text).map_err(|_| bad("a JSON object whose values are lists"))?,
-    })
 }
 
 #[cfg(test)]
@@ -417,9 +343,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_utf8_is_an_invalid_configuration() {
+    fn a_file_in_an_unknown_encoding_is_an_invalid_configuration() {
         let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join(FILE_NAME), b"{\"cluster\":{\"peername\":\"\xff\"}}").unwrap();
+        std::fs::write(folder.path().join(FILE_NAME), b"{\"cluster\":{\"peername\":\"\xcf\xf0\xe8\xe2\xe5\xf2\"}}")
+            .unwrap();
         let error = read(folder.path(), std::iter::empty()).unwrap_err();
         assert_eq!(error.code, crate::Code::InvalidArgument);
         assert!(error.message.contains(FILE_NAME), "{error}");

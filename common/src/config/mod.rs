@@ -8,10 +8,12 @@ mod check;
 mod ipfs_gateway;
 pub mod keys;
 mod load;
+mod ports;
 mod repeated;
 mod secrets;
 mod shared;
 pub mod tree;
+mod values;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,10 +39,11 @@ use keys::Key;
 pub use certificates::PortCertificate;
 pub use check::problems;
 pub use ipfs_gateway::IpfsGateway;
-pub use load::{FILE_NAME, Ignored, closest_name, from_text};
+pub use load::{FILE_NAME, Ignored, closest_name};
 pub use repeated::Repeated;
 pub use secrets::{displayed_value, without_secrets};
 pub use shared::shared_setting;
+pub use values::from_text;
 pub use write::{Overrides, write_new};
 
 /// Keys whose new values take effect without a restart (see `service`).
@@ -210,8 +213,7 @@ impl File {
     pub fn try_with(mut self, key: &str, value: Value) -> Result<File> {
         let known = Key::find(key);
         let known = known.ok_or_else(|| Error::invalid(format!("{key}: no such key")))?;
-        load::check(known, &value)?;
-        tree::insert(&mut self.tree, key, value);
+        tree::insert(&mut self.tree, key, values::typed(known, value)?);
         Ok(self)
     }
 
@@ -279,7 +281,7 @@ impl File {
     }
 
     pub fn duration(&self, path: &str) -> Result<Duration> {
-        time::parse_go_duration(&self.string(path)?).map_err(|error| error.context(path))
+        time::parse_duration(&self.string(path)?).map_err(|error| error.context(path))
     }
 
     /// Returns a duration. Zero is an error.

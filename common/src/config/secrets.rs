@@ -12,13 +12,14 @@ use crate::Result;
 const HIDDEN: &str = "hidden";
 
 /// Keys with secret values.
-const SECRETS: [&str; 6] = [
+const SECRETS: [&str; 7] = [
     "cluster.secret",
     "cluster.private_key",
     "api.restapi.basic_auth_credentials",
     "api.restapi.private_key",
     "api.pinsvcapi.basic_auth_credentials",
     "api.pinsvcapi.private_key",
+    "ipfs_connector.ipfshttp.auth_secret",
 ];
 
 /// Whether the value of a key must not be shown.
@@ -65,7 +66,7 @@ pub fn displayed_url(text: &str) -> String {
 
 /// Removes all secrets from the content of a `service.json`.
 pub fn without_secrets(text: &[u8]) -> std::io::Result<Vec<u8>> {
-    let mut tree: Value = serde_json::from_slice(text)?;
+    let mut tree: Value = serde_json::from_str(&crate::text::decode(text)?)?;
     hide_credentials(&mut tree);
     for path in SECRETS {
         if let Some(value) = find(&tree, path) {

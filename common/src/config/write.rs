@@ -6,8 +6,9 @@ use std::path::Path;
 use serde_json::{Map, Value};
 
 use super::keys::{KEYS, Key, Use};
-use super::load::{FILE_NAME, check};
+use super::load::FILE_NAME;
 use super::tree::insert;
+use super::values::typed;
 use crate::{Error, Result, files};
 
 /// Configuration keys, each with the value to write instead of its default.
@@ -27,8 +28,8 @@ pub fn defaults() -> Value {
 pub fn write_new(folder: &Path, overrides: Overrides) -> Result<()> {
     let mut tree = defaults();
     for (path, value) in overrides {
-        check(Key::find(path).ok_or_else(|| Error::internal(format!("{path}: no such key")))?, &value)?;
-        insert(&mut tree, path, value);
+        let key = Key::find(path).ok_or_else(|| Error::internal(format!("{path}: no such key")))?;
+        insert(&mut tree, path, typed(key, value)?);
     }
     let text = serde_json::to_string_pretty(&tree).map_err(|error| Error::internal(error.to_string()))?;
     let path = folder.join(FILE_NAME);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ use crate::store::{InitialState, LogId, Membership, OfflineState, StateBuilder};
 const BATCH_PINS: usize = 1000;
 /// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-const BUFFER_BYTES: usize = 1 << 20;
+
 /// Maximum number of peers that `--await-holders` waits for. No cluster is that large.
 const MAX_HOLDERS: usize = 1000;
 
@@ -42,26 +42,42 @@ const TERM: u64 = 1;
 
 pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) -> Result<()> {
     let overrides = Overrides::of(config, arguments)?;
+    let (accounts, old_pins) = existing(folder).await?;
+    let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
     let mut stdin = io::stdin().lock();
     let question = "The pinset (state) of this peer will be replaced. Continue? [y/n]:";
-    if confirm(Confirm::of(arguments.force), question, &mut stdin)? == Answer::No {
+    // An export on standard input follows the answer. A file is read first, so that the user knows what is in it.
+    if path.is_none() && confirm(Confirm::of(arguments.force), question, &mut stdin)? == Answer::No {
         return Ok(());
     }
     let replacement = Replacement::begin(folder.path())?;
     let mut initial = new_cluster(config, LogId { term: TERM, node: 0, index: PINS_INDEX }, 1);
-    initial.accounts = existing_accounts(folder).await?;
-    let pins = match arguments.file.as_deref().filter(|path| *path != Path::new("-")) {
+    initial.accounts = accounts;
+    let name = path.unwrap_or(Path::new("stdin"));
+    let filled = match path {
         Some(path) => {
             let file = File::open(path).map_err(|error| io_failed("open", path, &error))?;
-            let reader = BufReader::with_capacity(BUFFER_BYTES, file);
-            fill(&replacement, reader, &overrides, &mut initial).await.map_err(|error| error.in_file(path))?
+            fill(&replacement, file, &overrides, &mut initial).await
         }
         None => {
             eprintln!("reading from stdin, press Ctrl-D to finish");
-            let stdin_name = Path::new("stdin");
-            fill(&replacement, stdin, &overrides, &mut initial).await.map_err(|error| error.in_file(stdin_name))?
+            fill(&replacement, &mut stdin, &overrides, &mut initial).await
         }
     };
+    let pins = filled.map_err(|error| error.in_file(name))?;
+    if pins == 0 && old_pins > 0 {
+        let warning =
+            format!("{} is empty: it would replace {} by none", name.display(), phrases::count(old_pins, "pin"));
+        if path.is_none() && !arguments.force {
+            return Err(crate::error::Error::Refused(format!(
+                "{warning}; nothing was changed. If you mean it, use --force"
+            )));
+        }
+        eprintln!("warning: {warning}");
+    }
+    if path.is_some() && confirm(Confirm::of(arguments.force), question, &mut stdin)? == Answer::No {
+        return Ok(());
+    }
     let member = Member { cluster_id: initial.cluster_id.clone(), node_id: initial.own.node_id, ..Member::default() };
     let old = replacement.commit(&config.folder, &member, config.backups_rotate)?;
     let (number, cluster) = (phrases::count(pins, "pin"), hex::encode(&initial.cluster_id));
@@ -72,24 +88,25 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     Ok(())
 }
 
-/// Returns the users and tokens of the old state. The new state keeps them, because without users, everyone may use the
-/// API.
-async fn existing_accounts(folder: &StateFolder) -> Result<Arc<types::Accounts>> {
+/// Returns the users and tokens of the old state, and its number of pins. The new state keeps the users, because without
+/// them, everyone may use the API.
+async fn existing(folder: &StateFolder) -> Result<(Arc<types::Accounts>, u64)> {
     if !has_data(folder.path())? {
-        return Ok(Arc::default());
+        return Ok(Default::default());
     }
     match OfflineState::open(folder.path(), &folder.scratch()).await {
         Ok(state) => {
             // The log of the new cluster starts again at a low index. If the accounts kept their old revision, a later
             // change could get the same number, and gateways would miss that change.
             let accounts = types::Accounts { revision: PINS_INDEX, ..state.facts().accounts.as_ref().clone() };
+            let pins = state.pin_count();
             state.close().await;
-            Ok(Arc::new(accounts))
+            Ok((Arc::new(accounts), pins))
         }
         // Continue without the users and tokens, because an import must also work if the old state is damaged.
         Err(error) => {
             eprintln!("warning: the users and tokens of the old state are lost: {error}");
-            Ok(Arc::default())
+            Ok(Default::default())
         }
     }
 }
@@ -197,7 +214,7 @@ impl From<crate::store::Error> for Failed {
 
 async fn fill(
     replacement: &Replacement,
-    reader: impl BufRead,
+    reader: impl Read,
     overrides: &Overrides,
     initial: &mut InitialState,
 ) -> Result<u64, Failed> {

@@ -10,9 +10,9 @@ use serde_json::json;
 
 use crate::cli::CidArg;
 use crate::cli::Encoding;
-use crate::cli::PeerIdArg;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
+use crate::peer_names::PeerArg;
 
 /// Maximum number of CIDs per peer in the text output. JSON output has no limit.
 const MAX_LISTED: usize = 10;
@@ -28,11 +28,11 @@ pub struct Approve {
     pub all: bool,
     /// List or approve only the unpin operations of this peer
     #[arg(long)]
-    pub peer: Option<PeerIdArg>,
+    pub peer: Option<PeerArg>,
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Approve) -> Outcome {
-    let peer = arguments.peer.map(|peer| peer.0.to_bytes()).unwrap_or_default();
+    let peer = PeerArg::bytes(arguments.peer.as_ref(), client).await?;
     if !arguments.all && arguments.cids.is_empty() {
         return list(client, encoding, peer).await;
     }

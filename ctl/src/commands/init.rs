@@ -133,7 +133,9 @@ pub fn read_invitation(text: Option<&str>) -> Outcome<Invitation> {
         output::note("Paste the invitation from `ctl peers invite`:");
     }
     let mut line = String::new();
-    std::io::stdin().lock().take(MAX_INVITATION_BYTES).read_line(&mut line).map_err(|error| failed(&error))?;
+    pinfold_common::text::Reader::new(std::io::stdin().lock().take(MAX_INVITATION_BYTES))
+        .read_line(&mut line)
+        .map_err(|error| failed(&error))?;
     parse(&line)
 }
 

@@ -73,7 +73,7 @@ fn entry(name: String, cid: String, kind: &EntityKind) -> EntryJson {
     let (kind, size, target) = match kind {
         EntityKind::File(node) => (Kind::File, Some(node.size_bytes()), None),
         EntityKind::Directory(_) | EntityKind::Shard(_) => (Kind::Folder, None, None),
-        EntityKind::Symlink { target } => (Kind::Link, None, Some(target.clone())),
+        EntityKind::Symlink { target } => (Kind::Link, None, Some(target.to_string())),
         EntityKind::Other(_) => (Kind::Other, None, None),
     };
     EntryJson { name, cid, kind, size, target }

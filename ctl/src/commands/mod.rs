@@ -105,25 +105,29 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Peers(Peers::Invite) => peers::invite::run(&global, &Client::connect(&global).await?).await,
         Command::Peers(Peers::Digest) => peers::digest::run(&Client::connect(&global).await?, encoding).await,
         Command::Peers(Peers::Add { peer, address }) => {
-            peers::add::run(&Client::connect(&global).await?, encoding, &peer.0, address).await
+            peers::add::run(&Client::connect(&global).await?, encoding, &peer, address).await
         }
         Command::Peers(Peers::Rm { peer, force }) => {
             let mode = if force { peers::rm::Mode::Immediate } else { peers::rm::Mode::AfterDraining };
-            peers::rm::run(&Client::connect(&global).await?, encoding, &peer.0, mode).await
+            let client = Client::connect(&global).await?;
+            peers::rm::run(&client, encoding, &peer.id(&client).await?, mode).await
         }
         Command::Peers(Peers::Drain { peer }) => {
-            peers::drain::start(&Client::connect(&global).await?, encoding, &peer.0).await
+            let client = Client::connect(&global).await?;
+            peers::drain::start(&client, encoding, &peer.id(&client).await?).await
         }
         Command::Peers(Peers::Undrain { peer }) => {
-            peers::drain::stop(&Client::connect(&global).await?, encoding, &peer.0).await
+            let client = Client::connect(&global).await?;
+            peers::drain::stop(&client, encoding, &peer.id(&client).await?).await
         }
         Command::Peers(Peers::Maintenance { peer, duration, end: _ }) => {
-            peers::maintenance::run(&Client::connect(&global).await?, encoding, &peer.0, duration).await
+            let client = Client::connect(&global).await?;
+            peers::maintenance::run(&client, encoding, &peer.id(&client).await?, duration).await
         }
         Command::Secret(Secret::Rotate) => secret::rotate(&Client::connect(&global).await?, encoding).await,
         Command::Rebalance(arguments) => rebalance::run(&Client::connect(&global).await?, encoding, &arguments).await,
         Command::Repin(command) => repin::run(&Client::connect(&global).await?, encoding, command).await,
-        Command::Add(arguments) => add::run(&Client::connect(&global).await?, encoding, arguments).await,
+        Command::Add(arguments) => add::run(&Client::connect(&global).await?, encoding, *arguments).await,
         Command::Get(arguments) => get::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Cat { path } => cat::run(&Client::connect(&global).await?, &path).await,
         Command::Ls { path } => ls::run(&Client::connect(&global).await?, encoding, &path).await,
@@ -131,7 +135,8 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Pin(arguments) => {
             let command = arguments.command.unwrap_or(PinCommand::Add(arguments.add));
             let client = Client::connect(&global).await?;
-            match command {
+            let existing = command.existing_pin();
+            let done = match command {
                 PinCommand::Add(add) => pin::add::run(&client, encoding, add).await,
                 PinCommand::Rm(rm) => pin::rm::run(&client, encoding, rm).await,
                 PinCommand::Set(set) => pin::set::run(&client, encoding, set).await,
@@ -139,7 +144,11 @@ async fn dispatch(cli: Cli) -> Outcome {
                 PinCommand::Ls(ls) => pin::ls::run(&client, encoding, *ls).await,
                 PinCommand::Explain(explain) => pin::explain::run(&client, encoding, explain).await,
                 PinCommand::Verify { cid } => pin::verify::run(&client, encoding, cid.0).await,
+            };
+            if let Some(cid) = existing.filter(|_| done.is_err()) {
+                pin::note_other_version(&client, &cid).await;
             }
+            done
         }
         Command::Status(arguments) => status::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Watch(arguments) => watch::run(&global, arguments).await,

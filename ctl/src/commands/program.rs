@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Arg;
+use clap::ArgAction;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use pinfold_common::query::parse_switch;
 
 use super::add::arguments::Add;
 use super::approve::Approve;
@@ -80,6 +82,7 @@ impl Cli {
     /// Parses the arguments. The first one is the name of the program.
     pub fn parse_arguments(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
         let mut definition = Cli::definition();
+        let arguments = without_switch_values(&definition, arguments);
         let matches = definition.try_get_matches_from_mut(arguments)?;
         let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
         cli.global.format = format_flag(&matches).or(cli.global.format);
@@ -92,6 +95,29 @@ impl Cli {
         }
         Ok(cli)
     }
+}
+
+/// Accepts `--flag=true` and `--flag=false` for every flag without a value, as programs in Go do.
+fn without_switch_values(definition: &clap::Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let (mut commands, mut has_options) = (vec![definition], true);
+    let convert = |argument: OsString| {
+        let text = argument.to_str().unwrap_or_default();
+        has_options &= text != "--";
+        commands.extend(commands.last().and_then(|command| command.find_subcommand(text)));
+        let Some((name, value)) = text.strip_prefix("--").and_then(|option| option.split_once('=')) else {
+            return Some(argument);
+        };
+        let mut options = commands.iter().flat_map(|command| command.get_arguments());
+        let is_switch = options.any(|option| {
+            option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default()).any(|known| known == name)
+                && matches!(option.get_action(), ArgAction::SetTrue)
+        });
+        match parse_switch(value).filter(|_| is_switch && has_options) {
+            Some(is_on) => is_on.then(|| format!("--{name}").into()),
+            None => Some(argument),
+        }
+    };
+    arguments.into_iter().filter_map(convert).collect()
 }
 
 fn with_format_flag(command: clap::Command) -> clap::Command {
@@ -151,7 +177,7 @@ pub enum Command {
     Migrate(Migrate),
     /// Import pins from a hosted pinning service or a Kubo node.
     ///
-    /// The cluster fetches the content from the old service or node, which must stay online until the command ends. If
+    /// The content comes from the old service or node, which must stay online until the command ends. If
     /// the command is interrupted, run it again: pins that already exist keep their options. If some content cannot be
     /// fetched, the command lists it and ends with exit code 2, and the cluster keeps trying.
     #[command(subcommand)]
@@ -169,7 +195,7 @@ pub enum Command {
     /// Add files and folders to IPFS, and pin them in the cluster.
     ///
     /// If the content is already pinned, only the options that you specify are changed.
-    Add(Add),
+    Add(Box<Add>),
     /// Download a file or a folder from the cluster.
     ///
     /// You can contact any peer, even if the content is stored on others. `ctl` verifies that every block matches its

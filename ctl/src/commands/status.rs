@@ -3,6 +3,7 @@
 use pinfold_common::status::Filter;
 use pinfold_proto::api::{HeldRequest, StatusAllRequest, StatusRequest};
 
+use super::pin::note_other_version;
 use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -24,7 +25,9 @@ pub struct Status {
 pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outcome {
     if let [cid] = arguments.cids.as_slice() {
         let request = StatusRequest { cid: cid.0.to_bytes(), local: arguments.local, former_holders: true };
-        return output::print_status(encoding, &client.pins().status(request).await?.into_inner());
+        output::print_status(encoding, &client.pins().status(request).await?.into_inner())?;
+        note_other_version(client, &cid.0).await;
+        return Ok(());
     }
     let filter =
         Filter::parse(&arguments.filter).map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
@@ -41,6 +44,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
         chunk.items.iter().try_for_each(|item| list.add(item))?;
     }
     list.finish()?;
+    for cid in &arguments.cids {
+        note_other_version(client, &cid.0).await;
+    }
     if arguments.cids.is_empty() {
         note_waiting_unpins(client).await?;
     }

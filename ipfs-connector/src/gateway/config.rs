@@ -6,6 +6,7 @@ use ipfs_gateway::{BY_DNS, Options};
 use ipfs_node::Reach;
 use multiaddr::Multiaddr;
 use pinfold_common::config::File;
+use pinfold_common::content_address::Content;
 use pinfold_common::optional_port::{IPFS_GATEWAY, OptionalPort};
 use pinfold_common::{Error, Result};
 use pinfold_http::HttpConfig;
@@ -58,14 +59,19 @@ impl GatewayConfig {
 
 fn sites(file: &File) -> Result<BTreeMap<String, String>> {
     let mut sites = BTreeMap::new();
-    for (domain, content) in file.map("ipfs.gateway.sites")? {
-        let is_path =
-            ["/ipfs/", "/ipns/"].iter().any(|start| content.len() > start.len() && content.starts_with(start));
-        if !is_path && content != BY_DNS {
-            let what =
-                format!("ipfs.gateway.sites.{domain}: {content:?} is neither a path like /ipfs/<cid> nor {BY_DNS:?}");
-            return Err(Error::invalid(what));
-        }
+    for (domain, text) in file.map("ipfs.gateway.sites")? {
+        let content = match Content::parse(&text) {
+            _ if text == BY_DNS => text,
+            Ok(Content::Cid(cid)) => format!("/ipfs/{cid}"),
+            Ok(Content::Path(path)) => path,
+            // The gateway starts, and reports the invalid CID to visitors of this one site.
+            Err(_) if text.len() > "/ipfs/".len() && text.starts_with("/ipfs/") => text,
+            Err(_) => {
+                let what =
+                    format!("ipfs.gateway.sites.{domain}: {text:?} is neither a path like /ipfs/<cid> nor {BY_DNS:?}");
+                return Err(Error::invalid(what));
+            }
+        };
         sites.insert(domain.to_ascii_lowercase(), content);
     }
     Ok(sites)

@@ -6,7 +6,6 @@
 //! Kubo's garbage collection removes all blocks that no pin needs, even those of an upload that is not pinned yet.
 //! Automatic garbage collection must therefore be off. `gc` makes a requested one safe.
 
-mod address;
 mod circuit_breaker;
 mod classify;
 mod directory;
@@ -65,6 +64,8 @@ const MAX_REPORTED: u64 = 10_000;
 #[derive(Clone, Debug)]
 pub struct KuboConfig {
     pub api: Multiaddr,
+    /// The credentials, if Kubo needs some.
+    pub headers: http::HeaderMap,
     /// Default timeout of a call. For listings, the timeout applies to each entry.
     pub request_timeout: Duration,
     /// Maximum time without progress before a pin is given up.
@@ -81,6 +82,7 @@ impl KuboConfig {
     pub fn new(api: Multiaddr) -> KuboConfig {
         KuboConfig {
             api,
+            headers: http::HeaderMap::new(),
             request_timeout: Duration::from_secs(5 * 60),
             pin_timeout: Duration::from_secs(2 * 60),
             unpin_timeout: Duration::from_secs(3 * 3600),
@@ -125,7 +127,7 @@ impl KuboNode {
     /// Like [`KuboNode::new`], but damaged blocks are replaced by those of `peers`.
     pub fn with_peers(config: KuboConfig, peers: Vec<Arc<dyn BlockExchange>>) -> Result<KuboNode> {
         Ok(KuboNode(Arc::new(Shared {
-            rpc: Arc::new(Rpc::new(&config.api)?),
+            rpc: Arc::new(Rpc::new(&config.api, config.headers.clone())?),
             config,
             collections: gc::Collections::default(),
             flushes: replace::Flushes::default(),
@@ -220,6 +222,8 @@ struct PinLine {
     cid: String,
     #[serde(rename = "Type")]
     kind: String,
+    #[serde(default)]
+    name: String,
 }
 
 #[async_trait]
@@ -305,6 +309,18 @@ impl IpfsNode for KuboNode {
         }
     }
 
+    async fn narrow_pin(&self, cid: &Cid) -> Result<()> {
+        // Between the two calls, nothing protects the block.
+        let _turn = self.0.collections.exclude().await;
+        if is_pinned(&self.0, cid, PinMode::Direct).await? {
+            return Ok(());
+        }
+        let name = name_of_pin(&self.0, cid, PinMode::Recursive).await?.unwrap_or_default();
+        self.pin_rm(cid).await?;
+        let call = Call::new("pin/add").arg(cid).option("recursive", false).option("name", name);
+        self.0.rpc.ask::<serde::de::IgnoredAny>(call, self.0.config.pin_timeout).await.map(drop)
+    }
+
     async fn pin_state(&self, cid: &Cid) -> Result<PinState> {
         pin_state(&self.0, cid).await
     }
@@ -380,17 +396,28 @@ async fn pin_state(shared: &Shared, cid: &Cid) -> Result<PinState> {
 
 /// Whether the CID is pinned in exactly this mode.
 async fn is_pinned(shared: &Shared, cid: &Cid, mode: PinMode) -> Result<bool> {
-    let call = Call::new("pin/ls").option("stream", true).arg(cid).option("type", mode.name());
+    Ok(find_pin(shared, Call::new("pin/ls"), cid, mode).await?.is_some())
+}
+
+/// Returns the name of a pin in exactly this mode.
+async fn name_of_pin(shared: &Shared, cid: &Cid, mode: PinMode) -> Result<Option<String>> {
+    Ok(find_pin(shared, Call::new("pin/ls").option("names", true), cid, mode).await?.map(|pin| pin.name))
+}
+
+async fn find_pin(shared: &Shared, call: Call, cid: &Cid, mode: PinMode) -> Result<Option<PinLine>> {
+    let call = call.option("stream", true).arg(cid).option("type", mode.name());
     let request = timeout(shared.config.request_timeout, async {
         let mut lines = shared.rpc.open(call).await?;
-        let mut found = false;
+        let mut found = None;
         while let Some(line) = lines.next::<PinLine>().await? {
-            found |= line.kind == mode.name() && parse_cid(&line.cid).is_ok_and(|pinned| pinned == *cid);
+            if line.kind == mode.name() && parse_cid(&line.cid).is_ok_and(|pinned| pinned == *cid) {
+                found = Some(line);
+            }
         }
         Ok(found)
     });
     match request.await {
-        Ok(Err(error)) if classify::is_not_pinned(&error) => Ok(false),
+        Ok(Err(error)) if classify::is_not_pinned(&error) => Ok(None),
         Ok(answer) => answer,
         Err(_) => {
             let request_timeout = shared.config.request_timeout;

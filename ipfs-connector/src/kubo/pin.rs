@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::local::KuboBlocks;
 use super::rpc::{Call, Rpc};
-use super::{Shared, is_pinned};
+use super::{Shared, is_pinned, name_of_pin};
 use crate::node::{Findings, MAX_ORIGINS_DIALED, NodeError, PinAdd, PinEvent, PinProgress, Result};
 
 /// Timeout of the health check after a pin without any progress.
@@ -121,7 +121,9 @@ pub async fn connect_any(rpc: &Rpc, addresses: &[Multiaddr], deadline: Duration)
 /// Tries `pin/update`, which fetches only the difference to a similar pin. Kubo reports no progress for this command,
 /// so the pin timeout applies to the whole call. Returns false if the caller must use `pin/add` instead.
 async fn update(shared: &Shared, request: &PinAdd) -> Result<bool> {
-    let Some(from) = request.pin_update.filter(|from| *from != request.cid && request.mode == PinMode::Recursive)
+    let Some(from) = request
+        .pin_update
+        .filter(|from| *from != request.cid && !request.is_shared && request.mode == PinMode::Recursive)
     else {
         return Ok(false);
     };
@@ -151,6 +153,11 @@ async fn fetch_and_pin(
         .arg(request.cid)
         .option("recursive", request.mode == PinMode::Recursive)
         .option("progress", true);
+    // Kubo replaces an existing pin, including its name.
+    let call = match existing_name(shared, request).await? {
+        Some(name) => call.option("name", name),
+        None => call,
+    };
     let mut last_progress = Instant::now();
     let mut pinned = false;
     // Kubo sends the response headers together with the first progress report.
@@ -194,6 +201,16 @@ async fn fetch_and_pin(
             "pin {}: the response ended without a confirmation that the CID is pinned",
             request.cid
         )))
+    }
+}
+
+async fn existing_name(shared: &Shared, request: &PinAdd) -> Result<Option<String>> {
+    if !request.is_shared {
+        return Ok(None);
+    }
+    match name_of_pin(shared, &request.cid, PinMode::Direct).await? {
+        None => name_of_pin(shared, &request.cid, PinMode::Recursive).await,
+        name => Ok(name),
     }
 }
 

@@ -3,19 +3,22 @@
 
 use std::time::Duration;
 
+use http::HeaderMap;
 use http::header::CONTENT_TYPE;
+use pinfold_common::http_client;
+use pinfold_common::server_address::ServerAddress;
 use reqwest::{Client, Url, multipart, redirect};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use multiaddr::Multiaddr;
 
-use super::address::{Api, parse_api};
 use super::circuit_breaker::CircuitBreaker;
 use super::classify::{CallName, failed, timed_out, unreachable};
 use super::lines::{JsonLines, read_whole};
 use crate::node::{NodeError, Result};
 
+const DEFAULT_PORT: u16 = 5001;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum size in bytes of a response that is not streamed. The largest one is the response to `swarm/peers`.
@@ -83,20 +86,16 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    pub fn new(address: &Multiaddr) -> Result<Rpc> {
-        let builder = Client::builder()
-            .no_proxy()
+    /// DNS names are resolved for each new connection, so the node's IP address may change.
+    pub fn new(address: &Multiaddr, headers: HeaderMap) -> Result<Rpc> {
+        let unusable = |why: String| NodeError::Refused(format!("kubo rpc address {address}: {why}"));
+        let server = ServerAddress::of_multiaddr(address, DEFAULT_PORT).map_err(|error| unusable(error.message))?;
+        let base = Url::parse(&server.url()).map_err(|error| unusable(error.to_string()))?;
+        let builder = http_client::to_server(http_client::direct(), &server)
+            .default_headers(headers)
             .redirect(redirect::Policy::none())
             .connect_timeout(CONNECT_DEADLINE)
-            .tcp_keepalive(KEEP_ALIVE_INTERVAL)
-            .user_agent(concat!("pinfold/", env!("CARGO_PKG_VERSION")));
-        let (builder, base) = match parse_api(address)? {
-            Api::Tcp(base) => (builder, base),
-            // A URL needs a host, although a Unix socket does not use it.
-            Api::UnixSocket(path) => (builder.unix_socket(path), "http://kubo".to_owned()),
-        };
-        let unusable = |why: String| NodeError::Refused(format!("kubo rpc address {address}: {why}"));
-        let base = Url::parse(&base).map_err(|error| unusable(error.to_string()))?;
+            .tcp_keepalive(KEEP_ALIVE_INTERVAL);
         let client = builder.build().map_err(|error| unusable(error.to_string()))?;
         Ok(Rpc { client, address: address.clone(), base, breaker: CircuitBreaker::default() })
     }
@@ -205,6 +204,10 @@ impl Rpc {
         }
         let text = timeout(ERROR_BODY_DEADLINE, read_whole(&name, body, MAX_ERROR_BYTES)).await;
         let text = text.ok().and_then(Result::ok).unwrap_or_default();
+        if status == http::StatusCode::FORBIDDEN && text.starts_with(b"Kubo RPC Access Denied") {
+            let advice = "set ipfs_connector.ipfshttp.auth_secret to an AuthSecret that allows /api/v0";
+            return Err(NodeError::Down(format!("ipfs node: {name}: access denied; {advice}")));
+        }
         Err(failed(&name, status.as_u16(), &text))
     }
 }
@@ -219,7 +222,7 @@ mod tests {
     async fn the_error_for_a_node_that_is_not_running_names_its_address() {
         let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let address = format!("/ip4/127.0.0.1/tcp/{}", closed.port());
-        let rpc = Rpc::new(&parse_multiaddr(&address).unwrap()).unwrap();
+        let rpc = Rpc::new(&parse_multiaddr(&address).unwrap(), HeaderMap::new()).unwrap();
         let error = rpc.ask::<serde_json::Value>(Call::new("id"), Duration::from_secs(60)).await.unwrap_err();
         assert!(matches!(error, NodeError::Down(_)), "{error:?}");
         let message = error.to_string();

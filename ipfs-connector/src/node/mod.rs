@@ -9,6 +9,7 @@ mod peer_exchange;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use multiaddr::Multiaddr;
 use pinfold_common::pin::PinMode;
@@ -107,6 +108,12 @@ pub trait IpfsNode: Send + Sync + 'static {
 
     /// Removes a direct or recursive pin. Succeeds even if the pin does not exist.
     async fn pin_rm(&self, cid: &Cid) -> Result<()>;
+
+    /// Changes a recursive pin back to the direct pin that somebody else had made. Can be repeated after a failure.
+    async fn narrow_pin(&self, cid: &Cid) -> Result<()> {
+        self.pin_rm(cid).await?;
+        self.pin_add(PinAdd::new(*cid, PinMode::Direct)).try_for_each(|_| std::future::ready(Ok(()))).await
+    }
 
     /// Whether exactly this CID is pinned. CIDv0 and CIDv1 of the same block are two separate pins. An unfinished pin
     /// counts as `NotPinned`.

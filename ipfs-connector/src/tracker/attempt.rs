@@ -75,7 +75,7 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
                 worker.trigger.hit();
                 outcome
             }
-            (Operation::Unpin, Ok(cid)) => unpin(&worker, &cid, is_uncertain).await,
+            (Operation::Unpin, Ok(cid)) => unpin(&worker, &cid, item.ownership, is_uncertain).await,
         }
     };
     let ended = tokio::select! {
@@ -107,7 +107,7 @@ async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, 
         // Nodes refuse to change a recursive pin to a direct one, so the recursive pin must be removed first.
         let is_narrowing = item.mode == PinMode::Direct && state == PinState::Recursive;
         if is_narrowing && item.ownership == Ownership::Claimed {
-            remove(worker, &cid).await?;
+            remove(worker, &cid, item.ownership).await?;
         } else if is_narrowing || item.is_damaged() && state.is(item.mode) {
             return Ok(repair(worker, item, cid));
         }
@@ -195,27 +195,28 @@ fn request(item: &Item, cid: Cid) -> PinAdd {
     PinAdd {
         origins: options.origins.into_iter().filter_map(|bytes| Multiaddr::try_from(bytes).ok()).collect(),
         pin_update: pin_update.filter(|from| *from != cid),
+        is_shared: item.ownership != Ownership::Claimed,
         ..PinAdd::new(cid, item.mode)
     }
 }
 
 /// Unpins the CID, unless the node has been replaced since the last health probe. Pins on another node do not belong to
 /// this peer.
-async fn remove(worker: &Worker, cid: &Cid) -> Result<(), NodeError> {
+async fn remove(worker: &Worker, cid: &Cid, ownership: Ownership) -> Result<(), NodeError> {
     let answering = tokio::time::timeout(LOOK_UP_DEADLINE, worker.node.id()).await;
     let late = |_| NodeError::Timeout(format!("id: no answer within {LOOK_UP_DEADLINE:?}"));
     let answering = answering.map_err(late)??.peer_id;
     if worker.store.node() != Some(answering.to_bytes()) {
         return Err(NodeError::Down(format!("the IPFS node was replaced by {answering}")));
     }
-    worker.node.pin_rm(cid).await
+    if ownership == Ownership::Widened { worker.node.narrow_pin(cid).await } else { worker.node.pin_rm(cid).await }
 }
 
-async fn unpin(worker: &Worker, cid: &Cid, is_uncertain: bool) -> Outcome {
+async fn unpin(worker: &Worker, cid: &Cid, ownership: Ownership, is_uncertain: bool) -> Outcome {
     if worker.unpin_disable {
         return Outcome::Refused("unpinning is disabled by ipfs_connector.ipfshttp.unpin_disable".to_owned());
     }
-    if let Err(error) = remove(worker, cid).await {
+    if let Err(error) = remove(worker, cid, ownership).await {
         return worker.failure(error).await;
     }
     if !is_uncertain {
@@ -224,7 +225,7 @@ async fn unpin(worker: &Worker, cid: &Cid, is_uncertain: bool) -> Outcome {
     tokio::time::sleep(LATE_PIN).await;
     match worker.node.pin_state(cid).await {
         Ok(PinState::NotPinned) => Outcome::Unpinned,
-        Ok(PinState::Direct | PinState::Recursive) => match remove(worker, cid).await {
+        Ok(PinState::Direct | PinState::Recursive) => match remove(worker, cid, ownership).await {
             Ok(()) => Outcome::Unpinned,
             Err(error) => worker.failure(error).await,
         },

@@ -88,19 +88,23 @@ async fn look_up(worker: &Worker, item: Item, rebuilt_index: u64, cancel: &Cance
         }
     };
     let owner_if_pinned = match item.ownership {
-        Ownership::Foreign | Ownership::Adopted => item.ownership,
+        Ownership::Foreign | Ownership::Adopted | Ownership::Widened => item.ownership,
         Ownership::Inherited => Ownership::Claimed,
         Ownership::Unknown | Ownership::Claimed if item.revision <= rebuilt_index => Ownership::Adopted,
         Ownership::Unknown | Ownership::Claimed => Ownership::Foreign,
     };
     let outcome = match (state, item.mode) {
         (Ok(PinState::NotPinned), _) => Some(Outcome::Claim(Ownership::Claimed)),
+        // Somebody else has pinned this CID directly. The pin becomes recursive for as long as the cluster needs it.
+        (Ok(PinState::Direct), PinMode::Recursive) if owner_if_pinned == Ownership::Foreign => {
+            Some(Outcome::Claim(Ownership::Widened))
+        }
         // The pin exists, but its blocks must be repaired.
         (Ok(PinState::Recursive | PinState::Direct), _) if item.is_damaged() => Some(Outcome::Claim(owner_if_pinned)),
         (Ok(PinState::Recursive), _) | (Ok(PinState::Direct), PinMode::Direct) => {
             Some(Outcome::AlreadyPinned(owner_if_pinned))
         }
-        // Somebody else has pinned this CID directly. The pin becomes recursive, but its owner stays the same.
+
         (Ok(PinState::Direct), PinMode::Recursive) => Some(Outcome::Claim(owner_if_pinned)),
         (Err(error), _) => match worker.failure(error).await {
             Outcome::NodeDown(_) => None,

@@ -309,11 +309,11 @@ async fn a_pin_without_progress_is_stalled() {
 async fn a_dag_with_an_unknown_codec_or_hash_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let node = open(&folder, Vec::new()).await;
-    let git = block(0x78, multihash_codetable::Code::Sha2_256, unique(50));
-    let root = dag_cbor(&ipld_core::ipld!([git.cid]));
-    put(&node, &[git, root.clone()]).await;
+    let bitcoin = block(0xb0, multihash_codetable::Code::Sha2_256, unique(50));
+    let root = dag_cbor(&ipld_core::ipld!([bitcoin.cid]));
+    put(&node, &[bitcoin, root.clone()]).await;
     let error = pin(&node, root.cid, PinMode::Recursive).await.unwrap_err();
-    assert!(matches!(&error, NodeError::Refused(text) if text.contains("unknown codec 0x78")), "{error:?}");
+    assert!(matches!(&error, NodeError::Refused(text) if text.contains("unknown codec 0xb0")), "{error:?}");
     let unknown = cid::Cid::new_v1(RAW, multihash_codetable::Multihash::wrap(0x7012, &[1; 32]).unwrap());
     let root = dag_cbor(&ipld_core::ipld!([unknown]));
     put(&node, std::slice::from_ref(&root)).await;

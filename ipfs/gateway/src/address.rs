@@ -2,9 +2,11 @@
 //! The second form gives each website an origin of its own, so that browsers keep its data apart from other websites.
 //! This module does no I/O.
 
+use bstr::{BString, ByteSlice as _};
 use pinfold_base::Cid;
+use pinfold_base::content_address::name_of_label;
 use pinfold_base::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
-use pinfold_base::query::{Plus, Query, unescape};
+use pinfold_base::query::{Plus, Query, unescape, unescape_bytes};
 
 use super::escape::{url_component, url_path};
 
@@ -83,7 +85,8 @@ pub struct Resource {
     pub namespace: Namespace,
     /// A CID, or an IPNS name.
     pub root: String,
-    pub segments: Vec<String>,
+    /// The names below the root, which need not be UTF-8.
+    pub segments: Vec<BString>,
     /// Whether the path ends with a slash.
     pub has_slash: bool,
     pub mount: Mount,
@@ -99,13 +102,13 @@ impl Resource {
     /// The escaped path of the URL, without a final slash.
     pub fn url(&self) -> String {
         match self.mount {
-            Mount::Subdomain { .. } | Mount::Website { .. } => url_path(&self.rest()),
-            Mount::Path => url_path(&format!("/{}/{}{}", self.namespace.name(), self.root, self.rest())),
+            Mount::Subdomain { .. } | Mount::Website { .. } => url_path(self.rest()),
+            Mount::Path => url_path(format!("/{}/{}", self.namespace.name(), self.root)) + &url_path(self.rest()),
         }
     }
 
-    fn rest(&self) -> String {
-        self.segments.iter().flat_map(|segment| ["/", segment]).collect()
+    fn rest(&self) -> BString {
+        self.segments.iter().flat_map(|segment| [b"/", segment.as_slice()]).collect()
     }
 
     /// Whether this content has its own origin, so that browsers keep its data apart from other content.
@@ -163,8 +166,11 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
     if let Some(route) = follow_uri(target) {
         return route;
     }
-    let Some(path) = unescape(target.path, Plus::IsPlus) else { return invalid(target.path, "invalid escape") };
-    let (segments, has_slash) = match split(&path) {
+    let Some(bytes) = unescape_bytes(target.path.as_bytes(), Plus::IsPlus) else {
+        return invalid(target.path, "invalid escape");
+    };
+    let path = bytes.to_str_lossy();
+    let (segments, has_slash) = match split(&bytes) {
         Ok(split) => split,
         Err(reason) => return invalid(&path, reason),
     };
@@ -190,18 +196,18 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
         });
     }
     let mut segments = segments.into_iter();
-    let Some(first) = segments.next() else { return Route::Home };
+    let Some(first) = segments.next().map(|name| name.to_string()) else { return Route::Home };
     if first == "routing" {
-        return Route::Routing(segments.collect());
+        return Route::Routing(segments.map(|name| name.to_string()).collect());
     }
     let Some(namespace) = Namespace::parse(&first) else { return Route::NotFound };
-    let Some(root) = segments.next() else { return Route::NotFound };
+    let Some(root) = segments.next().map(|name| name.to_string()) else { return Route::NotFound };
     if namespace == Namespace::Ipfs
         && let Err(error) = parse_cid(&root)
     {
         return invalid(&path, &error.message);
     }
-    let segments: Vec<String> = segments.collect();
+    let segments: Vec<BString> = segments.collect();
     let is_gateway = gateways.iter().any(|gateway| is_host(target.host, gateway));
     let resource = Resource { namespace, root, segments, has_slash, mount: Mount::Path };
     match target.trust {
@@ -219,16 +225,16 @@ fn shorten_path(path: &str) -> String {
 }
 
 /// Splits a path at its slashes, and resolves `.` and `..`.
-fn split(path: &str) -> Result<(Vec<String>, bool), &'static str> {
-    let mut segments: Vec<String> = Vec::new();
-    for segment in path.split('/') {
+fn split(path: &[u8]) -> Result<(Vec<BString>, bool), &'static str> {
+    let mut segments: Vec<BString> = Vec::new();
+    for segment in path.split_str("/") {
         match segment {
-            "" | "." => {}
-            ".." => drop(segments.pop().ok_or("the path leads out of the root")?),
-            name => segments.push(name.to_owned()),
+            b"" | b"." => {}
+            b".." => drop(segments.pop().ok_or("the path leads out of the root")?),
+            name => segments.push(name.into()),
         }
     }
-    Ok((segments, path.ends_with('/')))
+    Ok((segments, path.ends_with(b"/")))
 }
 
 /// `GET /ipfs/?uri=ipfs://…`, which browsers send for links with the schemes `ipfs` and `ipns`.
@@ -337,7 +343,7 @@ fn name_to_label(name: &str) -> String {
 
 fn label_to_name(namespace: Namespace, label: &str) -> String {
     let is_inlined = namespace == Namespace::Ipns && !label.contains('.') && label.contains('-');
-    if is_inlined { label.replace("--", "\0").replace('-', ".").replace('\0', "-") } else { label.to_owned() }
+    if is_inlined { name_of_label(label) } else { label.to_owned() }
 }
 
 /// Redirects from a shared origin to the subdomain of the content.
@@ -355,7 +361,7 @@ fn to_subdomain(resource: &Resource, target: &Target<'_>) -> Route {
         let label = shorten(&label);
         return Route::Invalid(format!("name incompatible with DNS label length limit of {MAX_LABEL}: {label}"));
     }
-    let rest = url_path(&resource.segments.join("/"));
+    let rest = url_path(bstr::join("/", &resource.segments));
     let slash = if resource.has_slash && !rest.is_empty() { "/" } else { "" };
     let to = format!("{}://{label}.{}.{}/{rest}{slash}", target.scheme, resource.namespace.name(), target.host);
     Route::Redirect { to: with_query(to, target.query), status: 301 }
@@ -409,7 +415,8 @@ mod tests {
     fn paths_are_content_on_any_other_host() {
         for host in ["127.0.0.1:8080", "[::1]:8080", "other.example", "notlocalhost"] {
             let resource = resource(host, &format!("/ipfs/{V0}/a%20b/c/../%C4%85/"));
-            assert_eq!((resource.segments.join("|").as_str(), resource.has_own_origin()), ("a b|ą", false));
+            assert_eq!(resource.segments, ["a b", "ą"]);
+            assert!(!resource.has_own_origin());
             assert_eq!(resource.content_path(), format!("/ipfs/{V0}/a b/ą/"));
             assert_eq!(resource.url(), format!("/ipfs/{V0}/a%20b/%C4%85"));
         }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use bstr::BString;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use ipfs_unixfs::content::{BlockSource as _, ReadError, Resolved, resolve};
@@ -23,7 +24,7 @@ pub struct Call<'a> {
     pub resource: Resource,
     pub root: Cid,
     /// Path from `root` to the content. Empty unless an IPNS name or a domain refers to a path inside a DAG.
-    pub base: Vec<String>,
+    pub base: Vec<BString>,
     pub freshness: Freshness,
     pub wish: Wish,
     pub blocks: AllowedBlocks,
@@ -37,13 +38,13 @@ pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 
 impl Call<'_> {
     /// Resolves a path below the root of the request, which is a CID, an IPNS name or a domain.
-    pub async fn find(&self, path: &[String]) -> Result<Resolved, ReadError> {
+    pub async fn find(&self, path: &[BString]) -> Result<Resolved, ReadError> {
         resolve(&self.blocks, self.root, &[self.base.as_slice(), path].concat()).await
     }
 
     /// Fails if a denylist blocks this path below the root of the request. If the root is a name, a rule for the CID to
     /// which the name refers also applies.
-    pub fn check_path(&self, shared: &Shared, path: &[String]) -> Result<(), Failure> {
+    pub fn check_path(&self, shared: &Shared, path: &[BString]) -> Result<(), Failure> {
         shared.denylist.check_path(self.resource.namespace, &self.resource.root, path)?;
         let path = [self.base.as_slice(), path].concat();
         shared.denylist.check_path(Namespace::Ipfs, &self.root.to_string(), &path)

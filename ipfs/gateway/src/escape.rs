@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
 /// Characters that are escaped in the path of a URL, the same as in Go.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC
@@ -22,8 +22,8 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
 /// Characters that are escaped in query parameters, and in file names in headers.
 const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-pub fn url_path(path: &str) -> String {
-    utf8_percent_encode(path, PATH).to_string()
+pub fn url_path(path: impl AsRef<[u8]>) -> String {
+    percent_encode(path.as_ref(), PATH).to_string()
 }
 
 pub fn url_component(text: &str) -> String {

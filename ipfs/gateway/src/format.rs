@@ -103,19 +103,23 @@ pub struct Wish {
 }
 
 /// Determines the requested format. The query parameter takes precedence over the header.
-pub fn negotiate(query: &Query<'_>, accept: &str) -> Result<Wish, String> {
+pub fn negotiate(query: &Query<'_>, accept: &str) -> Wish {
     let preferred = preferred(accept);
-    match query.get("format") {
-        "" => Ok(match preferred {
-            Some((format, parameters)) => Wish { format: Some(format), parameters, is_from_header: true },
-            None => Wish::default(),
-        }),
-        name => {
-            let format = FORMATS.into_iter().find(|format| format.name() == name);
-            let format = format.ok_or_else(|| format!("unsupported format {:?}", shorten(name)))?;
+    // Websites have parameters of their own, as in `photo.jpg?format=webp`, so an unknown format is ignored.
+    match (FORMATS.into_iter().find(|format| format.name() == query.get("format")), preferred) {
+        (Some(format), preferred) => {
             let parameters = preferred.filter(|(other, _)| *other == format).map(|(_, parameters)| parameters);
-            Ok(Wish { format: Some(format), parameters: parameters.unwrap_or_default(), is_from_header: false })
+            Wish { format: Some(format), parameters: parameters.unwrap_or_default(), is_from_header: false }
         }
+        (None, Some((format, parameters))) => Wish { format: Some(format), parameters, is_from_header: true },
+        (None, None) => Wish::default(),
+    }
+}
+
+impl Wish {
+    /// Whether the client takes a website as it is. HTTP libraries accept JSON by default, whatever they request.
+    pub fn is_for_website(&self) -> bool {
+        self.format.is_none() || self.is_from_header && matches!(self.format, Some(Format::Json | Format::Cbor))
     }
 }
 
@@ -242,23 +246,23 @@ pub fn content_location(path: &str, query: Option<&str>, format: Format) -> Stri
 mod tests {
     use super::*;
 
-    fn wish(query: &str, accept: &str) -> Result<Wish, String> {
+    fn wish(query: &str, accept: &str) -> Wish {
         negotiate(&Query::parse(Some(query)), accept)
     }
 
     fn car(query: &str, accept: &str) -> Result<CarWish, String> {
-        CarWish::parse(&Query::parse(Some(query)), &wish(query, accept).unwrap())
+        CarWish::parse(&Query::parse(Some(query)), &wish(query, accept))
     }
 
     #[test]
     fn the_query_parameter_is_stronger_than_the_header() {
-        let format = |query, accept| wish(query, accept).unwrap().format;
+        let format = |query, accept| wish(query, accept).format;
         assert_eq!(format("", "text/html, */*"), None);
         assert_eq!(format("", "text/html, application/vnd.ipld.raw"), Some(Format::Raw));
         assert_eq!(format("format=car", "application/vnd.ipld.raw"), Some(Format::Car));
         assert_eq!(format("", "application/json;q=0.5, application/cbor;q=0.9"), Some(Format::Cbor));
         assert_eq!(format("", "application/json;q=0"), None);
-        assert!(wish("format=zip", "").is_err());
+        assert_eq!(format("format=webp", ""), None);
     }
 
     #[test]

@@ -44,6 +44,7 @@ use self::reply::{Failure, Reply};
 
 pub use config::Options;
 pub use denylist::Rules as DenylistRules;
+pub use denylist::check_denylists;
 pub use names::BY_DNS;
 pub use node::{Neighbour, Node, Search, Source};
 pub use redirects::find as find_redirect;
@@ -68,7 +69,7 @@ impl Gateway {
     /// Reads the denylists. `routers` are asked for the records of IPNS names.
     pub async fn new(config: Options, node: impl Node, routers: Option<Routers>) -> Result<Gateway> {
         let denylist = Denylist::load(config.denylists.clone()).await?;
-        let names = Names::new(config.sites.clone(), routers)?;
+        let names = Names::new(config.sites.clone(), routers);
         let (node, memory) = (Box::new(node), MemoryLimit::default());
         Ok(Gateway(Arc::new(Shared { node, config, denylist, names, memory })))
     }

@@ -9,6 +9,8 @@ pub const SNIFF_BYTES: usize = 4096;
 pub fn by_name(name: &str) -> Option<String> {
     let (_, extension) = name.rsplit_once('.')?;
     let guess = mime_guess::from_ext(extension).first_raw()?;
+    // RFC 9239 has replaced this type.
+    let guess = if guess == "application/javascript" { "text/javascript" } else { guess };
     // Set no character encoding for HTML, because browsers find it in the file itself.
     let is_text = guess.starts_with("text/") && guess != "text/html";
     Some(if is_text { format!("{guess}; charset=utf-8") } else { guess.to_owned() })

@@ -6,26 +6,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 use http::{StatusCode, header};
 use ipfs_network::ipns::{MAX_BYTES, Record};
-use ipfs_network::routers::Routers;
+use ipfs_network::routers::{ANSWER_DEADLINE, Routers};
 use moka::sync::Cache;
+use pinfold_base::content_address::Content;
 use pinfold_base::error::root_cause;
 use pinfold_base::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
 use pinfold_base::time::Timestamp;
-use pinfold_base::{Cid, Error, PeerId, Result};
+use pinfold_base::{Cid, PeerId};
 use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::address::without_port;
 use super::reply::Failure;
 
 /// Maximum length of a chain of names that refer to each other.
 const MAX_STEPS: usize = 8;
-const ROUTER_DEADLINE: Duration = Duration::from_secs(10);
+
 const DNS_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum time for which an IPNS record is cached, even if the record allows a longer time.
 const MAX_TTL: Duration = Duration::from_secs(300);
@@ -35,9 +37,10 @@ const FAILURE_TTL: Duration = Duration::from_secs(10);
 const MAX_CACHED: u64 = 1024;
 /// Maximum number of look-ups of IPNS records that run at the same time. Further look-ups wait.
 const PARALLEL_LOOK_UPS: usize = 16;
-/// Maximum time for which a look-up waits before it starts. It exceeds the time after which both default routers time
-/// out.
-const QUEUE_DEADLINE: Duration = Duration::from_secs(30);
+/// Maximum time for which a look-up waits before it starts. It exceeds the time after which the routers time out.
+const QUEUE_DEADLINE: Duration = Duration::from_secs(40);
+/// Maximum time to wait for a newer record from other routers after the first one has arrived.
+const NEWER_DEADLINE: Duration = Duration::from_secs(5);
 const RECORD_TYPE: &str = "application/vnd.ipfs.ipns-record";
 /// Value in the configuration for a website whose content path is in DNS.
 pub const BY_DNS: &str = "dnslink";
@@ -45,8 +48,7 @@ pub const BY_DNS: &str = "dnslink";
 pub struct Names {
     /// The content path of each domain in the configuration.
     sites: BTreeMap<String, String>,
-    routers: Vec<Url>,
-    client: Client,
+    routers: Option<Routers>,
     dns: Option<TokioResolver>,
     cache: Cache<PeerId, CachedAnswer>,
     look_ups: Semaphore,
@@ -70,22 +72,15 @@ pub struct Named {
 }
 
 impl Names {
-    pub fn new(sites: BTreeMap<String, String>, routers: Option<Routers>) -> Result<Names> {
-        let client = Client::builder()
-            .no_proxy()
-            .timeout(ROUTER_DEADLINE)
-            .user_agent(concat!("pinfold/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .map_err(|error| Error::internal(format!("IPFS gateway: {error}")))?;
+    pub fn new(sites: BTreeMap<String, String>, routers: Option<Routers>) -> Names {
         let dns = TokioResolver::builder_tokio().and_then(|builder| builder.build());
-        Ok(Names {
+        Names {
             sites,
-            routers: routers.map(|routers| routers.urls().to_vec()).unwrap_or_default(),
-            client,
+            routers,
             dns: dns.inspect_err(|error| tracing::warn!(%error, "cannot read the DNS settings; DNSLink is off")).ok(),
             cache: Cache::builder().max_capacity(MAX_CACHED).time_to_live(MAX_TTL).build(),
             look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
-        })
+        }
     }
 
     /// Whether the configuration maps this host to a website.
@@ -99,7 +94,7 @@ impl Names {
             let (value, value_ttl) = match key_of(&name) {
                 Some(key) => {
                     let record = self.record(&key).await?;
-                    (record.value.clone(), Some(record.ttl))
+                    (record.value.clone(), Some(record.max_age(Timestamp::now())))
                 }
                 None => self.domain(&name).await?,
             };
@@ -145,7 +140,7 @@ impl Names {
         }
         let answer = self.ask_routers(key).await;
         let ttl = match &answer {
-            Ok(record) => record.ttl.min(MAX_TTL),
+            Ok(record) => record.max_age(Timestamp::now()).min(MAX_TTL),
             Err(_) => FAILURE_TTL,
         };
         self.cache.insert(*key, CachedAnswer { answer: answer.clone(), expires_at: Instant::now() + ttl });
@@ -159,9 +154,21 @@ impl Names {
     /// Asks all delegated routers for the record of a key, and returns the newest one.
     async fn ask_routers(&self, key: &PeerId) -> Result<Arc<Record>, Failure> {
         let (mut newest, mut problem): (Option<Record>, _) = (None, None);
-        for router in &self.routers {
-            match self.ask(router, key).await {
-                Ok(Some(record)) if newest.as_ref().is_none_or(|other| other.sequence < record.sequence) => {
+        let mut answers = FuturesUnordered::new();
+        if let Some(routers) = &self.routers {
+            for router in routers.urls() {
+                answers.push(async move { (router, Names::ask(routers.router_client(), router, key).await) });
+            }
+        }
+        let mut deadline = Instant::now() + QUEUE_DEADLINE;
+        while let Ok(Some((router, answer))) = timeout_at(deadline, answers.next()).await {
+            match answer {
+                Ok(Some(record))
+                    if newest
+                        .as_ref()
+                        .is_none_or(|other| (other.sequence, other.expiry) < (record.sequence, record.expiry)) =>
+                {
+                    deadline = deadline.min(Instant::now() + NEWER_DEADLINE);
                     newest = Some(record);
                 }
                 Ok(_) => {}
@@ -176,11 +183,12 @@ impl Names {
     }
 
     /// Asks a delegated router for a record, and verifies it.
-    async fn ask(&self, router: &Url, key: &PeerId) -> Result<Option<Record>, String> {
+    async fn ask(client: &Client, router: &Url, key: &PeerId) -> Result<Option<Record>, String> {
         let text = |error: reqwest::Error| root_cause(&error).to_string();
         let mut url = router.clone();
         url.set_path(&format!("{}/routing/v1/ipns/{}", router.path().trim_end_matches('/'), peer_id_base36(key)));
-        let mut response = self.client.get(url).header(header::ACCEPT, RECORD_TYPE).send().await.map_err(text)?;
+        let request = client.get(url).header(header::ACCEPT, RECORD_TYPE).timeout(ANSWER_DEADLINE);
+        let mut response = request.send().await.map_err(text)?;
         let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         match response.status() {
             StatusCode::OK if media_type.is_some_and(|value| value.starts_with(RECORD_TYPE)) => {}
@@ -215,20 +223,33 @@ impl Names {
         let lookup = timeout(DNS_DEADLINE, dns.txt_lookup(format!("_dnslink.{name}.")));
         let answer = match lookup.await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => return Err(not_found(&error.to_string())),
+            Ok(Err(error)) if error.is_no_records_found() => return Err(not_found("the domain has no DNSLink record")),
+            // Caches would keep status 404, although the record may exist.
+            Ok(Err(error)) => return Err(Failure::new(StatusCode::BAD_GATEWAY, format!("resolve {name}: {error}"))),
             Err(_) => {
                 return Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, format!("resolve {name}: DNS does not answer")));
             }
         };
-        let value = answer.answers().iter().find_map(|record| match &record.data {
+        let values = answer.answers().iter().filter_map(|record| match &record.data {
             RData::TXT(text) => {
                 let text = String::from_utf8_lossy(&text.txt_data.concat()).into_owned();
-                Some((text.strip_prefix("dnslink=")?.to_owned(), Some(Duration::from_secs(record.ttl.into()))))
+                Some((dnslink_path(&text)?, Some(Duration::from_secs(record.ttl.into()))))
             }
             _ => None,
         });
-        value.ok_or_else(|| not_found("the domain has no DNSLink record"))
+        // The order of records changes, so the specification chooses the first one in alphabetical order.
+        values.min().ok_or_else(|| not_found("the domain has no DNSLink record"))
     }
+}
+
+/// Returns the content path in a TXT record. `None` if the record is invalid, or belongs to another system than IPFS.
+fn dnslink_path(record: &str) -> Option<String> {
+    let value = record.strip_prefix("dnslink=")?.trim();
+    let content = Content::parse(value).ok().filter(|_| !value.contains("://") && !value.starts_with("/ipld/"))?;
+    Some(match content {
+        Content::Cid(cid) => format!("/ipfs/{cid}"),
+        Content::Path(path) => path,
+    })
 }
 
 /// The key of an IPNS name. `None` if the name is a domain.
@@ -247,7 +268,7 @@ mod tests {
     use super::*;
 
     fn names(router: String) -> Names {
-        Names::new(BTreeMap::new(), Routers::new(&[router], PrivateProviders::Use).unwrap()).unwrap()
+        Names::new(BTreeMap::new(), Routers::new(&[router], PrivateProviders::Use).unwrap())
     }
 
     #[tokio::test]
@@ -277,5 +298,16 @@ mod tests {
         let _running = names.look_ups.acquire_many(PARALLEL_LOOK_UPS as u32).await.unwrap();
         let failure = names.resolve(&PeerId::random().to_string()).await.unwrap_err();
         assert_eq!(failure.status, StatusCode::SERVICE_UNAVAILABLE, "{}", failure.message);
+    }
+
+    #[test]
+    fn only_records_for_ipfs_are_dnslinks() {
+        for path in ["/ipfs/bafkqaaa", "/ipfs/bafkqaaa/a", "/ipns/docs.example"] {
+            assert_eq!(dnslink_path(&format!("dnslink={path}")).as_deref(), Some(path));
+        }
+        assert_eq!(dnslink_path("dnslink=bafkqaaa").as_deref(), Some("/ipfs/bafkqaaa"));
+        for record in ["dnslink=/arweave/abc", "dnslink=/ipfs/nonsense", "dnslink=", "v=spf1 -all"] {
+            assert_eq!(dnslink_path(record), None, "{record}");
+        }
     }
 }

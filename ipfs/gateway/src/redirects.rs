@@ -62,10 +62,9 @@ fn parse(line: &str) -> Result<Rule<'_>, String> {
     if !from.starts_with('/') {
         return Err(format!("{:?} does not begin with a slash", shorten(from)));
     }
-    let is_url = to.starts_with("https://") || to.starts_with("http://");
-    let is_allowed = to.starts_with('/') || is_url && (300..400).contains(&status);
-    if !is_allowed {
-        return Err(format!("{:?} is not a path (or, for a redirect, a URL)", shorten(to)));
+    let is_url = ["https://", "http://", "ipfs://", "ipns://"].iter().any(|scheme| to.starts_with(scheme));
+    if !to.starts_with('/') && !is_url {
+        return Err(format!("{:?} is neither a path nor a URL", shorten(to)));
     }
     let names: Vec<&str> = from.split('/').filter(|segment| !segment.is_empty()).collect();
     let mut segments: Vec<Segment<'_>> = Vec::with_capacity(names.len());
@@ -73,7 +72,10 @@ fn parse(line: &str) -> Result<Rule<'_>, String> {
         let segment = match name.strip_prefix(':') {
             Some(name) => Segment::Placeholder(name),
             None if *name == "*" && at + 1 == names.len() => Segment::Splat,
-            None if name.contains('*') => return Err("an asterisk must be the last segment of a path".to_owned()),
+            // As in Kubo, an asterisk at the end of a longer name is an ordinary character.
+            None if name.strip_suffix('*').filter(|_| at + 1 == names.len()).unwrap_or(name).contains('*') => {
+                return Err("an asterisk must be the last segment of a path".to_owned());
+            }
             None => Segment::Text(name),
         };
         if matches!(segment, Segment::Placeholder(_)) && segments.contains(&segment) {
@@ -110,7 +112,12 @@ impl Rule<'_> {
         let to = expand(self.to, values)?;
         Ok(match self.status {
             300..400 => Action::Redirect { to: add_query(to, query), status: self.status },
-            status => Action::Serve { path: to, status },
+            _ if !to.starts_with('/') => return Err(format!("{:?} is a URL, which needs a redirect", shorten(&to))),
+            // Scripts on the page can read a query, but it is not part of the name of a file.
+            status => Action::Serve {
+                path: if self.to.contains('?') { to.split('?').next().unwrap_or_default().to_owned() } else { to },
+                status,
+            },
         })
     }
 }
@@ -201,10 +208,9 @@ mod tests {
 
     #[test]
     fn invalid_rules_are_refused() {
-        for bad in
-            ["/a", "/a /b 301!", "/a /b 500", "/a /b 301 c", "a /b", "/a b", "/*/a /b", "/:x/:x /b", "/a http://b 200"]
-        {
+        for bad in ["/a", "/a /b 301!", "/a /b 500", "/a /b 301 c", "a /b", "/a b", "/*/a /b", "/:x/:x /b"] {
             assert!(find(bad, "/", None).unwrap_err().starts_with("line 1: "), "{bad}");
         }
+        assert!(find("/a http://b 200", "/a", None).unwrap_err().contains("needs a redirect"));
     }
 }

@@ -70,6 +70,10 @@ impl Reply {
         self.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default()
     }
 
+    pub fn has_type(&self, media_type: &str) -> bool {
+        self.headers.get("content-type").is_some_and(|own| own == media_type)
+    }
+
     pub fn status(mut self, status: StatusCode) -> Reply {
         self.status = status;
         self

@@ -21,7 +21,7 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
     let host_kind = if shared.names.is_site(host) { HostKind::Website } else { HostKind::Gateway };
     let (parameters, accept) = (Query::parse(query), header(&head.headers, "accept"));
     let wish = negotiate(&parameters, accept);
-    let is_verifiable = wish.as_ref().is_ok_and(|wish| wish.format.is_some_and(Format::is_verifiable));
+    let is_verifiable = wish.format.is_some_and(Format::is_verifiable);
     let trust = if is_verifiable { Trust::Verifying } else { Trust::Trusting };
     let target = Target { host, host_kind, trust, scheme: scheme(shared, head), path, query };
     let resource = match route(&target, &shared.config.subdomain_hosts) {
@@ -38,7 +38,7 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
     refuse_broad_worker(&head.headers, &resource)?;
     // Blocked names are not resolved.
     shared.denylist.check_path(resource.namespace, &resource.root, &resource.segments)?;
-    let wish = wish.map_err(Failure::invalid)?;
+
     let (root, base, freshness) = match resource.namespace {
         Namespace::Ipfs => {
             let cid = parse_cid(&resource.root).map_err(|error| Failure::invalid(error.message))?;
@@ -49,7 +49,7 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
         }
         Namespace::Ipns => {
             let named = shared.names.resolve(&resource.root).await?;
-            (named.cid, named.path, Freshness::Named(named.ttl))
+            (named.cid, named.path.into_iter().map(Into::into).collect(), Freshness::Named(named.ttl))
         }
     };
     let is_cached_only = header(&head.headers, "cache-control").contains("only-if-cached");
@@ -80,7 +80,10 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
         }
     };
     let reply = reply.with("x-ipfs-path", &call.resource.content_path());
-    Ok(match call.wish.format.filter(|_| call.wish.is_from_header) {
+    // A website is not the document that the URL with the parameter `format` would name.
+    let is_document =
+        !call.wish.is_for_website() || call.wish.format.is_some_and(|format| reply.has_type(format.media_type()));
+    Ok(match call.wish.format.filter(|_| call.wish.is_from_header && is_document) {
         Some(format) => reply.with("content-location", &content_location(call.url.0, call.url.1, format)),
         None => reply,
     })

@@ -128,7 +128,7 @@ impl Fixture {
 }
 
 fn format() -> CidFormat {
-    CidFormat { version: cid::Version::V1, hash: Code::Sha2_256, raw_leaves: true }
+    CidFormat::V1
 }
 
 fn content() -> Vec<u8> {
@@ -250,7 +250,7 @@ async fn blocks_and_car_files_prove_themselves() {
     reader.feed(&car.body);
     let blocks: Vec<Cid> = std::iter::from_fn(|| reader.next_block().unwrap()).map(|block| block.cid).collect();
     assert_eq!(blocks[..2], [folder.cid, file.cid]);
-    assert_eq!((reader.finish().unwrap(), blocks.len()), (file.cid, 2 + content().len().div_ceil(1000)));
+    assert_eq!((reader.finish().unwrap(), blocks.len()), (vec![file.cid], 2 + content().len().div_ceil(1000)));
 }
 
 #[tokio::test]
@@ -344,7 +344,7 @@ async fn a_blocked_path_is_refused_under_every_url() {
     let mut fixture = Fixture::with_denylist(&format!("/ipfs/{site}/page\n")).await;
     store(&fixture).await;
     let sites = [("a.example".to_owned(), format!("/ipfs/{site}"))].into();
-    Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, None).unwrap();
+    Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, None);
     for path in ["/page", "/missing"] {
         assert_eq!(fixture.get(path, &[("host", "a.example")]).await.status, StatusCode::GONE, "{path}");
     }
@@ -373,7 +373,7 @@ async fn a_new_root_changes_the_tag_of_the_car_file_of_a_website() {
     for other in ["new", "old"] {
         let root = fixture.directory(&[(other, &file), ("site", &file)]).await.cid;
         let sites = [("a.example".to_owned(), format!("/ipfs/{root}/site"))].into();
-        Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, None).unwrap();
+        Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, None);
         let answer = fixture.get("/?format=car", &[("host", "a.example")]).await;
         assert_eq!(answer.status, StatusCode::OK);
         tags.push(answer.header("etag").to_owned());
@@ -384,7 +384,7 @@ async fn a_new_root_changes_the_tag_of_the_car_file_of_a_website() {
 #[tokio::test]
 async fn an_unreachable_router_is_reported_with_the_cause() {
     let routers = Routers::new(&["http://127.0.0.1:1".to_owned()], PrivateProviders::Use).unwrap();
-    let names = Names::new(Default::default(), routers).unwrap();
+    let names = Names::new(Default::default(), routers);
     let failure = names.resolve(&PeerId::random().to_string()).await.unwrap_err();
     assert!(failure.message.contains("127.0.0.1: Connection refused"), "{}", failure.message);
 }

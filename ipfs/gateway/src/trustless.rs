@@ -3,6 +3,7 @@
 use futures::StreamExt as _;
 use http::{HeaderMap, StatusCode};
 use ipfs_unixfs::content::write_car;
+use pinfold_base::time::Timestamp;
 
 use super::address::Resource;
 use super::call::{Call, header, roots};
@@ -100,6 +101,6 @@ pub async fn name_record(
         .with("x-content-type-options", "nosniff")
         .with("x-ipfs-path", &resource.content_path())
         .with("etag", &tag)
-        .with("cache-control", &format!("public, max-age={}", record.ttl.as_secs()))
+        .with("cache-control", &format!("public, max-age={}", record.max_age(Timestamp::now()).as_secs()))
         .body(record.bytes.clone().into()))
 }

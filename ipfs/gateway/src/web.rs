@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bstr::{BString, ByteSlice as _};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
@@ -39,7 +40,7 @@ const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-moda
 pub async fn answer(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     match call.find(&call.resource.segments).await {
         Ok(resolved) => serve(shared, call, resolved, StatusCode::OK).await,
-        Err(error @ ReadError::NoSuchLink { .. }) if call.resource.has_own_origin() && call.wish.format.is_none() => {
+        Err(error @ ReadError::NoSuchLink { .. }) if call.resource.has_own_origin() && call.wish.is_for_website() => {
             match apply_redirects(shared, call).await? {
                 Some(reply) => Ok(reply),
                 None => Err(error.into()),
@@ -67,20 +68,22 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
         // not. URLs without a final slash have no index page.
         let may_have_index = call.resource.has_slash && resolved.cid.codec() == codec::DAG_PB;
         if may_have_index && !shared.config.denylists.is_empty() {
-            find_index(shared, call, resolved.cid).await?;
+            find_index(shared, call, &call.resource.segments, resolved.cid).await?;
         }
         return Ok(reply);
     }
     let reply = call.cached(Reply::new(status).with("etag", &tags[0]).with("x-ipfs-roots", &roots(&resolved)));
     match load(&call.blocks, &resolved.cid).await?.kind {
         EntityKind::File(node) => {
-            let name = call.filename().or_else(|| call.resource.segments.last().cloned());
+            let name = call.filename().or_else(|| call.resource.segments.last().map(BString::to_string));
             file(call, reply, node, name.as_deref()).await
         }
         kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
             directory(shared, call, reply, resolved, kind).await
         }
-        EntityKind::Symlink { target } => Ok(reply.with("content-type", "inode/symlink").body(call.hold(target))),
+        EntityKind::Symlink { target } => {
+            Ok(reply.with("content-type", "inode/symlink").body(call.hold(Vec::from(target))))
+        }
         EntityKind::Other(_) => {
             let message = format!("{} is neither a file nor a directory; try ?format=raw", resolved.cid);
             Err(Failure::new(StatusCode::NOT_IMPLEMENTED, message))
@@ -151,10 +154,15 @@ fn add_slash(call: &Call<'_>) -> Result<Reply, Failure> {
 }
 
 /// Finds the file `index.html` of a directory. Fails if this file is blocked.
-async fn find_index(shared: &Shared, call: &Call<'_>, directory: Cid) -> Result<Option<Cid>, Failure> {
-    match resolve(&call.blocks, directory, &[INDEX.to_owned()]).await {
+async fn find_index(
+    shared: &Shared,
+    call: &Call<'_>,
+    path: &[BString],
+    directory: Cid,
+) -> Result<Option<Cid>, Failure> {
+    match resolve(&call.blocks, directory, &[INDEX]).await {
         Ok(index) => {
-            let path = [call.resource.segments.as_slice(), &[INDEX.to_owned()]].concat();
+            let path = [path, &[INDEX.into()]].concat();
             call.check_path(shared, &path)?;
             shared.denylist.check_cids(&index.roots)?;
             Ok(Some(index.cid))
@@ -172,13 +180,13 @@ async fn directory(
     resolved: Resolved,
     kind: EntityKind,
 ) -> Result<Reply, Failure> {
-    if call.wish.format.is_some() {
+    if !call.wish.is_for_website() {
         return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, "a directory can only be sent as HTML, tar, car or raw"));
     }
     if !call.resource.has_slash {
         return add_slash(call);
     }
-    if let Some(index) = find_index(shared, call, resolved.cid).await? {
+    if let Some(index) = find_index(shared, call, &call.resource.segments, resolved.cid).await? {
         return match load(&call.blocks, &index).await?.kind {
             EntityKind::File(node) => file(call, reply, node, Some(INDEX)).await,
             EntityKind::Directory(_) | EntityKind::Shard(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
@@ -195,8 +203,13 @@ async fn directory(
             is_cut = true;
             break;
         }
-        let name = String::from_utf8_lossy(&link.name).into_owned();
-        entries.push(Entry { kind: EntryKind::by_name(&name), name, cid: link.cid, bytes: link.dag_bytes });
+        let name = BString::from(link.name.as_ref());
+        entries.push(Entry {
+            kind: EntryKind::by_name(&name.to_str_lossy()),
+            name,
+            cid: link.cid,
+            bytes: link.dag_bytes,
+        });
     }
     entries.sort_by(|one, other| one.name.cmp(&other.name));
     find_folders(call, &mut entries).await;
@@ -274,7 +287,7 @@ async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Repl
     let unreadable = |reason: String| {
         Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("could not parse _redirects: {reason}"))
     };
-    let rules = match call.find(&[REDIRECTS.to_owned()]).await {
+    let rules = match call.find(&[REDIRECTS.into()]).await {
         Ok(rules) => rules,
         Err(ReadError::NoSuchLink { .. }) => return Ok(None),
         Err(error) => return Err(error.into()),
@@ -287,28 +300,37 @@ async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Repl
     }
     let text = read_file(call.blocks.clone(), &node, 0..node.size_bytes());
     let text: Vec<Bytes> = text.try_collect().await?;
-    let text = String::from_utf8(text.concat()).map_err(|_| unreadable("not UTF-8".to_owned()))?;
-    let path = format!("/{}", call.resource.segments.join("/"));
+    let text = pinfold_base::text::decode(&text.concat()).map_err(|error| unreadable(error.to_string()))?;
+    let path = format!("/{}", bstr::join("/", &call.resource.segments).as_bstr());
     let (path, status) = match redirects::find(&text, &path, call.url.1).map_err(unreadable)? {
         None => return Ok(None),
         Some(Action::Redirect { to, status }) => return redirect(&to, status).map(Some),
         Some(Action::Serve { path, status }) => (path, status),
     };
-    let segments: Vec<String> = path.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect();
+    let mut segments: Vec<BString> =
+        path.split('/').filter(|part| !matches!(*part, "" | ".")).map(Into::into).collect();
     call.check_path(shared, &segments)?;
     let resolved = call.find(&segments).await?;
     shared.denylist.check_cids(&resolved.roots)?;
+    let (mut cid, mut kind) = (resolved.cid, load(&call.blocks, &resolved.cid).await?.kind);
+    if let EntityKind::Directory(_) | EntityKind::Shard(_) = kind
+        && let Some(index) = find_index(shared, call, &segments, cid).await?
+    {
+        (cid, kind) = (index, load(&call.blocks, &index).await?.kind);
+        segments.push(INDEX.into());
+    }
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
-    let tag = etag::content(&resolved.cid, None);
+    let tag = etag::content(&cid, None);
     if status == StatusCode::OK
         && let Some(reply) = call.not_modified(std::slice::from_ref(&tag))
     {
         return Ok(Some(reply));
     }
-    let EntityKind::File(node) = load(&call.blocks, &resolved.cid).await?.kind else {
-        return Err(unreadable(format!("{path} is not a file")));
+    let EntityKind::File(node) = kind else {
+        let message = format!("a rule in _redirects names {path}, which is neither a file nor a folder with {INDEX}");
+        return Err(Failure::new(StatusCode::NOT_FOUND, message));
     };
     let reply = Reply::new(StatusCode::OK).with("etag", &tag).with("x-ipfs-roots", &roots(&resolved));
-    let reply = file(call, call.cached(reply), node, segments.last().map(String::as_str)).await?;
+    let reply = file(call, call.cached(reply), node, segments.last().map(BString::to_string).as_deref()).await?;
     Ok(Some(if status == StatusCode::OK { reply } else { reply.status(status) }))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ipld_core::ipld::Ipld;
 use libp2p_identity::PublicKey;
 use pinfold_base::PeerId;
-use pinfold_base::ids::IDENTITY;
+use pinfold_base::ids::{IDENTITY, cid_from_bytes};
 use pinfold_base::time::Timestamp;
 use prost::Message as _;
 
@@ -47,6 +47,7 @@ pub struct Record {
     pub sequence: u64,
     /// How long the record may be used without asking for a new one.
     pub ttl: Duration,
+    pub expiry: Timestamp,
     /// The record as it was received.
     pub bytes: Vec<u8>,
 }
@@ -73,8 +74,18 @@ impl Record {
         if expiry <= now {
             return Err(format!("expired at {expiry}"));
         }
-        let value = String::from_utf8(values.value).map_err(|_| "the value is not text".to_owned())?;
-        Ok(Record { value, sequence: values.sequence, ttl: Duration::from_nanos(values.ttl_nanos), bytes })
+        // Early records have a binary CID instead of a path.
+        let value = match cid_from_bytes(&values.value) {
+            Ok(cid) => format!("/ipfs/{cid}"),
+            Err(_) => String::from_utf8(values.value).map_err(|_| "the value is not text".to_owned())?,
+        };
+        Ok(Record { value, sequence: values.sequence, ttl: Duration::from_nanos(values.ttl_nanos), expiry, bytes })
+    }
+
+    /// How long the record may be cached from `now` on: its TTL, but not beyond its expiry.
+    pub fn max_age(&self, now: Timestamp) -> Duration {
+        let left = u64::try_from(self.expiry.seconds.saturating_sub(now.seconds + 1)).unwrap_or(0);
+        self.ttl.min(Duration::from_secs(left))
     }
 }
 

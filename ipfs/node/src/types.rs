@@ -61,6 +61,8 @@ pub struct PinAdd {
     pub origins: Vec<Multiaddr>,
     /// The root of a similar DAG. If it is already pinned, the node needs to fetch only the blocks that differ.
     pub pin_update: Option<Cid>,
+    /// Whether the node may have a pin of somebody else for this CID, whose name must stay.
+    pub is_shared: bool,
 }
 
 /// Maximum number of origins that a node connects to for one pin.
@@ -69,7 +71,7 @@ pub const MAX_ORIGINS_DIALED: usize = 10;
 impl PinAdd {
     /// Creates a request without origins or other hints.
     pub fn new(cid: Cid, mode: PinMode) -> PinAdd {
-        PinAdd { cid, mode, origins: Vec::new(), pin_update: None }
+        PinAdd { cid, mode, origins: Vec::new(), pin_update: None, is_shared: false }
     }
 }
 

@@ -1,10 +1,15 @@
 //! Converts documents between IPLD codecs such as DAG-JSON and DAG-CBOR.
 
+use std::io;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use ipld_core::ipld::Ipld;
 use ipld_dagpb::PbNode;
 use pinfold_base::ids::shorten;
-use pinfold_base::{Error, Result};
+use pinfold_base::{Cid, Error, Result};
+use serde::Serialize as _;
 
 use super::codec;
 use super::document::{self, check_units, units_of_maps};
@@ -12,7 +17,34 @@ use super::document::{self, check_units, units_of_maps};
 /// Converts a document from the codec `from` to the codec `to`. The result is always in canonical form, even if the two
 /// codecs are the same.
 pub fn convert(data: &[u8], from: u64, to: u64) -> Result<Vec<u8>> {
-    encode(&decode(data, from)?, to)
+    let document = decode(data, from)?;
+    match (from, to) {
+        (codec::DAG_JOSE, codec::DAG_JOSE) => Ok(data.to_vec()),
+        (codec::DAG_JOSE, _) => encode(&readable_jose(document), to),
+        (_, _) => encode(&document, to),
+    }
+}
+
+/// Converts DAG-JOSE to the general serialization of JOSE, which has its bytes in base64. Adds the link to the payload.
+fn readable_jose(document: Ipld) -> Ipld {
+    let readable = |(key, value): (String, Ipld)| match (key.as_str(), value) {
+        (_, Ipld::Bytes(bytes)) => (key, Ipld::String(URL_SAFE_NO_PAD.encode(bytes))),
+        ("signatures" | "recipients", Ipld::List(list)) => {
+            (key, Ipld::List(list.into_iter().map(readable_jose).collect()))
+        }
+        (_, value) => (key, value),
+    };
+    let Ipld::Map(map) = document else { return document };
+    let link = match map.get("payload") {
+        Some(Ipld::Bytes(payload)) => Cid::try_from(payload.as_slice()).ok(),
+        Some(_) | None => None,
+    };
+    Ipld::Map(map.into_iter().map(readable).chain(link.map(|cid| ("link".to_owned(), Ipld::Link(cid)))).collect())
+}
+
+/// Decodes a block into the values that paths can name.
+pub(crate) fn to_values(data: &[u8], codec: u64) -> Result<Ipld> {
+    decode(data, codec).map(|document| if codec == codec::DAG_JOSE { readable_jose(document) } else { document })
 }
 
 fn decode(data: &[u8], from: u64) -> Result<Ipld> {
@@ -20,9 +52,10 @@ fn decode(data: &[u8], from: u64) -> Result<Ipld> {
     match from {
         codec::RAW => Ok(Ipld::Bytes(data.to_vec())),
         codec::DAG_PB => decode_dag_pb(data).map_err(|reason| invalid("dag-pb", &reason)),
+        codec::DAG_JOSE => document::decode(data, from).map_err(|reason| invalid("dag-jose", &reason)),
         codec::DAG_CBOR | codec::CBOR => document::decode(data, from).map_err(|reason| invalid("dag-cbor", &reason)),
         codec::DAG_JSON | codec::JSON => document::decode(data, from).map_err(|reason| invalid("dag-json", &reason)),
-        other => Err(Error::invalid(format!("unknown codec 0x{other:x}"))),
+        other => Err(Error::invalid(format!("cannot convert from the codec 0x{other:x}"))),
     }
 }
 
@@ -33,7 +66,7 @@ fn decode_dag_pb(data: &[u8]) -> Result<Ipld, String> {
     Ok(node.into())
 }
 
-fn encode(document: &Ipld, to: u64) -> Result<Vec<u8>> {
+pub(crate) fn encode(document: &Ipld, to: u64) -> Result<Vec<u8>> {
     let impossible = |name: &str, error: &dyn std::fmt::Display| {
         Error::invalid(format!("the document cannot be written as {name}: {}", shorten(&error.to_string())))
     };
@@ -45,9 +78,27 @@ fn encode(document: &Ipld, to: u64) -> Result<Vec<u8>> {
             serde_ipld_dagcbor::to_vec(document).map_err(|error| impossible("dag-cbor", &error))
         }
         (codec::DAG_JSON | codec::JSON, _) => {
-            serde_ipld_dagjson::to_vec(document).map_err(|error| impossible("dag-json", &error))
+            let mut json = serde_json::Serializer::with_formatter(Vec::new(), CanonicalFloats);
+            document
+                .serialize(serde_ipld_dagjson::Serializer::new(&mut json))
+                .map_err(|error| impossible("dag-json", &error))?;
+            Ok(json.into_inner())
         }
-        (other, _) => Err(Error::invalid(format!("unknown codec 0x{other:x}"))),
+        (other, _) => Err(Error::invalid(format!("cannot convert to the codec 0x{other:x}"))),
+    }
+}
+
+/// Writes numbers as JavaScript and Go do, so that documents get the same CIDs.
+struct CanonicalFloats;
+
+impl serde_json::ser::Formatter for CanonicalFloats {
+    fn write_f64<W: io::Write + ?Sized>(&mut self, writer: &mut W, value: f64) -> io::Result<()> {
+        // Without an exponent, a larger number would look like an integer that cannot be read back.
+        match value.abs() {
+            0.0 | 1e-6..9.2e18 => write!(writer, "{value}"),
+            ..1.0 => write!(writer, "{value:e}"),
+            _ => writer.write_all(format!("{value:e}").replace('e', "e+").as_bytes()),
+        }
     }
 }
 
@@ -96,5 +147,26 @@ mod tests {
             let error = convert(data.as_bytes(), codec::DAG_JSON, to).unwrap_err();
             assert!(error.message.len() < 200, "{error}");
         }
+    }
+
+    #[test]
+    fn numbers_are_never_rounded() {
+        let through_cbor = |json: &str| {
+            let cbor = convert(json.as_bytes(), codec::DAG_JSON, codec::DAG_CBOR)?;
+            convert(&cbor, codec::DAG_CBOR, codec::DAG_JSON).map(|json| String::from_utf8(json).unwrap())
+        };
+        let exact = r#"[18446744073709551615,-9223372036854775808,0.9999999999999999,"-11959030306112471732"]"#;
+        assert_eq!(through_cbor(exact).unwrap(), exact);
+        for json in ["-11959030306112471732", r#"{"a\"":[18446744073709551616]}"#] {
+            assert!(through_cbor(json).unwrap_err().message.contains("more than 64 bits"), "{json}");
+        }
+        let smallest = convert(b"\x3b\xff\xff\xff\xff\xff\xff\xff\xff", codec::DAG_CBOR, codec::DAG_JSON);
+        assert_eq!(smallest.unwrap(), b"-18446744073709551616");
+    }
+
+    #[test]
+    fn a_long_list_of_small_maps_is_converted() {
+        let json = format!("[{}1]", "{\"a\":1},".repeat(60_000));
+        assert_eq!(convert(json.as_bytes(), codec::DAG_JSON, codec::DAG_JSON).unwrap(), json.as_bytes());
     }
 }

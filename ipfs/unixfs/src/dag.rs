@@ -2,7 +2,6 @@
 //! the field numbers. Nodes are therefore encoded by hand.
 
 use bytes::{Bytes, BytesMut};
-use multihash_codetable::MultihashDigest as _;
 use pinfold_base::ids::{Cid, IDENTITY};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
@@ -14,9 +13,6 @@ use super::{Attributes, CidFormat};
 pub fn is_identity(cid: &Cid) -> bool {
     cid.hash().code() == IDENTITY
 }
-
-/// Maximum size of a block. Larger blocks cannot be sent to other peers.
-pub const MAX_BLOCK_BYTES: usize = 2 * 1024 * 1024;
 
 /// A block whose data matches its CID.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +133,11 @@ impl Links {
         self.dag_bytes += dag_bytes;
     }
 
+    /// Size of the block that [`close`](Links::close) would create.
+    pub fn block_bytes(&self, unixfs: &UnixFs) -> usize {
+        self.encoded.len() + field_len(NODE_DATA, unixfs.encoded_len())
+    }
+
     /// Creates the block of the node, and a description of the subtree with this node as its root.
     pub fn close(self, format: CidFormat, unixfs: &UnixFs, content_bytes: u64) -> (Block, Node) {
         let mut encoded = self.encoded;
@@ -188,8 +189,7 @@ mod tests {
 
     #[test]
     fn an_empty_file_and_an_empty_directory_have_their_well_known_cids() {
-        let format =
-            CidFormat { version: cid::Version::V0, hash: multihash_codetable::Code::Sha2_256, raw_leaves: false };
+        let format = CidFormat::V0;
         let empty_file = UnixFs { file_size: Some(0), ..UnixFs::new(UnixFsKind::File) };
         assert_eq!(
             Links::default().close(format, &empty_file, 0).0.cid.to_string(),

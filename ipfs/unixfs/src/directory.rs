@@ -9,14 +9,10 @@ use pinfold_base::{Error, Result};
 use super::dag::{Block, Links, Node, UnixFs, UnixFsKind};
 use super::murmur3::murmur3_x64_64;
 use super::shard::MURMUR3;
-use super::{Attributes, CidFormat};
+use super::{Attributes, CidFormat, DirectorySize};
 
-/// Total size of names and CIDs above which a directory is sharded, the same as in Kubo.
+/// Size above which a directory is sharded, the same as in Kubo.
 const SHARDING_THRESHOLD_BYTES: usize = 256 * 1024;
-/// Number of children of a HAMT node.
-const FANOUT: usize = 256;
-/// Maximum depth of a HAMT: each level uses 8 bits of the 64-bit hash.
-const MAX_LEVELS: usize = 8;
 
 /// The entries of a directory, in a compact form, because a directory may have a million entries.
 #[derive(Debug, Default)]
@@ -36,9 +32,9 @@ struct Entry {
 
 impl DirectoryEntries {
     /// Adds an entry. Entries must be added in the order of their names, without duplicates. `cid` is binary.
-    pub fn push(&mut self, name: &str, cid: &[u8], dag_bytes: u64) {
-        debug_assert!(self.entries.is_empty() || self.get(self.entries.len() - 1).0 < name.as_bytes());
-        self.bytes.extend_from_slice(name.as_bytes());
+    pub fn push(&mut self, name: impl AsRef<[u8]>, cid: &[u8], dag_bytes: u64) {
+        debug_assert!(self.entries.is_empty() || self.get(self.entries.len() - 1).0 < name.as_ref());
+        self.bytes.extend_from_slice(name.as_ref());
         let name_end = self.bytes.len();
         self.bytes.extend_from_slice(cid);
         self.entries.push(Entry { name_end, cid_end: self.bytes.len(), dag_bytes });
@@ -53,7 +49,7 @@ impl DirectoryEntries {
 
     /// Creates the blocks of the directory.
     pub fn into_blocks(self, format: CidFormat, attributes: Attributes) -> DirectoryBlocks {
-        if self.bytes.len() > SHARDING_THRESHOLD_BYTES {
+        if self.bytes.len() > SHARDING_THRESHOLD_BYTES || self.entries.len() > format.sharding.max_entries {
             return DirectoryBlocks::sharded(self, format, attributes);
         }
         let mut links = Links::default();
@@ -61,7 +57,11 @@ impl DirectoryEntries {
             let (name, cid, dag_bytes) = self.get(at);
             links.push(name, cid, dag_bytes);
         }
-        let only = links.close(format, &UnixFs::new(UnixFsKind::Directory).with(attributes), 0);
+        let unixfs = UnixFs::new(UnixFsKind::Directory).with(attributes);
+        if format.sharding.size == DirectorySize::Block && links.block_bytes(&unixfs) > SHARDING_THRESHOLD_BYTES {
+            return DirectoryBlocks::sharded(self, format, attributes);
+        }
+        let only = links.close(format, &unixfs, 0);
         DirectoryBlocks {
             only: Some(only),
             entries: DirectoryEntries::default(),
@@ -89,8 +89,8 @@ pub struct DirectoryBlocks {
     attributes: Attributes,
 }
 
-/// An incomplete node of a HAMT. The hashes of all its entries begin with the same bytes, one byte for each level above
-/// the node. The next byte of a hash is the index of the entry. If only one entry has an index, this node links to the
+/// An incomplete node of a HAMT. The hashes of all its entries begin with the same bits, which the levels above the node
+/// have used. The next bits of a hash are the index of the entry. If only one entry has an index, this node links to the
 /// entry. Entries that share an index go to a child node.
 #[derive(Debug)]
 struct Shard {
@@ -98,7 +98,7 @@ struct Shard {
     pending: Range<usize>,
     links: Links,
     /// One bit for each index that is in use.
-    bits: [u8; FANOUT / 8],
+    bits: Vec<u8>,
     /// The index of this node in its parent.
     index: usize,
 }
@@ -108,7 +108,7 @@ impl DirectoryBlocks {
         let mut hashed: Vec<(u64, usize)> =
             (0..entries.entries.len()).map(|at| (murmur3_x64_64(entries.get(at).0), at)).collect();
         hashed.sort_unstable();
-        let path = vec![Shard::new(0..hashed.len(), 0)];
+        let path = vec![Shard::new(0..hashed.len(), 0, format.sharding.fanout)];
         DirectoryBlocks { only: None, entries, hashed, path, format, attributes }
     }
 }
@@ -120,6 +120,7 @@ impl Iterator for DirectoryBlocks {
         if let Some(only) = self.only.take() {
             return Some(Ok(only));
         }
+        let fanout = self.format.sharding.fanout;
         loop {
             let level = self.path.len().checked_sub(1)?;
             let shard = &mut self.path[level];
@@ -129,20 +130,20 @@ impl Iterator for DirectoryBlocks {
                 let attributes = if level == 0 { self.attributes } else { Attributes::default() };
                 let (index, (block, node)) = (shard.index, shard.close(self.format, attributes));
                 if let Some(parent) = self.path.last_mut() {
-                    parent.links.push(&link_name(index, b""), &node.cid.to_bytes(), node.dag_bytes);
+                    parent.links.push(&link_name(index, b"", fanout), &node.cid.to_bytes(), node.dag_bytes);
                 }
                 return Some(Ok((block, node)));
             };
-            let index = index_at(*hash, level);
-            let count = pending.partition_point(|(hash, _)| index_at(*hash, level) == index);
-            shard.bits[FANOUT / 8 - 1 - index / 8] |= 1 << (index % 8);
+            let index = index_at(*hash, level, fanout);
+            let count = pending.partition_point(|(hash, _)| index_at(*hash, level, fanout) == index);
+            shard.bits[fanout / 8 - 1 - index / 8] |= 1 << (index % 8);
             let same = shard.pending.start..shard.pending.start + count;
             shard.pending.start = same.end;
             if count == 1 {
                 let (name, cid, dag_bytes) = self.entries.get(*first);
-                shard.links.push(&link_name(index, name), cid, dag_bytes);
-            } else if level + 1 < MAX_LEVELS {
-                self.path.push(Shard::new(same, index));
+                shard.links.push(&link_name(index, name, fanout), cid, dag_bytes);
+            } else if level + 1 < (u64::BITS / fanout.ilog2()) as usize {
+                self.path.push(Shard::new(same, index, fanout));
             } else {
                 self.path.clear();
                 return Some(Err(Error::invalid("sharded directory: two names have the same hash")));
@@ -152,8 +153,8 @@ impl Iterator for DirectoryBlocks {
 }
 
 impl Shard {
-    fn new(pending: Range<usize>, index: usize) -> Shard {
-        Shard { pending, links: Links::default(), bits: [0; FANOUT / 8], index }
+    fn new(pending: Range<usize>, index: usize, fanout: usize) -> Shard {
+        Shard { pending, links: Links::default(), bits: vec![0; fanout / 8], index }
     }
 
     fn close(self, format: CidFormat, attributes: Attributes) -> (Block, Node) {
@@ -161,26 +162,28 @@ impl Shard {
         let unixfs = UnixFs {
             data: Some(Bytes::copy_from_slice(&self.bits[first_byte..])),
             hash_type: Some(MURMUR3),
-            fanout: Some(FANOUT as u64),
+            fanout: Some(format.sharding.fanout as u64),
             ..UnixFs::new(UnixFsKind::HamtShard)
         };
         self.links.close(format, &unixfs.with(attributes), 0)
     }
 }
 
-/// Returns the byte of the hash that selects a child at this level. Level 0 uses the most significant byte.
-fn index_at(hash: u64, level: usize) -> usize {
-    usize::from(hash.to_be_bytes()[level])
+/// Returns the bits of the hash that select a child at this level. Level 0 uses the most significant bits.
+fn index_at(hash: u64, level: usize, fanout: usize) -> usize {
+    let bits = fanout.ilog2();
+    (hash << (level as u32 * bits) >> (u64::BITS - bits)) as usize
 }
 
 /// The name of a link in a HAMT node: the index, and the name of the entry unless the link leads to a child node.
-fn link_name(index: usize, name: &[u8]) -> Vec<u8> {
-    [format!("{index:02X}").as_bytes(), name].concat()
+fn link_name(index: usize, name: &[u8], fanout: usize) -> Vec<u8> {
+    let digits = fanout.ilog2().div_ceil(4) as usize;
+    [format!("{index:0digits$X}").as_bytes(), name].concat()
 }
 
 /// Creates a symlink. Its mode is not stored, because the mode of the target applies.
-pub fn symlink(format: CidFormat, target: &str, attributes: Attributes) -> (Block, Node) {
-    let data = Some(Bytes::copy_from_slice(target.as_bytes()));
+pub fn symlink(format: CidFormat, target: &[u8], attributes: Attributes) -> (Block, Node) {
+    let data = Some(Bytes::copy_from_slice(target));
     let unixfs = UnixFs { data, ..UnixFs::new(UnixFsKind::Symlink) };
     Links::default().close(format, &unixfs.with(Attributes { mode: None, ..attributes }), 0)
 }

@@ -1,32 +1,117 @@
 //! Decodes DAG-CBOR and DAG-JSON documents, and limits the memory that they need.
 
+use std::convert::Infallible;
 use std::fmt::{self, Display};
 
+use cbor4ii::core::dec;
 use ipld_core::ipld::Ipld;
 use pinfold_base::ids::shorten;
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::codec;
 
 /// Maximum size of a decoded document, in units of about 128 bytes. A decoded value can need more than a hundred times
 /// as much memory as the encoded one.
-const MAX_UNITS: usize = 512 * 1024;
+const MAX_UNITS: usize = 1024 * 1024;
 /// Memory that a map needs in addition to its keys and values.
 const MAP_UNITS: usize = 12;
+/// Maximum nesting of lists and maps. Decoding needs stack space for each level.
+const MAX_DEPTH: usize = 256;
 
 /// Decodes a document in DAG-CBOR or DAG-JSON. Any other codec counts as DAG-CBOR.
 pub fn decode(data: &[u8], codec: u64) -> Result<Ipld, String> {
     match codec {
         codec::DAG_JSON | codec::JSON => {
-            limited(serde_ipld_dagjson::from_slice(data), || serde_ipld_dagjson::from_slice(data))
+            check_integers(data)?;
+            check_depth(data)?;
+            limited(from_json(data), || from_json(data))
         }
-        _ => limited(serde_ipld_dagcbor::from_slice(data), || serde_ipld_dagcbor::from_slice(data)),
+        _ => limited(from_cbor(data), || from_cbor(data)),
     }
 }
 
-/// Parses JSON without special rules for links.
-pub fn parse_json(data: &[u8]) -> Result<serde_json::Value, String> {
-    limited(serde_json::from_slice(data), || serde_json::from_slice(data))
+fn from_json<T: DeserializeOwned>(data: &[u8]) -> serde_json::Result<T> {
+    let mut json = serde_json::Deserializer::from_slice(data);
+    json.disable_recursion_limit();
+    let value = T::deserialize(serde_ipld_dagjson::Deserializer::new(&mut json))?;
+    json.end().map(|()| value)
+}
+
+fn from_cbor<T: DeserializeOwned>(data: &[u8]) -> Result<T, serde_ipld_dagcbor::DecodeError<Infallible>> {
+    // The decoder takes two steps for each level.
+    let mut cbor =
+        serde_ipld_dagcbor::de::Deserializer::from_reader(CborReader { data, steps_left: 2 * MAX_DEPTH + 2 });
+    let value = T::deserialize(&mut cbor)?;
+    cbor.end().map(|()| value)
+}
+
+/// Like the library's reader, but with [`MAX_DEPTH`].
+struct CborReader<'a> {
+    data: &'a [u8],
+    steps_left: usize,
+}
+
+impl<'a> dec::Read<'a> for CborReader<'a> {
+    type Error = Infallible;
+
+    fn fill<'b>(&'b mut self, bytes: usize) -> Result<dec::Reference<'a, 'b>, Infallible> {
+        Ok(dec::Reference::Long(&self.data[..bytes.min(self.data.len())]))
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        self.data = &self.data[bytes.min(self.data.len())..];
+    }
+
+    fn step_in(&mut self) -> bool {
+        self.steps_left.checked_sub(1).map(|left| self.steps_left = left).is_some()
+    }
+
+    fn step_out(&mut self) {
+        self.steps_left += 1;
+    }
+}
+
+fn check_depth(json: &[u8]) -> Result<(), String> {
+    let mut depth = 0_usize;
+    for token in json_tokens(json) {
+        match token {
+            b"[" | b"{" if depth == MAX_DEPTH => return Err(format!("more than {MAX_DEPTH} levels of nesting")),
+            b"[" | b"{" => depth += 1,
+            b"]" | b"}" => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Refuses integers that the JSON parser would round to floating-point numbers.
+fn check_integers(json: &[u8]) -> Result<(), String> {
+    let is_integer = |token: &&[u8]| token.strip_prefix(b"-").unwrap_or(token).iter().all(u8::is_ascii_digit);
+    let mut integers = json_tokens(json).filter(is_integer).map(String::from_utf8_lossy);
+    match integers.find(|text| text.parse::<i64>().is_err() && text.parse::<u64>().is_err()) {
+        Some(text) => Err(format!("the integer {} has more than 64 bits; write it as a string", shorten(&text))),
+        None => Ok(()),
+    }
+}
+
+/// Splits JSON into strings with their quotes, numbers, words and punctuation marks.
+pub fn json_tokens(mut json: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let is_separator = |byte: &u8| byte.is_ascii_whitespace() || b"{}[]:,\"".contains(byte);
+    std::iter::from_fn(move || {
+        json = json.trim_ascii_start();
+        let mut is_escaped = false;
+        let is_last_quote = |byte: &u8| {
+            let was_escaped = std::mem::take(&mut is_escaped);
+            is_escaped = !was_escaped && *byte == b'\\';
+            !was_escaped && *byte == b'"'
+        };
+        let length = match json.first()? {
+            b'"' => json[1..].iter().position(is_last_quote).map(|at| at + 2),
+            first if is_separator(first) => Some(1),
+            _ => json.iter().position(is_separator),
+        };
+        json.split_off(..length.unwrap_or(json.len()))
+    })
 }
 
 fn limited<T, E: Display>(size: Result<Size, E>, decode: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
@@ -136,7 +221,6 @@ mod tests {
         }
         let json = format!("[{}0]", "0,".repeat(1024 * 1024));
         assert_eq!(decode(json.as_bytes(), codec::DAG_JSON).unwrap_err(), "the document has too many values");
-        assert_eq!(parse_json(json.as_bytes()).unwrap_err(), "the document has too many values");
     }
 
     #[test]

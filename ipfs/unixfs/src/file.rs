@@ -7,8 +7,6 @@ use super::Attributes;
 use super::dag::{Block, Links, Node, UnixFs, UnixFsKind, raw_block};
 use super::{CidFormat, Layout};
 
-/// Maximum number of children of a node, the same as in Kubo.
-pub const MAX_LINKS: usize = 174;
 /// In the trickle layout, a node has this many subtrees of depth 1, then the same number of depth 2, and so on.
 const TRICKLE_REPEAT: usize = 4;
 
@@ -96,8 +94,8 @@ impl OpenNode {
         self.content_sizes.push(child.content_bytes);
     }
 
-    fn is_full(&self) -> bool {
-        self.content_sizes.len() == MAX_LINKS
+    fn is_full(&self, format: CidFormat) -> bool {
+        self.content_sizes.len() == format.max_file_links
     }
 
     fn close(&mut self, format: CidFormat, attributes: Attributes, blocks: &mut Vec<Block>) -> Node {
@@ -140,7 +138,7 @@ fn make_room(format: CidFormat, levels: &mut Vec<OpenNode>, depth: usize, blocks
     if depth == levels.len() {
         levels.push(OpenNode::default());
     }
-    if !levels[depth].is_full() {
+    if !levels[depth].is_full(format) {
         return;
     }
     make_room(format, levels, depth + 1, blocks);
@@ -194,7 +192,7 @@ impl TrickleNode {
 /// Completes and opens nodes until the last one in `path` has room for a leaf.
 fn make_room_in_trickle(format: CidFormat, path: &mut Vec<TrickleNode>, blocks: &mut Vec<Block>) {
     while let Some(last) = path.last() {
-        if last.leaves < MAX_LINKS {
+        if last.leaves < format.max_file_links {
             return;
         }
         if last.next_depth() < last.max_depth {

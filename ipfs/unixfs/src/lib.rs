@@ -11,6 +11,8 @@ mod directory;
 mod document;
 mod file;
 mod file_node;
+mod format;
+mod hash;
 mod link;
 mod links;
 mod murmur3;
@@ -19,30 +21,21 @@ pub mod path;
 mod shard;
 mod verified;
 
-use multihash_codetable::Code;
-
 pub use chunker::{Chunker, MAX_CHUNK_BYTES, Splitter};
 pub use convert::convert;
-pub use dag::{Block, MAX_BLOCK_BYTES, Node, is_identity};
+pub use dag::{Block, Node, is_identity};
 pub use directory::{DirectoryBlocks, DirectoryEntries, symlink};
-pub use file::{FileBuilder, MAX_LINKS};
+pub use file::FileBuilder;
 pub use file_node::{FileNode, Part, Piece};
+pub use format::{CidFormat, DirectorySize, Profile, Sharding};
+pub use hash::HashFunction;
 pub use link::Link;
-pub use links::{check_codec_known, is_leaf, links};
+pub use links::{check_codec_known, is_leaf, links, stored_links};
 pub use node::{Entity, EntityKind, dag_pb_links};
 pub use shard::{Child, Shard};
 pub use verified::{InvalidBlock, Verified, check_bounds, check_hash_known, inline_data};
 
 use pinfold_base::{Error, Result};
-
-/// How CIDs are computed. Version 0 requires SHA2-256.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CidFormat {
-    pub version: cid::Version,
-    pub hash: Code,
-    /// Store the content of files in raw blocks instead of UnixFS nodes.
-    pub raw_leaves: bool,
-}
 
 /// How the leaves of a file are joined into a tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +66,8 @@ pub struct Attributes {
 
 /// Maximum number of top-level entries in one upload. Each becomes a pin.
 pub const MAX_UPLOAD_ROOTS: usize = 100_000;
+/// Maximum size of a block. Larger blocks cannot be sent to other peers.
+pub const MAX_BLOCK_BYTES: usize = 2 * 1024 * 1024;
 
 pub const MAX_MODE: u32 = 0o7777;
 pub const MAX_NANOSECONDS: u32 = 999_999_999;

@@ -1,5 +1,6 @@
 //! Decodes dag-pb nodes and the UnixFS data in them.
 
+use bstr::BString;
 use bytes::Bytes;
 use pinfold_base::Cid;
 use prost::Message as _;
@@ -7,6 +8,7 @@ use prost::Message as _;
 use super::dag::{UnixFs, UnixFsKind};
 use super::file_node::{FileNode, Part};
 use super::link::Link;
+use super::link::{Add, parse_target};
 use super::shard::Shard;
 use super::verified::InvalidBlock;
 use super::{Attributes, Mtime, codec};
@@ -46,7 +48,7 @@ pub enum EntityKind {
     /// A node of a sharded directory.
     Shard(Shard),
     Symlink {
-        target: String,
+        target: BString,
     },
     /// Not UnixFS: a dag-pb node with other data, or a block with another codec.
     Other(Vec<Link>),
@@ -57,14 +59,22 @@ pub fn dag_pb_links(cid: &Cid, data: &Bytes) -> Result<Vec<Link>, InvalidBlock> 
     convert_links(cid, decode_node(cid, data)?.links)
 }
 
+/// Reports the targets of a dag-pb node's links, even those that [`dag_pb_links`] cannot return.
+pub(crate) fn dag_pb_targets(data: &Bytes, add: Add<'_>) -> Result<(), String> {
+    let node = PbNode::decode(data.clone()).map_err(|error| error.to_string())?;
+    node.links.iter().try_for_each(|link| add(parse_target(&link.hash)?))
+}
+
 fn decode_node(cid: &Cid, data: &Bytes) -> Result<PbNode, InvalidBlock> {
     PbNode::decode(data.clone()).map_err(|error| InvalidBlock::new(cid, format!("invalid dag-pb: {error}")))
 }
 
 fn convert_links(cid: &Cid, links: Vec<PbLink>) -> Result<Vec<Link>, InvalidBlock> {
     let convert = |link: PbLink| {
-        let target =
-            Cid::try_from(link.hash.as_ref()).map_err(|error| InvalidBlock::new(cid, format!("link: {error}")))?;
+        let target = Cid::try_from(link.hash.as_ref()).map_err(|error| match parse_target(&link.hash) {
+            Ok(_) => InvalidBlock::new(cid, "a link has more than 64 bytes of data; export the content as a CAR file"),
+            Err(_) => InvalidBlock::new(cid, format!("link: {error}")),
+        })?;
         Ok(Link { name: link.name, cid: target, dag_bytes: link.dag_bytes })
     };
     links.into_iter().map(convert).collect()
@@ -98,7 +108,7 @@ impl Entity {
             Some(UnixFsKind::Directory) => EntityKind::Directory(links),
             Some(UnixFsKind::HamtShard) => EntityKind::Shard(Shard::new(cid, links, unixfs.fanout, unixfs.hash_type)?),
             Some(UnixFsKind::Symlink) => {
-                EntityKind::Symlink { target: String::from_utf8_lossy(&unixfs.data.unwrap_or_default()).into_owned() }
+                EntityKind::Symlink { target: unixfs.data.unwrap_or_default().to_vec().into() }
             }
             None => EntityKind::Other(links),
         };

@@ -2,13 +2,15 @@
 //! block up to a link.
 
 use ipld_core::ipld::Ipld;
-use pinfold_base::Cid;
+use pinfold_base::ids::shorten;
+use pinfold_base::{Cid, Error};
 
+use super::codec;
+use super::convert::{convert, encode, to_values};
 use super::link::Link;
 use super::node::{Entity, EntityKind};
 use super::shard::Child;
 use super::verified::{InvalidBlock, Verified};
-use super::{codec, document};
 
 /// How a path continues after a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,13 +26,13 @@ pub enum Continuation {
 }
 
 /// Follows `path`, which must not be empty. `depth` is the number of shards above this block in the same directory.
-pub fn follow(block: &Verified, path: &[String], depth: u32) -> Result<Continuation, InvalidBlock> {
-    let Some(name) = path.first() else { return Ok(Continuation::Inside) };
+pub fn follow(block: &Verified, path: &[impl AsRef<[u8]>], depth: u32) -> Result<Continuation, InvalidBlock> {
+    let Some(name) = path.first().map(AsRef::as_ref) else { return Ok(Continuation::Inside) };
     match block.cid().codec() {
-        codec::DAG_CBOR | codec::DAG_JSON => return follow_value(decode_value(block)?, path),
+        codec::DAG_CBOR | codec::DAG_JSON | codec::DAG_JOSE => return follow_value(decode_value(block)?, path),
         _ => {}
     }
-    let link_to = |links: Vec<Link>| match links.iter().find(|link| link.name == name.as_bytes()) {
+    let link_to = |links: Vec<Link>| match links.iter().find(|link| link.name == name) {
         Some(link) => Continuation::Link { cid: link.cid, segments: 1 },
         None => Continuation::Missing,
     };
@@ -45,36 +47,48 @@ pub fn follow(block: &Verified, path: &[String], depth: u32) -> Result<Continuat
     })
 }
 
-/// Decodes a dag-cbor or dag-json block.
+/// Decodes a document.
 pub fn decode_value(block: &Verified) -> Result<Ipld, InvalidBlock> {
-    let cid = block.cid();
-    let name = if cid.codec() == codec::DAG_JSON { "dag-json" } else { "dag-cbor" };
-    let invalid = |reason: String| InvalidBlock::new(cid, format!("invalid {name}: {reason}"));
-    document::decode(block.data(), cid.codec()).map_err(invalid)
+    to_values(block.data(), block.cid().codec()).map_err(|error| InvalidBlock::new(block.cid(), error.message))
 }
 
-fn follow_value(mut value: Ipld, path: &[String]) -> Result<Continuation, InvalidBlock> {
+/// Returns the value at a path that does not leave its document.
+fn value_at(value: Ipld, path: &[String]) -> Option<Ipld> {
+    path.iter().try_fold(value, |value, segment| child(value, segment))
+}
+
+fn follow_value(mut value: Ipld, path: &[impl AsRef<[u8]>]) -> Result<Continuation, InvalidBlock> {
     for (at, segment) in path.iter().enumerate() {
-        let inner = match value {
-            Ipld::Map(mut map) => map.remove(segment),
-            Ipld::List(mut list) => {
-                segment.parse::<usize>().ok().filter(|index| *index < list.len()).map(|index| list.swap_remove(index))
-            }
-            Ipld::Link(_)
-            | Ipld::Null
-            | Ipld::Bool(_)
-            | Ipld::Integer(_)
-            | Ipld::Float(_)
-            | Ipld::String(_)
-            | Ipld::Bytes(_) => None,
-        };
-        match inner {
+        match std::str::from_utf8(segment.as_ref()).ok().and_then(|segment| child(value, segment)) {
             None => return Ok(Continuation::Missing),
             Some(Ipld::Link(cid)) => return Ok(Continuation::Link { cid, segments: at + 1 }),
             Some(inner) => value = inner,
         }
     }
     Ok(Continuation::Inside)
+}
+
+fn child(value: Ipld, segment: &str) -> Option<Ipld> {
+    match value {
+        Ipld::Map(mut map) => map.remove(segment),
+        Ipld::List(list) => list.into_iter().nth(segment.parse().ok()?),
+        Ipld::Link(_)
+        | Ipld::Null
+        | Ipld::Bool(_)
+        | Ipld::Integer(_)
+        | Ipld::Float(_)
+        | Ipld::String(_)
+        | Ipld::Bytes(_) => None,
+    }
+}
+
+/// Encodes the value at a path within a block.
+pub fn encode_value(block: &Verified, path: &[String], codec: u64) -> pinfold_base::Result<Vec<u8>> {
+    if path.is_empty() {
+        return convert(block.data(), block.cid().codec(), codec);
+    }
+    let missing = || Error::not_found(format!("no value named {:?} in {}", shorten(&path.join("/")), block.cid()));
+    encode(&value_at(decode_value(block)?, path).ok_or_else(missing)?, codec)
 }
 
 #[cfg(test)]

@@ -50,15 +50,16 @@ impl Shard {
     }
 
     /// Returns the child that leads to the entry `name`. `depth` is the number of shards above this one.
-    pub fn find(&self, name: &str, depth: u32) -> Option<Child> {
+    pub fn find(&self, name: impl AsRef<[u8]>, depth: u32) -> Option<Child> {
+        let name = name.as_ref();
         let skipped = depth * self.bits;
         if skipped + self.bits > u64::BITS {
             return None;
         }
-        let index = (murmur3_x64_64(name.as_bytes()) << skipped) >> (u64::BITS - self.bits);
+        let index = (murmur3_x64_64(name) << skipped) >> (u64::BITS - self.bits);
         let index = format!("{index:0digits$X}", digits = self.digits);
         let matches = |link: &&Link| match link.name.strip_prefix(index.as_bytes()) {
-            Some(rest) => rest.is_empty() || rest == name.as_bytes(),
+            Some(rest) => rest.is_empty() || rest == name,
             None => false,
         };
         self.links.iter().find(matches).and_then(|link| self.child(link))

@@ -2,11 +2,13 @@
 //! this check.
 
 use bytes::Bytes;
-use multihash_codetable::{Code, MultihashDigest as _};
+
 use pinfold_base::ids::{Cid, IDENTITY, MIN_DIGEST_BYTES};
 use pinfold_base::{Code as ErrorCode, Error};
 
-use super::dag::{Block, MAX_BLOCK_BYTES};
+use super::MAX_BLOCK_BYTES;
+use super::dag::Block;
+use super::hash::HashFunction;
 
 /// A block that can never be used: its data does not match its CID, its encoding is invalid, or it exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +89,7 @@ pub fn check_hash_known(cid: &Cid) -> Result<(), InvalidBlock> {
     if hash.code() == IDENTITY {
         return Ok(());
     }
-    if Code::try_from(hash.code()).is_err() {
+    if HashFunction::of_code(hash.code()).is_none() {
         return Err(InvalidBlock::new(cid, format!("unknown hash function 0x{:x}", hash.code())));
     }
     if usize::from(hash.size()) < MIN_DIGEST_BYTES {
@@ -104,18 +106,13 @@ fn data_matches(cid: &Cid, data: &[u8]) -> bool {
     if hash.code() == IDENTITY {
         return hash.digest() == data;
     }
-    match Code::try_from(hash.code()) {
-        Ok(code) => {
-            let computed = code.digest(data);
-            computed.digest().get(..hash.digest().len()) == Some(hash.digest())
-        }
-        Err(_) => false,
-    }
+    HashFunction::of_hash(hash).is_some_and(|function| function.digest(data) == *hash)
 }
 
 #[cfg(test)]
 mod tests {
     use multihash::Multihash;
+    use multihash_codetable::{Code, MultihashDigest as _};
 
     use super::*;
     use crate::codec;

@@ -188,6 +188,19 @@ fn parent(path: &Path) -> &Path {
     }
 }
 
+/// Fails if nobody could write a file at this path, even after its folders have been created. Changes nothing.
+pub fn check_writable(path: &Path) -> Result<()> {
+    match path.ancestors().find(|ancestor| ancestor.exists()) {
+        Some(existing) if existing == path && path.is_dir() => {
+            Err(Error::invalid(format!("{} is a folder", path.display())))
+        }
+        Some(existing) if existing != path && !existing.is_dir() => {
+            Err(Error::invalid(format!("{} is not a folder", existing.display())))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

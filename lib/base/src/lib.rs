@@ -3,20 +3,25 @@
 
 pub mod address;
 pub mod backoff;
+pub mod content_address;
 pub mod disk;
 pub mod error;
 pub mod files;
 #[cfg(feature = "grpc")]
 mod grpc;
+#[cfg(feature = "http-client")]
+pub mod http_client;
 pub mod ids;
 pub mod memory;
 pub mod pace;
 mod pin_mode;
 pub mod query;
+pub mod server_address;
 pub mod shutdown;
 pub mod size;
 pub mod streamed;
 pub mod tasks;
+pub mod text;
 pub mod time;
 pub mod worker;
 

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::ids::shorten;
 use crate::{Error, Result};
 
 /// A parsed query string. If a name occurs several times, the first value counts. Pairs with invalid escapes are
@@ -19,6 +20,23 @@ impl<'a> Query<'a> {
             Some((unescape(name, Plus::IsSpace)?, unescape(value, Plus::IsSpace)?))
         });
         Query { pairs: pairs.collect() }
+    }
+
+    /// Like [`parse`](Query::parse), but fails on an invalid escape. For calls in which a lost parameter does harm.
+    pub fn parse_strictly(raw: Option<&'a str>) -> Result<Query<'a>> {
+        let mut pairs = raw.unwrap_or_default().split('&');
+        match pairs.find(|pair| unescape(pair, Plus::IsSpace).is_none()) {
+            Some(pair) => {
+                let name = shorten(pair.split('=').next().unwrap_or_default());
+                Err(Error::invalid(format!("parameter {name:?}: invalid escape; write % as %25")))
+            }
+            None => Ok(Query::parse(raw)),
+        }
+    }
+
+    /// Creates a query from names and values that are not escaped.
+    pub fn of_pairs(pairs: impl IntoIterator<Item = (String, String)>) -> Query<'a> {
+        Query { pairs: pairs.into_iter().map(|(name, value)| (name.into(), value.into())).collect() }
     }
 
     /// Removes all parameters whose names are not accepted.
@@ -73,6 +91,15 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
+/// Parses a Boolean that a person has typed.
+pub fn parse_switch(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "yes" | "on" => Some(true),
+        "no" | "off" => Some(false),
+        other => parse_bool(other),
+    }
+}
+
 /// Meaning of a plus sign.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Plus {
@@ -86,8 +113,13 @@ pub fn unescape(text: &str, plus: Plus) -> Option<Cow<'_, str>> {
     if text.bytes().all(is_plain) {
         return Some(Cow::Borrowed(text));
     }
+    Some(Cow::Owned(String::from_utf8_lossy(&unescape_bytes(text.as_bytes(), plus)?).into_owned()))
+}
+
+/// Like [`unescape`], for names that need not be UTF-8.
+pub fn unescape_bytes(text: &[u8], plus: Plus) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
+    let mut rest = text;
     while let [first, tail @ ..] = rest {
         rest = tail;
         match (first, tail) {
@@ -101,7 +133,7 @@ pub fn unescape(text: &str, plus: Plus) -> Option<Cow<'_, str>> {
             (byte, _) => bytes.push(*byte),
         }
     }
-    Some(Cow::Owned(String::from_utf8_lossy(&bytes).into_owned()))
+    Some(bytes)
 }
 
 #[cfg(test)]

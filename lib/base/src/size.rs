@@ -1,6 +1,9 @@
-//! Formats numbers and sizes so that people can read them easily.
+//! Numbers and sizes, as people read and write them.
 
 use std::fmt::Display;
+
+use crate::ids::shorten;
+use crate::{Error, Result};
 
 /// Formats a number of bytes, such as "1.2 GB".
 pub fn size_text(bytes: u64) -> String {
@@ -31,6 +34,26 @@ pub fn number_text(number: impl Display) -> String {
     separated
 }
 
+/// Parses a size such as `1024`, `10GB` or `1.5 GiB`. As in Kubo, `G` and `GB` are powers of 1000.
+pub fn parse_size(text: &str) -> Result<u64> {
+    let bad = || Error::invalid(format!("invalid size {:?}; write it like 500MB, 1.5TB or 2GiB", shorten(text)));
+    let size = text.trim().to_ascii_lowercase();
+    let number_bytes = size.find(|character: char| !character.is_ascii_digit() && character != '.');
+    let (number, unit) = size.split_at(number_bytes.unwrap_or(size.len()));
+    let unit = unit.trim_start();
+    let prefix = unit.strip_suffix('b').unwrap_or(unit);
+    let (prefix, base) = prefix.strip_suffix('i').map_or((prefix, 1000_u128), |prefix| (prefix, 1024));
+    let (power, _) = (0..).zip(["", "k", "m", "g", "t", "p"]).find(|(_, known)| *known == prefix).ok_or_else(bad)?;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // A fraction of a byte is a mistake: `1.000` probably means a thousand.
+    if power == 0 && (!fraction.is_empty() || base == 1024) {
+        return Err(bad());
+    }
+    let digits = format!("{whole}{fraction}").parse::<u64>().map_err(|_| bad())?;
+    let divisor = u32::try_from(fraction.len()).ok().and_then(|places| 10_u128.checked_pow(places)).ok_or_else(bad)?;
+    u64::try_from(u128::from(digits) * base.pow(power) / divisor).map_err(|_| bad())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -48,5 +71,16 @@ mod tests {
         assert_eq!(size_text(83_000_000), "83 MB");
         assert_eq!(size_text(1_240_000_000), "1.2 GB");
         assert_eq!(size_text(12), "12 B");
+    }
+
+    #[test]
+    fn sizes_are_read_with_their_units() {
+        let cases = [("1024", 1024), ("10GB", 10_000_000_000), ("10 g", 10_000_000_000), ("1.5KiB", 1536), ("7 B", 7)];
+        for (text, bytes) in cases {
+            assert_eq!(parse_size(text).unwrap(), bytes, "{text}");
+        }
+        for text in ["", "GB", "1,5GB", "1.000", "-1", "10 apples", "1.2.3MB", "99999PB"] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
     }
 }

@@ -1,9 +1,10 @@
-//! Wall-clock times and durations, in the text formats of Go that the API and the configuration use.
+//! Wall-clock times and durations. They are printed like in Go, and parsed in that form and as people type them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
+use crate::ids::shorten;
 use crate::{Error, Result};
 
 /// A wall-clock time. The default is Go's zero time, `0001-01-01T00:00:00Z`, which means "not set".
@@ -107,10 +108,14 @@ impl<'de> serde::Deserialize<'de> for Timestamp {
     }
 }
 
-/// Parses a duration in Go's syntax, such as `300ms`, `1.5h` or `2h45m`. Negative durations are refused.
-pub fn parse_go_duration(text: &str) -> Result<Duration> {
-    let bad = || Error::invalid(format!("invalid duration {:?}", crate::ids::shorten(text)));
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
+const SECOND_NS: u128 = 1_000_000_000;
+const DAY_SECONDS: u128 = 24 * 3600;
+
+/// Parses a duration such as `300ms`, `1.5h`, `2h45m`, `30d` or `2 weeks`. Negative durations are refused.
+pub fn parse_duration(text: &str) -> Result<Duration> {
+    let bad = || Error::invalid(format!("invalid duration {:?}; write it like 90s, 12h or 30d", shorten(text)));
+    let mut rest = text.trim();
+    rest = rest.strip_prefix('+').unwrap_or(rest);
     if rest == "0" {
         return Ok(Duration::ZERO);
     }
@@ -120,20 +125,11 @@ pub fn parse_go_duration(text: &str) -> Result<Duration> {
     // Whole numbers are added as integers, because `f64` cannot represent large ones exactly.
     let mut whole_ns: u128 = 0;
     let mut fractional_ns: f64 = 0.0;
+    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
     while !rest.is_empty() {
-        let end = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).ok_or_else(bad)?;
-        let (number, tail) = rest.split_at(end);
-        let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let unit_ns: u128 = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return Err(bad()),
-        };
+        let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character)).ok_or_else(bad)?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let unit_ns = nanoseconds_of(unit.trim()).ok_or_else(bad)?;
         match number.parse::<u64>() {
             Ok(whole) => whole_ns += u128::from(whole) * unit_ns,
             Err(_) => fractional_ns += number.parse::<f64>().map_err(|_| bad())? * unit_ns as f64,
@@ -146,6 +142,50 @@ pub fn parse_go_duration(text: &str) -> Result<Duration> {
         return Err(bad());
     }
     Ok(Duration::from_nanos(nanos as u64))
+}
+
+fn nanoseconds_of(unit: &str) -> Option<u128> {
+    // In other programs, `M` stands for months.
+    if unit == "M" {
+        return None;
+    }
+    let seconds = match unit.to_ascii_lowercase().as_str() {
+        "ns" => return Some(1),
+        "us" | "µs" | "μs" => return Some(1_000),
+        "ms" => return Some(1_000_000),
+        "s" | "sec" | "secs" | "second" | "seconds" => 1,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60,
+        "h" | "hr" | "hrs" | "hour" | "hours" => 3600,
+        "d" | "day" | "days" => DAY_SECONDS,
+        "w" | "week" | "weeks" => 7 * DAY_SECONDS,
+        "y" | "year" | "years" => 365 * DAY_SECONDS,
+        _ => return None,
+    };
+    Some(seconds * SECOND_NS)
+}
+
+/// Which moment a date without a time of day stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OfDay {
+    Start,
+    End,
+}
+
+/// Parses a time in RFC 3339, or a part of one: `2026-01-31`, `2026-01-31 12:30`. The default time zone is UTC.
+pub fn parse_time(text: &str, of_day: OfDay) -> Result<Timestamp> {
+    let (date, rest) = text.trim().split_once(['T', 't', ' ']).unwrap_or((text.trim(), ""));
+    let (clock, zone) = rest.split_at(rest.find(['+', '-', 'Z', 'z', 'U', ' ']).unwrap_or(rest.len()));
+    let clock = match (clock.matches(':').count(), of_day) {
+        (0, OfDay::Start) if clock.is_empty() => "00:00:00".to_owned(),
+        (0, OfDay::End) if clock.is_empty() => "23:59:59".to_owned(),
+        (1, OfDay::Start | OfDay::End) => format!("{clock}:00"),
+        (_, OfDay::Start | OfDay::End) => clock.to_owned(),
+    };
+    let zone = if matches!(zone.trim(), "" | "UTC") { "Z" } else { zone.trim() };
+    Timestamp::parse(&format!("{date}T{clock}{zone}")).map_err(|_| {
+        let forms = "write it like 2026-01-31, 2026-01-31 12:30 or 2026-01-31T12:30:00+01:00";
+        Error::invalid(format!("invalid time {:?}; {forms}", shorten(text)))
+    })
 }
 
 #[cfg(test)]
@@ -173,11 +213,36 @@ mod tests {
             ("1.5s", 1500),
             ("1000us", 1),
         ] {
-            assert_eq!(parse_go_duration(text).unwrap(), Duration::from_millis(milliseconds), "{text}");
+            assert_eq!(parse_duration(text).unwrap(), Duration::from_millis(milliseconds), "{text}");
         }
         let many_digits = format!("1s{}h", "9".repeat(40));
         for bad in ["", "5", "-1s", "1x", "s", "1h2", "1..5s", "99999999999h", &many_digits] {
-            assert!(parse_go_duration(bad).is_err(), "{bad}");
+            assert!(parse_duration(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn durations_are_read_as_people_write_them() {
+        let day = 24 * 3600;
+        let cases = [("30d", 30 * day), (" 30 Days ", 30 * day), ("1w 12h", 7 * day + day / 2), ("1.5d", 36 * 3600)];
+        for (text, seconds) in cases {
+            assert_eq!(parse_duration(text).unwrap(), Duration::from_secs(seconds), "{text}");
+        }
+        for ambiguous in ["30", "1M", "1 month", "1,5h", "d"] {
+            assert!(parse_duration(ambiguous).unwrap_err().message.contains("like 90s"), "{ambiguous}");
+        }
+    }
+
+    #[test]
+    fn a_date_needs_neither_a_time_nor_a_zone_but_must_be_unambiguous() {
+        let parsed = |text, of_day| parse_time(text, of_day).unwrap().to_string();
+        assert_eq!(parsed("2026-01-31", OfDay::Start), "2026-01-31T00:00:00Z");
+        assert_eq!(parsed("2026-01-31", OfDay::End), "2026-01-31T23:59:59Z");
+        for text in ["2026-01-31 12:30", "2026-01-31 12:30:00 UTC", "2026-01-31T13:30:00+01:00", "2026-01-31t12:30z"] {
+            assert_eq!(parsed(text, OfDay::End), "2026-01-31T12:30:00Z", "{text}");
+        }
+        for text in ["01/02/2026", "1.2.2026", "2026-02-30", "2026-01-31 12", "2026-01-31 12:30 CET", ""] {
+            assert!(parse_time(text, OfDay::Start).is_err(), "{text}");
         }
     }
 }

@@ -71,7 +71,8 @@ fn check(key: &str, path: &Path, now_seconds: i64) -> Option<Finding> {
 
 /// Returns the Unix time at which the first certificate in a PEM file expires.
 fn expiry(path: &Path) -> Result<i64, String> {
-    let certificate = CertificateDer::from_pem_file(path).map_err(|error| error.to_string())?;
+    let pem = pinfold_common::text::read_to_string(path).map_err(|error| error.to_string())?;
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| error.to_string())?;
     let parsed = StoredCertificate::parse(&certificate).ok_or("it is not an X.509 certificate")?;
     Ok(parsed.valid_until)
 }

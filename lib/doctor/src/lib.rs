@@ -211,7 +211,7 @@ impl Doctor {
         }
         let mut texts = self.file.strings("cluster.peer_addresses")?;
         let peerstore = self.file.folder().join(self.file.string("cluster.peerstore_file")?);
-        texts.extend(std::fs::read_to_string(peerstore).unwrap_or_default().lines().map(str::to_owned));
+        texts.extend(pinfold_common::text::read_to_string(peerstore).unwrap_or_default().lines().map(str::to_owned));
         texts.extend(std::env::var(BOOTSTRAP_VARIABLE).unwrap_or_default().split(',').map(str::to_owned));
         let mut targets: Vec<Target> = Vec::new();
         for text in texts {

@@ -9,7 +9,7 @@ use pinfold_common::acme::{CHALLENGE_PROTOCOL, StoredCertificate};
 use pinfold_common::config::PortCertificate;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Error, Result, text};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -44,6 +44,14 @@ pub fn acceptor(section: &'static str, source: &PortCertificate, shutdown: Shutd
     }
     tokio::spawn(essential("certificate reloader", reload(port, shutdown.clone()), shutdown));
     Ok(TlsAcceptor::from(Arc::new(tls)))
+}
+
+/// Fails if a port could not start with this certificate.
+pub(crate) fn check(section: &str, source: &PortCertificate) -> Result<()> {
+    match source {
+        PortCertificate::Files { .. } => load(section, source, &rustls::crypto::ring::default_provider()).map(drop),
+        PortCertificate::Acme(_) => Ok(()),
+    }
 }
 
 /// The certificates of a port.
@@ -137,10 +145,12 @@ enum Unusable {
 /// Reads a certificate chain and its key. Fails if the key does not belong to the certificate.
 fn read(certificates: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, Unusable> {
     let unreadable = |path: &Path, error: &dyn std::fmt::Display| format!("read {}: {error}", path.display());
-    let chain = CertificateDer::pem_file_iter(certificates)
-        .and_then(|certificates| certificates.collect::<Result<Vec<_>, _>>())
+    let pem = |path: &Path| text::read_to_string(path).map_err(|error| unreadable(path, &error));
+    let chain = CertificateDer::pem_slice_iter(pem(certificates).map_err(Unusable::Certificates)?.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
         .map_err(|error| Unusable::Certificates(unreadable(certificates, &error)))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| Unusable::Key(unreadable(key, &error)))?;
+    let private = PrivateKeyDer::from_pem_slice(pem(key).map_err(Unusable::Key)?.as_bytes())
+        .map_err(|error| Unusable::Key(unreadable(key, &error)))?;
     CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => Unusable::Key(format!(
             "the key in {} does not belong to the certificate in {}",

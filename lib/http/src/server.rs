@@ -74,6 +74,16 @@ pub async fn bind(config: &HttpConfig) -> Result<Vec<TcpListener>> {
     Ok(listeners)
 }
 
+/// Fails if the files of a port would keep it from starting.
+pub fn check_files(config: &HttpConfig) -> Result<()> {
+    config.tls.iter().try_for_each(|source| super::certificate::check(config.section, source))?;
+    let key = format!("{}.http_log_file", config.section);
+    config
+        .log_file
+        .iter()
+        .try_for_each(|file| pinfold_common::files::check_writable(&file.path).map_err(|error| error.context(&key)))
+}
+
 /// Serves requests until `shutdown`, then waits up to `DRAIN_DEADLINE` for running requests.
 pub async fn serve<H: Handler>(
     config: &HttpConfig,

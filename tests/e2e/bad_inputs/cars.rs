@@ -9,7 +9,7 @@ use multihash_codetable::{Code, MultihashDigest as _};
 /// The CID `bafkqaaa`, encoded as a DAG-CBOR link.
 const LINK: &[u8] = b"\xd8\x2a\x45\x00\x01\x55\x00\x00";
 /// Codec of Git objects. Pinfold does not support it.
-const GIT: u64 = 0x78;
+const BITCOIN: u64 = 0xb0;
 
 /// Encodes a number as an unsigned varint. CAR files, CIDs and Protobuf messages use this format for lengths.
 pub fn varint(value: usize) -> Vec<u8> {
@@ -39,7 +39,8 @@ fn cid(codec: u64, data: &[u8]) -> Cid {
 /// A valid CAR file with these blocks. The first block is the root.
 fn car(blocks: &[(u64, &[u8])]) -> Vec<u8> {
     let blocks: Vec<(Cid, &[u8])> = blocks.iter().map(|(codec, data)| (cid(*codec, data), *data)).collect();
-    let root = [b"\xd8\x2a\x58\x25\x00".as_slice(), &blocks[0].0.to_bytes()].concat();
+    let root = blocks[0].0.to_bytes();
+    let root = [&[0xd8, 0x2a, 0x58, root.len() as u8 + 1, 0][..], &root].concat();
     let sections = blocks.iter().flat_map(|(cid, data)| section(&[&cid.to_bytes(), *data].concat()));
     header_with(&[&root], 1).into_iter().chain(sections).collect()
 }
@@ -85,9 +86,8 @@ pub fn bad_cars() -> Vec<(&'static str, Vec<u8>)> {
         ("a section without a CID", [header(1, 1), section(b"\x01")].concat()),
         ("an empty section", [header(1, 1), vec![0]].concat()),
         ("an unknown hash function", [header(1, 1), section(b"\x01\x55\x7f\x14aaaaaaaaaaaaaaaaaaaahello")].concat()),
-        ("a block with an unknown codec", car(&[(GIT, b"blob 0\0")])),
+        ("a block with an unknown codec", car(&[(BITCOIN, b"block")])),
         // Errors in the DAG.
-        ("a root that is not in the file", [header(1, 1), good[good.len() - 42..].to_vec()].concat()),
         ("a linked block that is not in the file", car(&[(DAG_PB, &parent)])),
         ("a dag-pb block that is not protobuf", car(&[(DAG_PB, b"\xff\xff")])),
         ("a dag-cbor block with a link that is no CID", car(&[(DAG_CBOR, b"\xd8\x2a\x42\x00\x01")])),

@@ -122,7 +122,7 @@ fn rows() -> Vec<(ServiceKind, &'static str, Change, &'static str)> {
         (
             Consensus,
             "an invalid multiaddress",
-            Set("services.consensus.listen_multiaddress", json!("127.0.0.1:9096")),
+            Set("services.consensus.listen_multiaddress", json!("/ip4/127.0.0.1/tcp/x")),
             "services.consensus.listen_multiaddress",
         ),
         (

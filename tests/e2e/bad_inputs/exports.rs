@@ -26,10 +26,8 @@ fn rows() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     vec![
         // The file.
         ("plain text", b"bafkqaaa\n".to_vec(), "line 1: expected value"),
-        ("a list of pins", format!("[{}]", pin.trim()).into_bytes(), "line 1: "),
+        ("a list that does not end", format!("[{}", pin.trim()).into_bytes(), "line 1: "),
         ("a compressed file", b"\x1f\x8b\x08\0\0\0\0\0\0\x03".to_vec(), "line 1: expected value"),
-        ("UTF-16", pin.encode_utf16().flat_map(u16::to_le_bytes).collect(), "line 1: "),
-        ("a byte order mark", format!("\u{feff}{pin}").into_bytes(), "line 1: expected value"),
         ("a comma between pins", format!("{},\n{pin}", pin.trim()).into_bytes(), "line 1: expected value"),
         ("a pin that is cut off", pin.as_bytes()[..20].to_vec(), "line 1: EOF"),
         ("damage after a valid pin", format!("{pin}{pin}{{\"cid\":7}}").into_bytes(), "line 3: invalid type"),

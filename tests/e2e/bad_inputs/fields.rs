@@ -33,7 +33,7 @@ pub const ROWS: &[(&str, u16, &str)] = &[
     ("POST /pins/{cid}?expire-at=2027-01-01T00:00:00%E2%82%AC", 400, "expire-at cannot be parsed: "),
     ("POST /pins/{cid}?expire-at=0001-01-01T00:00:01Z", 500, "pin.ExpireAt set before current time"),
     // Durations that have an unknown unit, have no number, or are out of range.
-    ("POST /pins/{cid}?expire-in=1d", 400, "expire-in cannot be parsed: "),
+    ("POST /pins/{cid}?expire-in=1x", 400, "expire-in cannot be parsed: "),
     ("POST /pins/{cid}?expire-in=h", 400, "expire-in cannot be parsed: "),
     ("POST /pins/{cid}?expire-in=1.2.3h", 400, "expire-in cannot be parsed: "),
     ("POST /pins/{cid}?expire-in=1s99999999999999999999999999999999999h", 400, "expire-in cannot be parsed: "),

@@ -331,7 +331,7 @@ async fn uploads(cluster: &TestCluster, checks: &mut RefusalChecks<'_>) {
         ("data of 2 MiB", vec![options(), named("a"), data(2 << 20)]),
         ("only options", vec![options()]),
         ("a path that leaves the directory", vec![options(), named("../a"), data(1)]),
-        ("an absolute path", vec![options(), named("/etc/passwd"), data(1)]),
+        ("a path above the root", vec![options(), named("/../passwd"), data(1)]),
         ("a path with a NUL", vec![options(), named("a\0b"), data(1)]),
         ("a path of 5,000 bytes", vec![options(), named(&"n".repeat(5000)), data(1)]),
         (

@@ -68,8 +68,8 @@ const NAMES: &[&str] = &[
     "..",
     "%2e%2e/x",
     "..%2fx",
-    "/etc/passwd",
-    "%2Fetc%2Fpasswd",
+    "/../passwd",
+    "%2F..%2Fpasswd",
     "a%00b",
     "a/%00/b",
 ];
@@ -90,11 +90,6 @@ const PARTS: &[(&str, &str, &str)] = &[
         "a directory without a name",
         "",
         "--B\nContent-Disposition: form-data; name=\"f\"\nContent-Type: application/x-directory\n\n\n--B--\n",
-    ),
-    (
-        "a file without a name in a directory",
-        "wrap-with-directory=true",
-        "--B\nContent-Disposition: form-data; name=\"f\"\n\nx\n--B--\n",
     ),
     (
         "two files with the same path",
@@ -170,10 +165,8 @@ async fn invalid_uploads_are_refused_and_pin_nothing() {
         let request = upload(query).body("multipart/form-data; boundary=B", body.replace('\n', "\r\n"));
         checks.expect_upload_refusal(what, &request, "").await;
     }
-    for (what, target) in [("a symlink that is too long", vec![b'x'; 5000]), ("a symlink in Latin-1", vec![0xe9])] {
-        let link = [Part { file_name: Some("l"), content_type: "application/symlink", data: &target }];
-        checks.expect_upload_refusal(what, &upload("").multipart(&link), "").await;
-    }
+    let link = [Part { file_name: Some("l"), content_type: "application/symlink", data: &[b'x'; 5000] }];
+    checks.expect_upload_refusal("a symlink that is too long", &upload("").multipart(&link), "").await;
 
     for name in NAMES {
         let parts = [Part::file(name, b"x")];

@@ -11,7 +11,7 @@ use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
 use serde_json::json;
 
-use self::service::{Service, TOKEN};
+use self::service::{Manners, Service, TOKEN};
 use crate::kubo::{cat, daemon};
 
 /// The pinning service refuses all requests after the first page, so the import fails. When the service accepts
@@ -29,7 +29,7 @@ async fn an_interrupted_import_from_a_pinning_service_continues() {
     let mut pins: Vec<_> = cids.iter().enumerate().map(pin).collect();
     pins.push(json!({"cid": absent}));
     pins.push(json!({"cid": "nonsense"}));
-    let service = Service::start(pins).await;
+    let service = Service::start(pins, Manners::Correct).await;
     let import = async |options: &[&str]| {
         let arguments = ["import", "service", &service.url, "--token-file", &token];
         cluster.run_ctl(0, &[&arguments[..], options].concat()).await
@@ -54,9 +54,12 @@ async fn an_interrupted_import_from_a_pinning_service_continues() {
     );
     assert!(errors.contains("3 pins imported. An error has stopped the command"), "{errors}");
     assert_eq!(cluster.rest(0).allocations().await.len(), 3);
+    let before = errors.split("--before ").nth(1).unwrap().trim().to_owned();
     cluster.ctl_prints(0, &["pin", "add", "--no-status", "--name", "mine", &cids[0]]).await;
 
     service.allowed_pages.store(usize::MAX, Ordering::SeqCst);
+    let (_, rest, _) = import(&["--dry-run", "--before", &before]).await;
+    assert!(!rest.contains(&cids[1]) && rest.contains(&cids[3]), "{rest}");
     let (code, out, errors) = import(&["--replication", "1"]).await;
     assert!(code == 2 && out.contains(&format!("{absent} | ERROR: ")), "{code} {out}{errors}");
     assert!(out.contains("nonsense | ERROR: ") && out.lines().count() == 2, "{out}");
@@ -68,8 +71,8 @@ async fn an_interrupted_import_from_a_pinning_service_continues() {
     assert!(imported[&absent].origins.as_ref().unwrap()[0].starts_with("/ip4/192.0.2.7/"));
 }
 
-/// The cluster's Kubo node is not connected to the old node, which has the content. The content can be found only
-/// through the addresses that the import has stored as origins of the pins.
+/// An embedded node cannot fetch anything from the old node, so the command copies the content. A Kubo node can find
+/// the old one through the addresses that the import has stored as origins of the pins.
 // guarantees: M2
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
@@ -91,13 +94,35 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     let single = ipfs(&["add", "-Q", "--pin=false", "--raw-leaves", file.to_str().unwrap()]);
     ipfs(&["pin", "add", "--recursive=false", &single]);
 
+    let embedded = TestCluster::start(2).await;
+    for _ in 0..2 {
+        embedded.ctl_prints(0, &["import", "kubo", &old.api]).await;
+    }
     let cluster = TestCluster::start_with(1, Ipfs::StartKubo, Vec::new()).await;
-    cluster.ctl_prints(0, &["import", "kubo", &old.api]).await;
+    cluster.ctl_prints(0, &["import", "kubo", "--no-copy", &old.api]).await;
     let imported = cluster.rest(0).allocations().await;
     assert_eq!((imported[&named].name.as_str(), imported[&named].mode.as_str()), ("photos", "recursive"));
     assert_eq!(imported[&single].mode, "direct");
     drop(old);
+    let copied = embedded.rest(0).allocations().await;
+    assert_eq!((copied[&named].name.as_str(), copied[&single].mode.as_str()), ("photos", "direct"));
+    for cid in [&named, &single] {
+        crate::pinning::settled(&embedded, 1, cid, 2).await;
+        embedded.ctl_prints(1, &["pin", "verify", cid]).await;
+    }
     assert!(cat(&cluster, 0, &named).await.unwrap() == data);
     let (code, _, errors) = cluster.run_ctl(0, &["import", "kubo", "127.0.0.1:1"]).await;
-    assert!(code == 1 && errors.contains("is this the address of Kubo's RPC API"), "{errors}");
+    assert!(code == 1 && errors.contains("the address of Kubo's RPC API"), "{errors}");
+}
+
+// guarantees: M2
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_missed_if_a_service_counts_wrongly_and_limits_requests() {
+    let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let token = folder.path().join("token").display().to_string();
+    std::fs::write(&token, format!("\u{feff}{TOKEN}\r\n")).unwrap();
+    let pins = (0..7).map(|number| json!({"cid": content::identity_cid(&number.to_string()).to_string()}));
+    let service = Service::start(pins.collect(), Manners::Rough).await;
+    cluster.ctl_prints(0, &["import", "service", &service.url, "--token-file", &token]).await;
+    assert_eq!(cluster.rest(0).allocations().await.len(), 7);
 }

@@ -1,6 +1,8 @@
 //! Tests that clients of Kubo work with the IPFS proxy: the command `ipfs`, and the JavaScript library
 //! `kubo-rpc-client`.
 
+mod differential;
+
 use std::path::Path;
 use std::process::Output;
 
@@ -93,7 +95,8 @@ async fn use_pins(ipfs: &CommandLine<'_>, other: &CommandLine<'_>) {
     assert_eq!(pins(ipfs).await, [FILE, TREE]);
     ipfs.assert_prints(&["pin", "rm", FILE], &format!("unpinned {FILE}")).await;
     ipfs.assert_fails(&["pin", "rm", FILE], "not pinned or pinned indirectly").await;
-    ipfs.assert_fails(&["pin", "ls", FILE], "is not pinned").await;
+    ipfs.assert_prints(&["pin", "ls", FILE], &format!("{FILE} indirect through {TREE}")).await;
+    ipfs.assert_fails(&["pin", "ls", "--type", "recursive", FILE], "is not pinned").await;
     ipfs.assert_prints(&["pin", "add", "--name", "greeting", FILE], &format!("pinned {FILE} recursively")).await;
     ipfs.assert_prints(&["pin", "ls", "--names", FILE], &format!("{FILE} recursive greeting")).await;
     ipfs.run(&["pin", "update", FILE, &format!("/ipfs/{TREE}/sub")]).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use ipfs_unixfs::{Attributes, Chunker, Layout, MAX_MODE, MAX_NANOSECONDS, Mtime};
+use ipfs_unixfs::{Attributes, Layout, MAX_MODE, MAX_NANOSECONDS, Mtime, Profile};
 use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
 use pinfold_common::pin::{MAX_USER_ALLOCATIONS, PinOptions};
 use pinfold_common::{Error, Result};
@@ -19,7 +19,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{check_key, user_of};
 use crate::operations::Operations;
-use crate::operations::add::{AddParams, Done, Event, Format, Input, RunningUpload, clean_name};
+use crate::operations::add::{
+    AddParams, Done, Event, Format, Input, LinkLimits, RunningUpload, WithoutRoots, clean_name,
+};
 
 /// Timeout for a client that sends no data.
 const STALL_DEADLINE: Duration = Duration::from_secs(120);
@@ -83,15 +85,28 @@ fn params(options: api::AddOptions) -> Result<AddParams> {
         return Err(Error::invalid(format!("user_allocations: more than {MAX_USER_ALLOCATIONS}")));
     }
     let (pin, kept) = pin_options(options.pin.unwrap_or_default())?;
+    let profile = Profile::parse(&options.profile)?;
     Ok(AddParams {
+        profile,
+        link_limits: LinkLimits {
+            file: options.max_file_links,
+            directory: options.max_directory_links,
+            hamt_fanout: options.max_hamt_fanout,
+        },
         layout: Layout::parse(&options.layout)?,
-        chunker: Chunker::parse(&options.chunker)?,
+        chunker: profile.chunker(&options.chunker)?,
         raw_leaves: options.raw_leaves_set.then_some(options.raw_leaves),
         cid_version: options.cid_version,
         hash: options.hash,
         wrap_with_directory: options.wrap_with_directory,
         preserve_mode: options.preserve_mode,
         preserve_mtime: options.preserve_mtime,
+        attributes: attributes(options.mode, options.mtime)?,
+        skip_empty_directories: options.skip_empty_directories,
+        silent: false,
+        progress_has_paths: false,
+        only_hash: options.only_hash,
+        without_roots: WithoutRoots::PinTop,
         no_pin: options.no_pin,
         local: options.local,
         progress: options.progress,
@@ -199,12 +214,17 @@ fn inputs_of(part: Part, file: &mut OpenFile) -> Result<Vec<Input>> {
         }
         Part::Data(data) => Ok(vec![Input::Data(data)]),
         Part::Entry(entry) => {
-            let path = clean_name(&entry.path)?;
-            let attributes = attributes(&entry)?;
+            let exact = |raw: &[u8], text: &str| if raw.is_empty() { text.as_bytes() } else { raw }.to_vec();
+            let path = clean_name(exact(&entry.raw_path, &entry.path))?;
+            let attributes = attributes(entry.mode, entry.mtime)?;
             let begin = match entry::Kind::try_from(entry.kind) {
                 Ok(entry::Kind::File) => Input::File { path, attributes },
                 Ok(entry::Kind::Directory) => Input::Directory { path, attributes },
-                Ok(entry::Kind::Symlink) => Input::Symlink { path, target: entry.symlink_target, attributes },
+                Ok(entry::Kind::Symlink) => Input::Symlink {
+                    path,
+                    target: exact(&entry.raw_symlink_target, &entry.symlink_target).into(),
+                    attributes,
+                },
                 Err(_) => return Err(Error::invalid(format!("kind: unknown value {}", entry.kind))),
             };
             let inputs = file.close().into_iter().chain([begin]).collect();
@@ -216,18 +236,18 @@ fn inputs_of(part: Part, file: &mut OpenFile) -> Result<Vec<Input>> {
     }
 }
 
-fn attributes(entry: &api::Entry) -> Result<Attributes> {
-    if entry.mode > MAX_MODE {
-        return Err(Error::invalid(format!("mode: {:o}, at most {MAX_MODE:o} allowed", entry.mode)));
+fn attributes(mode: u32, mtime: Option<api::Mtime>) -> Result<Attributes> {
+    if mode > MAX_MODE {
+        return Err(Error::invalid(format!("mode: {mode:o}, at most {MAX_MODE:o} allowed")));
     }
-    let mtime = entry.mtime.map(|time| Mtime { seconds: time.seconds, nanoseconds: time.nanoseconds });
+    let mtime = mtime.map(|time| Mtime { seconds: time.seconds, nanoseconds: time.nanoseconds });
     if let Some(time) = mtime.filter(|time| time.nanoseconds > MAX_NANOSECONDS) {
         return Err(Error::invalid(format!(
             "mtime: {} nanoseconds, at most {MAX_NANOSECONDS} allowed",
             time.nanoseconds
         )));
     }
-    Ok(Attributes { mode: Some(entry.mode).filter(|mode| *mode > 0), mtime })
+    Ok(Attributes { mode: Some(mode).filter(|mode| *mode > 0), mtime })
 }
 
 #[cfg(test)]
@@ -262,12 +282,12 @@ mod tests {
     fn mode_and_mtime_out_of_range_are_rejected() {
         let of = |mode, nanoseconds| {
             let mtime = Some(api::Mtime { seconds: -1, nanoseconds });
-            attributes(&api::Entry { mode, mtime, ..api::Entry::default() }).map_err(|error| error.message)
+            attributes(mode, mtime).map_err(|error| error.message)
         };
         let expected = Attributes { mode: Some(0o640), mtime: Some(Mtime { seconds: -1, nanoseconds: 999_999_999 }) };
         assert_eq!(of(0o640, 999_999_999), Ok(expected));
         assert!(of(0o10000, 0).unwrap_err().starts_with("mode: "));
         assert!(of(0, 1_000_000_000).unwrap_err().starts_with("mtime: "));
-        assert_eq!(attributes(&api::Entry::default()), Ok(Attributes::default()));
+        assert_eq!(attributes(0, None), Ok(Attributes::default()));
     }
 }

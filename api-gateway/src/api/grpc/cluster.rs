@@ -34,6 +34,16 @@ impl cluster_server::Cluster for ClusterApi {
         Ok(Response::new(self.0.peers(&user_of(&request)?)?.map(Ok).boxed()))
     }
 
+    async fn members(&self, request: Request<api::MembersRequest>) -> Result<Response<api::MembersReply>, Status> {
+        let view = self.0.members(&user_of(&request)?)?;
+        let members = view
+            .peerset
+            .peers
+            .iter()
+            .map(|peer| api::Member { peer_id: peer.peer_id.to_bytes(), peername: peer.name.clone() });
+        Ok(Response::new(api::MembersReply { members: members.collect() }))
+    }
+
     async fn add_peer(&self, request: Request<api::AddPeerRequest>) -> Result<Response<api::PeerId>, Status> {
         let user = user_of(&request)?;
         let api::AddPeerRequest { peer_id, address } = request.into_inner();

@@ -1,13 +1,14 @@
 //! Reads the upload of a web form, in which the fields come before the files.
 
 use axum::body::Body;
+use bstr::{BString, ByteSlice as _};
 use ipfs_unixfs::Attributes;
 use multer::Field;
 use pinfold_common::query::Plus;
 use pinfold_common::{Error, Result};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Parts, ReadError, check_count, conclude, name_of, next_data, send_file};
+use super::{Parts, ReadError, check_count, conclude, file_name, next_data, send_file};
 use crate::operations::add::Input;
 
 /// Name of the checkbox that puts all files into a new folder.
@@ -83,7 +84,7 @@ async fn read(
 /// Returns the next part. Skips file fields that the user has left empty: browsers send them as files without a name.
 async fn next_part<'a>(parts: &mut Parts<'a>) -> Result<Option<Field<'a>>, ReadError> {
     while let Some(mut part) = parts.next().await? {
-        if part.file_name() != Some("") {
+        if file_name(&part).is_none_or(|name| !name.is_empty()) {
             return Ok(Some(part));
         }
         while next_data(&mut part).await?.is_some() {}
@@ -95,8 +96,8 @@ async fn next_part<'a>(parts: &mut Parts<'a>) -> Result<Option<Field<'a>>, ReadE
 async fn read_fields<'a>(parts: &mut Parts<'a>) -> Result<(Form, Field<'a>), ReadError> {
     let mut form = Form::default();
     while let Some(mut part) = next_part(parts).await? {
-        if part.file_name().is_some() {
-            top_of(&path_of(&part)?).clone_into(&mut form.first_name);
+        if file_name(&part).is_some() {
+            form.first_name = top_of(&path_of(&part)?);
             return Ok((form, part));
         }
         if form.fields.len() >= MAX_FIELDS {
@@ -117,12 +118,12 @@ async fn read_fields<'a>(parts: &mut Parts<'a>) -> Result<(Form, Field<'a>), Rea
 }
 
 /// Returns the path of a file. The path is escaped only if the browser runs the script of the page.
-fn path_of(part: &Field<'_>) -> Result<String> {
-    name_of(part.file_name().unwrap_or_default(), Plus::IsPlus)
+fn path_of(part: &Field<'_>) -> Result<BString> {
+    super::path_of(part, Plus::IsPlus)
 }
 
-fn top_of(path: &str) -> &str {
-    path.split('/').next().unwrap_or_default()
+fn top_of(path: &[u8]) -> String {
+    path.split_str("/").next().unwrap_or_default().to_str_lossy().into_owned()
 }
 
 #[cfg(test)]
@@ -155,7 +156,7 @@ mod tests {
         let form = form.unwrap();
         assert_eq!((form.get("copies"), form.first_name.as_str(), form.is_wrapped()), ("2", "photos", false));
         let paths = inputs.into_iter().filter_map(|input| match input.unwrap() {
-            Input::File { path, .. } => Some(path),
+            Input::File { path, .. } => Some(path.to_string()),
             Input::Data(_) | Input::EndOfFile | Input::Directory { .. } | Input::Symlink { .. } => None,
         });
         assert_eq!(paths.collect::<Vec<_>>(), ["photos/a+b.jpg", "photos/\u{e9}.jpg"]);

@@ -95,7 +95,7 @@ fn check_text(field: &str, text: &str) -> Result<()> {
 /// Parses the query string of `GET /pins`. Without a filter, the list contains only objects whose pins are complete.
 /// With a filter by CID, name or metadata, it contains matching objects in every state.
 pub fn list(query: &Query) -> Result<ListObjects> {
-    let cids: BTreeSet<Vec<u8>> = parts(query.get("cid"))
+    let cids: BTreeSet<Vec<u8>> = parts(query, "cid")
         .map(|text| Ok(parse_cid(text).map_err(|error| error.context("cid"))?.to_bytes()))
         .collect::<Result<_>>()?;
     if cids.len() > MAX_CIDS {
@@ -103,13 +103,7 @@ pub fn list(query: &Query) -> Result<ListObjects> {
     }
     let name = query.get("name").to_owned();
     check_name(&name)?;
-    let meta: BTreeMap<String, String> = match query.get("meta") {
-        "" => BTreeMap::new(),
-        text => {
-            let invalid = |error: serde_json::Error| Error::invalid(format!("meta: {}", shorten(&error.to_string())));
-            serde_json::from_str(text).map_err(invalid)?
-        }
-    };
+    let meta = meta(query)?;
     check_meta(&meta)?;
     let limit = match query.get("limit") {
         "" => DEFAULT_LIMIT,
@@ -119,11 +113,10 @@ pub fn list(query: &Query) -> Result<ListObjects> {
         return Err(Error::invalid(format!("limit: {limit} is not between 1 and {MAX_LIMIT}")));
     }
     let has_filter = !cids.is_empty() || !name.is_empty() || !meta.is_empty();
-    let progress = match query.get("status") {
-        "" if has_filter => Progress::ALL.to_vec(),
-        "" => vec![Progress::Pinned],
-        text => parts(text).map(progress).collect::<Result<_>>()?,
-    };
+    let mut progress: Vec<Progress> = parts(query, "status").map(progress).collect::<Result<_>>()?;
+    if progress.is_empty() {
+        progress = if has_filter { Progress::ALL.to_vec() } else { vec![Progress::Pinned] };
+    }
     let filter = FindObjectsCall {
         before: time(query, "before")?.map_or(0, |time| pin_object::first_id_at(time).max(1)),
         after: time(query, "after")?.map_or(0, |time| pin_object::last_id_at(time).max(0)),
@@ -138,8 +131,34 @@ pub fn list(query: &Query) -> Result<ListObjects> {
     Ok(ListObjects { filter, progress })
 }
 
-fn parts(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|part| !part.is_empty())
+/// Returns the elements of a list, which clients write as `cid=a,b`, `cid=a&cid=b` or `cid[]=a&cid[]=b`.
+fn parts<'a>(query: &'a Query, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let lists = query.pairs().filter(move |(key, _)| key.split('[').next() == Some(name));
+    lists.flat_map(|(_, list)| list.split(',')).map(str::trim).filter(|part| !part.is_empty())
+}
+
+/// Returns the metadata to look for, which clients write as `meta={"app":"x"}`, `meta[app]=x` or `meta.app=x`.
+fn meta(query: &Query) -> Result<BTreeMap<String, String>> {
+    let mut meta = BTreeMap::new();
+    for (name, value) in query.pairs() {
+        let entries: BTreeMap<String, String> = match name.strip_prefix("meta") {
+            Some("") if !value.is_empty() => serde_json::from_str(value)
+                .map_err(|error| Error::invalid(format!("meta: {}", shorten(&error.to_string()))))?,
+            Some("") | None => continue,
+            Some(rest) => {
+                let key = rest.strip_prefix('[').and_then(|key| key.strip_suffix(']')).or(rest.strip_prefix('.'));
+                // Without this filter, the client would get pins that it has not asked for, and might delete them.
+                let key = key.ok_or_else(|| Error::invalid(format!("{}: write meta[key]=value", shorten(name))))?;
+                BTreeMap::from([(key.to_owned(), value.to_owned())])
+            }
+        };
+        for (key, value) in entries {
+            if meta.insert(key.clone(), value.clone()).is_some_and(|other| other != value) {
+                return Err(Error::invalid(format!("meta: {:?} is given with two values", shorten(&key))));
+            }
+        }
+    }
+    Ok(meta)
 }
 
 fn progress(name: &str) -> Result<Progress> {
@@ -242,5 +261,20 @@ mod tests {
         let created = pin_object::created(1_790_000_000_123);
         let filter = listed(&format!("before={created}&after={created}")).unwrap().filter;
         assert_eq!((filter.before, filter.after), (1_790_000_000_123, 1_790_000_000_123));
+    }
+
+    #[test]
+    fn filters_count_in_every_form_that_clients_write() {
+        let parsed = |text: &str| list(&Query::parse(Some(text))).map(|list| (list.filter, list.progress));
+        let expected = parsed(r#"meta={"app":"x","b":"y"}&status=queued,failed&cid=bafkqaaa"#).unwrap();
+        for text in [
+            "meta[app]=x&meta%5Bb%5D=y&status=queued&status=failed&cid[]=bafkqaaa",
+            r#"meta.app=x&meta={"b":"y"}&status[0]=queued&status[1]=failed&cid=bafkqaaa"#,
+        ] {
+            assert_eq!(parsed(text).unwrap(), expected, "{text}");
+        }
+        for text in ["metadata[app]=x", "meta[app=x", "meta[app]=x&meta[app]=y"] {
+            assert!(parsed(text).is_err(), "{text}");
+        }
     }
 }

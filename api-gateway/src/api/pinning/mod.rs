@@ -95,8 +95,12 @@ impl Shared {
             Err(NoRoute::WrongMethod) => return output::empty(StatusCode::METHOD_NOT_ALLOWED),
             Err(NoRoute::NotFound) => return output::error(&Error::not_found("there is no such path")),
         };
-        let mut query = Query::parse(parts.uri.query());
-        query.retain(|name| entry.parameters.contains(&name));
+        let mut query = match Query::parse_strictly(parts.uri.query()) {
+            Ok(query) => query,
+            Err(error) => return output::error(&error),
+        };
+        // Clients write filters also as `meta[app]` and `cid[]`.
+        query.retain(|name| entry.parameters.iter().any(|known| name.starts_with(known)));
         let handled = match entry.permission.map(|permission| user.require(permission)) {
             Some(Err(error)) => Err(error),
             Some(Ok(())) | None => self.handle(route, &query, &parts.headers, body, &user).await,

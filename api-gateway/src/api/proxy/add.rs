@@ -5,7 +5,7 @@ use std::future::ready;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ipfs_unixfs::{Chunker, Layout};
+use ipfs_unixfs::{Attributes, Layout, MAX_NANOSECONDS, Mtime, Profile};
 use pinfold_common::json::append_go_json;
 use pinfold_common::pin::{MAX_NAME_BYTES, PinOptions};
 use pinfold_common::time::Timestamp;
@@ -14,18 +14,13 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use super::Call;
+use super::cid_text::CidText;
 use super::pins::kept;
 use super::respond::{self, Answer};
 use crate::api::multipart;
 use crate::api::pin_options;
-use crate::operations::add::{AddParams, Event, Format, RunningUpload};
+use crate::operations::add::{AddParams, Event, LinkLimits, RunningUpload};
 
-/// Parameters of Kubo that the proxy rejects. It cannot ignore them, because they change the CIDs or where the content
-/// is stored.
-const NOT_SUPPORTED: [&str; 5] = ["inline", "mode", "mtime", "nocopy", "to-files"];
-/// Parameters that limit the number of links in a block. Each has only one supported value, which is Kubo's default.
-const LINK_LIMITS: [(&str, &str); 3] =
-    [("max-file-links", "174"), ("max-directory-links", "0"), ("max-hamt-fanout", "256")];
 const DEFAULT_HASH: &str = "sha2-256";
 
 /// One line of the response: an added file or directory, or the progress of a file.
@@ -45,61 +40,81 @@ impl Call<'_> {
     pub(super) async fn add(&self, body: Body) -> Result<Answer> {
         let boundary = multipart::boundary(&self.parts.headers)?;
         let params = self.add_params()?;
-        let is_wrapped = params.wrap_with_directory;
+        let (is_wrapped, cids) = (params.wrap_with_directory, self.cids);
         let (started, _) = oneshot::channel();
         let read = |inputs| multipart::feed(body, boundary, inputs, started);
-        let running = match self.query.flag("only-hash", false)? {
-            true => self.operations.start_hashing(&self.user, params, read),
-            false => self.operations.start_add(self.user.clone(), ready(Ok(params)), read),
-        };
-        let lines = stream::unfold(Some(running), move |running| next_lines(running, is_wrapped));
+        let running = self.operations.start_add(self.user.clone(), ready(Ok(params)), read);
+        let lines = stream::unfold(Some(running), move |running| next_lines(running, is_wrapped, cids));
         respond::lines(lines.boxed()).await
     }
 
     fn add_params(&self) -> Result<AddParams> {
-        self.refuse_parameters(&NOT_SUPPORTED)?;
         let query = &self.query;
-        for (name, supported) in LINK_LIMITS {
-            if !["", supported].contains(&query.get(name)) {
-                return Err(Error::invalid(format!("parameter {name}: the cluster supports only {supported}")));
-            }
-        }
         let options = pin_options::parse(query, Timestamp::now())?;
-        let name = match query.get("pin-name") {
-            "" => options.pin.name.clone(),
-            name if name.len() > MAX_NAME_BYTES => {
-                return Err(Error::invalid(format!("parameter pin-name invalid: longer than {MAX_NAME_BYTES} bytes")));
-            }
-            name => name.to_owned(),
-        };
-        let hash = query.get("hash").to_owned();
+        let name = self.pin_name()?.unwrap_or_else(|| options.pin.name.clone());
+        let hash = query.get("hash").to_ascii_lowercase();
         // As in Kubo, any hash function other than the default implies CID version 1.
         let default_version = u32::from(!hash.is_empty() && hash != DEFAULT_HASH);
         let raw_leaves = match query.get("raw-leaves") {
             "" => None,
             _ => Some(query.flag("raw-leaves", false)?),
         };
+        let limit = |name| Ok::<_, Error>(self.integer(name)?.unwrap_or(0));
+        let profile = Profile::parse(query.get("profile"))?;
         Ok(AddParams {
-            layout: if query.flag("trickle", false)? { Layout::Trickle } else { Layout::Balanced },
-            chunker: Chunker::parse(query.get("chunker"))?,
-            raw_leaves,
-            cid_version: match query.get("cid-version") {
-                "" => default_version,
-                _ => u32::try_from(query.integer("cid-version")?).unwrap_or(u32::MAX),
+            profile,
+            link_limits: LinkLimits {
+                file: limit("max-file-links")?,
+                directory: limit("max-directory-links")?,
+                hamt_fanout: limit("max-hamt-fanout")?,
             },
+            layout: if query.flag("trickle", false)? { Layout::Trickle } else { Layout::Balanced },
+            chunker: profile.chunker(query.get("chunker"))?,
+            raw_leaves,
+            cid_version: self.integer("cid-version")?.unwrap_or(default_version),
             hash,
             wrap_with_directory: query.flag("wrap-with-directory", false)?,
             preserve_mode: query.flag("preserve-mode", false)?,
             preserve_mtime: query.flag("preserve-mtime", false)?,
+            attributes: self.attributes()?,
+            skip_empty_directories: !query.flag("empty-dirs", true)?,
+            silent: query.flag("silent", false)?,
+            progress_has_paths: true,
+            only_hash: query.flag("only-hash", false)?,
             no_pin: !query.flag("pin", true)?,
-            local: false,
             progress: query.flag("progress", false)?,
-            format: Format::Unixfs,
+
             pin: PinOptions { pin_update: None, name, ..options.pin },
             kept: kept(query),
             user_allocations: options.user_allocations,
-            request_key: Vec::new(),
+            ..AddParams::default()
         })
+    }
+
+    pub(super) fn pin_name(&self) -> Result<Option<String>> {
+        match self.query.get("pin-name") {
+            "" => Ok(None),
+            name if name.len() > MAX_NAME_BYTES => {
+                Err(Error::invalid(format!("parameter pin-name invalid: longer than {MAX_NAME_BYTES} bytes")))
+            }
+            name => Ok(Some(name.to_owned())),
+        }
+    }
+
+    /// The mode and the modification time for all entries. As in Kubo, 0 means none.
+    fn attributes(&self) -> Result<Attributes> {
+        let mode = self.integer("mode")?.map(multipart::unix_mode).filter(|mode| *mode != 0);
+        let mtime = match (self.integer("mtime")?.unwrap_or(0), self.integer("mtime-nsecs")?.unwrap_or(0)) {
+            (0, 0) => None,
+            (0, _) => return Err(Error::invalid("parameter mtime-nsecs invalid: mtime is missing")),
+            (_, nanoseconds) if nanoseconds > MAX_NANOSECONDS => {
+                return Err(Error::invalid(format!(
+                    "parameter mtime-nsecs invalid: at most {MAX_NANOSECONDS} allowed"
+                )));
+            }
+            (seconds, nanoseconds) => Some(Mtime { seconds, nanoseconds }),
+        };
+        Ok(Attributes { mode, mtime })
     }
 }
 
@@ -108,6 +123,7 @@ impl Call<'_> {
 async fn next_lines(
     running: Option<RunningUpload>,
     is_wrapped: bool,
+    cids: CidText,
 ) -> Option<(Result<Bytes>, Option<RunningUpload>)> {
     let mut running = running?;
     let Some(first) = running.events.recv().await else {
@@ -115,17 +131,17 @@ async fn next_lines(
         return Some((Err(failure), None));
     };
     let mut lines = Vec::new();
-    append_go_json(&mut lines, &added_object(first, is_wrapped));
+    append_go_json(&mut lines, &added_object(first, is_wrapped, cids));
     while let Ok(event) = running.events.try_recv() {
-        append_go_json(&mut lines, &added_object(event, is_wrapped));
+        append_go_json(&mut lines, &added_object(event, is_wrapped, cids));
     }
     Some((Ok(lines.into()), Some(running)))
 }
 
-fn added_object(event: Event, is_wrapped: bool) -> AddedObject {
+fn added_object(event: Event, is_wrapped: bool, cids: CidText) -> AddedObject {
     match event {
         Event::Added { name, cid, size, bytes: _, allocations: _ } => {
-            let hash = cid.to_string();
+            let hash = cids.write(&cid);
             // As in Kubo, the name of unnamed content is its CID. Only the directory that wraps an upload keeps an
             // empty name.
             let name = if name.is_empty() && !is_wrapped { hash.clone() } else { name };

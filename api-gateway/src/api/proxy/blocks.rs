@@ -4,21 +4,22 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use ipfs_unixfs::content::read_block;
-use ipfs_unixfs::{Block, check_bounds, codec, links};
-use multihash_codetable::{Code as Hash, MultihashDigest as _};
+use ipfs_unixfs::{Block, HashFunction, check_bounds, codec, links};
+
 use pinfold_common::ids::shorten;
 use pinfold_common::json::to_go_json;
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 
 use super::Call;
+use super::cid_text::CidText;
 use super::files::end_of;
 use super::pins::all_kept;
 use super::respond::{self, Answer};
 use super::upload::{File, Files};
 use crate::auth::User;
 use crate::operations::Operations;
-use crate::operations::add::{AddParams, hash_of_name};
+use crate::operations::add::AddParams;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -32,7 +33,7 @@ struct BlockObject {
 struct BlockFormat {
     version: cid::Version,
     codec: u64,
-    hash: Hash,
+    hash: HashFunction,
 }
 
 impl BlockFormat {
@@ -51,6 +52,7 @@ pub(super) struct BlockStore {
     operations: Operations,
     user: User,
     params: AddParams,
+    pub cids: CidText,
 }
 
 impl BlockStore {
@@ -75,7 +77,7 @@ impl Call<'_> {
         let blocks = self.blocks()?;
         let cid = end_of(&blocks, self.argument()?).await?;
         let size = read_block(&blocks, &cid).await?.data().len();
-        Ok(respond::json(&BlockObject { key: cid.to_string(), size }))
+        Ok(respond::json(&BlockObject { key: self.cids.write(&cid), size }))
     }
 
     pub(super) async fn block_put(&self, body: Body) -> Result<Answer> {
@@ -88,19 +90,25 @@ impl Call<'_> {
     /// the client is probably uploading a DAG to it block by block.
     pub(super) fn block_store(&self) -> Result<BlockStore> {
         let no_pin = !self.query.flag("pin", false)?;
-        let params = AddParams { no_pin, local: no_pin, kept: all_kept(), ..AddParams::default() };
-        Ok(BlockStore { operations: self.operations.clone(), user: self.user.clone(), params })
+        let mut params = AddParams { no_pin, local: no_pin, kept: all_kept(), ..AddParams::default() };
+        if let Some(name) = self.pin_name()? {
+            (params.pin.name, params.kept.name) = (name, false);
+        }
+        Ok(BlockStore { operations: self.operations.clone(), user: self.user.clone(), params, cids: self.cids })
     }
 
     fn block_format(&self) -> Result<BlockFormat> {
-        let hash = self.hash("mhtype")?;
-        if !matches!(self.query.get("mhlen"), "" | "-1")
-            && self.query.count("mhlen")? != u64::from(hash.digest(b"").size())
-        {
-            return Err(Error::invalid("parameter mhlen: shortened hashes are not supported"));
+        let mut hash = self.hash("mhtype")?;
+        if let Some(bytes) = self.integer::<i64>("mhlen")?.and_then(|bytes| usize::try_from(bytes).ok()) {
+            let unusable =
+                || Error::invalid(format!("parameter mhlen: this hash function has no secure digest of {bytes} bytes"));
+            hash = hash.with_length(bytes).ok_or_else(unusable)?;
         }
         // `format` is the deprecated predecessor of `cid-codec`.
         let (version, name) = match (self.query.get("format"), self.query.get("cid-codec")) {
+            (format, name) if !format.is_empty() && !matches!(name, "" | "raw") => {
+                return Err(Error::invalid("parameters format and cid-codec: only one of them is allowed"));
+            }
             ("v0", _) => (cid::Version::V0, "dag-pb"),
             ("protobuf", _) => (cid::Version::V1, "dag-pb"),
             ("cbor", _) => (cid::Version::V1, "dag-cbor"),
@@ -111,8 +119,9 @@ impl Call<'_> {
     }
 
     /// Returns the hash function that a parameter names.
-    pub(super) fn hash(&self, parameter: &str) -> Result<Hash> {
-        hash_of_name(self.query.get(parameter)).map_err(|error| error.context(format!("parameter {parameter}")))
+    pub(super) fn hash(&self, parameter: &str) -> Result<HashFunction> {
+        HashFunction::of_name(self.query.get(parameter))
+            .map_err(|error| error.context(format!("parameter {parameter}")))
     }
 }
 
@@ -126,5 +135,5 @@ async fn put(file: File, store: BlockStore, format: BlockFormat) -> Result<Bytes
     let data = file.content().await?;
     let (cid, size) = (format.cid(&data)?, data.len());
     store.store(cid, data).await?;
-    Ok(to_go_json(&BlockObject { key: cid.to_string(), size }).into())
+    Ok(to_go_json(&BlockObject { key: store.cids.write(&cid), size }).into())
 }

@@ -17,6 +17,8 @@ pub enum Command {
     DagImport,
     DagPut,
     DagResolve,
+    DagStat,
+    FilesStat,
     Get,
     Id,
     Ls,
@@ -25,6 +27,7 @@ pub enum Command {
     PinRm,
     PinUpdate,
     PinVerify,
+    Refs,
     RepoGc,
     RepoStat,
     RepoVersion,
@@ -32,12 +35,24 @@ pub enum Command {
     Version,
 }
 
+impl Command {
+    /// Whether the body of the request has the content to store.
+    pub fn is_upload(self) -> bool {
+        [Command::Add, Command::BlockPut, Command::DagImport, Command::DagPut].contains(&self)
+    }
+
+    /// Whether the response is content instead of JSON.
+    pub fn returns_content(self) -> bool {
+        [Command::BlockGet, Command::Cat, Command::DagExport, Command::DagGet, Command::Get].contains(&self)
+    }
+}
+
 pub struct Entry {
     /// The path below `/api/v0/`.
     pub name: &'static str,
     pub permission: Permission,
     scope: Scope,
-    command: Command,
+    pub(super) command: Command,
 }
 
 /// Whether a call concerns the whole cluster or a single node.
@@ -57,7 +72,7 @@ const fn node(name: &'static str, command: Command) -> Entry {
     Entry { name, permission: Permission::Read, scope: Scope::Node, command }
 }
 
-pub static CALLS: [Entry; 23] = [
+pub static CALLS: [Entry; 26] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -75,16 +90,19 @@ pub static CALLS: [Entry; 23] = [
     node("dag/export", Command::DagExport),
     node("dag/get", Command::DagGet),
     node("dag/resolve", Command::DagResolve),
+    node("dag/stat", Command::DagStat),
+    node("files/stat", Command::FilesStat),
     node("get", Command::Get),
     node("id", Command::Id),
     node("ls", Command::Ls),
+    node("refs", Command::Refs),
     node("repo/version", Command::RepoVersion),
     node("resolve", Command::Resolve),
     node("version", Command::Version),
 ];
 
 /// Read-only calls that the proxy forwards to Kubo. Embedded nodes do not support them.
-pub const KUBO_READS: [&str; 26] = [
+pub const KUBO_READS: [&str; 23] = [
     "bitswap/ledger",
     "bitswap/stat",
     "bitswap/wantlist",
@@ -94,12 +112,9 @@ pub const KUBO_READS: [&str; 26] = [
     "cid/format",
     "cid/hashes",
     "commands",
-    "dag/stat",
     "files/ls",
     "files/read",
-    "files/stat",
     "name/resolve",
-    "refs",
     "refs/local",
     "routing/findpeer",
     "routing/findprovs",

@@ -5,22 +5,25 @@ use std::future::ready;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ipfs_unixfs::content::{Duplicates, Resolved, Scope, read_block, write_car};
-use ipfs_unixfs::{codec, convert};
-use multihash_codetable::{Code as Hash, MultihashDigest as _};
-use pinfold_common::json::to_go_json;
+use ipfs_unixfs::content::{Resolved, read_block, write_export};
+use ipfs_unixfs::path::encode_value;
+use ipfs_unixfs::{HashFunction, codec, convert};
+use tokio::sync::oneshot;
+
+use pinfold_common::json::{append_go_json, to_go_json};
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 
 use super::Call;
 use super::blocks::{BlockStore, codec_of_name};
+use super::cid_text::CidText;
 use super::files::end_of;
 use super::pins::all_kept;
 use super::respond::{self, Answer};
 use super::upload::{File, Files};
-use crate::auth::User;
-use crate::operations::add::{AddParams, Event, Format};
-use crate::operations::{Operations, follow};
+use crate::api::multipart;
+use crate::operations::add::{AddParams, CarStats, Event, Format, WithoutRoots};
+use crate::operations::follow;
 
 /// A link in DAG-JSON.
 #[derive(Serialize)]
@@ -55,18 +58,19 @@ struct PathObject {
     path: String,
 }
 
+/// A line in the response of `dag/import`.
 #[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Imported {
-    root: Root,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Root {
-    cid: LinkObject,
-    /// Why the root could not be pinned. Always empty, because the whole call fails in this case.
-    pin_error_msg: &'static str,
+#[serde(rename_all_fields = "PascalCase")]
+enum Imported {
+    Root {
+        cid: LinkObject,
+        /// Why the root could not be pinned. Always empty, because the whole call fails in this case.
+        pin_error_msg: &'static str,
+    },
+    Stats {
+        block_count: u64,
+        block_bytes_count: u64,
+    },
 }
 
 impl Call<'_> {
@@ -74,8 +78,7 @@ impl Call<'_> {
     pub(super) async fn dag_export(&self) -> Result<Answer> {
         let blocks = self.blocks()?;
         let cid = end_of(&blocks, self.argument()?).await?;
-        let resolved = Resolved { cid, roots: vec![cid], proof: Vec::new(), remainder: Vec::new() };
-        let archive = write_car(blocks, &resolved, Scope::All, Duplicates::Omit);
+        let archive = write_export(blocks, cid);
         respond::data(archive.boxed(), "application/vnd.ipld.car", None).await
     }
 
@@ -83,21 +86,27 @@ impl Call<'_> {
     pub(super) async fn dag_get(&self) -> Result<Answer> {
         let to = self.codec("output-codec", codec::DAG_JSON)?;
         let blocks = self.blocks()?;
-        let cid = end_of(&blocks, self.argument()?).await?;
-        let document = convert(read_block(&blocks, &cid).await?.data(), cid.codec(), to)?;
+        let Resolved { cid, remainder: path, .. } = follow(&blocks, self.argument()?).await?;
+        let document = encode_value(&read_block(&blocks, &cid).await?, &path, to)?;
         let document = self.memory.hold(document.into());
         respond::data(stream::iter([Ok::<_, Error>(document)]).boxed(), "text/plain", None).await
     }
 
     pub(super) async fn dag_resolve(&self) -> Result<Answer> {
-        let resolved = follow(&self.blocks()?, self.argument()?).await?;
-        let rem_path = resolved.remainder.join("/");
-        Ok(respond::json(&Resolution { cid: LinkObject::new(&resolved.cid), rem_path }))
+        let Resolved { cid, remainder: path, .. } = follow(&self.blocks()?, self.argument()?).await?;
+        Ok(respond::json(&Resolution {
+            cid: LinkObject::new(&cid),
+            rem_path: path.iter().flat_map(|name| ["/", name]).collect(),
+        }))
     }
 
     pub(super) async fn resolve(&self) -> Result<Answer> {
-        let cid = end_of(&self.blocks()?, self.argument()?).await?;
-        Ok(respond::json(&PathObject { path: format!("/ipfs/{cid}") }))
+        let path = self.argument()?;
+        let Resolved { cid, remainder: rest, .. } = follow(&self.blocks()?, path).await?;
+        let root = path.trim_start_matches("/ipfs/");
+        let cids = CidText::like(root).filter(|_| self.query.get("cid-base").is_empty()).unwrap_or(self.cids);
+        let segments = ["/ipfs".to_owned(), cids.write(&cid)].into_iter().chain(rest);
+        Ok(respond::json(&PathObject { path: segments.collect::<Vec<_>>().join("/") }))
     }
 
     /// Stores IPLD documents as blocks.
@@ -114,16 +123,30 @@ impl Call<'_> {
 
     /// Adds the content of CAR files to the cluster.
     pub(super) async fn dag_import(&self, body: Body) -> Result<Answer> {
-        self.refuse_parameters(&["stats"])?;
+        let is_pinned = self.query.flag("pin-roots", true)? && !self.query.flag("local-only", false)?;
         let params = AddParams {
             format: Format::Car,
-            no_pin: !self.query.flag("pin-roots", true)?,
+            no_pin: !is_pinned,
+            without_roots: WithoutRoots::PinNothing,
             kept: all_kept(),
             ..AddParams::default()
         };
-        let importer = Importer { operations: self.operations.clone(), user: self.user.clone(), params };
-        let files = Files::read(&self.parts.headers, body, self.operations.upload_budget())?;
-        respond::lines(files.process(move |file| importer.clone().import(file))).await
+        let boundary = multipart::boundary(&self.parts.headers)?;
+        let read = |inputs| multipart::feed(body, boundary, inputs, oneshot::channel().0);
+        let mut running = self.operations.start_add(self.user.clone(), ready(Ok(params)), read);
+        // Kubo's clients take each line for a successful pin, so the lines wait for the end.
+        let mut lines = Vec::new();
+        while let Some(event) = running.events.recv().await {
+            // As in Kubo, only pinned roots are reported.
+            if let (Event::Added { cid, .. }, true) = (event, is_pinned) {
+                append_go_json(&mut lines, &Imported::Root { cid: LinkObject::new(&cid), pin_error_msg: "" });
+            }
+        }
+        let CarStats { blocks, bytes } = running.finish().await?.car;
+        if self.query.flag("stats", false)? {
+            append_go_json(&mut lines, &Imported::Stats { block_count: blocks, block_bytes_count: bytes });
+        }
+        respond::lines(stream::iter([Ok(lines.into())]).boxed()).await
     }
 
     fn codec(&self, parameter: &str, default: u64) -> Result<u64> {
@@ -140,7 +163,7 @@ impl Call<'_> {
 struct DocumentFormat {
     from: u64,
     to: u64,
-    hash: Hash,
+    hash: HashFunction,
 }
 
 /// Stores the document in a file as a block, and returns a line with its CID.
@@ -150,28 +173,4 @@ async fn put(file: File, store: BlockStore, format: DocumentFormat) -> Result<By
     let cid = Cid::new_v1(format.to, format.hash.digest(&data));
     store.store(cid, data).await?;
     Ok(to_go_json(&Stored { cid: LinkObject::new(&cid) }).into())
-}
-
-#[derive(Clone)]
-struct Importer {
-    operations: Operations,
-    user: User,
-    params: AddParams,
-}
-
-impl Importer {
-    /// Imports a CAR file, and returns a line with its root.
-    async fn import(self, file: File) -> Result<Bytes> {
-        let is_pinned = !self.params.no_pin;
-        let read = |importer| file.send_to(importer);
-        let mut running = self.operations.start_add(self.user, ready(Ok(self.params)), read);
-        while let Some(Event::Added { .. } | Event::Progress { .. }) = running.events.recv().await {}
-        let root = running.finish().await?.root;
-        // As in Kubo, only pinned roots are reported.
-        if !is_pinned {
-            return Ok(Bytes::new());
-        }
-        let root = Root { cid: LinkObject::new(&root), pin_error_msg: "" };
-        Ok(to_go_json(&Imported { root }).into())
-    }
 }

@@ -2,7 +2,7 @@
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use ipfs_unixfs::content::{ReadError, load, read_file, write_tar};
+use ipfs_unixfs::content::{Archive, DEFAULT_GZIP_LEVEL, ReadError, load, read_file, write_archive};
 use ipfs_unixfs::{EntityKind, FileNode};
 use pinfold_common::{Cid, Error, Result};
 
@@ -15,7 +15,7 @@ type Content = BoxStream<'static, Result<bytes::Bytes>>;
 impl Call<'_> {
     /// Sends the content of one or more files.
     pub(super) async fn cat(&self) -> Result<Answer> {
-        let (offset, length) = (self.query.count("offset")?, self.query.count("length")?);
+        let (offset, length) = (self.integer("offset")?.unwrap_or(0_u64), self.integer("length")?.unwrap_or(0));
         let has_length = !self.query.get("length").is_empty();
         let blocks = self.blocks()?;
         let (first, others) = match self.arguments()? {
@@ -36,15 +36,20 @@ impl Call<'_> {
 
     /// Sends a file or directory as a TAR archive. Kubo's command line unpacks the archive.
     pub(super) async fn get(&self) -> Result<Answer> {
-        self.refuse_parameters(&["compress"])?;
+        let level = self.integer::<i64>("compression-level")?.unwrap_or(DEFAULT_GZIP_LEVEL.into());
+        let level = u32::try_from(level).ok().filter(|level| (1..=9).contains(level));
+        let level = || level.ok_or_else(|| Error::invalid("compression level must be between 1 and 9"));
+        let (archive, media_type) = match (self.query.flag("compress", false)?, self.query.flag("archive", false)?) {
+            (false, _) => (Archive::Tar, "application/x-tar"),
+            (true, true) => (Archive::TarGzip { level: level()? }, "application/gzip"),
+            (true, false) => (Archive::Gzip { level: level()? }, "application/gzip"),
+        };
         let path = self.argument()?;
         let blocks = self.blocks()?;
         let cid = end_of(&blocks, path).await?;
-        if let EntityKind::Other(_) = load(&blocks, &cid).await?.kind {
-            return Err(Error::invalid(format!("{cid}: neither a file nor a directory")));
-        }
+
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
-        respond::data(write_tar(blocks, name, cid).boxed(), "application/x-tar", None).await
+        respond::data(write_archive(blocks, name, cid, archive).await?, media_type, None).await
     }
 }
 

@@ -6,33 +6,45 @@
 mod add;
 mod blocks;
 mod calls;
+mod cid_text;
 mod dag;
 mod files;
+mod indirect;
 mod ls;
 mod node;
+mod options;
+mod pin_list;
 mod pins;
+mod refs;
 mod respond;
+mod stat;
 mod upload;
 
 #[cfg(test)]
 pub use calls::{CALLS, KUBO_READS};
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use http::header::ALLOW;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use metrics::Histogram;
+use pinfold_common::ids::shorten;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::query::{Plus, Query, unescape};
+use pinfold_common::text;
+use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};
 use pinfold_http::{CloseConnection, Handler};
 use tracing::Instrument as _;
 
 use self::calls::{Command, Refused, Route};
+use self::cid_text::CidText;
 use self::respond::Answer;
+use self::upload::Files;
+use crate::api::multipart;
 use crate::api::pipeline::{ResponseCounters, span_of, with_access_control};
 use crate::auth::{AccessControl, User};
 use crate::config::ProxyConfig;
@@ -61,7 +73,9 @@ struct Call<'a> {
     /// Limits the memory for the content that this client reads.
     memory: ReaderMemory,
     parts: &'a Parts,
+    /// The parameters, with the options of Kubo in their normal form.
     query: Query<'a>,
+    cids: CidText,
     /// The values of the parameter `arg`, or the argument in the path.
     arguments: Vec<String>,
 }
@@ -134,22 +148,33 @@ impl Shared {
             Err(refused) => return Ok(refuse_call(name, refused)),
         };
         user.require(permission)?;
-        let query = Query::parse(parts.uri.query());
+        let Route::Own(command) = route else {
+            return node::forward(&self.operations, &user, parts, name, permission, body).await;
+        };
+        let query = options::normalize(command, &Query::parse_strictly(parts.uri.query())?)?;
+        if !matches!(query.get("encoding"), "" | "json") && !command.returns_content() {
+            return Err(Error::invalid("parameter encoding: the cluster supports only json"));
+        }
         let arguments = match argument {
             Some(argument) => vec![argument.to_owned()],
             None => query.pairs().filter(|(key, _)| *key == "arg").map(|(_, value)| value.to_owned()).collect(),
         };
         let memory = self.config.memory.reader(CloseConnection::signal_of(&parts.extensions));
-        let call = Call { operations: &self.operations, user, memory, parts, query, arguments };
-        match route {
-            Route::Own(command) => call.handle(command, body).await,
-            Route::Kubo => call.forward(name, permission, body).await,
-        }
+        let (cids, limit) = (CidText::of(&query)?, time_limit(&query)?);
+        let call = Call { operations: &self.operations, user, memory, parts, query, cids, arguments };
+        respond::within(limit, call.handle(command, body)).await
     }
 }
 
 impl Call<'_> {
-    async fn handle(&self, command: Command, body: Body) -> Result<Answer> {
+    async fn handle(mut self, command: Command, mut body: Body) -> Result<Answer> {
+        // Kubo's command line sends the arguments that it reads from standard input as a file.
+        if self.arguments.is_empty() && !command.is_upload() && multipart::boundary(&self.parts.headers).is_ok() {
+            let files = Files::read(&self.parts.headers, std::mem::take(&mut body), self.operations.upload_budget())?;
+            let lines =
+                text::decode(&files.first_content().await?).map_err(|error| Error::invalid(error.to_string()))?;
+            self.arguments = lines.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
+        }
         match command {
             Command::Add => self.add(body).await,
             Command::BlockGet => self.block_get().await,
@@ -161,6 +186,8 @@ impl Call<'_> {
             Command::DagImport => self.dag_import(body).await,
             Command::DagPut => self.dag_put(body).await,
             Command::DagResolve => self.dag_resolve().await,
+            Command::DagStat => self.dag_stat().await,
+            Command::FilesStat => self.files_stat().await,
             Command::Get => self.get().await,
             Command::Id => self.id().await,
             Command::Ls => self.ls().await,
@@ -169,6 +196,7 @@ impl Call<'_> {
             Command::PinRm => self.pin_rm().await,
             Command::PinUpdate => self.pin_update().await,
             Command::PinVerify => self.pin_verify().await,
+            Command::Refs => self.refs().await,
             Command::RepoGc => self.repo_gc().await,
             Command::RepoStat => self.repo_stat().await,
             Command::RepoVersion => Ok(self.repo_version()),
@@ -198,18 +226,16 @@ impl Call<'_> {
         }
     }
 
-    /// Fails if a parameter is set that would change the result, but is not supported.
-    fn refuse_parameters(&self, names: &[&str]) -> Result<()> {
-        let is_set = |name: &&&str| !matches!(self.query.get(name), "" | "false" | "0");
-        match names.iter().find(is_set) {
-            Some(name) => Err(Error::invalid(format!("parameter {name}: not supported by the cluster"))),
-            None => Ok(()),
-        }
+    /// The value of an integer option. `None` if it is missing.
+    fn integer<T: TryFrom<i64>>(&self, name: &str) -> Result<Option<T>> {
+        let Ok(number) = self.query.get(name).parse::<i64>() else { return Ok(None) };
+        let converted = T::try_from(number).map(Some);
+        converted.map_err(|_| Error::invalid(format!("parameter {name} invalid: {number} is out of range")))
     }
 }
 
 fn refuse_call(name: &str, refused: Refused) -> Answer {
-    let name = pinfold_common::ids::shorten(name);
+    let name = shorten(name);
     let (message, status) = match refused {
         Refused::NeedsKubo => (
             format!("{name}: the IPFS proxy does not support this call, because this peer has an embedded IPFS node"),
@@ -221,4 +247,14 @@ fn refuse_call(name: &str, refused: Refused) -> Answer {
         ),
     };
     respond::error_with_status(&Error::new(Code::PermissionDenied, message), status)
+}
+
+fn time_limit(query: &Query<'_>) -> Result<Option<Duration>> {
+    match query.get("timeout") {
+        "" => Ok(None),
+        text => {
+            let limit = parse_duration(text).map_err(|error| error.context("parameter timeout invalid"))?;
+            Ok(Some(limit).filter(|limit| !limit.is_zero()))
+        }
+    }
 }

@@ -6,11 +6,13 @@ use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cid::multibase;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::CONTENT_TYPE;
+use http::request::Parts;
 use http_body::Body as _;
 use multihash::Multihash;
-use pinfold_common::ids::{IDENTITY, cid_from_bytes, peer_from_bytes};
+use pinfold_common::ids::{IDENTITY, cid_from_bytes, parse_cid, parse_peer_id, peer_from_bytes, peer_id_base36};
 use pinfold_common::json::append_go_json;
 use pinfold_common::query::{Plus, unescape};
 use pinfold_common::{Error, PeerId, Result, VERSION};
@@ -19,8 +21,11 @@ use pinfold_proto::connector::ForwardHead;
 use serde::Serialize;
 
 use super::Call;
+use super::cid_text::base_of_name;
 use super::respond::{self, Answer};
+use crate::auth::User;
 use crate::cluster::fanout::Scope;
+use crate::operations::Operations;
 
 /// The version of Kubo that the IPFS proxy claims to have. Applications check it to find out which calls exist.
 const KUBO_VERSION: &str = "0.44.0";
@@ -87,16 +92,20 @@ struct Key {
 impl Call<'_> {
     /// Describes this peer's embedded node.
     pub(super) async fn id(&self) -> Result<Answer> {
-        if !self.arguments.is_empty() {
-            return Err(Error::invalid("id: looking up other nodes needs Kubo"));
-        }
         let ipfs = self.operations.id(&self.user).await?.ipfs.unwrap_or_default();
         if ipfs.id.is_empty() {
             return Err(Error::unavailable(ipfs.error));
         }
         let peer = peer_from_bytes(&ipfs.id)?;
+        if !self.arguments.iter().all(|text| parse_peer_id(text).is_ok_and(|asked| asked == peer)) {
+            return Err(Error::invalid("id: looking up other nodes needs Kubo"));
+        }
+        let id = match self.query.get("peerid-base") {
+            "" | "b58mh" | "v0" => peer.to_string(),
+            name => multibase::encode(base_of_name(name)?, parse_cid(&peer_id_base36(&peer))?.to_bytes()),
+        };
         Ok(respond::json(&IdObject {
-            id: peer.to_string(),
+            id,
             public_key: public_key(&peer),
             addresses: ipfs.addresses,
             agent_version: ipfs.agent,
@@ -119,7 +128,7 @@ impl Call<'_> {
         Ok(respond::json(&RepoStatObject {
             repo_size: stat.size_bytes,
             storage_max: stat.storage_max_bytes,
-            num_objects: stat.blocks,
+            num_objects: if self.query.flag("size-only", false)? { 0 } else { stat.blocks },
             repo_path: "",
             version: format!("fs-repo@{REPO_VERSION}"),
         }))
@@ -129,11 +138,12 @@ impl Call<'_> {
     /// client has set `stream-errors` to get a separate report of each error.
     pub(super) async fn repo_gc(&self) -> Result<Answer> {
         let shows_errors = self.query.flag("stream-errors", false)?;
+        let is_silent = self.query.flag("silent", false)?;
         let replies = self.operations.stream_garbage(&self.user, Scope::AllPeers)?;
         let lines = stream::unfold(Some((replies, None::<String>)), move |state| async move {
             let (mut replies, mut failure) = state?;
             let Some(reply) = replies.next().await else { return Some((Err(Error::internal(failure?)), None)) };
-            let mut lines = match removed_lines(&reply.removed) {
+            let mut lines = match removed_lines(if is_silent { &[] } else { &reply.removed }) {
                 Ok(lines) => lines,
                 Err(error) => return Some((Err(error), None)),
             };
@@ -149,23 +159,30 @@ impl Call<'_> {
         });
         respond::lines(lines.boxed()).await
     }
+}
 
-    /// Forwards the call to this peer's Kubo node.
-    pub(super) async fn forward(&self, name: &str, permission: Permission, body: Body) -> Result<Answer> {
-        let media_type = self.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let content_type = match body.is_end_stream() {
-            true => "",
-            false => media_type.unwrap_or(ANY_DATA),
-        };
-        let head = ForwardHead {
-            command: name.to_owned(),
-            query: without_credentials(self.parts.uri.query().unwrap_or_default()),
-            content_type: content_type.to_owned(),
-        };
-        let body = body.into_data_stream().map_err(|error| Error::invalid(format!("read the request: {error}")));
-        let (head, data) = self.operations.forward(&self.user, permission, head, body.boxed()).await?;
-        respond::forwarded(&head, data)
-    }
+/// Forwards the call to this peer's Kubo node.
+pub(super) async fn forward(
+    operations: &Operations,
+    user: &User,
+    parts: &Parts,
+    name: &str,
+    permission: Permission,
+    body: Body,
+) -> Result<Answer> {
+    let media_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let content_type = match body.is_end_stream() {
+        true => "",
+        false => media_type.unwrap_or(ANY_DATA),
+    };
+    let head = ForwardHead {
+        command: name.to_owned(),
+        query: without_credentials(parts.uri.query().unwrap_or_default()),
+        content_type: content_type.to_owned(),
+    };
+    let body = body.into_data_stream().map_err(|error| Error::invalid(format!("read the request: {error}")));
+    let (head, data) = operations.forward(user, permission, head, body.boxed()).await?;
+    respond::forwarded(&head, data)
 }
 
 fn removed_lines(removed: &[Vec<u8>]) -> Result<Vec<u8>> {

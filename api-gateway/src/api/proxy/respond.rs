@@ -5,6 +5,8 @@
 //! such an error. If the response consists of JSON documents, the last one describes the error, which Kubo's command
 //! line shows.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -16,6 +18,7 @@ use pinfold_common::json::to_go_json;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::connector::ForwardReplyHead;
 use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const ONE: HeaderValue = HeaderValue::from_static("1");
@@ -156,4 +159,19 @@ where
         headers.insert(CONTENT_BYTES, HeaderValue::from(size));
     }
     Ok(answer)
+}
+
+/// Limits the time for a whole response. As after any timeout, a change may or may not have been made.
+pub async fn within(limit: Option<Duration>, answer: impl Future<Output = Result<Answer>>) -> Result<Answer> {
+    let Some(deadline) = limit.and_then(|limit| Instant::now().checked_add(limit)) else { return answer.await };
+    // Clients of Kubo recognise this message.
+    let too_late = |_| Error::outcome_unknown("context deadline exceeded");
+    let answer = timeout_at(deadline, answer).await.map_err(too_late)??;
+    Ok(answer.map(|body| {
+        let data = stream::try_unfold(body.into_data_stream(), move |mut data| async move {
+            let next = timeout_at(deadline, data.next()).await.map_err(too_late)?.transpose();
+            Ok::<_, Error>(next.map_err(|error| Error::internal(error.to_string()))?.map(|piece| (piece, data)))
+        });
+        streamed(data.boxed(), None)
+    }))
 }

@@ -1,5 +1,4 @@
-//! Reads uploads of blocks, IPLD documents and CAR files. Unlike the files of the call `add`, they are not converted to
-//! UnixFS.
+//! Reads uploads of blocks and IPLD documents. Unlike the files of the call `add`, they are not converted to UnixFS.
 
 use std::sync::Arc;
 
@@ -63,11 +62,19 @@ impl Files {
         results.boxed()
     }
 
+    /// Returns the content of the first file. Empty if there is none.
+    pub async fn first_content(mut self) -> Result<Bytes> {
+        match self.next().await? {
+            Some(file) => file.content().await,
+            None => Ok(Bytes::new()),
+        }
+    }
+
     /// Waits for the start of the next file. Returns `None` at the end of the upload.
     async fn next(&mut self) -> Result<Option<File>> {
         match self.inputs.lock().await.recv().await.transpose()? {
-            Some(first @ Input::File { .. }) => {
-                Ok(Some(File { first, inputs: self.inputs.clone(), memory: self.budget.reservation() }))
+            Some(Input::File { .. }) => {
+                Ok(Some(File { inputs: self.inputs.clone(), memory: self.budget.reservation() }))
             }
             Some(Input::Directory { .. } | Input::Symlink { .. } | Input::Data(_) | Input::EndOfFile) => {
                 Err(Error::invalid("the upload contains a directory or a symlink, but only files are allowed"))
@@ -86,7 +93,6 @@ impl Files {
 
 /// One file of an upload. Read it completely before you wait for the next one.
 pub struct File {
-    first: Input,
     inputs: Inputs,
     memory: Reservation,
 }
@@ -95,7 +101,7 @@ impl File {
     /// Returns the content of a file. Fails if the file is larger than a block. The content counts towards the memory
     /// limit of uploads until the last reference to it is dropped.
     pub async fn content(self) -> Result<Bytes> {
-        let File { inputs, mut memory, .. } = self;
+        let File { inputs, mut memory } = self;
         let mut inputs = inputs.lock().await;
         let mut content = Vec::new();
         loop {
@@ -103,7 +109,9 @@ impl File {
                 Some(Input::Data(data)) => {
                     let size = content.len() + data.len();
                     if size > MAX_BLOCK_BYTES {
-                        return Err(Error::invalid(format!("the file has more than {MAX_BLOCK_BYTES} bytes")));
+                        return Err(Error::invalid(format!(
+                            "produced block is over 2MiB: the file has more than {MAX_BLOCK_BYTES} bytes"
+                        )));
                     }
                     if size > content.capacity() {
                         let capacity = size.max(2 * content.capacity()).min(MAX_BLOCK_BYTES);
@@ -117,20 +125,6 @@ impl File {
                     return Err(Error::invalid("the upload ended in the middle of a file"));
                 }
             }
-        }
-    }
-
-    /// Passes the file on to an importer.
-    pub async fn send_to(self, importer: mpsc::Sender<Result<Input>>) {
-        let mut inputs = self.inputs.lock().await;
-        let mut next = Some(Ok(self.first));
-        while let Some(input) = next {
-            let is_last = matches!(input, Ok(Input::EndOfFile) | Err(_));
-            // An error of `send` means that the importer has failed. The importer reports the reason itself.
-            if importer.send(input).await.is_err() || is_last {
-                return;
-            }
-            next = inputs.recv().await;
         }
     }
 }

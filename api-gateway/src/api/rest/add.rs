@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use http::header::{CACHE_CONTROL, CONNECTION, HeaderName, HeaderValue, TRAILER};
 use http::{StatusCode, Version};
-use ipfs_unixfs::{Chunker, Layout};
+use ipfs_unixfs::{Layout, Profile};
 use pinfold_common::json::{AddedJson, append_go_json};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
@@ -32,7 +32,7 @@ impl Call<'_> {
         let chunker = if self.query.flag("shard", false)? {
             Err(Error::invalid("block doesn't fit in empty shard: shard size too small?"))
         } else {
-            Chunker::parse(self.query.get("chunker"))
+            params.profile.chunker(self.query.get("chunker"))
         };
         let is_streamed = self.query.flag("stream-channels", true)?;
 
@@ -82,8 +82,8 @@ impl Call<'_> {
             ));
         }
         Ok(AddParams {
+            profile: Profile::parse(query.get("profile"))?,
             layout,
-            chunker: Chunker::default(),
             raw_leaves,
             // Values out of range become `u32::MAX`. Like any unknown version, this value is rejected later.
             cid_version: u32::try_from(cid_version).unwrap_or(u32::MAX),
@@ -100,6 +100,7 @@ impl Call<'_> {
             kept: Kept::default(),
             user_allocations: options.user_allocations,
             request_key: request_key(&self.parts.headers)?,
+            ..AddParams::default()
         })
     }
 }

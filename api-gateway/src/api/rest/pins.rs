@@ -10,7 +10,7 @@ use pinfold_common::ids::parse_cid;
 use pinfold_common::json::{PinSource, PinWriter, StatusWriter};
 use pinfold_common::pin::{PinRequest, PinType};
 use pinfold_common::status::Filter;
-use pinfold_common::time::{Timestamp, parse_go_duration};
+use pinfold_common::time::{Timestamp, parse_duration};
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::consensus::Consistency;
 use pinfold_proto::{api, types};
@@ -107,7 +107,7 @@ impl Call<'_> {
         if text.is_empty() {
             return Ok(None);
         }
-        let limit = parse_go_duration(text).map_err(|error| error.context("parameter wait invalid"))?;
+        let limit = parse_duration(text).map_err(|error| error.context("parameter wait invalid"))?;
         if limit > MAX_WAIT {
             return Err(Error::invalid(format!("parameter wait invalid: at most {}s allowed", MAX_WAIT.as_secs())));
         }

@@ -4,7 +4,7 @@ use http::StatusCode;
 use pinfold_common::ids::parse_peer_id;
 use pinfold_common::json::FoundPinWriter;
 use pinfold_common::status::Filter;
-use pinfold_common::time::Timestamp;
+use pinfold_common::time::{OfDay, parse_time};
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::KeyValue;
 
@@ -43,18 +43,17 @@ impl Call<'_> {
                 .map_err(|_| Error::invalid("parameter status invalid: unknown status"))?,
             peer,
             cids: None,
-            since: self.time("since")?,
-            until: self.time("until")?,
+            since: self.time("since", OfDay::Start)?,
+            until: self.time("until", OfDay::End)?,
         })
     }
 
-    fn time(&self, parameter: &str) -> Result<Option<i64>> {
+    fn time(&self, parameter: &str, of_day: OfDay) -> Result<Option<i64>> {
         let text = self.query.get(parameter);
         if text.is_empty() {
             return Ok(None);
         }
-        let time =
-            Timestamp::parse(text).map_err(|why| Error::invalid(format!("parameter {parameter} invalid: {why}")))?;
+        let time = parse_time(text, of_day).map_err(|error| error.context(format!("parameter {parameter} invalid")))?;
         Ok(Some(time.seconds))
     }
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use bstr::{BString, ByteSlice as _};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use ipfs_unixfs::{
@@ -14,7 +15,7 @@ use pinfold_common::ids::shorten;
 use pinfold_common::{Cid, Error, Result};
 
 use super::memory::Reservation;
-use super::tree::{Entry, SEPARATOR, Tree, check_path};
+use super::tree::{Entry, Tree, check_path, names};
 use super::upload::Upload;
 use super::{AddParams, Event, Input};
 
@@ -94,7 +95,7 @@ struct Importer<'a, 'u> {
 }
 
 struct OpenFile {
-    path: String,
+    path: BString,
     splitter: Splitter,
     builder: FileBuilder,
     bytes: u64,
@@ -117,7 +118,7 @@ impl Importer<'_, '_> {
         Ok(())
     }
 
-    async fn directory(&mut self, path: &str, attributes: Attributes) -> Result<()> {
+    async fn directory(&mut self, path: &[u8], attributes: Attributes) -> Result<()> {
         self.check_entry(path)?;
         if path.is_empty() {
             return Err(Error::invalid("add: a directory has no name"));
@@ -127,10 +128,10 @@ impl Importer<'_, '_> {
         }
         self.tree
             .add_directory(path, self.params.stored_attributes(attributes))
-            .map_err(|error| error.context(shorten(path)))
+            .map_err(|error| error.context(shorten(&path.to_str_lossy())))
     }
 
-    async fn begin_file(&mut self, path: String, attributes: Attributes) -> Result<()> {
+    async fn begin_file(&mut self, path: BString, attributes: Attributes) -> Result<()> {
         self.check_entry(&path)?;
         self.prepare_for(&path).await?;
         let splitter = Splitter::new(self.params.chunker);
@@ -175,10 +176,11 @@ impl Importer<'_, '_> {
         self.insert(file.path, node).await
     }
 
-    async fn symlink(&mut self, path: String, target: &str, attributes: Attributes) -> Result<()> {
+    async fn symlink(&mut self, path: BString, target: &[u8], attributes: Attributes) -> Result<()> {
         self.check_entry(&path)?;
         if target.len() > MAX_TARGET_BYTES {
-            let message = format!("{}: symlink target longer than {MAX_TARGET_BYTES} bytes", shorten(&path));
+            let message =
+                format!("{}: symlink target longer than {MAX_TARGET_BYTES} bytes", shorten(&path.to_str_lossy()));
             return Err(Error::invalid(message));
         }
         self.prepare_for(&path).await?;
@@ -188,18 +190,16 @@ impl Importer<'_, '_> {
     }
 
     /// Checks the path of a new entry, before any of its data is stored.
-    fn check_entry(&self, path: &str) -> Result<()> {
+    fn check_entry(&self, path: &[u8]) -> Result<()> {
         if let Some(file) = &self.file {
-            return Err(Error::invalid(format!("add: {} is incomplete", shorten(&file.path))));
+            return Err(Error::invalid(format!("add: {} is incomplete", shorten(&file.path.to_str_lossy()))));
         }
-        if self.params.wrap_with_directory && path.is_empty() {
-            return Err(Error::invalid("add: an entry without a name can't be wrapped"));
-        }
+
         check_path(path)
     }
 
     /// Finishes the current top-level entry, unless the file or symlink at `path` belongs to it.
-    async fn prepare_for(&mut self, path: &str) -> Result<()> {
+    async fn prepare_for(&mut self, path: &[u8]) -> Result<()> {
         if self.params.wrap_with_directory || self.tree.accepts_file(path) {
             Ok(())
         } else {
@@ -208,30 +208,34 @@ impl Importer<'_, '_> {
     }
 
     /// Adds a complete file or symlink to the tree, and reports it to the client.
-    async fn insert(&mut self, path: String, node: Node) -> Result<()> {
-        self.tree.add_file(&path, &node).map_err(|error| error.context(shorten(&path)))?;
-        if !self.params.wrap_with_directory && !path.contains('/') {
+    async fn insert(&mut self, path: BString, node: Node) -> Result<()> {
+        // As in Kubo, content without a name is wrapped under its CID.
+        let path = if path.is_empty() && self.params.wrap_with_directory { node.cid.to_string().into() } else { path };
+        self.tree.add_file(&path, &node).map_err(|error| error.context(shorten(&path.to_str_lossy())))?;
+        if !self.params.wrap_with_directory && !path.contains(&b'/') {
             self.add_root(node.cid)?;
         }
-        self.upload.added(path, &node).await
+        if self.params.silent { Ok(()) } else { self.upload.added(path.to_string(), &node).await }
     }
 
     /// Builds and reports the directories of the current top-level entry, or of the whole upload if it is wrapped.
     async fn finish_top_entry(&mut self) -> Result<()> {
         // The directories that contain the current entry. The first one wraps all top-level entries.
-        let mut open = vec![OpenDirectory::default()];
+        let attributes = self.params.stored_attributes(Attributes::default());
+        let mut open = vec![OpenDirectory::new(b"", attributes)];
         for (key, entry) in std::mem::take(&mut self.tree).into_entries() {
-            let names: Vec<&str> = key.split(SEPARATOR).collect();
+            let names: Vec<&[u8]> = names(&key).collect();
             let directories = match &entry {
                 Entry::File { .. } => &names[..names.len() - 1],
                 Entry::Directory(_) => &names[..],
             };
-            let is_open = |(open, name): &(&OpenDirectory, &&str)| open.name == **name;
+            let is_open = |(open, name): &(&OpenDirectory, &&[u8])| open.name == **name;
             let still_open = 1 + open[1..].iter().zip(directories).take_while(is_open).count();
             while open.len() > still_open {
                 self.finish_innermost(&mut open).await?;
             }
-            open.extend(directories[still_open - 1..].iter().map(|name| OpenDirectory::new(name)));
+            open.extend(directories[still_open - 1..].iter().map(|name| OpenDirectory::new(name, attributes)));
+            open.iter_mut().take(names.len()).skip(still_open - 1).for_each(|parent| parent.had_entries = true);
             let innermost = open.last_mut().unwrap_or_else(|| unreachable!("the wrapping directory is still open"));
             match entry {
                 Entry::File { cid, dag_bytes } => innermost.entries.push(names[names.len() - 1], &cid, dag_bytes),
@@ -247,12 +251,17 @@ impl Importer<'_, '_> {
 
     /// Builds and reports the innermost open directory, and adds it to its parent directory.
     async fn finish_innermost(&mut self, open: &mut Vec<OpenDirectory>) -> Result<()> {
-        let Some(OpenDirectory { name, entries, attributes }) = open.pop() else { return Ok(()) };
-        let parents = open.iter().skip(1).map(|parent| parent.name.as_str());
-        let path = parents.chain([name.as_str()]).collect::<Vec<_>>().join("/");
+        let Some(OpenDirectory { name, entries, attributes, had_entries }) = open.pop() else { return Ok(()) };
+        // The first open directory wraps the top-level entries.
+        let is_root = open.len() == usize::from(!self.params.wrap_with_directory);
+        if self.params.skip_empty_directories && !had_entries && !is_root {
+            return Ok(());
+        }
+        let parents = open.iter().skip(1).map(|parent| &parent.name);
+        let path = BString::from(bstr::join("/", parents.chain([&name])));
         let mut root = None;
         for next in entries.into_blocks(self.format, attributes) {
-            let (block, node) = next.map_err(|error| error.context(shorten(&path)))?;
+            let (block, node) = next.map_err(|error| error.context(shorten(&path.to_str_lossy())))?;
             self.upload.put(block).await?;
             root = Some(node);
         }
@@ -260,16 +269,15 @@ impl Importer<'_, '_> {
         if let Some(parent) = open.last_mut() {
             parent.entries.push(&name, &node.cid.to_bytes(), node.dag_bytes);
         }
-        // The first open directory wraps the top-level entries.
-        if open.len() == usize::from(!self.params.wrap_with_directory) {
+        if is_root {
             self.add_root(node.cid)?;
         }
-        self.upload.added(path, &node).await
+        self.upload.added(path.to_string(), &node).await
     }
 
     async fn finish(mut self) -> Result<Vec<Cid>> {
         if let Some(file) = &self.file {
-            return Err(Error::invalid(format!("add: {} is incomplete", shorten(&file.path))));
+            return Err(Error::invalid(format!("add: {} is incomplete", shorten(&file.path.to_str_lossy()))));
         }
         self.finish_top_entry().await?;
         if self.roots.is_empty() { Err(Error::invalid("add: nothing to add")) } else { Ok(self.roots) }
@@ -277,21 +285,22 @@ impl Importer<'_, '_> {
 }
 
 /// A directory whose entries are being collected.
-#[derive(Default)]
 struct OpenDirectory {
-    name: String,
+    name: BString,
     entries: DirectoryEntries,
     attributes: Attributes,
+    /// Whether the upload had entries in it. As in Kubo, even directories count that are left out.
+    had_entries: bool,
 }
 
 impl OpenDirectory {
-    fn new(name: &str) -> OpenDirectory {
-        OpenDirectory { name: name.to_owned(), ..OpenDirectory::default() }
+    fn new(name: &[u8], attributes: Attributes) -> OpenDirectory {
+        OpenDirectory { name: name.into(), entries: DirectoryEntries::default(), attributes, had_entries: false }
     }
 }
 
 /// The name of a file in progress events: its path within the top-level entry. A single file has an empty name.
-fn progress_name(params: &AddParams, path: &str) -> String {
-    let within_top = path.split_once('/').map_or("", |(_, rest)| rest);
-    if params.wrap_with_directory { path.to_owned() } else { within_top.to_owned() }
+fn progress_name(params: &AddParams, path: &[u8]) -> String {
+    let within_top = path.split_once_str("/").map(|(_, rest)| rest).unwrap_or_default();
+    if params.wrap_with_directory || params.progress_has_paths { path } else { within_top }.to_str_lossy().into_owned()
 }

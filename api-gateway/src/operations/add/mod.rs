@@ -16,6 +16,7 @@ mod upload;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bstr::BString;
 use bytes::Bytes;
 use futures::Stream;
 use ipfs_unixfs::{Attributes, Block, is_leaf};
@@ -28,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use importer::MAX_TARGET_BYTES;
 pub use memory::{Budget, MemoryLimits, Reservation};
-pub use params::{AddParams, Format, hash_of_name};
+pub use params::{AddParams, Format, LinkLimits, WithoutRoots};
 pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 
@@ -45,21 +46,21 @@ const INPUT_QUEUE_SIZE: usize = 4;
 const EVENT_QUEUE_SIZE: usize = 64;
 
 /// One element of an upload. Entries arrive depth first. Each file entry is followed by the file's data and
-/// [`Input::EndOfFile`]. Paths are relative, and parent directories may be omitted.
+/// [`Input::EndOfFile`]. Paths are relative and need not be UTF-8. Parent directories may be omitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     Directory {
-        path: String,
+        path: BString,
         attributes: Attributes,
     },
     File {
-        path: String,
+        path: BString,
         attributes: Attributes,
     },
     /// A symlink. As in Kubo, its modification time is stored, but not its mode.
     Symlink {
-        path: String,
-        target: String,
+        path: BString,
+        target: BString,
         attributes: Attributes,
     },
     /// Data of the current file.
@@ -88,6 +89,15 @@ pub struct Done {
     pub index: u64,
     /// Peers that failed to store or keep all blocks, with the reason.
     pub failed: Vec<(PeerId, String)>,
+    /// What the CAR files have contained. Zero for other uploads.
+    pub car: CarStats,
+}
+
+/// The number and the total size of blocks, including repeated ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CarStats {
+    pub blocks: u64,
+    pub bytes: u64,
 }
 
 /// The cluster to which an upload goes, and the settings of the upload.
@@ -150,30 +160,15 @@ impl Operations {
         start(context, read, |context, input, output| async move {
             user.require(Permission::Pin)?;
             let mut params = params.await?;
+            if params.only_hash {
+                let context = AddContext { target: Arc::new(hash_only::HashOnly), ..context };
+                return add(&context, AddParams { no_pin: true, ..params }, input, output).await;
+            }
             params.request_key = user.own_key(params.request_key);
             let added = add(&context, params, input, output).await;
             let root = added.as_ref().map(|done| done.root.to_string()).unwrap_or_default();
             audit::record(&user, "add", &root, &added);
             added
-        })
-    }
-
-    /// Like [`start_add`](Operations::start_add), but stores nothing. The events contain the CIDs.
-    pub fn start_hashing<F>(
-        &self,
-        user: &User,
-        params: AddParams,
-        read: impl FnOnce(mpsc::Sender<Result<Input>>) -> F,
-    ) -> RunningUpload
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let context = AddContext { target: Arc::new(hash_only::HashOnly), ..self.uploads.for_next_upload(user) };
-        let params = AddParams { no_pin: true, ..params };
-        let permitted = user.require(Permission::Pin);
-        start(context, read, |context, input, output| async move {
-            permitted?;
-            add(&context, params, input, output).await
         })
     }
 
@@ -234,7 +229,7 @@ pub async fn add<S: Stream<Item = Result<Input>> + Send + Unpin>(
     let roots = match params.format {
         Format::Unixfs => importer::import(&params, params.cid_format()?, &mut input, &mut upload).await?,
         Format::Car if params.wrap_with_directory => return Err(Error::invalid("cannot wrap a CAR file upload")),
-        Format::Car => vec![car::import(&mut input, &mut upload).await?],
+        Format::Car => return car::import(&params, &mut input, upload).await,
     };
     upload.finish(roots, Dag::Complete).await
 }

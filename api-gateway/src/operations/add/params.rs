@@ -1,7 +1,6 @@
 //! The options of an upload and their defaults. Error messages are those of IPFS Cluster, because clients compare them.
 
-use ipfs_unixfs::{Attributes, Chunker, CidFormat, Layout};
-use multihash_codetable::Code;
+use ipfs_unixfs::{Attributes, Chunker, CidFormat, HashFunction, Layout, Profile, Sharding};
 use pinfold_common::pin::PinOptions;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::types::Kept;
@@ -12,7 +11,7 @@ pub enum Format {
     /// Files and directories, imported as UnixFS.
     #[default]
     Unixfs,
-    /// One CAR file, version 1 or 2, whose blocks are stored unchanged.
+    /// CAR files, version 1 or 2, whose blocks are stored unchanged.
     Car,
 }
 
@@ -27,14 +26,37 @@ impl Format {
     }
 }
 
+/// What to pin if no CAR file of an upload names a root.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WithoutRoots {
+    /// The block that no other one links to. The upload fails if there are several.
+    #[default]
+    PinTop,
+    /// Nothing, as in Kubo.
+    PinNothing,
+}
+
+/// Limits on the number of links in a block. 0 stands for the default of the profile.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LinkLimits {
+    pub file: u32,
+    /// A directory with more entries is sharded.
+    pub directory: u32,
+    /// Number of children in a node of a sharded directory.
+    pub hamt_fanout: u32,
+}
+
 /// The options of one upload. `cid_version` and `hash` are validated by `add`, because IPFS Cluster reports errors in
 /// them only after it has sent status 200.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AddParams {
+    pub profile: Profile,
+    pub link_limits: LinkLimits,
     pub layout: Layout,
     pub chunker: Chunker,
     /// `None` means raw leaves for CID version 1 only.
     pub raw_leaves: Option<bool>,
+    /// The profile of 2025 has version 1 even if this is 0.
     pub cid_version: u32,
     /// The name of a hash function, in upper or lower case. Empty means sha2-256.
     pub hash: String,
@@ -43,6 +65,17 @@ pub struct AddParams {
     pub preserve_mode: bool,
     /// Whether to store the modification time of entries.
     pub preserve_mtime: bool,
+    /// Attributes for all entries whose own are not preserved.
+    pub attributes: Attributes,
+    /// Leave out directories without entries, except at the top level.
+    pub skip_empty_directories: bool,
+    /// Report only directories.
+    pub silent: bool,
+    /// Whether progress events have whole paths, as in Kubo. IPFS Cluster leaves out the top-level entry.
+    pub progress_has_paths: bool,
+    /// Compute the CIDs, but store nothing.
+    pub only_hash: bool,
+    pub without_roots: WithoutRoots,
     pub no_pin: bool,
     /// Send the blocks only to this peer. The other peers of the pin fetch them later.
     pub local: bool,
@@ -60,6 +93,8 @@ pub struct AddParams {
 impl Default for AddParams {
     fn default() -> AddParams {
         AddParams {
+            profile: Profile::default(),
+            link_limits: LinkLimits::default(),
             layout: Layout::default(),
             chunker: Chunker::default(),
             raw_leaves: None,
@@ -68,6 +103,12 @@ impl Default for AddParams {
             wrap_with_directory: false,
             preserve_mode: false,
             preserve_mtime: false,
+            attributes: Attributes::default(),
+            skip_empty_directories: false,
+            silent: false,
+            progress_has_paths: false,
+            only_hash: false,
+            without_roots: WithoutRoots::default(),
             no_pin: false,
             local: false,
             progress: false,
@@ -84,51 +125,39 @@ const DEFAULT_HASH: &str = "sha2-256";
 
 impl AddParams {
     pub(super) fn cid_format(&self) -> Result<CidFormat> {
-        let hash = hash_of_name(&self.hash)?;
+        let (hash, defaults) = (HashFunction::of_name(&self.hash)?, self.profile.format());
         let version = match self.cid_version {
-            0 => cid::Version::V0,
+            0 => defaults.version,
             1 => cid::Version::V1,
             other => return Err(Error::invalid(format!("bad CID Version: {other} is not 0 or 1"))),
         };
-        if version == cid::Version::V0 && hash != Code::Sha2_256 {
+        if version == cid::Version::V0 && hash != HashFunction::SHA2_256 {
             return Err(Error::invalid(format!("bad CID Version: 0 allows {DEFAULT_HASH} only, not {}", self.hash)));
         }
         // Raw blocks cannot store attributes.
-        let keeps_attributes = self.preserve_mode || self.preserve_mtime;
+        let keeps_attributes = self.preserve_mode || self.preserve_mtime || self.attributes != Attributes::default();
         if keeps_attributes && self.raw_leaves == Some(true) {
             let message = "raw-leaves can't be used with UnixFS metadata like mode or modification time";
             return Err(Error::invalid(message));
         }
         let raw_leaves = self.raw_leaves.unwrap_or(version == cid::Version::V1 && !keeps_attributes);
-        Ok(CidFormat { version, hash, raw_leaves })
+        let or_default = |limit: u32, default: usize| if limit == 0 { default } else { limit as usize };
+        let sharding = Sharding {
+            max_entries: or_default(self.link_limits.directory, defaults.sharding.max_entries),
+            fanout: or_default(self.link_limits.hamt_fanout, defaults.sharding.fanout),
+            ..defaults.sharding
+        };
+        let max_file_links = or_default(self.link_limits.file, defaults.max_file_links);
+        let format = CidFormat { version, hash, raw_leaves, max_file_links, sharding };
+        format.check_shape().map(|()| format)
     }
 
     /// The attributes that this upload stores.
     pub(super) fn stored_attributes(&self, attributes: Attributes) -> Attributes {
         Attributes {
-            mode: attributes.mode.filter(|mode| self.preserve_mode && *mode > 0),
-            mtime: attributes.mtime.filter(|_| self.preserve_mtime),
+            mode: if self.preserve_mode { attributes.mode } else { self.attributes.mode }.filter(|mode| *mode > 0),
+            mtime: if self.preserve_mtime { attributes.mtime } else { self.attributes.mtime },
         }
-    }
-}
-
-/// Parses the name of a hash function. Supports all functions that Kubo and the `multihash` crate have in common. This
-/// excludes sha1, keccak-224 and keccak-384.
-pub fn hash_of_name(name: &str) -> Result<Code> {
-    match name.to_lowercase().as_str() {
-        "" | DEFAULT_HASH => Ok(Code::Sha2_256),
-        "sha2-512" => Ok(Code::Sha2_512),
-        "sha3" | "sha3-512" => Ok(Code::Sha3_512),
-        "sha3-224" => Ok(Code::Sha3_224),
-        "sha3-256" => Ok(Code::Sha3_256),
-        "sha3-384" => Ok(Code::Sha3_384),
-        "keccak-256" => Ok(Code::Keccak256),
-        "keccak-512" => Ok(Code::Keccak512),
-        "blake2b-256" => Ok(Code::Blake2b256),
-        "blake2b-512" => Ok(Code::Blake2b512),
-        "blake2s-256" => Ok(Code::Blake2s256),
-        "blake3" => Ok(Code::Blake3_256),
-        _ => Err(Error::invalid("hash function name not known")),
     }
 }
 
@@ -139,11 +168,11 @@ mod tests {
     #[test]
     fn hash_functions_other_than_sha2_256_need_cid_version_1() {
         let format = AddParams::default().cid_format().unwrap();
-        assert_eq!(format, CidFormat { version: cid::Version::V0, hash: Code::Sha2_256, raw_leaves: false });
+        assert_eq!(format, CidFormat::V0);
         let v1 = AddParams { cid_version: 1, hash: "BLAKE3".to_owned(), ..AddParams::default() };
         assert_eq!(
             v1.cid_format().unwrap(),
-            CidFormat { version: cid::Version::V1, hash: Code::Blake3_256, raw_leaves: true }
+            CidFormat { hash: HashFunction::of_name("blake3").unwrap(), ..CidFormat::V1 }
         );
         let plain = AddParams { raw_leaves: Some(false), ..v1 };
         assert!(!plain.cid_format().unwrap().raw_leaves);

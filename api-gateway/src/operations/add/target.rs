@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
+use ipfs_unixfs::Verified;
 use pinfold_common::channel::{call, explain, traced};
 use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
 use pinfold_common::peerset::PeerState;
@@ -13,7 +15,7 @@ use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::cluster::{Cluster, PEER_DEADLINE, READ_DEADLINE};
+use crate::cluster::{Cluster, PEER_DEADLINE, READ_DEADLINE, fanout};
 
 /// Timeout for telling a peer about the pins of an upload. It is short, because the upload succeeds anyway.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
@@ -52,6 +54,11 @@ pub trait Target: Send + Sync + 'static {
     /// Waits until the peer has applied the log up to `min_index`, and returns the status of a CID on this peer.
     async fn status(&self, peer: PeerId, cid: &Cid, min_index: u64) -> Result<PinInfo>;
     async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<Pinned>;
+
+    /// Reads the first of these blocks from any peer, and as many of the next ones as that peer has.
+    async fn read_blocks(&self, _cids: Vec<Cid>) -> Result<Vec<Verified>> {
+        Err(Error::not_found("there are no peers to read from"))
+    }
 }
 
 #[tonic::async_trait]
@@ -94,6 +101,10 @@ impl Target for Cluster {
         let request = TrackerStatusCall { cids: vec![cid.to_bytes()], min_index };
         let infos = call(WHAT, PEER_DEADLINE, self.tracker(&member).status(traced(request))).await?.infos;
         infos.into_iter().next().ok_or_else(|| Error::internal(format!("{WHAT}: the reply is empty")))
+    }
+
+    async fn read_blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
+        fanout::read_blocks(self, cids, self.own, None).await?.map_ok(|(_, block)| block).try_collect().await
     }
 
     async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<Pinned> {

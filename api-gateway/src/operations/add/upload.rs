@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use ipfs_unixfs::{Block, Node, is_identity};
+use ipfs_unixfs::{Block, Node, Verified, is_identity};
 use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::types;
@@ -14,7 +14,7 @@ use super::memory::Budget;
 use super::pinning::Pinning;
 use super::sink::{Sink, Stored};
 use super::target::Allocation;
-use super::{AddContext, AddParams, Done, Event};
+use super::{AddContext, AddParams, CarStats, Done, Event};
 
 /// Timeout for a client that accepts no events.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
@@ -38,11 +38,12 @@ pub(super) struct Upload<'a> {
     pending_event: Option<Event>,
     /// The destinations of the blocks, which are chosen when the first block arrives.
     open: Option<(Placement, Sink)>,
+    no_pin: bool,
 }
 
 impl<'a> Upload<'a> {
     pub fn new(context: &'a AddContext, params: &'a AddParams, output: mpsc::Sender<Event>) -> Upload<'a> {
-        Upload { context, params, output, pending_event: None, open: None }
+        Upload { context, params, output, pending_event: None, open: None, no_pin: params.no_pin }
     }
 
     pub fn budget(&self) -> &'a Budget {
@@ -113,6 +114,16 @@ impl<'a> Upload<'a> {
             .map_err(|_| Error::unavailable("add: the client disconnected"))
     }
 
+    /// Reads blocks that the cluster has already. Returns at least the first one.
+    pub async fn read_blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
+        self.context.target.read_blocks(cids).await
+    }
+
+    /// Stores the content without pinning it. A lease protects the blocks below `tops` for a while.
+    pub async fn keep(self, tops: Vec<Cid>) -> Result<Done> {
+        Upload { no_pin: true, ..self }.finish(tops, Dag::Unknown).await
+    }
+
     /// Stores and pins the content, then sends the last event.
     pub async fn finish(mut self, roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let (last, output) = (self.pending_event.take(), self.output.clone());
@@ -133,8 +144,8 @@ impl<'a> Upload<'a> {
         let mut seen = HashSet::from([root]);
         roots.retain(|other| seen.insert(*other));
         let Stored { mut failed, receivers } = sink.finish(&[&roots[..], &[root]].concat()).await?;
-        if self.params.no_pin {
-            return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed) });
+        if self.no_pin {
+            return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed), car: CarStats::default() });
         }
         let upload = types::Upload {
             receivers: receivers.iter().map(|receiver| receiver.peer.to_bytes()).collect(),
@@ -158,7 +169,13 @@ impl<'a> Upload<'a> {
         };
         let pinned = pinning.run(&roots, root).await?;
         failed.extend(pinned.failed);
-        Ok(Done { root, pin: Some(pinned.pin), index: pinned.index, failed: with_messages(failed) })
+        Ok(Done {
+            root,
+            pin: Some(pinned.pin),
+            index: pinned.index,
+            failed: with_messages(failed),
+            car: CarStats::default(),
+        })
     }
 }
 

@@ -26,7 +26,7 @@ The settings of a peer are in `service.json` in its folder (`~/.ipfs-cluster`, o
   to start if it would thus lose credentials or TLS.
 - Environment variables override the file. In a variable, separate the items of a list by commas, and write an object as
   `name:value,name:value`.
-- Durations are written like `1h30m`, `15s` or `200ms`. Addresses are multiaddresses such as `/ip4/10.0.0.1/tcp/9096`.
+- [Values](input.md#values) are written like `1h30m`, `30d`, `10GB`, `/ip4/10.0.0.1/tcp/9096` or `10.0.0.1:9096`.
 - Configurations of IPFS Cluster are accepted. Some of their settings have [no effect](#settings-without-effect).
 
 If `source` (`CLUSTER_SOURCE`) is set to an `http` or `https` URL, the peer fetches its configuration from there at each

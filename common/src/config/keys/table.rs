@@ -256,7 +256,7 @@ pub const KEYS: &[Key] = keys! {
     /// How long a connection without requests stays open. 0 means no limit.
     "api.restapi.idle_timeout", Duration, "\"2m0s\"", Shown;
     /// Maximum size of the headers of a request in bytes, from 4096 to 1048576.
-    "api.restapi.max_header_bytes", Uint, "4096", Shown;
+    "api.restapi.max_header_bytes", Size, "4096", Shown;
     /// The API is not available over libp2p. Use `api.restapi.http_listen_multiaddress`.
     "api.restapi.libp2p_listen_multiaddress", Multiaddrs, "[]", Ignored;
     /// This identity is only for libp2p, over which the API is not available.
@@ -303,7 +303,7 @@ pub const KEYS: &[Key] = keys! {
     /// How long a connection without requests stays open. 0 means no limit.
     "api.pinsvcapi.idle_timeout", Duration, "\"2m0s\"", Hidden;
     /// Maximum size of the headers of a request in bytes, from 4096 to 1048576.
-    "api.pinsvcapi.max_header_bytes", Uint, "4096", Hidden;
+    "api.pinsvcapi.max_header_bytes", Size, "4096", Hidden;
     /// The API is not available over libp2p. Use `api.pinsvcapi.http_listen_multiaddress`.
     "api.pinsvcapi.libp2p_listen_multiaddress", Multiaddrs, "[]", Ignored;
     /// This identity is only for libp2p, over which the API is not available.
@@ -353,7 +353,7 @@ pub const KEYS: &[Key] = keys! {
     /// How long a connection without requests stays open. 0 means no limit.
     "api.ipfsproxy.idle_timeout", Duration, "\"1m0s\"", Hidden;
     /// Maximum size of the headers of a request in bytes, from 4096 to 1048576.
-    "api.ipfsproxy.max_header_bytes", Uint, "4096", Hidden;
+    "api.ipfsproxy.max_header_bytes", Size, "4096", Hidden;
     /// File for the access log in the common log format, relative to the peer's folder. If empty, no access log is
     /// written.
     "api.ipfsproxy.http_log_file", Text, "\"\"", Hidden;
@@ -389,7 +389,7 @@ pub const KEYS: &[Key] = keys! {
     "ipfs.embedded.folder", Text, "\"ipfs\"", Hidden;
     /// Maximum size of all blocks in bytes. If 0, the blocks may grow by 90 % of the disk space that is free when the
     /// peer starts.
-    "ipfs.embedded.storage_max_bytes", Uint, "0", Hidden;
+    "ipfs.embedded.storage_max_bytes", Size, "0", Hidden;
     /// Trustless gateways from which the node fetches content that no peer and no provider has.
     "ipfs.embedded.gateways", Texts, "[]", Shown;
     /// Number of blocks of a pin that are fetched at the same time.
@@ -405,7 +405,7 @@ pub const KEYS: &[Key] = keys! {
     "ipfs.gateway.announce_multiaddress", Multiaddrs, "[]", Hidden;
     /// Maximum number of bytes that the gateway fetches from outside the cluster for one response, if `content` is
     /// `any`.
-    "ipfs.gateway.max_fetched_bytes", Uint, "1073741824", Hidden;
+    "ipfs.gateway.max_fetched_bytes", Size, "1073741824", Hidden;
     /// Host names under which each website gets a subdomain of its own, such as `<cid>.ipfs.localhost`.
     "ipfs.gateway.subdomain_hosts", Texts, "[\"localhost\"]", Shown;
     /// Websites with their own domains. Each domain has a content path such as `/ipfs/<cid>`, or `dnslink` to read the
@@ -428,7 +428,7 @@ pub const KEYS: &[Key] = keys! {
     /// How long a connection without requests stays open. 0 means no limit.
     "ipfs.gateway.idle_timeout", Duration, "\"2m0s\"", Hidden;
     /// Maximum size of the headers of a request in bytes, from 4096 to 1048576.
-    "ipfs.gateway.max_header_bytes", Uint, "4096", Hidden;
+    "ipfs.gateway.max_header_bytes", Size, "4096", Hidden;
     /// File for the access log in the common log format, relative to the peer's folder. If empty, no access log is
     /// written.
     "ipfs.gateway.http_log_file", Text, "\"\"", Hidden;
@@ -438,6 +438,9 @@ pub const KEYS: &[Key] = keys! {
 
     /// Address of Kubo's RPC API.
     "ipfs_connector.ipfshttp.node_multiaddress", Multiaddr, "\"/ip4/127.0.0.1/tcp/5001\"", Shown;
+    /// Credentials for Kubo's RPC API if it has `API.Authorizations`: the `AuthSecret`, such as `bearer:<token>` or
+    /// `basic:<user>:<password>`. It must allow `/api/v0`.
+    "ipfs_connector.ipfshttp.auth_secret", Text, "\"\"", Hidden;
     /// Delay before the IPFS node connects to the IPFS nodes of the other peers. 0 disables these connections.
     "ipfs_connector.ipfshttp.connect_swarms_delay", Duration, "\"30s\"", Shown;
     /// Timeout of requests to Kubo that have no timeout of their own.
@@ -515,7 +518,7 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum number of pins that are copied to one peer at the same time.
     "repin.max_unconfirmed_per_peer", Uint, "1000", Hidden;
     /// Maximum estimated size, in bytes, of all pins that are copied to one peer at the same time.
-    "repin.max_unconfirmed_bytes_per_peer", Uint, "107374182400", Hidden;
+    "repin.max_unconfirmed_bytes_per_peer", Size, "107374182400", Hidden;
     /// If at least this fraction of the peers has failed, their copies are not replaced, because the network is the
     /// likely cause.
     "repin.stop_fraction", Number, "0.5", Hidden;
@@ -531,7 +534,7 @@ pub const KEYS: &[Key] = keys! {
     /// Folder for log files, relative to the peer's folder. If empty, the services log to standard error.
     "logging.folder", Text, "\"\"", Hidden;
     /// Size at which a log file is renamed and a new one is started. 0 means no limit.
-    "logging.max_file_bytes", Uint, "10000000", Hidden;
+    "logging.max_file_bytes", Size, "10000000", Hidden;
     /// Number of renamed log files to keep, for each service.
     "logging.keep", Uint, "4", Hidden;
 

@@ -26,7 +26,7 @@ pub async fn show_url(client: &Client, root: &Cid) {
 /// Whether a gateway answers at this URL. A firewall or a container may make it unreachable.
 async fn is_open(url: &str) -> bool {
     // Some gateways answer with a redirect to a subdomain.
-    let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(DEADLINE);
+    let client = pinfold_common::http_client::direct().redirect(reqwest::redirect::Policy::none()).timeout(DEADLINE);
     let Ok(client) = client.build() else { return false };
     let answer = client.get(format!("{url}{PROBE}")).send().await;
     answer.is_ok_and(|answer| answer.status().is_success() || answer.status().is_redirection())

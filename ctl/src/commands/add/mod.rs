@@ -1,11 +1,13 @@
 //! `ctl add <path or URL>…`: streams files, folders and URLs to the gateway, and shows the progress.
 
 pub mod arguments;
+mod folders;
 mod gateway;
 mod sources;
 
 use futures::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget};
+use ipfs_unixfs::Profile;
 use pinfold_common::json::AddedJson;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
@@ -13,12 +15,14 @@ use pinfold_proto::api::{self, add_reply, add_request};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use self::sources::{Sender, SourceOptions, read_all, sources, total_size};
+use self::folders::Walk;
+use self::sources::{read_all, sources, total_size};
 use super::pin::{options, request_key, user_allocations};
 use super::wait::{self, Target};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::add::arguments::Add;
+use crate::peer_names::Members;
 use crate::{output, progress};
 
 /// Maximum number of batches of messages waiting to be sent.
@@ -33,13 +37,13 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Add) -> Outcome
     let is_everywhere = done.pin.as_ref().is_some_and(|pin| pin.allocations.is_empty());
     let consequence = if is_everywhere { "the peer will fetch the blocks later" } else { "other peers store the pin" };
     for failed in &done.failed {
-        let peer = ids::peer_from_bytes(&failed.peer)?;
+        let peer = Members::for_messages(client).await.label(&ids::peer_from_bytes(&failed.peer)?);
         output::note(format_args!("warning: {peer} did not store the blocks ({}); {consequence}", failed.error));
     }
     if arguments.quieter {
         return output::print(&format!("{root}\n"));
     }
-    if encoding == Encoding::Text && !arguments.quiet {
+    if encoding == Encoding::Text && !arguments.quiet && !arguments.only_hash {
         gateway::show_url(client, &root).await;
     }
     Ok(())
@@ -50,24 +54,31 @@ pub async fn add(
     client: &Client,
     encoding: Encoding,
     arguments: &Add,
-    show: impl FnMut(&[api::Added]) -> Outcome,
+    mut show: impl FnMut(&[api::Added]) -> Outcome,
 ) -> Outcome<api::Done> {
-    let sources = sources(arguments)?;
-    let total = total_size(&sources, arguments.hidden)?;
+    let (sources, walk) = (sources(arguments)?, Walk::new(&arguments.files)?);
+    let total = total_size(&sources, &walk)?;
     let bar = progress::bytes(encoding, total);
     if arguments.quieter {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
     let (sender, receiver) = mpsc::channel(QUEUED_BATCHES);
     // Do not request progress events if no progress bar is visible.
-    let options = api::AddOptions { progress: !bar.is_hidden(), ..add_options(arguments)? };
+    let options = api::AddOptions { progress: !bar.is_hidden(), ..add_options(client, arguments).await? };
     let first = api::AddRequest { part: Some(add_request::Part::Options(options)) };
-    let reading = read_all(sources, SourceOptions::new(arguments), first, sender, bar.clone());
+    let reading = read_all(sources, walk, first, sender, bar.clone());
     let adding = async {
+        let mut roots = Vec::new();
+        let show = |batch: &[api::Added]| {
+            // Every result of a CAR file is a root.
+            roots.extend(batch.iter().filter(|_| arguments.format == "car").map(|added| added.cid.clone()));
+            show(batch)
+        };
         let done = upload(reading, receive(client, receiver, &bar, show)).await?;
-        if arguments.wait && !arguments.no_pin {
-            let root = ids::cid_from_bytes(&done.root)?;
-            wait_for(client, &root, &done, arguments, &bar).await?;
+        if arguments.wait && arguments.is_pinned() {
+            for root in roots.iter().filter(|root| **root != done.root).chain([&done.root]) {
+                wait_for(client, &ids::cid_from_bytes(root)?, &done, arguments, &bar).await?;
+            }
         }
         Ok::<_, Failure>(done)
     };
@@ -78,8 +89,8 @@ pub async fn add(
 
 /// Sends the upload and receives the replies concurrently. If a source cannot be read, the call is cancelled before its
 /// request stream ends. Otherwise, the gateway would take the truncated content for a complete upload, and pin it.
-async fn upload(
-    reading: impl Future<Output = Result<(), (Failure, Sender)>>,
+pub async fn upload<S>(
+    reading: impl Future<Output = Result<(), (Failure, S)>>,
     receiving: impl Future<Output = Outcome<api::Done>>,
 ) -> Outcome<api::Done> {
     let mut reading = std::pin::pin!(reading);
@@ -192,15 +203,17 @@ async fn wait_for(client: &Client, root: &Cid, done: &api::Done, arguments: &Add
     Ok(())
 }
 
-fn add_options(arguments: &Add) -> Outcome<api::AddOptions> {
-    let is_wrapped = arguments.wrap_with_directory || arguments.paths.len() > 1;
-    if is_wrapped && arguments.format == "car" {
-        return Err(Failure::local(
-            "reading --format",
-            "a CAR file must be added alone and without --wrap-with-directory",
-        ));
+async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOptions> {
+    let (files, shape) = (&arguments.files, &arguments.shape);
+    if arguments.wrap_with_directory && arguments.format == "car" {
+        return Err(Failure::local("reading --format", "CAR files cannot be added with --wrap-with-directory"));
     }
-    let cid_version = if arguments.hash == "sha2-256" { arguments.cid_version } else { 1 };
+    if shape.cid_version == Some(0)
+        && Profile::parse(shape.profile.as_deref().unwrap_or_default())
+            .is_ok_and(|profile| profile.format().version == cid::Version::V1)
+    {
+        return Err(Failure::local("reading --cid-version", "this profile has CID version 1"));
+    }
     let given = &arguments.options;
     let options = options(given)?;
     let pin = api::RootPinOptions {
@@ -214,17 +227,25 @@ fn add_options(arguments: &Add) -> Outcome<api::AddOptions> {
     };
     Ok(api::AddOptions {
         pin: Some(pin),
-        user_allocations: user_allocations(given),
-        layout: arguments.layout.clone(),
-        chunker: arguments.chunker.clone(),
-        raw_leaves: arguments.raw_leaves,
-        raw_leaves_set: arguments.raw_leaves,
-        cid_version,
-        hash: arguments.hash.clone(),
-        wrap_with_directory: is_wrapped,
-        preserve_mode: arguments.preserve_mode,
-        preserve_mtime: arguments.preserve_mtime,
-        no_pin: arguments.no_pin,
+        user_allocations: user_allocations(client, given).await?,
+        profile: shape.profile.clone().unwrap_or_default(),
+        layout: if shape.trickle { "trickle".to_owned() } else { shape.layout.clone() },
+        chunker: shape.chunker.clone().unwrap_or_default(),
+        raw_leaves: shape.raw_leaves.unwrap_or_default(),
+        raw_leaves_set: shape.raw_leaves.is_some(),
+        cid_version: if shape.hash == "sha2-256" { shape.cid_version.unwrap_or_default() } else { 1 },
+        hash: shape.hash.clone(),
+        max_file_links: shape.max_file_links.unwrap_or_default(),
+        max_directory_links: shape.max_directory_links.unwrap_or_default(),
+        max_hamt_fanout: shape.max_hamt_fanout.unwrap_or_default(),
+        wrap_with_directory: arguments.wrap_with_directory || arguments.paths.len() > 1 && arguments.format != "car",
+        preserve_mode: files.preserve_mode,
+        preserve_mtime: files.preserve_mtime,
+        mode: files.mode.unwrap_or_default(),
+        mtime: files.mtime.map(|seconds| api::Mtime { seconds, nanoseconds: files.mtime_nsecs.unwrap_or_default() }),
+        skip_empty_directories: files.empty_dirs == Some(false),
+        only_hash: arguments.only_hash,
+        no_pin: !arguments.is_pinned(),
         local: arguments.local,
         format: arguments.format.clone(),
         request_key: request_key(),

@@ -1,8 +1,7 @@
 //! Reads the sources of `ctl add` (standard input, files, folders and URLs) and turns them into upload messages.
-//! Folders are read depth first.
 
-use std::ffi::OsStr;
 use std::io::Read;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,56 +10,39 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
 use pinfold_common::error::root_cause;
+use pinfold_common::http_client;
 use pinfold_proto::api::{self, add_request, entry};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
+use super::arguments::{Add, Files};
+use super::folders::{Found, Walk, failed};
 use crate::client::{Failure, Outcome};
-use crate::commands::add::arguments::Add;
 use crate::output;
 
 /// Maximum size of the file data in one message. A batch of messages is sent when it has reached this size.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Approximate size of an entry.
 const ENTRY_BYTES: usize = 128;
-/// Maximum nesting depth of folders, in case mounts form a loop.
-const MAX_DEPTH: usize = 128;
+
 /// Timeout for connecting to a server, and for each read from it.
 const URL_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Selects which files are read, and which of their attributes are sent.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SourceOptions {
-    include_hidden: bool,
-    preserve_mode: bool,
-    preserve_mtime: bool,
-}
-
-impl SourceOptions {
-    pub fn new(arguments: &Add) -> SourceOptions {
-        SourceOptions {
-            include_hidden: arguments.hidden,
-            preserve_mode: arguments.preserve_mode,
-            preserve_mtime: arguments.preserve_mtime,
-        }
-    }
-}
-
 #[derive(Debug, PartialEq)]
 pub(super) enum Source {
-    Stdin,
-    Path { path: PathBuf, name: String },
+    Stdin { name: String },
+    Path { path: PathBuf, name: PathBuf },
     Url { url: reqwest::Url, name: String },
 }
 
 pub(super) fn sources(arguments: &Add) -> Outcome<Vec<Source>> {
-    arguments.paths.iter().map(|path| source(path, arguments.recursive)).collect()
+    arguments.paths.iter().map(|path| source(path, arguments.recursive, arguments.stdin_name.as_deref())).collect()
 }
 
-fn source(path: &Path, recursive: bool) -> Outcome<Source> {
+fn source(path: &Path, recursive: bool, stdin_name: Option<&str>) -> Outcome<Source> {
     if path == Path::new("-") {
-        return Ok(Source::Stdin);
+        return Ok(Source::Stdin { name: stdin_name.unwrap_or_default().to_owned() });
     }
     if let Some(url) = path.to_str().filter(|text| text.starts_with("http://") || text.starts_with("https://")) {
         return source_of_url(url);
@@ -71,24 +53,10 @@ fn source(path: &Path, recursive: bool) -> Outcome<Source> {
         let message = "is a directory, but Recursive option is not set: use --recursive";
         return Err(Failure::local(action(), message));
     }
-    let whole = path.canonicalize().map_err(|error| Failure::local(action(), error))?;
-    let name = path.file_name().or_else(|| whole.file_name());
+    // The pipe of a shell's `<(…)` has no canonical path.
+    let name = path.file_name().map(PathBuf::from).or_else(|| Some(path.canonicalize().ok()?.file_name()?.into()));
     let name = name.ok_or_else(|| Failure::local(action(), "the path has no file name"))?;
-    Ok(Source::Path { path: path.to_owned(), name: utf8(name, path) })
-}
-
-/// Converts the name or the link target of the file at `path`. Uploads can contain only UTF-8, so other characters are
-/// replaced, with a warning.
-fn utf8(text: &OsStr, path: &Path) -> String {
-    if let Some(valid) = text.to_str() {
-        return valid.to_owned();
-    }
-    let replaced = text.to_string_lossy().into_owned();
-    output::note(format_args!(
-        "warning: the name or the link target of {} is not valid UTF-8; {replaced:?} is added instead",
-        path.display()
-    ));
-    replaced
+    Ok(Source::Path { path: path.to_owned(), name })
 }
 
 /// Names a URL source after the last segment of the URL's path, or after the host if the path is empty.
@@ -99,48 +67,19 @@ fn source_of_url(text: &str) -> Outcome<Source> {
     Ok(Source::Url { url, name })
 }
 
-/// The total size of the sources in bytes. `None` if they include standard input or a URL, whose size is unknown.
-pub(super) fn total_size(sources: &[Source], hidden: bool) -> Outcome<Option<u64>> {
-    fn size(path: &Path, hidden: bool, depth: usize) -> std::io::Result<u64> {
-        let kind = metadata(path, depth)?;
-        if kind.is_file() {
-            return Ok(kind.len());
-        }
-        if !kind.is_dir() || depth > MAX_DEPTH {
-            return Ok(0);
-        }
-        children(path, hidden)?.iter().map(|child| size(child, hidden, depth + 1)).sum()
-    }
+/// The total size of the sources in bytes. `None` if they include a pipe or a URL, whose size is unknown.
+pub(super) fn total_size(sources: &[Source], walk: &Walk) -> Outcome<Option<u64>> {
     let mut total = 0;
     for source in sources {
         match source {
-            Source::Stdin | Source::Url { .. } => return Ok(None),
-            Source::Path { path, .. } => {
-                let found = size(path, hidden, 0);
-                total += found.map_err(|error| Failure::local(format!("reading {}", path.display()), error))?;
-            }
+            Source::Path { path, .. } if path.is_file() || path.is_dir() => walk.visit(path, |found| {
+                total += if found.metadata.is_file() { found.metadata.len() } else { 0 };
+                Ok(())
+            })?,
+            Source::Stdin { .. } | Source::Url { .. } | Source::Path { .. } => return Ok(None),
         }
     }
     Ok(Some(total))
-}
-
-/// Returns the metadata of a file. Follows links on the command line (`depth` 0), but not links inside folders, which
-/// are added as links.
-fn metadata(path: &Path, depth: usize) -> std::io::Result<std::fs::Metadata> {
-    if depth == 0 { std::fs::metadata(path) } else { std::fs::symlink_metadata(path) }
-}
-
-/// The entries of a folder, sorted by name.
-fn children(path: &Path, hidden: bool) -> std::io::Result<Vec<PathBuf>> {
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(path)? {
-        let entry = entry?;
-        if hidden || !entry.file_name().to_string_lossy().starts_with('.') {
-            names.push(entry.path());
-        }
-    }
-    names.sort();
-    Ok(names)
 }
 
 pub(super) type Sender = mpsc::Sender<Vec<api::AddRequest>>;
@@ -151,28 +90,34 @@ pub(super) type Sender = mpsc::Sender<Vec<api::AddRequest>>;
 /// Uses a single blocking thread, because asynchronous I/O would switch threads several times for each small file.
 pub(super) async fn read_all(
     sources: Vec<Source>,
-    options: SourceOptions,
+    walk: Walk,
     first: api::AddRequest,
     sender: Sender,
     bar: ProgressBar,
 ) -> Result<(), (Failure, Sender)> {
     let outbox = Outbox { sender: sender.clone(), batch: vec![first], batch_bytes: 0, bar, read_bytes: 0 };
-    match spawn_blocking(move || read_sources(sources, options, outbox)).await {
+    match spawn_blocking(move || read_sources(sources, &walk, outbox)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(failure)) => Err((failure, sender)),
         Err(error) => Err((Failure::local("reading the files", error), sender)),
     }
 }
 
-fn read_sources(sources: Vec<Source>, options: SourceOptions, mut outbox: Outbox) -> Outcome {
+fn read_sources(sources: Vec<Source>, walk: &Walk, mut outbox: Outbox) -> Outcome {
     for source in sources {
         match source {
-            Source::Stdin => {
-                // Standard input has no file name. As with `ipfs add`, the CID is printed instead.
-                outbox.push_entry(api::Entry { kind: entry::Kind::File as i32, ..api::Entry::default() })?;
+            Source::Stdin { name } => {
+                // Without a name, the CID is printed instead, as with `ipfs add`.
+                outbox.push_entry(api::Entry {
+                    path: name,
+                    kind: entry::Kind::File as i32,
+                    ..api::Entry::default()
+                })?;
                 read_data(std::io::stdin().lock(), CHUNK_BYTES, &mut outbox, || "reading standard input".to_owned())?;
             }
-            Source::Path { path, name } => read_path(path, name, options, &mut outbox)?,
+            Source::Path { path, name } => {
+                walk.visit(&path, |found| read_found(found, &name, &walk.options, &mut outbox))?
+            }
             Source::Url { url, name } => read_url(url, name, &mut outbox)?,
         }
     }
@@ -217,7 +162,7 @@ impl Outbox {
 fn read_url(url: reqwest::Url, name: String, outbox: &mut Outbox) -> Outcome {
     let action = format!("fetching {url}");
     let failed = |error: reqwest::Error| Failure::local(&action, root_cause(&error));
-    let client = reqwest::Client::builder().connect_timeout(URL_DEADLINE).read_timeout(URL_DEADLINE).build();
+    let client = http_client::builder().connect_timeout(URL_DEADLINE).read_timeout(URL_DEADLINE).build();
     let runtime = Handle::current();
     let answer = runtime.block_on(client.map_err(failed)?.get(url).send()).map_err(failed)?;
     if !answer.status().is_success() {
@@ -238,42 +183,37 @@ fn read_url(url: reqwest::Url, name: String, outbox: &mut Outbox) -> Outcome {
     Ok(())
 }
 
-fn read_path(path: PathBuf, name: String, options: SourceOptions, outbox: &mut Outbox) -> Outcome {
-    let mut todo = vec![(path, name, 0)];
-    while let Some((path, name, depth)) = todo.pop() {
-        let action = || format!("reading {}", path.display());
-        let failed = |error: std::io::Error| Failure::local(action(), error);
-        let kind = metadata(&path, depth).map_err(failed)?;
-        if kind.is_symlink() {
-            let target = std::fs::read_link(&path).map_err(failed)?;
-            let symlink_target = utf8(target.as_os_str(), &path);
-            let entry = entry_of(name, entry::Kind::Symlink, &kind, options);
-            outbox.push_entry(api::Entry { symlink_target, ..entry })?;
-        } else if kind.is_dir() {
-            if depth > MAX_DEPTH {
-                return Err(Failure::local(action(), format!("folders are nested more than {MAX_DEPTH} levels deep")));
-            }
-            for child in children(&path, options.include_hidden).map_err(failed)?.into_iter().rev() {
-                let own = child.file_name().map(|own| utf8(own, &child)).unwrap_or_default();
-                todo.push((child, format!("{name}/{own}"), depth + 1));
-            }
-            outbox.push_entry(entry_of(name, entry::Kind::Directory, &kind, options))?;
-        } else if kind.is_file() {
-            let file = std::fs::File::open(&path).map_err(failed)?;
-            let size_bytes = kind.len();
-            let entry = entry_of(name, entry::Kind::File, &kind, options);
-            outbox.push_entry(api::Entry { size_bytes, ..entry })?;
-            // Request one byte more than the size of the file, so that a single read reaches the end of a small file.
-            let first_bytes = size_bytes.saturating_add(1).min(CHUNK_BYTES as u64) as usize;
-            read_data(file, first_bytes, outbox, action)?;
-        } else {
-            output::note(format_args!(
-                "warning: skipping {}, which is neither a file, a folder nor a link",
-                path.display()
-            ));
-        }
+/// Sends a file, folder or link. `top` is the name of the argument that contains it.
+fn read_found(found: &Found, top: &Path, options: &Files, outbox: &mut Outbox) -> Outcome {
+    let Found { path, below, metadata } = found;
+    let is_argument = below.as_os_str().is_empty();
+    let entry = |kind| entry_of(&if is_argument { top.to_owned() } else { top.join(below) }, kind, metadata, options);
+    if metadata.is_symlink() {
+        let (symlink_target, raw_symlink_target) =
+            text_and_bytes(&std::fs::read_link(path).map_err(|error| failed(path, error))?);
+        outbox.push_entry(api::Entry { symlink_target, raw_symlink_target, ..entry(entry::Kind::Symlink) })
+    } else if metadata.is_dir() {
+        outbox.push_entry(entry(entry::Kind::Directory))
+    } else if metadata.is_file() || is_argument {
+        let file = std::fs::File::open(path).map_err(|error| failed(path, error))?;
+        let size_bytes = metadata.len();
+        outbox.push_entry(api::Entry { size_bytes, ..entry(entry::Kind::File) })?;
+        // Request one byte more than the size of the file, so that a single read reaches the end of a small file.
+        let first_bytes = size_bytes.saturating_add(1).min(CHUNK_BYTES as u64) as usize;
+        read_data(file, first_bytes, outbox, || format!("reading {}", path.display()))
+    } else {
+        output::note(format_args!(
+            "warning: skipping {}, which is neither a file, a folder nor a link",
+            path.display()
+        ));
+        Ok(())
     }
-    Ok(())
+}
+
+/// Returns a path as text, and also its bytes if the text is not exact.
+fn text_and_bytes(path: &Path) -> (String, Vec<u8>) {
+    let bytes = if path.to_str().is_some() { &[] } else { path.as_os_str().as_bytes() };
+    (path.to_string_lossy().into_owned(), bytes.to_vec())
 }
 
 /// Sends the content of one file. The first buffer has only `first_bytes`, which saves memory for small files.
@@ -293,9 +233,11 @@ fn read_data(mut from: impl Read, first_bytes: usize, outbox: &mut Outbox, actio
     }
 }
 
-fn entry_of(path: String, kind: entry::Kind, metadata: &std::fs::Metadata, options: SourceOptions) -> api::Entry {
+fn entry_of(path: &Path, kind: entry::Kind, metadata: &std::fs::Metadata, options: &Files) -> api::Entry {
+    let (path, raw_path) = text_and_bytes(path);
     api::Entry {
         path,
+        raw_path,
         kind: kind as i32,
         mode: if options.preserve_mode { metadata.permissions().mode() & 0o7777 } else { 0 },
         mtime: metadata.modified().ok().filter(|_| options.preserve_mtime).map(mtime),
@@ -324,9 +266,9 @@ mod tests {
 
     #[test]
     fn urls_are_named_after_the_last_segment_of_their_path() {
-        let name = |text: &str| match source(Path::new(text), false) {
+        let name = |text: &str| match source(Path::new(text), false, None) {
             Ok(Source::Url { name, .. }) => Some(name),
-            Ok(Source::Path { .. } | Source::Stdin) | Err(_) => None,
+            Ok(Source::Path { .. } | Source::Stdin { .. }) | Err(_) => None,
         };
         assert_eq!(name("https://example.org/a/b.txt?x=1#y").as_deref(), Some("b.txt"));
         assert_eq!(name("http://example.org/a/").as_deref(), Some("a"));
@@ -342,8 +284,8 @@ mod tests {
         let link = folder.path().join("link");
         std::os::unix::fs::symlink("file", &link).unwrap();
         let size = |path: &Path| {
-            let source = Source::Path { path: path.to_owned(), name: String::new() };
-            total_size(&[source], false).map_err(|_| "cannot read the file")
+            let source = Source::Path { path: path.to_owned(), name: PathBuf::new() };
+            total_size(&[source], &Walk::new(&Files::default()).unwrap()).map_err(|_| "cannot read the file")
         };
         assert_eq!(size(&link), Ok(Some(100)));
         assert_eq!(size(folder.path()), Ok(Some(100)));

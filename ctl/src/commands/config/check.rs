@@ -1,10 +1,12 @@
 //! The command `ctl config check`. Each service checks its own settings, because only that service knows which values
 //! are valid.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::Duration;
 
-use pinfold_common::config::File;
+use pinfold_common::config::{File, Ignored};
+use pinfold_common::service::WARNING;
 use serde_json::json;
 use tokio::process::Command;
 
@@ -21,11 +23,13 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(60);
 
 pub async fn run(global: &Global) -> Outcome {
     let (args, folder) = (args(global), folder(global)?);
-    let mut problems = problems(&Programs::find(), &folder)
+    let Findings { mut problems, warnings } = findings(&Programs::find(), &folder)
         .await
         .map_err(|error| Failure::local("checking the configuration", error))?;
     let file = File::load_valid_part(&args).ok().map(|(file, _)| file);
-    let ignored = file.as_ref().map(|file| file.ignored().to_vec()).unwrap_or_default();
+    let mut ignored = file.as_ref().map(|file| file.ignored().to_vec()).unwrap_or_default();
+    let warnings = warnings.iter().filter_map(|warning| warning.split_once(": "));
+    ignored.extend(warnings.map(|(name, why)| Ignored { name: name.to_owned(), why: why.to_owned() }));
     // A peer starts in spite of these problems, so the services do not report them.
     let repeated = file.iter().flat_map(File::repeated).filter(|repeated| repeated.dropped_protection.is_none());
     problems.extend(repeated.map(|repeated| format!("{repeated}; merge the two")));
@@ -56,7 +60,17 @@ pub async fn run(global: &Global) -> Outcome {
 
 /// Returns all problems in the configuration that would prevent a service of the peer from starting.
 pub async fn problems(programs: &Programs, folder: &std::path::Path) -> Result<Vec<String>, LocalError> {
-    let mut problems = Vec::new();
+    Ok(findings(programs, folder).await?.problems)
+}
+
+struct Findings {
+    problems: Vec<String>,
+    /// Settings that are partly without effect. Each begins with its key.
+    warnings: BTreeSet<String>,
+}
+
+async fn findings(programs: &Programs, folder: &std::path::Path) -> Result<Findings, LocalError> {
+    let (mut problems, mut warnings) = (Vec::new(), BTreeSet::new());
     for service in SERVICES {
         let mut command = Command::new(programs.path(service.name())?);
         command.arg("--config").arg(folder).arg("--check-config").stdin(Stdio::null()).kill_on_drop(true);
@@ -71,10 +85,11 @@ pub async fn problems(programs: &Programs, folder: &std::path::Path) -> Result<V
                 problems.push(problem.to_owned());
             }
         }
+        let error = String::from_utf8_lossy(&output.stderr);
+        warnings.extend(error.lines().filter_map(|line| line.strip_prefix(WARNING)).map(str::to_owned));
         if !output.status.success() && found.is_empty() {
-            let error = String::from_utf8_lossy(&output.stderr);
             return Err(LocalError::new(format!("{service} --check-config: {}", error.trim())));
         }
     }
-    Ok(problems)
+    Ok(Findings { problems, warnings })
 }

@@ -13,7 +13,7 @@ const HIDDEN: &str = "[hidden]";
 /// Files of a peer that contain secrets.
 const FILES: [&str; 3] = [FILE_NAME, SECRETS_FILE, IDENTITY_FILE];
 /// JSON fields whose values are secret, including all nested values.
-const FIELDS: [&str; 4] = ["secret", "accepted", "private_key", "basic_auth_credentials"];
+const FIELDS: [&str; 5] = ["secret", "auth_secret", "accepted", "private_key", "basic_auth_credentials"];
 /// Environment variables with secrets.
 const VARIABLES: [&str; 2] = [SECRET_VARIABLE, PRIVATE_KEY_VARIABLE];
 /// Prefixes that mark a secret: an API token, a password hash or HTTP credentials.
@@ -30,7 +30,7 @@ impl Secrets {
     pub fn of_peer(folder: &Path, global: &Global) -> Secrets {
         let mut found = Vec::new();
         for name in FILES {
-            let text = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+            let text = pinfold_common::text::read_to_string(folder.join(name)).unwrap_or_default();
             if let Ok(tree) = serde_json::from_str::<Value>(&text) {
                 collect(&tree, Sensitivity::Ordinary, &mut found);
             }

@@ -1,5 +1,7 @@
 //! `ctl get <path>`: saves a file or a folder.
 
+mod archive;
+mod attributes;
 mod names;
 mod save;
 mod verify;
@@ -7,10 +9,11 @@ mod verify;
 use std::path::{Path, PathBuf};
 
 use ipfs_unixfs::EntityKind;
+use pinfold_common::Cid;
 use serde::Serialize;
 
 use self::names::entry_name;
-use self::save::{Conflict, Saver};
+use self::save::{Conflict, Links, Saved, Saver};
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Failure, Outcome};
 use crate::content::{ClusterBlocks, resolve};
@@ -27,6 +30,18 @@ pub struct Get {
     /// Replace existing files whose content differs
     #[arg(short, long)]
     pub force: bool,
+    /// Also create symlinks that lead out of the folder. Use this only for content that you trust
+    #[arg(long)]
+    pub all_links: bool,
+    /// Save a TAR archive, as <name>.tar
+    #[arg(short, long)]
+    pub archive: bool,
+    /// Compress the file or the archive with gzip
+    #[arg(short = 'C', long)]
+    pub compress: bool,
+    /// How much to compress, from 1 to 9
+    #[arg(long, value_name = "LEVEL", requires = "compress", value_parser = clap::value_parser!(u32).range(1..=9))]
+    pub compression_level: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -47,6 +62,10 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
     if entry_name(name.as_bytes()).is_none() {
         return Err(Failure::local("reading the path", format!("{name:?} cannot be the name of a file")));
     }
+    if arguments.archive || arguments.compress {
+        let (path, bytes) = archive::save(blocks, &arguments, name, cid, encoding).await?;
+        return print(encoding, path, &cid, &Saved::file(bytes));
+    }
     let (top, path, total) = match &entity.kind {
         // The size of a large folder is not known before all of it has been read.
         EntityKind::Shard(_) => folder(&name, arguments.output, None),
@@ -57,11 +76,13 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
         EntityKind::File(node) => file(&name, arguments.output, node.size_bytes()),
         EntityKind::Symlink { .. } | EntityKind::Other(_) => file(&name, arguments.output, 0),
     };
+    let is_top_new = !top.exists();
     std::fs::create_dir_all(&top)
         .map_err(|error| Failure::local(format!("creating the folder {}", top.display()), error))?;
     let bar = progress::bytes(encoding, total);
     let conflict = if arguments.force { Conflict::Replace } else { Conflict::Refuse };
-    let saver = Saver { blocks, path: &arguments.path, top, conflict, bar: bar.clone() };
+    let links = if arguments.all_links { Links::All } else { Links::Inside };
+    let saver = Saver { blocks, path: &arguments.path, top, conflict, links, is_top_new, bar: bar.clone() };
     let saved = match &entity.kind {
         EntityKind::Directory(_) | EntityKind::Shard(_) => saver.save_folder(cid).await,
         EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
@@ -69,7 +90,10 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
         }
     };
     bar.finish_and_clear();
-    let saved = saved?;
+    print(encoding, path, &cid, &saved?)
+}
+
+fn print(encoding: Encoding, path: PathBuf, cid: &Cid, saved: &Saved) -> Outcome {
     match encoding {
         Encoding::Json => output::print_json(&SavedJson {
             path,

@@ -14,8 +14,8 @@ pub fn entry_name(name: &[u8]) -> Option<&OsStr> {
 /// Whether a symlink stays within the saved folder. `depth` is the number of folders between this folder and the link.
 ///
 /// The target may contain `..` only at its start. After a segment that is a symlink itself, `..` could lead anywhere.
-pub fn stays_inside(depth: usize, target: &str) -> bool {
-    let components: Vec<Component<'_>> = Path::new(target).components().collect();
+pub fn stays_inside(depth: usize, target: impl AsRef<Path>) -> bool {
+    let components: Vec<Component<'_>> = target.as_ref().components().collect();
     let ups = components.iter().take_while(|component| matches!(component, Component::ParentDir)).count();
     let is_plain = |component: &Component<'_>| match component {
         Component::Normal(_) | Component::CurDir => true,

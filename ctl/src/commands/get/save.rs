@@ -1,12 +1,12 @@
 //! Saves files and folders. A file is first written to the folder [`PARTS`], and moved to its final place when it is
 //! complete and verified.
 
-use std::fs::{File, FileTimes, OpenOptions, Permissions};
+use std::ffi::OsStr;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
+
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::ProgressBar;
@@ -15,6 +15,7 @@ use ipfs_unixfs::{Attributes, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTE
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
 
+use super::attributes::restore;
 use super::names::{entry_name, stays_inside};
 use super::verify::{is_leaf_with, verified_bytes};
 use crate::cli::ContentPath;
@@ -32,14 +33,19 @@ const PARALLEL_GROUPS: usize = 4;
 const REQUEST_BYTES: u64 = 1024 * 1024;
 /// Estimated size of the root block of a file that has several blocks.
 const INNER_NODE_BYTES: u64 = 16 * 1024;
-/// Permission bits that are copied from the content. All others, such as setuid, are dropped.
-const PERMISSIONS: u32 = 0o777;
 
 /// What to do if a file already exists and has other content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
     Refuse,
     Replace,
+}
+
+/// Which symlinks are created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Links {
+    Inside,
+    All,
 }
 
 /// Saves content in one folder, and never writes outside of it.
@@ -50,6 +56,9 @@ pub struct Saver<'a> {
     /// The destination folder.
     pub top: PathBuf,
     pub conflict: Conflict,
+    pub links: Links,
+    /// Whether this command has created the destination folder. Otherwise, the folder keeps its attributes.
+    pub is_top_new: bool,
     pub bar: ProgressBar,
 }
 
@@ -63,10 +72,16 @@ pub struct Saved {
     /// Folders whose entries are not saved yet.
     folders: Vec<(PathBuf, Cid)>,
     /// Symlinks with their targets. They are created at the end, so that nothing is written through them.
-    links: Vec<(PathBuf, String)>,
+    links: Vec<(PathBuf, PathBuf, Attributes)>,
+    /// Folders with attributes, parents first. They get them at the end, because saving an entry needs the permission
+    /// to write, and changes the time.
+    attributes: Vec<(PathBuf, Attributes)>,
 }
 
 impl Saved {
+    pub fn file(bytes: u64) -> Saved {
+        Saved { files: 1, bytes, ..Saved::default() }
+    }
     fn add(&mut self, other: Saved) {
         self.files += other.files;
         self.bytes += other.bytes;
@@ -94,7 +109,11 @@ impl Saver<'_> {
     pub async fn save_folder(&self, cid: Cid) -> Outcome<Saved> {
         let mut saved = Saved { folders: vec![(self.top.clone(), cid)], ..Saved::default() };
         while let Some((folder, cid)) = saved.folders.pop() {
-            let kind = load(&self.blocks, &cid).await.map_err(|error| explain(self.path, error))?.kind;
+            let Entity { kind, attributes, .. } =
+                load(&self.blocks, &cid).await.map_err(|error| explain(self.path, error))?;
+            if attributes != Attributes::default() && (self.is_top_new || folder != self.top) {
+                saved.attributes.push((folder.clone(), attributes));
+            }
             let groups = list(self.blocks.clone(), kind).ready_chunks(GROUP_ENTRIES);
             let mut saving = std::pin::pin!(
                 groups.map(|entries| self.save_group(&folder, entries)).buffer_unordered(PARALLEL_GROUPS)
@@ -107,11 +126,14 @@ impl Saver<'_> {
     }
 
     fn finish(&self, mut saved: Saved) -> Outcome<Saved> {
-        for (path, target) in std::mem::take(&mut saved.links) {
-            self.save_link(&path, &target)?;
+        for (path, target, attributes) in std::mem::take(&mut saved.links) {
+            self.save_link(&path, &target, attributes)?;
         }
         // Ignore errors: the folder may not exist, or still contain files of another incomplete download.
         let _ = std::fs::remove_dir(self.top.join(PARTS));
+        for (folder, attributes) in saved.attributes.drain(..).rev() {
+            restore(&folder, attributes).map_err(|error| failed(&folder, error))?;
+        }
         Ok(saved)
     }
 
@@ -163,7 +185,7 @@ impl Saver<'_> {
                 Ok(())
             }
             EntityKind::Symlink { target } => {
-                saved.links.push((path, target));
+                saved.links.push((path, OsStr::from_bytes(&target).into(), entity.attributes));
                 Ok(())
             }
             EntityKind::Other(_) => {
@@ -195,10 +217,8 @@ impl Saver<'_> {
             }
         }
         let part = self.part(path, cid).map_err(|error| failed(path, error))?;
-        let written = self.write(&part, node).await?;
-        set_attributes(&written, attributes)
-            .and_then(|()| std::fs::rename(&part, path))
-            .map_err(|error| failed(path, error))?;
+        self.write(&part, node).await?;
+        restore(&part, attributes).and_then(|()| std::fs::rename(&part, path)).map_err(|error| failed(path, error))?;
         saved.files += 1;
         saved.bytes += size;
         Ok(())
@@ -210,7 +230,7 @@ impl Saver<'_> {
     }
 
     /// Writes a file, or completes it after an interrupted download.
-    async fn write(&self, part: &Path, node: &FileNode) -> Outcome<File> {
+    async fn write(&self, part: &Path, node: &FileNode) -> Outcome {
         let unwritable = |error: io::Error| failed(part, error);
         let open = OpenOptions::new().read(true).append(true).create(true).open(part);
         let mut file = open.map_err(unwritable)?;
@@ -222,7 +242,7 @@ impl Saver<'_> {
             file.write_all(&data).map_err(unwritable)?;
             self.bar.inc(data.len() as u64);
         }
-        Ok(file)
+        Ok(())
     }
 
     /// Returns the path at which a file is stored until it is complete. The same download always uses the same path, so
@@ -234,11 +254,13 @@ impl Saver<'_> {
         Ok(parts.join(Cid::new_v1(codec::RAW, Code::Sha2_256.digest(&identity)).to_string()))
     }
 
-    fn save_link(&self, path: &Path, target: &str) -> Outcome {
+    fn save_link(&self, path: &Path, target: &Path, attributes: Attributes) -> Outcome {
         let folder = path.parent().and_then(|folder| folder.strip_prefix(&self.top).ok());
-        if !folder.is_some_and(|folder| stays_inside(folder.components().count(), target)) {
+        if self.links == Links::Inside
+            && !folder.is_some_and(|folder| stays_inside(folder.components().count(), target))
+        {
             output::note(format_args!(
-                "skipped the link {}: it leads out of the folder, to {target:?}",
+                "skipped the link {}: it leads out of the folder, to {target:?}; --all-links creates it",
                 path.display()
             ));
             return Ok(());
@@ -246,13 +268,15 @@ impl Saver<'_> {
         match std::fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(path, error)),
-            Ok(_) if std::fs::read_link(path).is_ok_and(|existing| existing == Path::new(target)) => return Ok(()),
+            Ok(_) if std::fs::read_link(path).is_ok_and(|existing| existing == target) => return Ok(()),
             Ok(_) => {
                 self.check_conflict(path)?;
                 std::fs::remove_file(path).map_err(|error| failed(path, error))?;
             }
         }
-        std::os::unix::fs::symlink(target, path).map_err(|error| failed(path, error))
+        std::os::unix::fs::symlink(target, path)
+            .and_then(|()| restore(path, attributes))
+            .map_err(|error| failed(path, error))
     }
 
     fn check_conflict(&self, path: &Path) -> Outcome {
@@ -306,21 +330,6 @@ fn create_folder(path: &Path) -> io::Result<()> {
             }
         },
         created => created,
-    }
-}
-
-fn set_attributes(file: &File, attributes: Attributes) -> io::Result<()> {
-    if let Some(mode) = attributes.mode {
-        file.set_permissions(Permissions::from_mode(mode & PERMISSIONS))?;
-    }
-    let modified = attributes.mtime.and_then(|mtime| {
-        let seconds = Duration::from_secs(mtime.seconds.unsigned_abs());
-        let whole = if mtime.seconds < 0 { UNIX_EPOCH.checked_sub(seconds) } else { UNIX_EPOCH.checked_add(seconds) };
-        whole?.checked_add(Duration::from_nanos(u64::from(mtime.nanoseconds)))
-    });
-    match modified {
-        Some(modified) => file.set_times(FileTimes::new().set_modified(modified)),
-        None => Ok(()),
     }
 }
 

@@ -6,8 +6,9 @@ use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 use ipfs_unixfs::content::{BlockSource, ReadError, load};
-use ipfs_unixfs::{Attributes, CidFormat, EntityKind, FileBuilder, FileNode, Layout, MAX_BLOCK_BYTES, Verified, codec};
-use multihash_codetable::Code;
+use ipfs_unixfs::{
+    Attributes, CidFormat, EntityKind, FileBuilder, FileNode, HashFunction, Layout, MAX_BLOCK_BYTES, Verified, codec,
+};
 use pinfold_common::Cid;
 
 /// Returns the number of correct bytes at the start of `file`.
@@ -55,9 +56,9 @@ fn read(file: &File, at: u64, bytes: usize) -> Option<Bytes> {
 /// Whether the block with this CID contains exactly this data, either as raw bytes or in a UnixFS node without
 /// metadata.
 pub fn is_leaf_with(cid: &Cid, data: &Bytes) -> bool {
-    match (cid.codec(), Code::try_from(cid.hash().code())) {
-        (codec::DAG_PB, Ok(hash)) => {
-            let format = CidFormat { version: cid::Version::V1, hash, raw_leaves: false };
+    match (cid.codec(), HashFunction::of_hash(cid.hash())) {
+        (codec::DAG_PB, Some(hash)) => {
+            let format = CidFormat { hash, raw_leaves: false, ..CidFormat::V1 };
             [Layout::Balanced, Layout::Trickle].into_iter().any(|layout| {
                 let mut blocks = Vec::new();
                 let mut builder = FileBuilder::new(format, layout, Attributes::default());
@@ -67,8 +68,8 @@ pub fn is_leaf_with(cid: &Cid, data: &Bytes) -> bool {
                 blocks.first().is_some_and(|leaf| leaf.cid.hash() == cid.hash())
             })
         }
-        (codec::RAW, Ok(_)) => Verified::check(*cid, data.clone()).is_ok(),
-        (_, Ok(_) | Err(_)) => false,
+        (codec::RAW, Some(_)) => Verified::check(*cid, data.clone()).is_ok(),
+        (_, Some(_) | None) => false,
     }
 }
 
@@ -101,7 +102,7 @@ mod tests {
     const CHUNKS: usize = 1000;
 
     async fn add(layout: Layout, raw_leaves: bool) -> (Memory, FileNode, Vec<u8>) {
-        let format = CidFormat { version: cid::Version::V1, hash: Code::Sha2_256, raw_leaves };
+        let format = CidFormat { raw_leaves, ..CidFormat::V1 };
         let (mut builder, mut blocks) = (FileBuilder::new(format, layout, Attributes::default()), Vec::new());
         let content: Vec<u8> = (0..CHUNKS * CHUNK_BYTES).map(|at| (at / CHUNK_BYTES * 7 + at) as u8).collect();
         for chunk in content.chunks(CHUNK_BYTES) {

@@ -9,6 +9,7 @@ use pinfold_proto::api::{Alert, AlertsRequest};
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output::{self, Style};
+use crate::peer_names::Members;
 
 pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     let reply = client.cluster().alerts(AlertsRequest {}).await?.into_inner();
@@ -18,16 +19,17 @@ pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     }
     // Ages are computed with the peer's clock, because the local clock may differ.
     let now = reply.now.map_or_else(Timestamp::now, Timestamp::from);
+    let members = Members::for_results(client).await;
     for alert in &reply.alerts {
-        output::print(&line(alert, now, output::style())?)?;
+        output::print(&line(alert, &members, now, output::style())?)?;
     }
     Ok(())
 }
 
 /// Formats an alert like `ipfs-cluster-ctl`. All styles except [`Style::Original`] add the state and the description of
 /// the alert.
-fn line(alert: &Alert, now: Timestamp, style: Style) -> Outcome<String> {
-    let peer = ids::peer_from_bytes(&alert.peer_id)?;
+fn line(alert: &Alert, members: &Members, now: Timestamp, style: Style) -> Outcome<String> {
+    let peer = members.label(&ids::peer_from_bytes(&alert.peer_id)?);
     let name = alert.subject.strip_prefix(METRIC_PREFIX).unwrap_or(&alert.subject);
     let ago = |time: Timestamp| output::relative_text((time.unix_nanos().saturating_sub(now.unix_nanos())) / 1_000_000);
     let triggered = ago(alert.triggered_at.map(Timestamp::from).unwrap_or_default());
@@ -69,11 +71,19 @@ mod tests {
             resolved_at: None,
         };
         let expected = "Expired at: 1 minute ago. Triggered at: 50 seconds ago. Firing. freespace of p1";
-        assert!(line(&alert, now, Style::Plain).unwrap().starts_with(&format!("{peer}: freespace. {expected}")));
-        assert!(line(&alert, now, Style::Original).unwrap().ends_with("Triggered at: 50 seconds ago\n"));
+        assert!(
+            line(&alert, &Members::default(), now, Style::Plain)
+                .unwrap()
+                .starts_with(&format!("{peer}: freespace. {expected}"))
+        );
+        assert!(
+            line(&alert, &Members::default(), now, Style::Original)
+                .unwrap()
+                .ends_with("Triggered at: 50 seconds ago\n")
+        );
         alert.resolved_at = Some(Timestamp::from_seconds(9_990).into());
         alert.metric = None;
-        let text = line(&alert, now, Style::Plain).unwrap();
+        let text = line(&alert, &Members::default(), now, Style::Plain).unwrap();
         assert!(text.contains("Expired at: never sent.") && text.contains("Resolved at: 10 seconds ago."), "{text}");
     }
 }

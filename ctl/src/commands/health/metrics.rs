@@ -8,6 +8,7 @@ use pinfold_proto::api::{MetricNamesRequest, MetricsRequest};
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
+use crate::peer_names::Members;
 
 pub async fn run(client: &Client, encoding: Encoding, name: Option<String>) -> Outcome {
     let Some(name) = name else {
@@ -22,8 +23,9 @@ pub async fn run(client: &Client, encoding: Encoding, name: Option<String>) -> O
         let list: Result<Vec<MetricJson>, _> = metrics.iter().map(MetricJson::try_from).collect();
         return output::print_json(&list?);
     }
+    let members = Members::for_results(client).await;
     for metric in &metrics {
-        let peer = ids::peer_from_bytes(&metric.peer)?;
+        let peer = members.label(&ids::peer_from_bytes(&metric.peer)?);
         let value = match u64::try_from(metric.weight) {
             Ok(bytes) if metric.name == FREESPACE && bytes > 0 => output::size_text(bytes),
             _ => metric.value.clone(),

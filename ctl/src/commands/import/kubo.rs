@@ -1,18 +1,20 @@
-//! Lists the pins of a Kubo node through its RPC API.
+//! Reads the pins of a Kubo node and their blocks through its RPC API.
 
 use std::path::Path;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use pinfold_common::address::{host_port, parse_multiaddr};
+use pinfold_common::Cid;
 use pinfold_common::error::root_cause;
 use pinfold_common::pin::PinMode;
-use reqwest::Url;
+use pinfold_common::server_address::ServerAddress;
+
 use serde::Deserialize;
 
 use super::{Found, http};
 use crate::client::{Failure, Outcome};
 
+const DEFAULT_PORT: u16 = 5001;
 const PAGE_PINS: usize = 500;
 /// Maximum length of a line in a response. Kubo usually sends a few hundred bytes per line.
 const MAX_LINE_BYTES: usize = 1024 * 1024;
@@ -21,8 +23,7 @@ const STREAM_ERROR: &str = "x-stream-error";
 
 pub struct Kubo {
     client: reqwest::Client,
-    /// URL of the RPC API, without a path.
-    base: Url,
+    server: ServerAddress,
     /// Addresses at which the cluster can fetch content from the node.
     addresses: Vec<String>,
     /// The pin modes that are still to be listed, the next one last.
@@ -47,8 +48,35 @@ struct PinLine {
 /// The lines of a response.
 struct Lines {
     mode: PinMode,
-    body: reqwest::Body,
+    body: Body,
     received: BytesMut,
+}
+
+/// The body of a response.
+pub struct Body(reqwest::Body);
+
+impl Body {
+    /// Returns the next data, or `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, String> {
+        while let Some(frame) = self.0.frame().await {
+            match frame.map_err(|error| root_cause(&error).to_string())?.into_data() {
+                Ok(data) => return Ok(Some(data)),
+                Err(frame) => {
+                    let error = frame.trailers_ref().and_then(|trailers| trailers.get(STREAM_ERROR));
+                    if let Some(error) = error.filter(|error| !error.is_empty()) {
+                        return Err(String::from_utf8_lossy(error.as_bytes()).into_owned());
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+#[derive(Deserialize)]
+struct Refusal {
+    #[serde(rename = "Message")]
+    message: String,
 }
 
 fn failed(error: impl ToString) -> Failure {
@@ -58,25 +86,19 @@ fn failed(error: impl ToString) -> Failure {
 impl Kubo {
     /// Connects to the RPC API at a multiaddress, `host:port` or a URL.
     pub async fn connect(address: &str, token_file: Option<&Path>) -> Outcome<Kubo> {
-        let unusable = |error: &dyn std::fmt::Display| Failure::local(format!("reading the address {address}"), error);
-        let url = if address.starts_with('/') {
-            let authority = parse_multiaddr(address).and_then(|address| host_port(&address));
-            format!("http://{}", authority.map_err(|error| unusable(&error))?)
-        } else if address.contains("://") {
-            address.to_owned()
-        } else {
-            format!("http://{address}")
-        };
-        let base = Url::parse(&url).map_err(|error| unusable(&error))?;
-        let client = http::client(&base, token_file)?;
+        let mut server = ServerAddress::parse(address, DEFAULT_PORT)
+            .map_err(|error| Failure::local("reading the address", error))?;
+        server.path = server.path.trim_end_matches("/api/v0").to_owned();
+        let client = http::client(&server, token_file)?;
         let mut kubo = Kubo {
             client,
-            base,
+            server,
             addresses: Vec::new(),
             modes: vec![PinMode::Direct, PinMode::Recursive],
             running: None,
         };
-        let identity: Identity = kubo.call("id").await?.json().await.map_err(|error| failed(root_cause(&error)))?;
+        let identity: Identity =
+            kubo.call("id").await.map_err(failed)?.json().await.map_err(|error| failed(root_cause(&error)))?;
         kubo.addresses = identity.addresses.unwrap_or_default();
         // Put loopback addresses last. IPFS nodes try only the first few addresses, and loopback addresses work only on
         // this machine.
@@ -84,17 +106,35 @@ impl Kubo {
         Ok(kubo)
     }
 
-    async fn call(&self, command: &str) -> Outcome<reqwest::Response> {
-        let url = self.base.join(&format!("/api/v0/{command}")).map_err(failed)?;
-        let answer = self.client.post(url).send().await.map_err(|error| {
-            let message =
-                format!("{}; is this the address of Kubo's RPC API? The default port is 5001", root_cause(&error));
-            failed(message)
-        })?;
-        if answer.status().is_success() {
+    async fn call(&self, command: &str) -> Result<reqwest::Response, String> {
+        let answer =
+            self.client.post(format!("{}/api/v0/{command}", self.server.url())).send().await.map_err(|error| {
+                format!(
+                    "{}; is {} the address of Kubo's RPC API? The default port is {DEFAULT_PORT}",
+                    root_cause(&error),
+                    self.server
+                )
+            })?;
+        let status = answer.status();
+        if status.is_success() {
             return Ok(answer);
         }
-        Err(failed(format!("{} answers {} to {command}", self.base, answer.status())))
+        let is_short = answer.content_length().is_none_or(|bytes| bytes <= MAX_LINE_BYTES as u64);
+        let refusal = if is_short { answer.json::<Refusal>().await.ok() } else { None };
+        Err(refusal.map_or_else(|| format!("{} answers {status} to {command}", self.server), |refusal| refusal.message))
+    }
+
+    async fn stream(&self, command: &str) -> Result<Body, String> {
+        Ok(Body(::http::Response::<reqwest::Body>::from(self.call(command).await?).into_body()))
+    }
+
+    /// Reads a whole DAG as a CAR file. Kubo does not search the network for blocks that it lacks.
+    pub async fn export(&self, root: &Cid) -> Result<Body, String> {
+        self.stream(&format!("dag/export?arg={root}&offline=true&progress=false")).await
+    }
+
+    pub async fn block(&self, cid: &Cid) -> Result<Body, String> {
+        self.stream(&format!("block/get?arg={cid}&offline=true")).await
     }
 
     /// Returns the next pins: first the recursive ones, then the direct ones.
@@ -107,8 +147,8 @@ impl Kubo {
                 }
             }
             let Some(mode) = self.modes.pop() else { return Ok(None) };
-            let answer = self.call(&format!("pin/ls?type={}&stream=true&names=true", mode.name())).await?;
-            let body = ::http::Response::<reqwest::Body>::from(answer).into_body();
+            let body =
+                self.stream(&format!("pin/ls?type={}&stream=true&names=true", mode.name())).await.map_err(failed)?;
             self.running = Some(Lines { mode, body, received: BytesMut::new() });
         }
     }
@@ -135,19 +175,11 @@ impl Lines {
             if self.received.len() > MAX_LINE_BYTES {
                 return Err(failed("a line of the response is too long"));
             }
-            let Some(frame) = self.body.frame().await else {
+            let Some(data) = self.body.next().await.map_err(failed)? else {
                 let rest = std::mem::take(&mut self.received);
                 return Ok((!rest.trim_ascii().is_empty()).then_some(rest));
             };
-            match frame.map_err(|error| failed(root_cause(&error)))?.into_data() {
-                Ok(data) => self.received.extend_from_slice(&data),
-                Err(frame) => {
-                    let error = frame.trailers_ref().and_then(|trailers| trailers.get(STREAM_ERROR));
-                    if let Some(error) = error.filter(|error| !error.is_empty()) {
-                        return Err(failed(String::from_utf8_lossy(error.as_bytes())));
-                    }
-                }
-            }
+            self.received.extend_from_slice(&data);
         }
     }
 }

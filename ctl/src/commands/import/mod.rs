@@ -3,6 +3,7 @@
 //! The command reads the list of pins page by page, and pins each page before it reads the next one. It is safe to
 //! repeat an interrupted command, because pins that already exist in the cluster keep their options.
 
+mod copy;
 mod http;
 mod kubo;
 mod service;
@@ -11,19 +12,22 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use futures::{StreamExt as _, stream};
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::address::parse_multiaddr;
 use pinfold_common::pin::{MAX_ORIGINS, PinMode};
-use pinfold_common::{Cid, Code, ids};
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Cid, ids};
 use pinfold_proto::{api, types};
 
 use self::kubo::Kubo;
 use self::service::Service;
-use super::pin::bulk::{Bulk, Run, retrying};
+use super::pin::bulk::{Bulk, Run};
+use super::pin::find;
 use crate::cli;
 use crate::cli::Encoding;
-use crate::client::{Client, Failure, Outcome};
+use crate::client::{Client, Outcome};
 
 const PARALLEL_LOOKUPS: usize = 16;
 
@@ -31,7 +35,7 @@ const PARALLEL_LOOKUPS: usize = 16;
 pub enum Import {
     /// Import pins from a service that supports the IPFS Pinning Service API, such as Pinata or Filebase
     Service(ImportService),
-    /// Import the pins of a Kubo node
+    /// Import the pins of a Kubo node, and copy their content through its RPC API
     Kubo(ImportKubo),
 }
 
@@ -39,6 +43,9 @@ pub enum Import {
 pub struct ImportService {
     /// URL of the service's API (https://…), the same as for `ipfs pin remote service add`
     pub url: String,
+    /// Import only pins that were created before this time. An interrupted import prints the value that continues it
+    #[arg(long, value_name = "TIME", value_parser = cli::start_time)]
+    pub before: Option<Timestamp>,
     /// File that contains your access token for the service
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
@@ -51,6 +58,10 @@ pub struct ImportKubo {
     /// Address of the Kubo node's RPC API, as a multiaddress, host:port or URL
     #[arg(default_value = "/ip4/127.0.0.1/tcp/5001")]
     pub address: String,
+    /// Import only the list of pins. The cluster then fetches the content over IPFS, instead of getting it from this
+    /// command
+    #[arg(long)]
+    pub no_copy: bool,
     /// File that contains the access token, if the Kubo node requires one (API.Authorizations)
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
@@ -85,10 +96,19 @@ struct Found {
     mode: PinMode,
 }
 
+/// A pin that is about to be imported.
+struct Planned {
+    cid: Cid,
+    /// The mode that the pin has at its source.
+    mode: PinMode,
+    request: api::PinRequest,
+    existing: Option<types::Pin>,
+}
+
 /// Where the pins come from.
 enum Source {
     Service(Service),
-    Kubo(Kubo),
+    Kubo { kubo: Kubo, copies_content: bool },
 }
 
 impl Source {
@@ -96,18 +116,20 @@ impl Source {
     async fn next_page(&mut self) -> Outcome<Option<Vec<Found>>> {
         match self {
             Source::Service(service) => service.next_page().await,
-            Source::Kubo(kubo) => kubo.next_page().await,
+            Source::Kubo { kubo, .. } => kubo.next_page().await,
         }
     }
 }
 
 pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcome {
     let (mut source, options) = match command {
-        Import::Service(arguments) => {
-            (Source::Service(Service::new(&arguments.url, arguments.token_file.as_deref())?), arguments.options)
-        }
+        Import::Service(arguments) => (
+            Source::Service(Service::new(&arguments.url, arguments.token_file.as_deref(), arguments.before)?),
+            arguments.options,
+        ),
         Import::Kubo(arguments) => {
-            (Source::Kubo(Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?), arguments.options)
+            let kubo = Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?;
+            (Source::Kubo { kubo, copies_content: !arguments.no_copy && !arguments.options.dry_run }, arguments.options)
         }
     };
     let mut bulk = Bulk::new(client, encoding, Run::of(options.dry_run), "imported");
@@ -120,13 +142,19 @@ pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcom
 
 async fn import_all(client: &Client, source: &mut Source, options: &ImportOptions, bulk: &mut Bulk<'_>) -> Outcome {
     while let Some(page) = source.next_page().await? {
-        pin_page(client, page, options, bulk).await?;
+        pin_page(client, source, page, options, bulk).await?;
     }
     bulk.wait(options.wait_timeout).await
 }
 
 /// Pins all CIDs of a page. CIDs that were also on an earlier page are already pinned, so they keep their options.
-async fn pin_page(client: &Client, page: Vec<Found>, options: &ImportOptions, bulk: &mut Bulk<'_>) -> Outcome {
+async fn pin_page(
+    client: &Client,
+    source: &Source,
+    page: Vec<Found>,
+    options: &ImportOptions,
+    bulk: &mut Bulk<'_>,
+) -> Outcome {
     let mut seen = HashSet::new();
     let mut pins = Vec::with_capacity(page.len());
     for found in page {
@@ -140,38 +168,30 @@ async fn pin_page(client: &Client, page: Vec<Found>, options: &ImportOptions, bu
             Err(error) => bulk.refuse(&found.cid, &error.message)?,
         }
     }
-    let existing = existing(client, &seen).await?;
-    for (cid, found) in pins {
-        let request = match existing.contains(&cid) {
-            // This request changes no options, but makes the user one of the pin's owners. The pin then stays even if
-            // the other owners remove it.
-            true => api::PinRequest { cid: cid.to_bytes(), ..api::PinRequest::default() },
-            false => request(&cid, found, options),
-        };
-        bulk.pin(request).await?;
+    let existing: Vec<_> =
+        stream::iter(&pins).map(|(cid, _)| find(client, cid)).buffered(PARALLEL_LOOKUPS).try_collect().await?;
+    let pins: Vec<Planned> = pins
+        .into_iter()
+        .zip(existing)
+        .map(|((cid, found), existing)| Planned {
+            cid,
+            mode: found.mode,
+            request: match existing {
+                // This request changes no options, but makes the user one of the pin's owners. The pin then stays even if
+                // the other owners remove it.
+                Some(_) => api::PinRequest { cid: cid.to_bytes(), ..api::PinRequest::default() },
+                None => request(&cid, found, options),
+            },
+            existing,
+        })
+        .collect();
+    if let Source::Kubo { kubo, copies_content: true } = source {
+        copy::all(client, kubo, &pins, bulk).await?;
+    }
+    for pin in pins {
+        bulk.pin(pin.request).await?;
     }
     bulk.flush().await
-}
-
-/// Returns the CIDs that are already pinned in the cluster.
-async fn existing(client: &Client, cids: &HashSet<Cid>) -> Outcome<HashSet<Cid>> {
-    let lookups = cids.iter().map(|cid| async move {
-        let send = || {
-            let (mut pins, request) = (client.pins(), api::GetRequest { cid: cid.to_bytes(), consistent: false });
-            async move { pins.get(request).await }
-        };
-        match retrying(send).await {
-            Ok(_) => Ok(Some(*cid)),
-            Err(Failure::Api(error)) if error.code == Code::NotFound => Ok(None),
-            Err(failure) => Err(failure),
-        }
-    });
-    let mut lookups = stream::iter(lookups).buffer_unordered(PARALLEL_LOOKUPS);
-    let mut existing = HashSet::new();
-    while let Some(found) = lookups.next().await {
-        existing.extend(found?);
-    }
-    Ok(existing)
 }
 
 fn request(cid: &Cid, found: Found, options: &ImportOptions) -> api::PinRequest {

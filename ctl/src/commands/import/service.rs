@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pinfold_common::backoff::Backoff;
 use pinfold_common::error::root_cause;
+use pinfold_common::http_client::retry_after;
+use pinfold_common::server_address::ServerAddress;
 use pinfold_common::time::Timestamp;
-use reqwest::header::RETRY_AFTER;
+use reqwest::header::HeaderMap;
+
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use serde_json::Value;
@@ -17,7 +20,7 @@ use crate::client::{Failure, Outcome};
 use crate::output;
 
 /// Maximum number of pins on a page, according to the specification.
-const PAGE_PINS: &str = "1000";
+const PAGE_PINS: u64 = 1000;
 const STATUSES: &str = "queued,pinning,pinned,failed";
 /// Maximum size of a page.
 const MAX_PAGE_BYTES: usize = 64 * 1024 * 1024;
@@ -27,6 +30,8 @@ const ATTEMPTS: u32 = 6;
 /// Pause before the second attempt. Each further pause is twice as long.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// Maximum time to wait for one page while the service limits the rate of requests.
+const RATE_LIMIT_DEADLINE: Duration = Duration::from_secs(15 * 60);
 /// Services compare creation times with at least this precision.
 const PRECISION: Duration = Duration::from_millis(1);
 
@@ -106,18 +111,24 @@ enum Problem {
         message: String,
         pause: Option<Duration>,
     },
+    /// The service has had too many requests.
+    Limited {
+        message: String,
+        pause: Option<Duration>,
+    },
     Permanent(String),
 }
 
 impl Service {
-    pub fn new(address: &str, token_file: Option<&Path>) -> Outcome<Service> {
-        let failed = |error: &dyn std::fmt::Display| Failure::local(format!("reading the URL {address}"), error);
-        let url = Url::parse(&format!("{}/pins", address.trim_end_matches('/'))).map_err(|error| failed(&error))?;
-        if !["http", "https"].contains(&url.scheme()) {
-            return Err(failed(&"the URL must begin with http:// or https://"));
-        }
-        let client = http::client(&url, token_file)?;
-        Ok(Service { client, url, next: Start::Newest, previous: HashSet::new(), remaining: 0, is_complete: false })
+    /// Lists the pins that were created before `before`, or all pins.
+    pub fn new(address: &str, token_file: Option<&Path>, before: Option<Timestamp>) -> Outcome<Service> {
+        let failed = |error: &dyn std::fmt::Display| Failure::local("reading the URL", error);
+        let address = if address.contains("://") { address.to_owned() } else { format!("https://{address}") };
+        let server = ServerAddress::parse(&address, 0).map_err(|error| failed(&error))?;
+        let url = Url::parse(&format!("{}/pins", server.url())).map_err(|error| failed(&error))?;
+        let client = http::client(&server, token_file)?;
+        let next = before.map_or(Start::Newest, |created| Start::After(Time { created, text: created.to_string() }));
+        Ok(Service { client, url, next, previous: HashSet::new(), remaining: 0, is_complete: false })
     }
 
     /// Returns the next page of pins. The newest pins come first.
@@ -126,10 +137,13 @@ impl Service {
             let page = self.fetch().await?;
             let received = page.results.len() as u64;
             let known = page.results.iter().filter(|listed| self.previous.contains(&listed.requestid)).count() as u64;
-            let is_complete = received == 0 || page.count <= received;
+            // Some services count only the pins on the page, so only a page without new pins shows the end.
+            let claims_end = page.count <= received;
+            let is_complete = received == 0 || claims_end && received < PAGE_PINS && self.oldest(&page).is_err();
             if known == received && !is_complete {
                 self.next = match &self.next {
                     Start::At(oldest) => Start::After(oldest.clone()),
+                    Start::Newest | Start::After(_) if claims_end && received < PAGE_PINS => break,
                     Start::Newest | Start::After(_) => {
                         let (received, all) = (output::number_text(received), output::count(page.count, "pin"));
                         let message = format!("the service keeps returning the same {received} of {all}");
@@ -188,31 +202,39 @@ impl Service {
     }
 
     async fn fetch(&self) -> Outcome<Page> {
-        let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
-        for attempt in 1.. {
-            let (message, asked) = match self.fetch_once().await {
+        let (mut backoff, mut failures) = (Backoff::new(FIRST_PAUSE, MAX_PAUSE), 0);
+        let deadline = Instant::now() + RATE_LIMIT_DEADLINE;
+        loop {
+            let (message, pause) = match self.fetch_once().await {
                 Ok(page) => return Ok(page),
-                Err(Problem::Temporary { message, pause }) if attempt < ATTEMPTS => (message, pause),
-                Err(Problem::Temporary { message, .. } | Problem::Permanent(message)) => {
-                    return Err(self.failure(&message));
+                Err(Problem::Temporary { message, pause }) if failures + 1 < ATTEMPTS => {
+                    failures += 1;
+                    (message, pause.unwrap_or(backoff.pause()).min(MAX_PAUSE))
                 }
+                Err(Problem::Limited { message, pause })
+                    if pause.unwrap_or_default() < deadline.saturating_duration_since(Instant::now()) =>
+                {
+                    (message, pause.unwrap_or(backoff.pause()).max(FIRST_PAUSE))
+                }
+                Err(
+                    Problem::Temporary { message, .. } | Problem::Limited { message, .. } | Problem::Permanent(message),
+                ) => return Err(self.failure(&message)),
             };
-            let pause_now = asked.unwrap_or(backoff.pause()).min(MAX_PAUSE);
-            output::note(format_args!("{message}; trying again in {} s", pause_now.as_secs()));
-            tokio::time::sleep(pause_now).await;
+            output::note(format_args!("{message}; trying again in {} s", pause.as_secs()));
+            tokio::time::sleep(pause).await;
         }
-        Err(self.failure("too many attempts"))
     }
 
     async fn fetch_once(&self) -> Result<Page, Problem> {
         let broken =
             |error: reqwest::Error| Problem::Temporary { message: root_cause(&error).to_string(), pause: None };
-        let mut query = vec![("status", STATUSES), ("limit", PAGE_PINS)];
+        let limit = PAGE_PINS.to_string();
+        let mut query = vec![("status", STATUSES), ("limit", &limit)];
         let before = self.next.before();
         query.extend(before.as_deref().map(|before| ("before", before)));
         let mut answer = self.client.get(self.url.clone()).query(&query).send().await.map_err(broken)?;
         let status = answer.status();
-        let pause = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let pause = retry_after(answer.headers()).or_else(|| until_reset(answer.headers()));
         let mut body = Vec::new();
         while let Some(piece) = answer.chunk().await.map_err(broken)? {
             if body.len() + piece.len() > MAX_PAGE_BYTES {
@@ -225,22 +247,29 @@ impl Service {
                 .map_err(|error| Problem::Permanent(format!("this is not a Pinning Service API: {error}")));
         }
         let message = format!("the service answered {status}: {}", explanation(&body));
-        if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-            Err(Problem::Temporary { message, pause: pause.map(Duration::from_secs) })
+        if status == StatusCode::TOO_MANY_REQUESTS {
+            Err(Problem::Limited { message, pause })
+        } else if status.is_server_error() {
+            Err(Problem::Temporary { message, pause })
         } else {
             Err(Problem::Permanent(message))
         }
     }
 
     fn failure(&self, message: &str) -> Failure {
-        let done = "All pins received before this error are imported; to continue, run the command again";
-        match self.next {
-            Start::Newest => Failure::local(format!("listing {}", self.url), message),
-            Start::At(_) | Start::After(_) => {
-                Failure::local(format!("listing {}", self.url), format!("{message}. {done}"))
-            }
-        }
+        let advice = self.next.before().map(|before| format!(". All pins received before this error are imported; to continue, run the command again with --before {before}"));
+        Failure::local(format!("listing {}", self.url), format!("{message}{}", advice.unwrap_or_default()))
     }
+}
+
+/// Returns the time until a rate limit ends. Services give either that, or a Unix time, in seconds.
+fn until_reset(headers: &HeaderMap) -> Option<Duration> {
+    const EARLIEST_UNIX_TIME: u64 = 1_000_000_000;
+    let value = headers.get("x-ratelimit-reset").or_else(|| headers.get("ratelimit-reset"))?;
+    Some(Duration::from_secs(match value.to_str().ok()?.trim().parse().ok()? {
+        seconds @ ..EARLIEST_UNIX_TIME => seconds,
+        time => time.saturating_sub(Timestamp::now().seconds.cast_unsigned()),
+    }))
 }
 
 /// Returns the reason and the details of an error. If the body has another format, returns its beginning.
@@ -287,7 +316,7 @@ mod tests {
     // guarantees: M2
     #[test]
     fn the_next_page_includes_pins_that_were_created_together_with_the_last_one() {
-        let mut service = Service::new("https://pins.example/api/", None).unwrap();
+        let mut service = Service::new("https://pins.example/api/", None, None).unwrap();
         assert_eq!(service.url.as_str(), "https://pins.example/api/pins");
         let sorted = page(&["2026-01-03T00:00:00.123456Z", "2026-01-02T01:00:00+01:00"]);
         service.next = service.following(&sorted).unwrap();
@@ -297,7 +326,7 @@ mod tests {
         assert_eq!(service.next.before().unwrap(), "2026-01-02T01:00:00+01:00");
         let unsorted = page(&["2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"]);
         assert!(service.following(&unsorted).unwrap_err().to_string().contains("ctl migrate"));
-        assert!(Service::new("ftp://pins.example", None).is_err());
+        assert!(Service::new("ftp://pins.example", None, None).is_err());
     }
 
     #[test]
@@ -318,5 +347,16 @@ mod tests {
         let standard = br#"{"error":{"reason":"UNAUTHORIZED","details":"no token"}}"#;
         assert_eq!(explanation(standard), "UNAUTHORIZED no token");
         assert_eq!(explanation(b"<h1>down</h1>"), "<h1>down</h1>");
+    }
+
+    #[test]
+    fn the_end_of_a_rate_limit_may_be_a_duration_or_a_time() {
+        let seconds = |value: i64| {
+            until_reset(&HeaderMap::from_iter([("x-ratelimit-reset".parse().unwrap(), value.into())]))
+                .unwrap()
+                .as_secs()
+        };
+        assert_eq!(seconds(40), 40);
+        assert!((30..=40).contains(&seconds(Timestamp::now().seconds + 40)));
     }
 }

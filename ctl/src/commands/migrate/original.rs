@@ -7,7 +7,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use pinfold_common::config::FILE_NAME;
-use pinfold_common::files::read_small;
 use pinfold_common::identity::Identity;
 use pinfold_common::member::MEMBER_FILE;
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -53,9 +52,9 @@ impl Original {
         if folder.join(MEMBER_FILE).exists() {
             return Err(failed(&"this is a peer of Pinfold; specify the folder of IPFS Cluster with --from"));
         }
-        let text = read_small(&path, MAX_SETTINGS_BYTES).map_err(|error| failed(&error))?;
+        let text = pinfold_common::text::read(&path, MAX_SETTINGS_BYTES).map_err(|error| failed(&error))?;
         let text = text.ok_or_else(|| failed(&"file not found; specify the folder of IPFS Cluster with --from"))?;
-        let settings: Value = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
+        let settings: Value = serde_json::from_str(&text).map_err(|error| failed(&error))?;
         if settings.get("source").and_then(Value::as_str).is_some_and(|source| !source.is_empty()) {
             return Err(failed(
                 &"the key `source` refers to a remote configuration; replace this file with that configuration",

@@ -8,15 +8,16 @@ use pinfold_proto::api;
 
 use super::flags::Given;
 use super::pins::{expire_in, metadata};
-use crate::cli::{Encoding, PeerIdArg};
+use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::add;
-use crate::commands::add::arguments::Add;
+use crate::commands::add::arguments::{Add, Files, Shape};
 use crate::commands::pin::options::Expiry;
 use crate::commands::pin::options::PinOptions;
 use crate::commands::wait::Wait;
 use crate::commands::wait::{self, Target};
 use crate::output;
+use crate::peer_names::PeerArg;
 
 /// Selects which results are printed, and when.
 #[derive(Clone, Copy, Debug)]
@@ -74,21 +75,27 @@ pub fn arguments(given: &Given) -> Outcome<Add> {
         quiet: given.is_on("quiet"),
         quieter: given.is_on("quieter"),
         wrap_with_directory: given.is_on("wrap-with-directory"),
-        preserve_mode: false,
-        preserve_mtime: false,
-        hidden: given.is_on("hidden"),
+        files: Files { hidden: given.is_on("hidden"), ..Files::default() },
+        stdin_name: None,
+        only_hash: false,
+        pin: None,
         local: given.is_on("local"),
         no_pin: given.is_on("no-pin"),
         format: text("format", "unixfs"),
-        layout: text("layout", "balanced"),
-        chunker: text("chunker", "size-262144"),
-        raw_leaves: given.is_on("raw-leaves"),
-        cid_version: u32::try_from(cid_version).map_err(|_| Failure::local("", "cid-version must be 0 or 1"))?,
-        hash: text("hash", "sha2-256"),
+        shape: Shape {
+            layout: text("layout", "balanced"),
+            chunker: given.text("chunker").map(str::to_owned),
+            raw_leaves: given.is_on("raw-leaves").then_some(true),
+            cid_version: Some(
+                u32::try_from(cid_version).map_err(|_| Failure::local("", "cid-version must be 0 or 1"))?,
+            ),
+            hash: text("hash", "sha2-256"),
+            ..Shape::default()
+        },
         options: PinOptions {
             replication_min: Some(given.integer("replication-min").unwrap_or(0)),
             replication_max: Some(given.integer("replication-max").unwrap_or(0)),
-            allocations: allocations.map(PeerIdArg).collect(),
+            allocations: allocations.map(PeerArg::Id).collect(),
             name: Some(text("name", "")),
             expire_in: Some(expire_in(given)?.map_or(Expiry::Never, Expiry::After)),
             origins: Some(Vec::new()),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pinfold_common::query::parse_bool;
-use pinfold_common::time::parse_go_duration;
+use pinfold_common::time::parse_duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -80,7 +80,7 @@ fn is_valid(kind: Kind, value: &str) -> bool {
         Kind::Switch => parse_bool(value).is_some(),
         Kind::Text => true,
         Kind::Integer => value.parse::<i32>().is_ok(),
-        Kind::Duration => parse_go_duration(value).is_ok(),
+        Kind::Duration => parse_duration(value).is_ok(),
     }
 }
 
@@ -104,7 +104,7 @@ impl Given {
     }
 
     pub fn duration(&self, name: &str) -> Option<Duration> {
-        parse_go_duration(self.text(name)?).ok()
+        parse_duration(self.text(name)?).ok()
     }
 
     /// Returns the argument at this position, or an empty string if there are fewer arguments.

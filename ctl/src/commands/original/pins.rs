@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use pinfold_common::ids::{Cid, parse_cid, parse_peer_id};
+use pinfold_common::content_address::Content;
+use pinfold_common::ids::{parse_cid, parse_peer_id};
 use pinfold_common::json::{PinSource, mode_from_name};
 use pinfold_common::pin::Pin;
-use pinfold_common::time::{Timestamp, parse_go_duration};
+use pinfold_common::time::{Timestamp, parse_duration};
 use pinfold_proto::{api, types};
 
 use super::flags::Given;
@@ -19,9 +20,7 @@ use crate::commands::wait::Wait;
 
 /// A pin request with its target.
 pub struct Request {
-    target: String,
-    /// CID of the content. `None` if the target is a path.
-    cid: Option<Cid>,
+    content: Content,
     request: api::PinRequest,
 }
 
@@ -56,20 +55,18 @@ pub fn update_request(given: &Given) -> Outcome<Request> {
 
 impl Request {
     fn new(target: &str, request: api::PinRequest) -> Outcome<Request> {
-        let cid = parse_target(target)?;
-        let request = api::PinRequest { cid: cid.map(|cid| cid.to_bytes()).unwrap_or_default(), ..request };
-        Ok(Request { target: target.to_owned(), cid, request })
+        Ok(Request { content: parse_target(target)?, request })
     }
 }
 
 pub async fn submit(client: &Client, encoding: Encoding, given: &Given, request: Request) -> Outcome {
-    let Request { target, cid, request } = request;
+    let Request { content, request } = request;
     let user_allocations = request.user_allocations.clone();
     let source = match request.pin_update.is_empty() {
         true => PinSource::Submitted { user_allocations: &user_allocations },
         false => PinSource::State,
     };
-    let item = pin::add::submit(client, target, cid, request).await?;
+    let item = pin::add::submit(client, content, request).await?;
     let goal = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };
     print_result(client, encoding, item, &result(given), source, goal).await
 }
@@ -95,7 +92,7 @@ fn result(given: &Given) -> PinResult {
 /// Parses `--expire-in`. As in `ipfs-cluster-ctl`, an empty value means no expiry.
 pub fn expire_in(given: &Given) -> Outcome<Option<Duration>> {
     let text = given.text("expire-in").filter(|text| !text.is_empty());
-    text.map(parse_go_duration).transpose().map_err(|error| Failure::local("parsing expire-in", error))
+    text.map(parse_duration).transpose().map_err(|error| Failure::local("parsing expire-in", error))
 }
 
 fn expire_at(given: &Given) -> Outcome<Option<i64>> {

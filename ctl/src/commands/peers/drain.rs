@@ -6,6 +6,7 @@ use pinfold_proto::api::DrainPeerRequest;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
+use crate::peer_names::Members;
 
 /// Starts draining the peer, and returns at once. `ctl peers ls` shows the progress.
 pub async fn start(client: &Client, encoding: Encoding, peer: &PeerId) -> Outcome {
@@ -19,5 +20,9 @@ pub async fn stop(client: &Client, encoding: Encoding, peer: &PeerId) -> Outcome
 async fn change(client: &Client, encoding: Encoding, peer: &PeerId, draining: bool) -> Outcome {
     let request = DrainPeerRequest { peer_id: peer.to_bytes(), draining };
     let reply = client.cluster().drain_peer(request).await?.into_inner();
-    output::print_departure(encoding, peer, &reply.departure.unwrap_or_default())
+    output::print_departure(
+        encoding,
+        &Members::for_results(client).await.label(peer),
+        &reply.departure.unwrap_or_default(),
+    )
 }

@@ -10,8 +10,10 @@ pub mod rm;
 
 use std::time::Duration;
 
+use pinfold_common::ids::{PeerId, parse_peer_id};
+
 use crate::cli;
-use crate::cli::PeerIdArg;
+use crate::peer_names::PeerArg;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Peers {
@@ -25,7 +27,8 @@ pub enum Peers {
     /// Add a running peer to the cluster. The peer must not have any pins yet
     Add {
         /// ID of the peer
-        peer: PeerIdArg,
+        #[arg(value_parser = |text: &str| parse_peer_id(text.trim()))]
+        peer: PeerId,
         /// Multiaddress of the new peer's consensus service (/ip4/…/tcp/9096); not needed if the contacted peer has it
         /// in cluster.peer_addresses
         address: Option<String>,
@@ -35,8 +38,8 @@ pub enum Peers {
     /// The cluster carries out the removal even if this command is interrupted. `ctl peers undrain` cancels the
     /// removal.
     Rm {
-        /// ID of the peer
-        peer: PeerIdArg,
+        /// Name or ID of the peer, or a beginning that only this peer has
+        peer: PeerArg,
         /// Remove the peer at once, even if it has the only copy of a pin
         #[arg(long)]
         force: bool,
@@ -46,18 +49,18 @@ pub enum Peers {
     Digest,
     /// Move all pins from a peer to other peers, and place no new pins on it. The peer stays a member
     Drain {
-        /// ID of the peer
-        peer: PeerIdArg,
+        /// Name or ID of the peer, or a beginning that only this peer has
+        peer: PeerArg,
     },
     /// Stop draining a peer, and cancel its removal if one is pending
     Undrain {
-        /// ID of the peer
-        peer: PeerIdArg,
+        /// Name or ID of the peer, or a beginning that only this peer has
+        peer: PeerArg,
     },
     /// Announce planned downtime of a peer, during which its pins are not copied to other peers
     Maintenance {
-        /// ID of the peer
-        peer: PeerIdArg,
+        /// Name or ID of the peer, or a beginning that only this peer has
+        peer: PeerArg,
         /// Expected downtime, starting now, such as 2h or 30m
         #[arg(long = "for", value_parser = cli::duration, value_name = "DURATION", required_unless_present = "end")]
         duration: Option<Duration>,

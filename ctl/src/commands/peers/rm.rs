@@ -10,6 +10,7 @@ use pinfold_proto::types::departure::Phase;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
+use crate::peer_names::Members;
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +34,7 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
         wait_ms: u32::try_from(PROGRESS_INTERVAL.as_millis()).unwrap_or(u32::MAX),
         only_wait: false,
     };
+    let label = Members::for_results(client).await.label(peer);
     let mut shown = None;
     let mut last_reply = Instant::now();
     loop {
@@ -51,7 +53,7 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
         // From now on, only wait: repeating the order would override a `ctl peers undrain` in the meantime.
         request.only_wait = true;
         if shown.as_ref() != Some(&departure) {
-            output::print_removal(encoding, peer, &departure)?;
+            output::print_removal(encoding, &label, &departure)?;
         }
         match departure.phase() {
             Phase::Removed => return Ok(()),

@@ -1,33 +1,28 @@
-//! `ctl pin add`: pins a CID, a path, or all CIDs in a file.
+//! `ctl pin add`: pins a CID, a path, or all pins of a list.
 
-use std::io::{BufRead as _, BufReader, Read, Take};
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use pinfold_common::Cid;
-use pinfold_common::ids::{MAX_CID_TEXT_BYTES, parse_cid};
+use pinfold_common::content_address::Content;
 use pinfold_common::json::{PinSource, mode_from_name};
-use pinfold_common::pin::{MAX_NAME_BYTES, Pin};
-use pinfold_proto::api;
+use pinfold_common::pin::{Pin, PinMode};
+use pinfold_proto::{api, types};
 
 use super::bulk::{Bulk, Run};
-use super::{change, parse_target, print_result, request_key};
+use super::list_file::{Entry, List};
+use super::options::{PinOptions, PinResult};
+use super::{change, find, parse_target, print_result, request_key};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
-use crate::commands::pin::options::PinOptions;
-use crate::commands::pin::options::PinResult;
 use crate::commands::wait::Target;
-
-/// Maximum length of a line in a file of CIDs.
-const MAX_LINE_BYTES: usize = MAX_CID_TEXT_BYTES + MAX_NAME_BYTES;
+use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinAdd {
-    /// Content to pin: a CID, /ipfs/<cid>/a/b or /ipns/<name>
+    /// Content to pin: a CID, /ipfs/<cid>/a/b, /ipns/<name>, or a URL of these
     #[arg(value_name = "CID|PATH")]
     pub target: Option<String>,
-    /// Pin all CIDs in this file, or from standard input if FILE is -. Each line contains a CID, optionally followed by
-    /// a name
+    /// Pin all CIDs in this file, or from standard input if FILE is -. The file has a CID and an optional name on each
+    /// line, or is CSV, TSV, JSON, or the output of `pin ls` or `add` of `ipfs` or a cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "no_status", "wait_limit"])]
     pub from_file: Option<PathBuf>,
     /// With --from-file: list what would be pinned, without changing anything
@@ -53,32 +48,27 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
     let request = api::PinRequest {
         max_depth: arguments.mode.as_deref().map(|mode| mode_from_name(mode).depth()),
         clear_metadata: arguments.clear_metadata,
-        ..change(arguments.replication, &arguments.options)?
+        ..change(client, arguments.replication, &arguments.options).await?
     };
     if let Some(path) = &arguments.from_file {
         return add_file(client, encoding, &arguments, path, &request).await;
     }
     let target = arguments.target.ok_or_else(|| Failure::local("pinning", "a CID or a path is required"))?;
-    let cid = parse_target(&target)?;
-    let request = api::PinRequest { cid: cid.map(|cid| cid.to_bytes()).unwrap_or_default(), ..request };
-    let item = submit(client, target, cid, request).await?;
+    let item = submit(client, parse_target(&target)?, request).await?;
     let source = PinSource::Submitted { user_allocations: &[] };
     let target = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };
     print_result(client, encoding, item, &arguments.result, source, target).await
 }
 
-/// Sends a pin request for `cid`, or for the path `target` if there is no CID.
-pub async fn submit(
-    client: &Client,
-    target: String,
-    cid: Option<Cid>,
-    request: api::PinRequest,
-) -> Result<api::PinnedItem, Failure> {
+/// Sends a pin request for this content.
+pub async fn submit(client: &Client, content: Content, request: api::PinRequest) -> Outcome<api::PinnedItem> {
     let request_key = request_key();
-    let item = match cid {
-        Some(_) => client.pins().pin(api::PinItem { request: Some(request), request_key }).await?,
-        None => {
-            let path = target;
+    let item = match content {
+        Content::Cid(cid) => {
+            let request = Some(api::PinRequest { cid: cid.to_bytes(), ..request });
+            client.pins().pin(api::PinItem { request, request_key }).await?
+        }
+        Content::Path(path) => {
             client.pins().pin_path(api::PinPathRequest { path, request: Some(request), request_key }).await?
         }
     };
@@ -93,87 +83,49 @@ async fn add_file(
     path: &Path,
     options: &api::PinRequest,
 ) -> Outcome {
-    let failed = |error: std::io::Error| Failure::local(format!("reading {}", path.display()), error);
-    let input: Box<dyn Read + Send> = match path == Path::new("-") {
-        true => Box::new(std::io::stdin()),
-        false => Box::new(std::fs::File::open(path).map_err(failed)?),
+    let (source, list) = match path == Path::new("-") {
+        true => ("standard input".to_owned(), List::read(std::io::stdin())),
+        false => (path.display().to_string(), std::fs::File::open(path).and_then(List::read)),
     };
+    let list = list.map_err(|error| Failure::local(format!("reading {source}"), error))?;
+    output::note(format_args!("reading {source} as {}", list.description()));
     let mut bulk = Bulk::new(client, encoding, Run::of(arguments.dry_run), "pinned");
     if arguments.result.wait {
         bulk.track_content()?;
     }
-    let mut work = add_lines(input, options, &mut bulk, &failed).await;
+    let mut work = add_entries(client, &list, options, &mut bulk).await;
     if work.is_ok() {
         work = bulk.wait(arguments.result.waiting.wait_timeout).await;
     }
     bulk.finish(work)
 }
 
-async fn add_lines(
-    input: Box<dyn Read + Send>,
-    options: &api::PinRequest,
-    bulk: &mut Bulk<'_>,
-    failed: &impl Fn(std::io::Error) -> Failure,
-) -> Outcome {
-    let mut lines = BufReader::new(input).take(0);
-    let mut number = 0;
-    while let Some(line) = next_line(&mut lines).map_err(failed)? {
-        number += 1;
-        let Some((text, name)) = entry(&line) else { continue };
-        let cid = match parse_cid(text) {
-            Ok(cid) => cid,
-            Err(error) => {
-                bulk.refuse(text, &format!("line {number}: {}", error.message))?;
-                continue;
+/// Pins the entries of a list. An entry that cannot be pinned does not stop the others.
+async fn add_entries(client: &Client, list: &List, options: &api::PinRequest, bulk: &mut Bulk<'_>) -> Outcome {
+    let failed = |error| Failure::local("reading the list", error);
+    for entry in list.entries().map_err(failed)? {
+        let Entry { line, address, name, mode } = entry.map_err(failed)?;
+        let name = name.or_else(|| options.name.clone());
+        let mut request = api::PinRequest { name, ..options.clone() };
+        match Content::parse(&address) {
+            Ok(Content::Cid(cid)) => {
+                (request.cid, request.max_depth) = (cid.to_bytes(), options.max_depth.or(mode.map(PinMode::depth)));
+                if mode.is_some() || request.name.as_ref().is_some_and(|name| name.contains('\\')) {
+                    keep_existing(find(client, &cid).await?, options, &mut request);
+                }
+                bulk.pin(request).await?;
             }
-        };
-        let name = name.map(str::to_owned).or_else(|| options.name.clone());
-        bulk.pin(api::PinRequest { cid: cid.to_bytes(), name, ..options.clone() }).await?;
+            Ok(Content::Path(path)) => bulk.pin_path(path, request).await?,
+            Err(error) => bulk.refuse(&address, &format!("line {line}: {}", error.message))?,
+        }
     }
     bulk.flush().await
 }
 
-/// Reads a line of limited length, with its line break. Returns `None` at the end.
-fn next_line(lines: &mut Take<BufReader<Box<dyn Read + Send>>>) -> std::io::Result<Option<String>> {
-    lines.set_limit(MAX_LINE_BYTES as u64 + 1);
-    let mut line = Vec::new();
-    if lines.read_until(b'\n', &mut line)? == 0 {
-        return Ok(None);
-    }
-    if line.len() > MAX_LINE_BYTES {
-        let message = format!("a line is longer than {MAX_LINE_BYTES} bytes; is this a list of CIDs?");
-        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, message));
-    }
-    let invalid = |_| std::io::Error::new(std::io::ErrorKind::InvalidData, "a line is not valid UTF-8");
-    String::from_utf8(line).map(Some).map_err(invalid)
-}
-
-/// Splits a line into a CID and an optional name. Returns `None` for empty lines and comments.
-fn entry(line: &str) -> Option<(&str, Option<&str>)> {
-    let line = line.trim();
-    if line.is_empty() || line.starts_with('#') {
-        return None;
-    }
-    match line.split_once(char::is_whitespace) {
-        Some((cid, name)) => Some((cid, Some(name.trim_start()))),
-        None => Some((line, None)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn files_contain_a_cid_and_an_optional_name_per_line() {
-        assert_eq!(entry("bafy \t my photos \n"), Some(("bafy", Some("my photos"))));
-        assert_eq!([entry("bafy\r\n"), entry("\n"), entry("# note")], [Some(("bafy", None)), None, None]);
-        let input: Box<dyn Read + Send> = Box::new(std::io::Cursor::new(b"a b\nc".to_vec()));
-        let mut lines = BufReader::new(input).take(0);
-        assert_eq!(next_line(&mut lines).unwrap().as_deref(), Some("a b\n"));
-        assert_eq!(next_line(&mut lines).unwrap().as_deref(), Some("c"));
-        assert_eq!(next_line(&mut lines).unwrap(), None);
-        let endless: Box<dyn Read + Send> = Box::new(std::io::repeat(b'x'));
-        assert!(next_line(&mut BufReader::new(endless).take(0)).is_err());
-    }
+/// Keeps the mode of an existing pin, and its name if the list has only the printed form of it.
+fn keep_existing(pin: Option<types::Pin>, options: &api::PinRequest, request: &mut api::PinRequest) {
+    let Some(pin) = pin else { return };
+    request.max_depth = options.max_depth;
+    let printed = output::one_line(&pin.options.unwrap_or_default().name);
+    request.name.take_if(|name| *name == printed || *name == output::visible(&printed));
 }

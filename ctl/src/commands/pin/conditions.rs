@@ -3,7 +3,7 @@
 use pinfold_common::time::Timestamp;
 
 use crate::cli;
-use crate::cli::PeerIdArg;
+use crate::peer_names::PeerArg;
 
 /// The conditions of a search.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
@@ -27,11 +27,12 @@ pub struct Conditions {
     pub status: Option<String>,
     /// List only pins that have or need a copy on this peer. With --status, only the status on this peer counts
     #[arg(long, value_name = "PEER")]
-    pub peer: Option<PeerIdArg>,
-    /// List only pins whose last change by a user was at or after this time, such as 2026-01-31T00:00:00Z
-    #[arg(long, value_parser = Timestamp::parse, value_name = "TIME")]
+    pub peer: Option<PeerArg>,
+    /// List only pins whose last change by a user was at or after this time, such as 2026-01-31, 2026-01-31T12:00:00Z
+    /// or 7d for a week ago
+    #[arg(long, value_parser = cli::start_time, value_name = "TIME")]
     pub since: Option<Timestamp>,
     /// List only pins whose last change by a user was at or before this time
-    #[arg(long, value_parser = Timestamp::parse, value_name = "TIME")]
+    #[arg(long, value_parser = cli::end_time, value_name = "TIME")]
     pub until: Option<Timestamp>,
 }

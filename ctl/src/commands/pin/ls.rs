@@ -10,6 +10,7 @@ use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::conditions::Conditions;
 use crate::output;
+use crate::peer_names::PeerArg;
 
 /// Number of pins per page of a search.
 const PAGE: u32 = 1000;
@@ -48,7 +49,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outco
 }
 
 async fn search(client: &Client, encoding: Encoding, conditions: Conditions, types: &[i32]) -> Outcome {
-    let mut request = request(conditions)?;
+    let peer = PeerArg::bytes(conditions.peer.as_ref(), client).await?;
+    let mut request = request(conditions, peer)?;
     let mut list = output::Pins::new(encoding);
     loop {
         let reply = client.pins().search(request.clone()).await?.into_inner();
@@ -67,7 +69,7 @@ async fn search(client: &Client, encoding: Encoding, conditions: Conditions, typ
     }
 }
 
-fn request(conditions: Conditions) -> Outcome<api::SearchRequest> {
+fn request(conditions: Conditions, peer: Vec<u8>) -> Outcome<api::SearchRequest> {
     let statuses = Filter::parse(&conditions.status.unwrap_or_default())
         .map_err(|_| Failure::local("reading --status", "unknown status"))?;
     let metadata = conditions.metadata.into_iter().map(|(key, value)| types::KeyValue { key, value });
@@ -77,7 +79,7 @@ fn request(conditions: Conditions) -> Outcome<api::SearchRequest> {
         name_contains: conditions.name_contains.unwrap_or_default(),
         metadata: metadata.collect(),
         statuses: statuses.0,
-        peer: conditions.peer.map(|peer| peer.0.to_bytes()).unwrap_or_default(),
+        peer,
         since_seconds: conditions.since.map(|time| time.seconds),
         until_seconds: conditions.until.map(|time| time.seconds),
         after: String::new(),

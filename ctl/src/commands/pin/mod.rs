@@ -4,6 +4,7 @@ pub mod add;
 pub mod bulk;
 pub mod conditions;
 pub mod explain;
+mod list_file;
 pub mod ls;
 pub mod options;
 mod outside;
@@ -15,10 +16,11 @@ pub mod verify;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use pinfold_common::content_address::{Content, other_version, to_cid};
 use pinfold_common::json::PinSource;
 use pinfold_common::pin::Pin;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, ids};
+use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
 use rand::Rng as _;
 
@@ -84,6 +86,43 @@ pub enum PinCommand {
     },
 }
 
+impl PinCommand {
+    /// The CID of the pin that the command needs.
+    pub fn existing_pin(&self) -> Option<Cid> {
+        match self {
+            PinCommand::Add(_) | PinCommand::Set(_) => None,
+            PinCommand::Rm(rm) => to_cid(rm.target.as_deref()?).ok(),
+            PinCommand::Update(update) => Some(update.existing.0),
+            PinCommand::Ls(ls) => ls.cid.as_ref().map(|cid| cid.0),
+            PinCommand::Explain(PinExplain { cid, .. }) | PinCommand::Verify { cid } => Some(cid.0),
+        }
+    }
+}
+
+/// Returns a pin, or `None` if the CID is not pinned.
+pub async fn find(client: &Client, cid: &Cid) -> Outcome<Option<types::Pin>> {
+    let send = || {
+        let (mut pins, request) = (client.pins(), api::GetRequest { cid: cid.to_bytes(), consistent: false });
+        async move { pins.get(request).await }
+    };
+    match bulk::retrying(send).await {
+        Ok(reply) => Ok(reply.into_inner().pin),
+        Err(Failure::Api(error)) if error.code == Code::NotFound => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Tells the user if a CID is not pinned, but its content is, under the other CID version.
+pub async fn note_other_version(client: &Client, cid: &Cid) {
+    let get = async |cid: &Cid| client.pins().get(api::GetRequest { cid: cid.to_bytes(), consistent: false }).await;
+    if let Some(other) = other_version(cid)
+        && get(&other).await.is_ok()
+        && get(cid).await.is_err_and(|status| status.code() == tonic::Code::NotFound)
+    {
+        output::note(format_args!("{cid} is not pinned, but the same content is pinned as {other}"));
+    }
+}
+
 /// Converts the command-line options of a pin.
 pub fn options(arguments: &PinOptions) -> Outcome<types::PinOptions> {
     let metadata: BTreeMap<String, String> = arguments.metadata.iter().cloned().collect();
@@ -104,6 +143,7 @@ pub fn options(arguments: &PinOptions) -> Outcome<types::PinOptions> {
 fn expire_at(expiry: Expiry) -> Outcome<Timestamp> {
     match expiry {
         Expiry::Never => Ok(Timestamp::default()),
+        Expiry::At(time) => Ok(time),
         Expiry::After(duration) => Timestamp::from(SystemTime::now())
             .checked_add(duration)
             .ok_or_else(|| Failure::local("reading --expire-in", "too far in the future")),
@@ -118,8 +158,12 @@ fn origins(texts: &[String]) -> Outcome<Vec<multiaddr::Multiaddr>> {
     parsed.collect()
 }
 
-pub fn user_allocations(arguments: &PinOptions) -> Vec<Vec<u8>> {
-    arguments.allocations.iter().map(|peer| peer.0.to_bytes()).collect()
+pub async fn user_allocations(client: &Client, arguments: &PinOptions) -> Outcome<Vec<Vec<u8>>> {
+    let mut peers = Vec::new();
+    for peer in &arguments.allocations {
+        peers.push(peer.id(client).await?.to_bytes());
+    }
+    Ok(peers)
 }
 
 /// Creates an idempotency key: the cluster applies requests with the same key only once.
@@ -132,17 +176,17 @@ pub fn is_kept(unpinned: &api::PinnedItem) -> bool {
     unpinned.pin.as_ref().is_some_and(|pin| pin.revision == unpinned.index)
 }
 
-/// Parses a target as a CID. Returns `None` for a path, which an IPFS node has to resolve.
-pub fn parse_target(target: &str) -> Outcome<Option<Cid>> {
-    if target.contains('/') {
-        return Ok(None);
+pub fn parse_target(target: &str) -> Outcome<Content> {
+    match Content::parse(target) {
+        // The cluster explains what is wrong with a path.
+        Err(_) if target.contains('/') && !target.contains("://") => Ok(Content::Path(target.to_owned())),
+        parsed => parsed.map_err(|error| Failure::local("parsing CID or path", error)),
     }
-    ids::parse_cid(target).map(Some).map_err(|error| Failure::local("parsing CID or path", error))
 }
 
 /// Creates a request that changes only the given options. The request has no CID yet. `replication` takes precedence
 /// over the factors in `given`.
-fn change(replication: Option<i32>, given: &PinOptions) -> Outcome<api::PinRequest> {
+async fn change(client: &Client, replication: Option<i32>, given: &PinOptions) -> Outcome<api::PinRequest> {
     let options = options(given)?;
     Ok(api::PinRequest {
         replication_factor_min: replication.or(given.replication_min),
@@ -151,7 +195,7 @@ fn change(replication: Option<i32>, given: &PinOptions) -> Outcome<api::PinReque
         expire_at_seconds: given.expire_in.map(|_| options.expire_at_seconds),
         metadata: options.metadata,
         origins: given.origins.as_ref().map(|_| api::Origins { addresses: options.origins }),
-        user_allocations: user_allocations(given),
+        user_allocations: user_allocations(client, given).await?,
         ..api::PinRequest::default()
     })
 }

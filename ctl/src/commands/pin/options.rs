@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use pinfold_common::time::{OfDay, Timestamp, parse_time};
+
 use crate::cli;
-use crate::cli::PeerIdArg;
 use crate::commands::wait::Wait;
+use crate::peer_names::PeerArg;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinOptions {
@@ -14,13 +16,13 @@ pub struct PinOptions {
     /// Maximum number of copies
     #[arg(long, alias = "rmax", allow_negative_numbers = true, value_name = "N")]
     pub replication_max: Option<i32>,
-    /// IDs of preferred peers, separated by commas. If they are not available, other peers store the content
+    /// Names or IDs of preferred peers, separated by commas. If they are not available, other peers store the content
     #[arg(long, visible_alias = "allocs", value_delimiter = ',', value_name = "PEER,…")]
-    pub allocations: Vec<PeerIdArg>,
+    pub allocations: Vec<PeerArg>,
     /// Name of the pin; "" for no name
-    #[arg(short, long)]
+    #[arg(short, long, alias = "pin-name")]
     pub name: Option<String>,
-    /// Unpin automatically after this time, such as 12h or 1h30m; "never" for no expiry
+    /// Unpin automatically after this time, such as 12h or 30d, or after a date; "never" for no expiry
     #[arg(long, value_name = "DURATION")]
     pub expire_in: Option<Expiry>,
     /// IPFS nodes to fetch the content from: multiaddresses with /p2p/<peer ID>, separated by commas; "" for none
@@ -36,13 +38,22 @@ pub struct PinOptions {
 pub enum Expiry {
     Never,
     After(Duration),
+    At(Timestamp),
 }
 
 impl std::str::FromStr for Expiry {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Expiry, String> {
-        if text == "never" { Ok(Expiry::Never) } else { cli::duration(text).map(Expiry::After) }
+        if text.eq_ignore_ascii_case("never") {
+            return Ok(Expiry::Never);
+        }
+        let is_date = text.trim().get(4..5) == Some("-");
+        if is_date {
+            parse_time(text, OfDay::End).map(Expiry::At).map_err(|error| error.message)
+        } else {
+            cli::duration(text).map(Expiry::After)
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! `ctl pin rm`: unpins a CID, a path, or all pins that match `--filter`.
 
 use pinfold_common::confirmation::{Answer, Confirm, confirm};
+use pinfold_common::content_address::Content;
 use pinfold_common::json::PinSource;
 use pinfold_proto::{api, types};
 
@@ -46,11 +47,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outco
 pub async fn submit(client: &Client, target: &str) -> Outcome<api::PinnedItem> {
     let request_key = request_key();
     let item = match parse_target(target)? {
-        Some(cid) => client.pins().unpin(api::UnpinRequest { cid: cid.to_bytes(), request_key }).await?,
-        None => {
-            let path = target.to_owned();
-            client.pins().unpin_path(api::UnpinPathRequest { path, request_key }).await?
-        }
+        Content::Cid(cid) => client.pins().unpin(api::UnpinRequest { cid: cid.to_bytes(), request_key }).await?,
+        Content::Path(path) => client.pins().unpin_path(api::UnpinPathRequest { path, request_key }).await?,
     };
     Ok(item.into_inner())
 }

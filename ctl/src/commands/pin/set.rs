@@ -30,7 +30,7 @@ pub struct PinSet {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outcome {
-    let change = change(arguments.replication, &arguments.options)?;
+    let change = change(client, arguments.replication, &arguments.options).await?;
     let change = api::PinRequest { clear_metadata: arguments.clear_metadata, ..change };
     if change == api::PinRequest::default() {
         return Err(Failure::local("changing pins", "specify at least one option to change, such as --replication 3"));

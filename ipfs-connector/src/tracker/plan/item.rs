@@ -43,6 +43,9 @@ pub enum Ownership {
     /// IPFS Cluster created the pin before the migration to Pinfold. The ownership becomes `Claimed` when the node has
     /// confirmed the pin.
     Inherited,
+    /// Somebody else had pinned the CID directly, and this peer has made the pin recursive. Unpinning makes it direct
+    /// again.
+    Widened,
 }
 
 /// Why an unpin operation is on hold.

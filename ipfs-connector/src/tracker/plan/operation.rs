@@ -196,7 +196,7 @@ fn unpin_if_claimed(item: &mut Item, settled: TrackerStatus, rules: &Rules) {
                 rules,
             );
         }
-        Ownership::Claimed | Ownership::Inherited => {
+        Ownership::Claimed | Ownership::Inherited | Ownership::Widened => {
             let held_before = item.pending == Some(Operation::Unpin) && item.hold.is_some();
             let hold = item.hold;
             queue_unpin(item, settled, rules);
@@ -318,6 +318,7 @@ pub fn apply_outcome(before: &Item, outcome: Outcome, rules: &Rules, jitter: f64
             item.ownership = match item.ownership {
                 // Remember that the pin belongs to this peer. If the node's answer was wrong, the pin still exists.
                 Ownership::Claimed | Ownership::Inherited => Ownership::Claimed,
+                Ownership::Widened => Ownership::Widened,
                 Ownership::Unknown | Ownership::Foreign | Ownership::Adopted => Ownership::Unknown,
             };
             item.attempts = 0;
@@ -393,7 +394,7 @@ pub fn approve(item: &Item, rules: &Rules) -> Option<Item> {
         None | Some(HoldReason::Comparing) => None,
         Some(HoldReason::Guarded) | Some(HoldReason::Adopted) => Some(Item {
             hold: None,
-            ownership: Ownership::Claimed,
+            ownership: if item.ownership == Ownership::Widened { item.ownership } else { Ownership::Claimed },
             next_try_ms: Some(rules.now_ms),
             error: String::new(),
             changed_ms: rules.now_ms,

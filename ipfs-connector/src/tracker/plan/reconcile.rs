@@ -89,7 +89,9 @@ pub fn compare_with_list(item: &Item, listed: bool, recent_ms: &RangeInclusive<i
         Some(Operation::Pin) => match item.ownership {
             Ownership::Inherited => Finding::AlreadyPinned(Ownership::Claimed),
             Ownership::Unknown if item.revision <= rebuilt_index => Finding::AlreadyPinned(Ownership::Adopted),
-            Ownership::Unknown | Ownership::Claimed | Ownership::Foreign | Ownership::Adopted => Finding::Consistent,
+            Ownership::Unknown | Ownership::Claimed | Ownership::Foreign | Ownership::Adopted | Ownership::Widened => {
+                Finding::Consistent
+            }
         },
         Some(Operation::Unpin) => Finding::Consistent,
     }

@@ -51,6 +51,7 @@ impl Ownership {
             Ownership::Foreign => 2,
             Ownership::Adopted => 3,
             Ownership::Inherited => 4,
+            Ownership::Widened => 5,
         }
     }
 
@@ -61,6 +62,7 @@ impl Ownership {
             2 => Some(Ownership::Foreign),
             3 => Some(Ownership::Adopted),
             4 => Some(Ownership::Inherited),
+            5 => Some(Ownership::Widened),
             _ => None,
         }
     }
@@ -111,9 +113,14 @@ mod tests {
         for operation in [Operation::Pin, Operation::Unpin] {
             assert_eq!(Operation::from_number(operation.number()), Some(operation));
         }
-        for ownership in
-            [Ownership::Unknown, Ownership::Claimed, Ownership::Foreign, Ownership::Adopted, Ownership::Inherited]
-        {
+        for ownership in [
+            Ownership::Unknown,
+            Ownership::Claimed,
+            Ownership::Foreign,
+            Ownership::Adopted,
+            Ownership::Inherited,
+            Ownership::Widened,
+        ] {
             assert_eq!(Ownership::from_number(ownership.number()), Some(ownership));
         }
         for reason in [HoldReason::Comparing, HoldReason::Guarded, HoldReason::Adopted] {

@@ -343,7 +343,7 @@ pub(super) async fn disown(
     let Some(last) = last else { return Ok(None) };
     sqlx::query(
         "UPDATE items SET ownership = 3, hold = iif(todo = 2, 3, hold), next_try = iif(todo = 2, NULL, next_try), \
-         error = iif(todo = 2, ?, error) WHERE id > ? AND id <= ? AND ownership IN (1, 4)",
+         error = iif(todo = 2, ?, error) WHERE id > ? AND id <= ? AND ownership IN (1, 4, 5)",
     )
     .bind(why)
     .bind(after)

@@ -4,17 +4,19 @@
 mod rules;
 
 use std::fs::File;
-use std::io::BufReader;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use bstr::{BString, ByteSlice as _};
 use http::StatusCode;
 use ipfs_unixfs::Verified;
 use ipfs_unixfs::content::BlockSource;
 use parking_lot::RwLock;
 use pinfold_base::memory::ReaderMemory;
 use pinfold_base::shutdown::Shutdown;
+use pinfold_base::text;
 use pinfold_base::{Cid, Code, Error, Result};
 
 use super::address::Namespace;
@@ -57,9 +59,9 @@ impl Denylist {
     }
 
     /// Refuses a blocked path below `root`, which is a CID or an IPNS name.
-    pub fn check_path(&self, namespace: Namespace, root: &str, path: &[String]) -> Result<(), Failure> {
+    pub fn check_path(&self, namespace: Namespace, root: &str, path: &[BString]) -> Result<(), Failure> {
         let rules = self.rules.read().clone();
-        refuse_if(rules.blocks_path(namespace, root, &path.join("/")))
+        refuse_if(rules.blocks_path(namespace, root, &bstr::join("/", path).to_str_lossy()))
     }
 
     /// Returns a source that refuses blocked blocks.
@@ -116,8 +118,9 @@ async fn read(files: Vec<PathBuf>) -> Result<Rules> {
     let reading = tokio::task::spawn_blocking(move || {
         let mut rules = Rules::default();
         for path in &files {
-            read_file(path, &mut rules)
-                .map_err(|error| Error::invalid(format!("{KEY}: {}: {error}", path.display())))?;
+            let ignored = read_file(path, &mut rules)?;
+            tracing::info!(path = %path.display(), "loaded a denylist");
+            ignored.iter().for_each(|ignored| tracing::warn!("{ignored}"));
         }
         rules.sort();
         Ok(rules)
@@ -125,12 +128,21 @@ async fn read(files: Vec<PathBuf>) -> Result<Rules> {
     reading.await.unwrap_or_else(|error| Err(Error::internal(format!("{KEY}: {error}"))))
 }
 
-fn read_file(path: &Path, rules: &mut Rules) -> Result<(), String> {
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    let ignored = rules.read(BufReader::new(file))?;
-    tracing::info!(path = %path.display(), "loaded a denylist");
-    if let Some(example) = ignored.first {
-        tracing::warn!(path = %path.display(), lines = ignored.count, example, "ignored invalid lines of a denylist");
-    }
-    Ok(())
+/// Fails if the gateway would refuse one of the files. Returns a warning for each file with lines that block nothing.
+pub fn check_denylists(files: &[PathBuf]) -> Result<Vec<String>> {
+    files.iter().filter_map(|path| read_file(path, &mut Rules::default()).transpose()).collect()
+}
+
+/// Returns a warning if lines were ignored.
+fn read_file(path: &Path, rules: &mut Rules) -> Result<Option<String>> {
+    let name = format!("{KEY}: {}", path.display());
+    let read = File::open(path).map_err(|error| error.to_string()).and_then(|file| rules.read(text::Reader::new(file)));
+    let ignored = read.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
+    Ok(ignored.first.map(|(line, text)| {
+        let others = match ignored.count - 1 {
+            0 => String::new(),
+            more => format!("; neither are {more} more lines"),
+        };
+        format!("{name}: line {line} blocks nothing, because {text:?} is not a rule like /ipfs/<cid>{others}")
+    }))
 }

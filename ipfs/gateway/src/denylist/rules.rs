@@ -6,9 +6,9 @@ use std::io::{BufRead, Read as _};
 
 use cid::multibase::Base;
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_base::Cid;
 use pinfold_base::ids::{parse_cid, parse_peer_id, shorten};
 use pinfold_base::query::{Plus, unescape};
+use pinfold_base::{Cid, content_address};
 
 use super::super::address::Namespace;
 
@@ -56,7 +56,8 @@ enum Effect {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Ignored {
     pub count: usize,
-    pub first: Option<String>,
+    /// The number and the text of the first of them.
+    pub first: Option<(usize, String)>,
 }
 
 impl Rules {
@@ -66,7 +67,7 @@ impl Rules {
         // Lines before `---` are a header and not rules. A list without such a line has no header.
         let mut header: Option<Vec<String>> = Some(Vec::new());
         let mut header_bytes = 0;
-        loop {
+        for number in 1.. {
             let mut line = String::new();
             let read = lines.by_ref().take(MAX_LINE_BYTES).read_line(&mut line).map_err(|error| error.to_string())?;
             let is_over = read == 0;
@@ -74,6 +75,11 @@ impl Rules {
             if let Some(start) = &mut header {
                 if line.trim_end() == "---" {
                     check_version(start)?;
+                    // If two lists have been joined, the rules of the first one come before the header of the second.
+                    let is_rule = |line: &str| ["/ipfs/", "/ipns/", "//"].iter().any(|begin| line.starts_with(begin));
+                    for (number, line) in (1..).zip(&*start).filter(|(_, line)| is_rule(line)) {
+                        self.add(number, line, &mut ignored);
+                    }
                     header = None;
                     continue;
                 }
@@ -81,18 +87,19 @@ impl Rules {
                     start.push(line);
                     continue;
                 }
-                for line in header.take().unwrap_or_default() {
-                    self.add(&line, &mut ignored);
+                for (number, line) in (1..).zip(header.take().unwrap_or_default()) {
+                    self.add(number, &line, &mut ignored);
                 }
             }
             if is_over {
-                return Ok(ignored);
+                break;
             }
-            self.add(&line, &mut ignored);
+            self.add(number, &line, &mut ignored);
         }
+        Ok(ignored)
     }
 
-    fn add(&mut self, line: &str, ignored: &mut Ignored) {
+    fn add(&mut self, number: usize, line: &str, ignored: &mut Ignored) {
         let Some(rule) = line.split_whitespace().next().filter(|rule| !rule.starts_with('#')) else { return };
         let (effect, item) = match rule.strip_prefix('!') {
             Some(item) => (Effect::Allow, item),
@@ -100,11 +107,15 @@ impl Rules {
         };
         let added = match item.strip_prefix("//") {
             Some(hash) => self.add_hash(hash, effect),
-            None => self.add_path(item, effect),
+            None if item.starts_with('/') => self.add_path(item, effect),
+            // Complaints name content by its CID or its URL.
+            None => content_address::to_path(item.trim_matches(['"', ',', ';']))
+                .ok()
+                .and_then(|path| self.add_path(&path.replace('%', "%25"), effect)),
         };
         if added.is_none() {
             ignored.count += 1;
-            ignored.first.get_or_insert_with(|| shorten(line.trim()));
+            ignored.first.get_or_insert_with(|| (number, shorten(line.trim())));
         }
     }
 
@@ -249,7 +260,7 @@ mod tests {
     #[test]
     fn the_examples_of_the_specification_are_blocked() {
         let (rules, ignored) = rules(LIST);
-        assert_eq!(ignored, Ignored { count: 1, first: Some("/nonsense".to_owned()) });
+        assert_eq!(ignored, Ignored { count: 1, first: Some((16, "/nonsense".to_owned())) });
         let blocks = |path: &str| {
             let mut parts = path.splitn(3, '/');
             let namespace = if parts.next() == Some("ipfs") { Namespace::Ipfs } else { Namespace::Ipns };

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use bstr::{BString, ByteSlice as _};
 use pinfold_base::Cid;
 use pinfold_base::size::size_text;
 
@@ -14,7 +15,7 @@ use super::page;
 const SHORT_CID: usize = 6;
 
 pub struct Entry {
-    pub name: String,
+    pub name: BString,
     pub cid: Cid,
     pub kind: EntryKind,
     /// Total size of all blocks below the entry.
@@ -32,7 +33,7 @@ pub struct Listing {
 
 pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
     let mut body =
-        format!("{ICONS}<nav>Index of {}</nav>\n<h1>{}</h1>\n", breadcrumbs(resource), html(title(resource)));
+        format!("{ICONS}<nav>Index of {}</nav>\n<h1>{}</h1>\n", breadcrumbs(resource), html(&title(resource)));
     let bytes: u64 = listing.entries.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
     let count = listing.entries.len();
     let noun = if count == 1 { "entry" } else { "entries" };
@@ -68,8 +69,8 @@ pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
             "<tr><td class=\"icon\">{}</td><td><a href=\"{link}\">{}</a></td>\
              <td class=\"cid\"><a class=\"ipfs-hash\" translate=\"no\" {}>{}</a></td><td class=\"size\">{}</td></tr>",
             icon(*kind, &link, *bytes),
-            html(name),
-            resource.link_to(cid, name),
+            html(&name.to_str_lossy()),
+            resource.link_to(cid, &name.to_str_lossy()),
             short(cid),
             size_text(*bytes)
         );
@@ -79,11 +80,11 @@ pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
 }
 
 /// Returns the name of a directory. The root of a DAG has no name, unless it is a website.
-fn title(resource: &Resource) -> &str {
+fn title(resource: &Resource) -> String {
     match (resource.segments.last(), &resource.mount) {
-        (Some(name), _) => name,
-        (None, Mount::Website { host }) => host,
-        (None, Mount::Path | Mount::Subdomain { .. }) => "Folder",
+        (Some(name), _) => name.to_string(),
+        (None, Mount::Website { host }) => host.clone(),
+        (None, Mount::Path | Mount::Subdomain { .. }) => "Folder".to_owned(),
     }
 }
 
@@ -96,7 +97,7 @@ fn breadcrumbs(resource: &Resource) -> String {
     let mut text = format!("/{}/<a href=\"{root}\">{}</a>", resource.namespace.name(), html(&resource.root));
     for segment in &resource.segments {
         let _ = write!(link, "/{}", html(&url_path(segment)));
-        let _ = write!(text, "/<a href=\"{link}\">{}</a>", html(segment));
+        let _ = write!(text, "/<a href=\"{link}\">{}</a>", html(&segment.to_str_lossy()));
     }
     text
 }
@@ -122,11 +123,11 @@ mod tests {
         let resource = Resource {
             namespace: Namespace::Ipfs,
             root: cid.to_string(),
-            segments: vec![evil.to_owned()],
+            segments: vec![evil.into()],
             has_slash: true,
             mount: Mount::Subdomain { gateway: "localhost".to_owned() },
         };
-        let entries = vec![Entry { name: evil.to_owned(), cid, kind: EntryKind::Picture, bytes: 1_500 }];
+        let entries = vec![Entry { name: evil.into(), cid, kind: EntryKind::Picture, bytes: 1_500 }];
         let page = listing_page(&resource, &Listing { cid, entries, is_cut: false });
         assert!(!page.contains("<script>"), "{page}");
         let name = "%3Cscript%3E%22%27&amp;lt%3F%23";

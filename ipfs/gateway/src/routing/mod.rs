@@ -55,7 +55,8 @@ pub async fn answer(shared: &Shared, question: &Question<'_>) -> Result<Reply, F
     let filter = Filter::parse(question.query);
     let records = records.into_iter().filter_map(|record| filter.apply(record)).take(MAX_RECORDS);
     let records: Vec<Value> = records.map(|record| record.to_json()).collect();
-    let (media_type, body) = if question.accept.contains(NDJSON) {
+    // The response is not streamed anyway, and Helia 7 fails on NDJSON with several records.
+    let (media_type, body) = if question.accept.contains(NDJSON) && !question.accept.contains(JSON) {
         (NDJSON, records.iter().map(|record| format!("{record}\n")).collect())
     } else {
         (JSON, json!({name: records}).to_string())

@@ -1,7 +1,6 @@
 //! A trustless HTTP gateway, with a measure of its speed. Blocks are fetched with `GET {gateway}/ipfs/{cid}?format=raw`.
-//! Redirects are not followed, so a gateway that redirects to subdomains does not work.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use http::{HeaderMap, StatusCode, header};
@@ -9,6 +8,7 @@ use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified};
 use parking_lot::Mutex;
 use pinfold_base::Cid;
 use pinfold_base::error::root_cause;
+use pinfold_base::http_client::retry_after;
 use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -136,10 +136,7 @@ impl Endpoint {
 /// Returns how long a gateway wants no requests, if its response says that it is busy. Without `Retry-After`, status
 /// 503 usually means that the gateway is broken.
 fn busy_pause(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
-    let asked = headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()).and_then(|text| {
-        let until_date = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
-        text.trim().parse().ok().map(Duration::from_secs).or_else(until_date)
-    });
+    let asked = retry_after(headers);
     let is_busy =
         status == StatusCode::TOO_MANY_REQUESTS || status == StatusCode::SERVICE_UNAVAILABLE && asked.is_some();
     is_busy.then(|| asked.unwrap_or_default().clamp(MIN_BUSY_PAUSE, MAX_BUSY_PAUSE))

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ipfs_unixfs::Verified;
-use reqwest::{Client, Url, redirect};
+use pinfold_base::http_client;
+use reqwest::{Client, Url};
 
 use super::endpoint::Endpoint;
 use super::{BlockExchange, Want};
@@ -21,11 +22,9 @@ impl Gateways {
     /// The URLs have the form `http(s)://host[:port][/path]`.
     pub fn new(urls: &[String]) -> Result<Gateways> {
         let gateways = urls.iter().map(|url| parse(url)).collect::<Result<_>>()?;
-        let client = Client::builder()
-            .no_proxy()
-            .redirect(redirect::Policy::none())
+        let client = http_client::builder()
+            .redirect(http_client::safe_redirects())
             .connect_timeout(CONNECT_DEADLINE)
-            .user_agent(concat!("pinfold/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| FetchError::Refused(format!("gateways: {error}")))?;
         Ok(Gateways { client, gateways })

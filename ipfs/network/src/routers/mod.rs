@@ -13,8 +13,8 @@ use futures::future::join_all;
 use http::{StatusCode, header};
 use pinfold_base::error::root_cause;
 use pinfold_base::ids::shorten;
-use pinfold_base::{Cid, Error, Result};
-use reqwest::{Client, redirect};
+use pinfold_base::{Cid, Error, Result, http_client};
+use reqwest::Client;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -30,8 +30,11 @@ pub use reqwest::Url;
 pub const ROUTERS: &str = "ipfs.routers";
 pub const ALLOW_PRIVATE: &str = "ipfs.allow_private_providers";
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// Timeout for the answer of one router. Providers that arrive before the timeout are used.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+/// Timeout for the answer of one router, which may search the DHT for 25 seconds. Providers are used as they arrive.
+pub const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
+/// Number of providers after which routers may end an answer.
+const CUT_PROVIDERS: usize = 100;
+
 /// Maximum number of bytes that are read from one answer.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum number of gateways that are taken from one answer.
@@ -41,7 +44,6 @@ const PARALLEL_LOOK_UPS: usize = 16;
 /// Accepted formats of an answer. NDJSON is preferred, because routers can send each provider as soon as they find it.
 const ACCEPT: &str = "application/x-ndjson, application/json;q=0.9";
 const LINES: &str = "application/x-ndjson";
-const USER_AGENT: &str = concat!("pinfold/", env!("CARGO_PKG_VERSION"));
 
 /// Whether to use providers with addresses outside of the public internet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +64,8 @@ struct Inner {
     to_routers: Client,
     /// HTTP client for providers. Anybody can announce a provider, so private addresses are blocked by default.
     to_providers: Client,
+    /// The host of the proxy for HTTPS.
+    proxy: Option<String>,
     look_ups: Semaphore,
 }
 
@@ -101,24 +105,32 @@ impl Routers {
         if urls.is_empty() {
             return Ok(None);
         }
-        let builder = || Client::builder().no_proxy().connect_timeout(CONNECT_DEADLINE).user_agent(USER_AGENT);
+        let builder = || http_client::for_strangers().connect_timeout(CONNECT_DEADLINE);
+        let to_routers = http_client::builder().redirect(http_client::safe_redirects());
         let to_providers = match private_providers {
-            PrivateProviders::Ignore => builder().dns_resolver(Arc::new(PublicDns)),
+            PrivateProviders::Ignore => {
+                builder().dns_resolver(Arc::new(PublicDns { proxy: http_client::https_proxy_host() }))
+            }
             PrivateProviders::Use => builder(),
         };
         let failed = |error| Error::internal(format!("{ROUTERS}: {error}"));
         Ok(Some(Routers(Arc::new(Inner {
             urls: urls.iter().map(|url| parse(url)).collect::<Result<_>>()?,
             private_providers,
-            to_routers: builder().build().map_err(failed)?,
-            // Do not follow redirects, because they could lead to a private address.
-            to_providers: to_providers.redirect(redirect::Policy::none()).build().map_err(failed)?,
+            to_routers: to_routers.connect_timeout(CONNECT_DEADLINE).build().map_err(failed)?,
+            to_providers: to_providers.build().map_err(failed)?,
+            proxy: http_client::https_proxy_host(),
             look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
         }))))
     }
 
     pub fn urls(&self) -> &[Url] {
         &self.0.urls
+    }
+
+    /// The client for requests to the routers.
+    pub fn router_client(&self) -> &Client {
+        &self.0.to_routers
     }
 
     /// The client for requests to providers. It connects to private addresses only if the configuration allows it.
@@ -158,7 +170,22 @@ struct Progress<'a> {
     at: usize,
 }
 
+/// Which providers a router is asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Filter {
+    None,
+    OnlyHttp,
+}
+
 impl Progress<'_> {
+    /// Whether the router may know more providers than it has named.
+    fn is_cut(&self) -> bool {
+        self.all.borrow().routers.get(self.at).is_some_and(|answer| answer.providers >= CUT_PROVIDERS)
+    }
+
+    fn gateways(&self) -> usize {
+        self.all.borrow().routers.get(self.at).map_or(0, |answer| answer.gateways.len())
+    }
     fn change(&self, change: impl FnOnce(&mut Answer)) {
         self.all.send_modify(|answers| {
             if let Some(answer) = answers.routers.get_mut(self.at) {
@@ -170,18 +197,33 @@ impl Progress<'_> {
 
 impl Inner {
     async fn ask(&self, router: &Url, cid: &Cid, progress: Progress<'_>) {
-        let problem = match timeout(ANSWER_DEADLINE, self.read(router, cid, progress)).await {
-            Ok(Ok(())) => return,
-            Ok(Err(problem)) => problem,
-            Err(_) => format!("no complete answer within {ANSWER_DEADLINE:?}"),
-        };
+        // The first request has no filter, so that users learn about providers that exist but cannot be used.
+        let mut asked = self.read_in_time(router, cid, Filter::None, progress).await;
+        if progress.is_cut() && progress.gateways() < MAX_GATEWAYS {
+            asked = self.read_in_time(router, cid, Filter::OnlyHttp, progress).await;
+        }
+        let Err(problem) = asked else { return };
         tracing::debug!(router = router.host_str(), %cid, problem, "a delegated router did not answer");
         progress.change(|answer| answer.problem = Some(problem));
     }
 
-    async fn read(&self, router: &Url, cid: &Cid, progress: Progress<'_>) -> Result<(), String> {
+    async fn read_in_time(
+        &self,
+        router: &Url,
+        cid: &Cid,
+        filter: Filter,
+        progress: Progress<'_>,
+    ) -> Result<(), String> {
+        let read = timeout(ANSWER_DEADLINE, self.read(router, cid, filter, progress)).await;
+        read.unwrap_or_else(|_| Err(format!("no complete answer within {ANSWER_DEADLINE:?}")))
+    }
+
+    async fn read(&self, router: &Url, cid: &Cid, filter: Filter, progress: Progress<'_>) -> Result<(), String> {
         let mut url = router.clone();
         url.set_path(&format!("{}/routing/v1/providers/{cid}", router.path().trim_end_matches('/')));
+        if filter == Filter::OnlyHttp {
+            url.query_pairs_mut().append_pair("filter-addrs", "http,https");
+        }
         let request = self.to_routers.get(url).header(header::ACCEPT, ACCEPT);
         let mut response = request.send().await.map_err(|error| root_cause(&error).to_string())?;
         match response.status() {
@@ -193,38 +235,41 @@ impl Inner {
         let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let is_stream = media_type.is_some_and(|value| value.starts_with(LINES));
         let mut records = Records::new(if is_stream { Layout::Lines } else { Layout::Document });
-        let (mut bytes, mut gateways) = (0, 0);
+        let mut bytes = 0;
         while let Some(piece) = response.chunk().await.map_err(|error| root_cause(&error).to_string())? {
             for record in records.read(&piece) {
                 let urls = record.addresses.unwrap_or_default();
                 let urls: Vec<Url> = urls.iter().filter_map(|address| gateway_url(address)).collect();
-                gateways += self.add_provider(urls, progress);
+                self.add_provider(urls, filter, progress);
             }
             bytes += piece.len();
-            if bytes > MAX_ANSWER_BYTES || gateways >= MAX_GATEWAYS {
+            if bytes > MAX_ANSWER_BYTES || progress.gateways() >= MAX_GATEWAYS {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Counts a provider. Returns the number of its gateways that can be used.
-    fn add_provider(&self, urls: Vec<Url>, progress: Progress<'_>) -> usize {
+    /// Counts a provider, and records those of its gateways that can be used.
+    fn add_provider(&self, urls: Vec<Url>, filter: Filter, progress: Progress<'_>) {
         let is_over_http = !urls.is_empty();
         let is_usable = |url: &Url| match self.private_providers {
-            PrivateProviders::Ignore => !is_private(url),
+            PrivateProviders::Ignore => !is_private(url) && url.host_str() != self.proxy.as_deref(),
             PrivateProviders::Use => true,
         };
-        let usable: Vec<Url> = urls.into_iter().filter(is_usable).collect();
-        let count = usable.len();
+        let mut usable: Vec<Url> = urls.into_iter().filter(is_usable).collect();
         progress.change(|answer| {
-            answer.providers += 1;
-            answer.over_http += usize::from(is_over_http);
-            answer.ignored += usize::from(is_over_http && usable.is_empty());
+            let is_ignored = is_over_http && usable.is_empty();
+            usable.retain(|url| !answer.gateways.contains(url));
+            // The second answer repeats providers of the first one.
+            if filter == Filter::None || !usable.is_empty() {
+                answer.providers += 1;
+                answer.over_http += usize::from(is_over_http);
+                answer.ignored += usize::from(is_ignored);
+            }
             answer.gateways.extend(usable);
             answer.gateways.truncate(MAX_GATEWAYS);
         });
-        count
     }
 }
 
@@ -278,7 +323,7 @@ mod tests {
         let routers = Routers::new(&["http://router.example".to_owned()], PrivateProviders::Use).unwrap().unwrap();
         let all = watch::Sender::new(Answers { routers: vec![Answer::default()], is_complete: false });
         let urls = (1..=1000).map(|port| parse(&format!("http://a.example:{port}/")).unwrap()).collect();
-        routers.0.add_provider(urls, Progress { all: &all, at: 0 });
+        routers.0.add_provider(urls, Filter::None, Progress { all: &all, at: 0 });
         assert_eq!(all.borrow().routers[0].gateways.len(), MAX_GATEWAYS);
     }
 

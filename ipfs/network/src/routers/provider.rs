@@ -2,28 +2,38 @@
 
 use std::net::IpAddr;
 
-use multiaddr::{Multiaddr, Protocol};
-use pinfold_base::address::{host_port, is_public};
-use reqwest::Url;
+use pinfold_base::address::is_public;
+use pinfold_base::query::{Plus, unescape};
+use url::{Host, Url};
 
-/// Returns the URL of an address such as `/dns4/a.example/tcp/443/tls/http`. `None` if it has another transport.
+/// Returns the URL of an address such as `/dns4/a.example/tcp/443/tls/http`. `None` if it has another transport. The
+/// address is parsed here, because the `multiaddr` crate does not know `/http-path`.
 pub fn gateway_url(address: &str) -> Option<Url> {
-    let address: Multiaddr = address.parse().ok()?;
-    let has = |wanted: &Protocol<'_>| address.iter().any(|part| part == *wanted);
-    let scheme = match (has(&Protocol::Https), has(&Protocol::Http), has(&Protocol::Tls)) {
-        (true, ..) | (false, true, true) => "https",
-        (false, true, false) => "http",
-        (false, false, _) => return None,
+    let mut parts = address.strip_prefix('/')?.split('/');
+    let mut host = match (parts.next()?, parts.next()?) {
+        ("ip4", ip) => Host::Ipv4(ip.parse().ok()?),
+        ("ip6", ip) => Host::Ipv6(ip.parse().ok()?),
+        ("dns" | "dns4" | "dns6", name) => Host::parse(name).ok()?,
+        _ => return None,
     };
-    let host = match address.iter().nth(1) {
-        // The port may be missing, as in `/dns/a.example/https`.
-        Some(Protocol::Http | Protocol::Https) => {
-            let port = if scheme == "https" { 443 } else { 80 };
-            host_port(&address.iter().take(1).collect::<Multiaddr>().with(Protocol::Tcp(port)))
+    let (mut port, mut is_http, mut has_tls, mut path) = (None, false, false, String::new());
+    while let Some(protocol) = parts.next() {
+        match protocol {
+            "tcp" => port = Some(parts.next()?.parse().ok()?),
+            "tls" => has_tls = true,
+            // The certificate is valid only for this name.
+            "sni" => (host, has_tls) = (Host::parse(parts.next()?).ok()?, true),
+            "http" => is_http = true,
+            "https" => (is_http, has_tls) = (true, true),
+            "http-path" => path = unescape(parts.next()?, Plus::IsPlus)?.into_owned(),
+            "p2p" | "ipfs" => drop(parts.next()?),
+            _ => return None,
         }
-        Some(_) | None => host_port(&address),
-    };
-    format!("{scheme}://{}/", host.ok()?).parse().ok()
+    }
+    let mut url: Url = format!("{}://{host}/", if has_tls { "https" } else { "http" }).parse().ok()?;
+    url.set_port(port).ok()?;
+    url.set_path(&path);
+    is_http.then_some(url)
 }
 
 /// Whether the host of a URL is an address outside of the public internet. Names are checked when they are resolved.
@@ -63,11 +73,23 @@ mod tests {
             ("/ip4/10.0.0.1/tcp/80/http", true),
             ("/ip6/::1/tcp/80/http", true),
             ("/dns4/2130706433/tcp/80/http", true),
-            ("/dns4/x@127.0.0.1/tcp/80/http", true),
             ("/ip4/8.8.8.8/tcp/80/http", false),
             ("/dns4/a.example/tcp/80/http", false),
         ] {
             assert_eq!(is_private(&gateway_url(address).unwrap()), expected, "{address}");
+        }
+        assert_eq!(gateway_url("/dns4/x@127.0.0.1/tcp/80/http"), None);
+    }
+
+    #[test]
+    fn paths_names_for_tls_and_missing_ports_are_understood() {
+        let cases = [
+            ("/dns/a.example/tls/http", "https://a.example/"),
+            ("/dns/a.example/tcp/8443/https/http-path/pre%2Ffix", "https://a.example:8443/pre/fix"),
+            ("/ip4/8.8.8.8/tcp/443/tls/sni/a.example/http", "https://a.example/"),
+        ];
+        for (address, url) in cases {
+            assert_eq!(gateway_url(address).unwrap().as_str(), url);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! CAR files (content-addressable archives), which contain a list of blocks with their CIDs.
 
-mod links;
 mod reader;
+mod size;
 pub mod writer;
 
-pub use links::{links, unixfs_size};
 pub use reader::CarReader;
+pub use size::unixfs_size;

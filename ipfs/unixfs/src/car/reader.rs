@@ -1,6 +1,6 @@
 //! Incremental parser for CAR files. The files come from uploads, so they may be malicious: all lengths are limited.
 //!
-//! Version 1 consists of a header with the root CID, and one section per block. A section contains the CID and the data
+//! Version 1 consists of a header with the root CIDs, and one section per block. A section contains the CID and the data
 //! of the block. The header and each section begin with their length. A version 2 file has a header with the position
 //! of an embedded version 1 file. Its index is ignored here.
 
@@ -9,8 +9,8 @@ use pinfold_base::ids::{Cid, MAX_CID_BYTES, cid_from_bytes};
 use pinfold_base::{Error, Result};
 use serde::Deserialize;
 
-use super::super::dag::{Block, MAX_BLOCK_BYTES};
 use super::super::verified::Verified;
+use crate::{Block, MAX_BLOCK_BYTES};
 
 const MAX_HEADER_BYTES: usize = 1024 * 1024;
 const MAX_SECTION_BYTES: usize = MAX_CID_BYTES + MAX_BLOCK_BYTES;
@@ -26,7 +26,7 @@ const MAX_PADDING_BYTES: u64 = 1024 * 1024;
 struct Header {
     version: u64,
     #[serde(default)]
-    roots: Vec<Cid>,
+    roots: Option<Vec<Cid>>,
 }
 
 /// Parses a CAR file that arrives in pieces of any size, and verifies the hash of each block.
@@ -38,7 +38,8 @@ pub struct CarReader {
     stage: Stage,
     /// Position of the end of the embedded version 1 file. `None` if there is no embedded file.
     end: Option<u64>,
-    root: Option<Cid>,
+    /// `None` until the header has been read.
+    roots: Option<Vec<Cid>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,8 +90,8 @@ impl CarReader {
             Stage::Start | Stage::InnerHeader => {
                 let Some(frame) = self.frame(MAX_HEADER_BYTES)? else { return Ok(false) };
                 match (self.at(parse_header(&frame))?, self.stage) {
-                    (Version::One { root }, _) => {
-                        self.root = Some(root);
+                    (Version::One { roots }, _) => {
+                        self.roots = Some(roots);
                         Stage::Sections
                     }
                     (Version::Two, Stage::Start) => Stage::V2Header,
@@ -128,15 +129,16 @@ impl CarReader {
         self.offset += bytes as u64;
     }
 
-    pub fn root(&self) -> Option<&Cid> {
-        self.root.as_ref()
+    /// The roots in the header. Empty until it has been read.
+    pub fn roots(&self) -> &[Cid] {
+        self.roots.as_deref().unwrap_or_default()
     }
 
-    /// Call this at the end of the file. Returns the root CID, or an error if the file is incomplete.
-    pub fn finish(self) -> Result<Cid> {
+    /// Call this at the end of the file. Returns the roots, or an error if the file is incomplete.
+    pub fn finish(self) -> Result<Vec<Cid>> {
         let cut = !self.buffer.is_empty() || (self.end.is_some() && !self.is_over());
-        match self.root {
-            Some(root) if !cut => Ok(root),
+        match self.roots {
+            Some(roots) if !cut => Ok(roots),
             Some(_) | None => self.at(Err(Error::invalid("unexpected end of file"))),
         }
     }
@@ -187,16 +189,17 @@ fn parse_varint(bytes: &[u8]) -> Result<Option<(u64, usize)>> {
 }
 
 enum Version {
-    One { root: Cid },
+    One { roots: Vec<Cid> },
     Two,
 }
 
 fn parse_header(bytes: &[u8]) -> Result<Version> {
     let header: Header = serde_ipld_dagcbor::from_slice(bytes)
         .map_err(|error| Error::invalid(format!("invalid CAR header: {error}")))?;
-    match (header.version, header.roots.as_slice()) {
-        (1, [root]) => Ok(Version::One { root: cid_from_bytes(&root.to_bytes())? }),
-        (1, _) => Err(Error::invalid("only CAR files with a single root are supported")),
+    match (header.version, header.roots.unwrap_or_default().as_slice()) {
+        (1, roots) => Ok(Version::One {
+            roots: roots.iter().map(|root| cid_from_bytes(&root.to_bytes())).collect::<Result<_>>()?,
+        }),
         (2, []) => Ok(Version::Two),
         (2, _) => Err(Error::invalid("CAR version 2 with roots in its pragma")),
         (other, _) => Err(Error::invalid(format!("unsupported CAR version {other}; only 1 and 2 are supported"))),

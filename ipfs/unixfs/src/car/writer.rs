@@ -48,8 +48,7 @@ mod tests {
 
     #[test]
     fn a_written_file_can_be_read_again() {
-        let format =
-            CidFormat { version: cid::Version::V0, hash: multihash_codetable::Code::Sha2_256, raw_leaves: true };
+        let format = CidFormat { raw_leaves: true, ..CidFormat::V0 };
         let mut blocks = Vec::new();
         let mut file = FileBuilder::new(format, Layout::Balanced, Default::default());
         for chunk in [&b"one"[..], b"two"] {
@@ -60,6 +59,6 @@ mod tests {
         reader.feed(&encode(&root, &blocks));
         let read: Vec<Block> = std::iter::from_fn(|| reader.next_block().unwrap()).collect();
         assert_eq!(read, blocks);
-        assert_eq!(reader.finish().unwrap(), root);
+        assert_eq!(reader.finish().unwrap(), [root]);
     }
 }

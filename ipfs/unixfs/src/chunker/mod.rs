@@ -10,7 +10,7 @@ use pinfold_base::{Error, Result};
 
 use self::buzhash::Buzhash;
 use self::rabin::Rabin;
-use super::dag::MAX_BLOCK_BYTES;
+use super::MAX_BLOCK_BYTES;
 
 /// Maximum number of bytes that the UnixFS encoding adds to a chunk.
 const FRAME_BYTES: usize = 256;

@@ -74,6 +74,25 @@ pub fn write_car<S: BlockSource>(
     scope: Scope,
     duplicates: Duplicates,
 ) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + use<S> {
+    write(source, resolved, scope, duplicates, false)
+}
+
+/// Returns a whole DAG with the same bytes as `ipfs dag export`, which also has the blocks of identity CIDs.
+pub fn write_export<S: BlockSource>(
+    source: S,
+    cid: Cid,
+) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + use<S> {
+    let resolved = Resolved { cid, roots: vec![cid], proof: Vec::new(), remainder: Vec::new() };
+    write(source, &resolved, Scope::All, Duplicates::Omit, true)
+}
+
+fn write<S: BlockSource>(
+    source: S,
+    resolved: &Resolved,
+    scope: Scope,
+    duplicates: Duplicates,
+    sends_inline: bool,
+) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + use<S> {
     let mut walk = match duplicates {
         Duplicates::Send => Walk::new(source),
         Duplicates::Omit => Walk::without_repetition(source),
@@ -85,7 +104,7 @@ pub fn write_car<S: BlockSource>(
     };
     let proof = resolved.proof.iter().map(|cid| visit(*cid, Need::Block));
     walk.push(proof.chain([visit(resolved.cid, target)]).collect::<Vec<_>>().into_iter());
-    let writer = Writer { walk, buffer: BytesMut::from(header(&resolved.cid).as_slice()), large: None };
+    let writer = Writer { walk, buffer: BytesMut::from(header(&resolved.cid).as_slice()), large: None, sends_inline };
     stream::try_unfold(writer, |mut writer| async move { Ok(writer.next().await?.map(|data| (data, writer))) })
 }
 
@@ -115,6 +134,8 @@ fn visit(cid: Cid, need: Need) -> Visit<Need> {
 }
 
 struct Writer<S> {
+    /// Whether the blocks of identity CIDs are sent, although the CIDs contain their data.
+    sends_inline: bool,
     walk: Walk<S, Need>,
     buffer: BytesMut,
     /// The data of a large block, to be sent after `buffer`.
@@ -148,8 +169,7 @@ impl<S: BlockSource> Writer<S> {
             None => true,
         };
         self.follow(need, &block)?;
-        // An identity CID contains its data, so its block is never sent.
-        if !is_new || is_identity(block.cid()) {
+        if !is_new || is_identity(block.cid()) && !self.sends_inline {
             return Ok(());
         }
         let (cid, data) = (*block.cid(), block.into_data());
@@ -170,13 +190,15 @@ impl<S: BlockSource> Writer<S> {
         match need {
             Need::Block => {}
             Need::All if is_leaf(cid) => {}
-            // The links of dag-pb nodes contain the sizes of the linked subtrees. With these sizes, small blocks can be
-            // requested together.
-            Need::All if cid.codec() == codec::DAG_PB => {
-                let visit = |link: Link| Visit { cid: link.cid, expected_bytes: link.dag_bytes, tag: Need::All };
-                self.walk.push(dag_pb_links(cid, data)?.into_iter().map(visit));
-            }
-            Need::All => self.walk.push(links(cid, data)?.into_iter().map(|cid| visit(cid, Need::All))),
+            Need::All => match (cid.codec() == codec::DAG_PB).then(|| dag_pb_links(cid, data)) {
+                // The links of dag-pb nodes contain the sizes of the linked subtrees. With these sizes, small blocks can
+                // be requested together.
+                Some(Ok(sized)) => {
+                    let visit = |link: Link| Visit { cid: link.cid, expected_bytes: link.dag_bytes, tag: Need::All };
+                    self.walk.push(sized.into_iter().map(visit));
+                }
+                Some(Err(_)) | None => self.walk.push(links(cid, data)?.into_iter().map(|cid| visit(cid, Need::All))),
+            },
             Need::Entity(range) => match Entity::decode(cid, data)?.kind {
                 EntityKind::File(node) => self.push_parts(node.select(&range.within(node.size_bytes())).1),
                 EntityKind::Shard(shard) => self.push_shards(shard.children(), 0),

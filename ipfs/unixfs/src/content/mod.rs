@@ -5,6 +5,7 @@
 //! else. [`read_file`] then streams a file or a part of it, [`list`] the entries of a directory, [`write_car`] a CAR
 //! file, and [`write_tar`] a TAR archive.
 
+mod archive;
 mod car;
 mod directory;
 mod error;
@@ -14,13 +15,16 @@ mod source;
 mod tar;
 #[cfg(test)]
 mod tests;
+mod traversal;
 mod visited;
 mod walk;
 
 pub use self::tar::write_tar;
-pub use car::{ByteRange, Duplicates, Scope, write_car};
+pub use archive::{Archive, DEFAULT_GZIP_LEVEL, write_archive};
+pub use car::{ByteRange, Duplicates, Scope, write_car, write_export};
 pub use directory::list;
 pub use error::ReadError;
 pub use file::{load, read_file};
 pub use resolve::{MAX_SEGMENTS, Resolved, resolve};
 pub use source::{BlockSource, read_block};
+pub use traversal::{Edge, Traversal, Visited};

@@ -23,7 +23,7 @@ pub struct Resolved {
 }
 
 /// Follows `path` from `root`. Fails with [`ReadError::NoSuchLink`] if the path does not exist.
-pub async fn resolve<S: BlockSource>(source: &S, root: Cid, path: &[String]) -> Result<Resolved, ReadError> {
+pub async fn resolve<S: BlockSource, N: AsRef<[u8]>>(source: &S, root: Cid, path: &[N]) -> Result<Resolved, ReadError> {
     if path.len() > MAX_SEGMENTS {
         return Err(ReadError::Unsupported(format!(
             "a path of {} segments, at most {MAX_SEGMENTS} allowed",
@@ -31,6 +31,7 @@ pub async fn resolve<S: BlockSource>(source: &S, root: Cid, path: &[String]) -> 
         )));
     }
     let mut resolved = Resolved { cid: root, roots: vec![root], proof: Vec::new(), remainder: Vec::new() };
+    let text = |name: &N| String::from_utf8_lossy(name.as_ref()).into_owned();
     let (mut path, mut depth) = (path, 0);
     while let Some(name) = path.first() {
         let current = read_block(source, &resolved.cid).await?;
@@ -48,12 +49,12 @@ pub async fn resolve<S: BlockSource>(source: &S, root: Cid, path: &[String]) -> 
                 depth += 1;
             }
             Continuation::Inside => {
-                resolved.remainder = path.to_vec();
+                resolved.remainder = path.iter().map(text).collect();
                 return Ok(resolved);
             }
             Continuation::Missing => {
                 let cid = resolved.roots.last().copied().unwrap_or(root);
-                return Err(ReadError::NoSuchLink { cid: Box::new(cid), name: name.clone() });
+                return Err(ReadError::NoSuchLink { cid: Box::new(cid), name: text(name) });
             }
         }
     }

@@ -1,7 +1,10 @@
 //! Writes files and directories as a TAR archive.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bstr::{BStr, BString, ByteSlice as _};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use pinfold_base::Cid;
@@ -13,7 +16,7 @@ use super::directory::list;
 use super::file::{load, read_file};
 use super::resolve::MAX_SEGMENTS;
 use super::source::BlockSource;
-use crate::{Attributes, EntityKind, Link};
+use crate::{Attributes, EntityKind, Link, Mtime};
 
 /// Size of the blocks of an archive. The data of each file is padded to a multiple of this size.
 const BLOCK_BYTES: u64 = 512;
@@ -26,20 +29,20 @@ pub fn write_tar<S: BlockSource>(
     name: String,
     root: Cid,
 ) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + use<S> {
-    let writer = Writer { source, next: Some((vec![name], root)), open: Vec::new(), file: None, is_over: false };
+    let writer = Writer { source, next: Some((vec![name.into()], root)), open: Vec::new(), file: None, is_over: false };
     stream::try_unfold(writer, |mut writer| async move { Ok(writer.next().await?.map(|data| (data, writer))) })
 }
 
 /// A directory whose entries are being written.
 struct OpenDirectory {
-    path: Vec<String>,
+    path: Vec<BString>,
     remaining: BoxStream<'static, Result<Link, ReadError>>,
 }
 
 struct Writer<S> {
     source: S,
     /// The next entry.
-    next: Option<(Vec<String>, Cid)>,
+    next: Option<(Vec<BString>, Cid)>,
     /// The directories on the path to the current entry, with their remaining entries.
     open: Vec<OpenDirectory>,
     /// The content of the current file, and the padding after it.
@@ -62,9 +65,7 @@ impl<S: BlockSource> Writer<S> {
         while self.next.is_none() {
             let Some(directory) = self.open.last_mut() else { return Ok(self.end()) };
             match directory.remaining.try_next().await? {
-                Some(link) => {
-                    self.next = Some((join(&directory.path, &String::from_utf8_lossy(&link.name))?, link.cid))
-                }
+                Some(link) => self.next = Some((join(&directory.path, &link.name)?, link.cid)),
                 None => drop(self.open.pop()),
             }
         }
@@ -81,22 +82,24 @@ impl<S: BlockSource> Writer<S> {
     }
 
     /// Starts an entry, and returns its header.
-    async fn begin(&mut self, path: Vec<String>, cid: Cid) -> Result<Bytes, ReadError> {
+    async fn begin(&mut self, path: Vec<BString>, cid: Cid) -> Result<Bytes, ReadError> {
         let entity = load(&self.source, &cid).await?;
-        let name = path.join("/");
+        let name = BString::from(bstr::join("/", &path));
         match entity.kind {
             EntityKind::File(node) => {
                 let size = node.size_bytes();
                 // `wrapping_neg` cannot overflow, even if a file claims to have 2^64 - 1 bytes.
                 let padding = (size.wrapping_neg() % BLOCK_BYTES) as usize;
                 self.file = Some((read_file(self.source.clone(), &node, 0..size).boxed(), padding));
-                encode(&name, None, entity.attributes, EntryType::Regular, size)
+                encode(name.as_bstr(), None, entity.attributes, EntryType::Regular, size)
             }
             kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
                 self.open.push(OpenDirectory { path, remaining: list(self.source.clone(), kind).boxed() });
-                encode(&name, None, entity.attributes, EntryType::Directory, 0)
+                encode(name.as_bstr(), None, entity.attributes, EntryType::Directory, 0)
             }
-            EntityKind::Symlink { target } => encode(&name, Some(&target), entity.attributes, EntryType::Symlink, 0),
+            EntityKind::Symlink { target } => {
+                encode(name.as_bstr(), Some(&target), entity.attributes, EntryType::Symlink, 0)
+            }
             EntityKind::Other(_) => Err(ReadError::Unsupported(format!("{name}: neither a file nor a directory"))),
         }
     }
@@ -105,13 +108,13 @@ impl<S: BlockSource> Writer<S> {
 /// Appends the name of an entry to the path of its directory. Fails if the result is outside the top-level entry,
 /// because careless programs would then extract files to arbitrary places. Also fails if the path is too long, because
 /// the writer keeps the paths of all open directories in memory.
-fn join(directory: &[String], name: &str) -> Result<Vec<String>, ReadError> {
+fn join(directory: &[BString], name: &[u8]) -> Result<Vec<BString>, ReadError> {
     let mut path = directory.to_vec();
-    for segment in name.split('/') {
+    for segment in name.split_str("/") {
         match segment {
-            "" | "." => {}
-            ".." => drop(path.pop()),
-            segment => path.push(segment.to_owned()),
+            b"" | b"." => {}
+            b".." => drop(path.pop()),
+            segment => path.push(segment.into()),
         }
         if path.first() != directory.first() {
             return Err(ReadError::Unsupported("relative UnixFS paths outside the root are not allowed".to_owned()));
@@ -128,8 +131,8 @@ fn join(directory: &[String], name: &str) -> Result<Vec<String>, ReadError> {
 }
 
 fn encode(
-    name: &str,
-    target: Option<&str>,
+    name: &BStr,
+    target: Option<&[u8]>,
     attributes: Attributes,
     kind: EntryType,
     size: u64,
@@ -142,12 +145,27 @@ fn encode(
     header.set_mtime(attributes.mtime.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or(now));
     // The builder also writes the additional headers that long names need.
     let mut archive = Builder::new(Vec::new());
-    let written = match target {
-        Some(target) => archive.append_link(&mut header, name, target),
-        None => archive.append_data(&mut header, name, std::io::empty()),
-    };
+    let path = OsStr::from_bytes(name);
+    // The header has only whole seconds since 1970.
+    let exact = attributes.mtime.filter(|time| time.nanoseconds > 0 || time.seconds < 0).map(decimal_seconds);
+    let written =
+        archive.append_pax_extensions(exact.iter().map(|time| ("mtime", time.as_bytes()))).and_then(
+            |()| match target {
+                // `append_link` would remove repeated slashes and `.` from a short target.
+                Some(target) if header.set_link_name_literal(target).is_err() => {
+                    archive.append_link(&mut header, path, OsStr::from_bytes(target))
+                }
+                Some(_) | None => archive.append_data(&mut header, path, std::io::empty()),
+            },
+        );
     written.map_err(|error| ReadError::Unsupported(format!("{name:?} cannot be in a tar file: {error}")))?;
     Ok(std::mem::take(archive.get_mut()).into())
+}
+
+fn decimal_seconds(time: Mtime) -> String {
+    let nanoseconds = i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanoseconds);
+    let sign = if nanoseconds < 0 { "-" } else { "" };
+    format!("{sign}{}.{:09}", nanoseconds.abs() / 1_000_000_000, nanoseconds.abs() % 1_000_000_000)
 }
 
 #[cfg(test)]
@@ -156,8 +174,8 @@ mod tests {
 
     #[test]
     fn entries_stay_below_the_root() {
-        let directory = ["root".to_owned(), "a".to_owned()];
-        let join = |name| join(&directory, name).map(|path| path.join("/"));
+        let directory = ["root".into(), "a".into()];
+        let join = |name: &str| join(&directory, name.as_bytes()).map(|path| BString::from(bstr::join("/", path)));
         assert_eq!(join("b").unwrap(), "root/a/b");
         assert_eq!(join("../b").unwrap(), "root/b");
         assert!(join("../../b").is_err() && join("../../root/b").is_err() && join("x/../../../root/b").is_err());
@@ -165,8 +183,8 @@ mod tests {
 
     #[test]
     fn paths_have_a_limited_length() {
-        let deepest = vec!["a".to_owned(); MAX_SEGMENTS];
-        assert!(join(&deepest[1..], "b").is_ok() && join(&deepest, "b").is_err());
-        assert!(join(&deepest[..1], &"b".repeat(MAX_PATH_BYTES)).is_err());
+        let deepest = vec!["a".into(); MAX_SEGMENTS];
+        assert!(join(&deepest[1..], b"b").is_ok() && join(&deepest, b"b").is_err());
+        assert!(join(&deepest[..1], &b"b".repeat(MAX_PATH_BYTES)).is_err());
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     Attributes, Block, CidFormat, DirectoryEntries, EntityKind, FileBuilder, FileNode, Layout, Node, Verified, codec,
 };
 
-const FORMAT: CidFormat = CidFormat { version: cid::Version::V1, hash: Code::Sha2_256, raw_leaves: true };
+const FORMAT: CidFormat = CidFormat::V1;
 
 /// Blocks in memory.
 #[derive(Clone, Default)]
@@ -164,7 +164,7 @@ impl Memory {
         let mut reader = CarReader::default();
         reader.feed(&collect(write_car(self.clone(), resolved, scope, duplicates)).await.unwrap());
         let cids = std::iter::from_fn(|| reader.next_block().unwrap()).map(|block| block.cid).collect();
-        assert_eq!(reader.finish().unwrap(), resolved.cid);
+        assert_eq!(reader.finish().unwrap(), [resolved.cid]);
         cids
     }
 }
@@ -342,7 +342,7 @@ async fn a_car_file_has_the_blocks_of_its_scope_in_depth_first_order() {
     let blocks: Vec<_> = entries.into_blocks(FORMAT, Attributes::default()).map(|block| block.unwrap().0).collect();
     let root = blocks[0].cid;
     source.put(blocks);
-    let here = resolve(&source, root, &[]).await.unwrap();
+    let here = resolve(&source, root, &[""; 0]).await.unwrap();
     let below = resolve(&source, root, &["b".to_owned()]).await.unwrap();
     let whole_file = [&[file.cid][..], &leaves].concat();
 
@@ -355,7 +355,7 @@ async fn a_car_file_has_the_blocks_of_its_scope_in_depth_first_order() {
     assert_eq!(source.car(&below, Scope::Entity(range), Duplicates::Omit).await, [root, file.cid, leaves[1]]);
 
     let large = source.add_directory(&many_names());
-    let large = resolve(&source, large, &[]).await.unwrap();
+    let large = resolve(&source, large, &[""; 0]).await.unwrap();
     let shards = source.car(&large, Scope::Entity(ByteRange::ALL), Duplicates::Omit).await;
     assert!(shards.len() > 100 && shards.iter().all(|cid| cid.codec() == codec::DAG_PB));
 }
@@ -376,7 +376,7 @@ async fn a_car_file_without_duplicates_needs_each_block_at_most_twice() {
     let file = builder.finish(&mut blocks).cid;
     source.put(blocks);
     for (root, scope) in [(wide, Scope::All), (deep, Scope::All), (file, Scope::Entity(ByteRange::ALL))] {
-        let resolved = resolve(&source, root, &[]).await.unwrap();
+        let resolved = resolve(&source, root, &[""; 0]).await.unwrap();
         source.requested();
         let sent = source.car(&resolved, scope, Duplicates::Omit).await;
         let mut requests: BTreeMap<Cid, usize> = BTreeMap::new();
@@ -396,7 +396,7 @@ async fn a_car_file_has_the_children_of_a_node_that_was_first_linked_as_raw_data
     let data = source.blocks.lock()[&node].to_vec();
     let raw = source.add(codec::RAW, data);
     let root = source.add_node(&[raw, node]);
-    let resolved = resolve(&source, root, &[]).await.unwrap();
+    let resolved = resolve(&source, root, &[""; 0]).await.unwrap();
     assert_eq!(source.car(&resolved, Scope::All, Duplicates::Omit).await, [root, raw, leaf]);
 }
 
@@ -412,7 +412,7 @@ async fn a_directory_that_repeats_its_nodes_is_not_followed_forever() {
         let link = |index| PbLink { cid: root, name: Some(format!("{index:02X}")), size: Some(1) };
         root = add((0..8).map(link).collect());
     }
-    let resolved = resolve(&source, root, &[]).await.unwrap();
+    let resolved = resolve(&source, root, &[""; 0]).await.unwrap();
     assert_eq!(source.car(&resolved, Scope::Entity(ByteRange::ALL), Duplicates::Omit).await.len(), 21);
     let entries = list(source.clone(), load(&source, &root).await.unwrap().kind);
     assert!(matches!(entries.try_collect::<Vec<_>>().await, Err(ReadError::Invalid(_))));
@@ -445,7 +445,7 @@ async fn links_count_as_memory_of_the_reader() {
     // UnixFS data of a directory.
     let data = Some(Bytes::from_static(&[0x08, 1]));
     let root = source.add(codec::DAG_PB, PbNode { links: vec![link; LINKS], data }.into_bytes());
-    let resolved = resolve(&source, root, &[]).await.unwrap();
+    let resolved = resolve(&source, root, &[""; 0]).await.unwrap();
     for (bytes_per_link, is_too_much) in [(100, true), (1000, false)] {
         let limit = MemoryLimit::new(LINKS * bytes_per_link);
         let (exporting, listing) = (Shutdown::new(), Shutdown::new());

@@ -36,6 +36,12 @@ impl Visited {
         remember(&mut self.blocks, key)
     }
 
+    /// Adds a pair of a CID, whatever its version, and a number of the caller. Returns whether the pair is new.
+    pub fn add_cid(&mut self, cid: &Cid, tag: u64) -> Result<bool, ReadError> {
+        let key = self.hash((tag, self.node_key(cid)));
+        remember(&mut self.nodes, key)
+    }
+
     /// Records that all links of a visited block are being followed.
     pub fn add_node(&mut self, cid: &Cid) -> Result<(), ReadError> {
         if is_leaf(cid) {
@@ -82,7 +88,7 @@ impl Visited {
 fn remember(set: &mut HashSet<u128>, key: u128) -> Result<bool, ReadError> {
     let is_new = set.insert(key);
     if set.len() > MAX_REMEMBERED {
-        let message = format!("a CAR file without duplicates can have at most {MAX_REMEMBERED} blocks");
+        let message = format!("a result without duplicates can have at most {MAX_REMEMBERED} blocks");
         return Err(ReadError::Unsupported(message));
     }
     Ok(is_new)

@@ -80,7 +80,8 @@ fn add_option(facts: &mut Facts, subject: &str, entry: &Entry<'_>) {
     let aliases = entry.notes("alias");
     let names: Vec<&str> = entry.head.split([',', ' ', '[', '=']).filter(|word| word.starts_with('-')).collect();
     let Some(main) = names.last().filter(|name| !["--help", "--version"].contains(name)) else { return };
-    let value = if entry.head.contains('<') { " <value>" } else { "" };
+    // An option whose value is optional can be used as before.
+    let value = if entry.head.contains('<') && !entry.head.contains("[=") { " <value>" } else { "" };
     for name in names.iter().copied().chain(aliases.iter().map(String::as_str)) {
         let meaning = if name == *main { String::new() } else { format!(" means {main}") };
         facts.insert(format!("{subject}: {name}{value}{meaning}"));

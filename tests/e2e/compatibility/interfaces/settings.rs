@@ -27,6 +27,8 @@ pub async fn describe(release: &Release, peer: &Path) -> Facts {
         let key = setting["key"].as_str().unwrap();
         facts.insert(format!("setting {key}"));
         if let Some(kind) = types.get(key) {
+            // A size may also be an integer.
+            let kind = if kind == "size" { "integer ≥ 0" } else { kind };
             facts.insert(format!("setting {key}: {kind}, variable {}", setting["variable"].as_str().unwrap()));
         }
     }

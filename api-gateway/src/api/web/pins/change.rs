@@ -1,5 +1,6 @@
 //! Pins content, and changes one pin.
 
+use pinfold_common::content_address::to_path;
 use pinfold_common::ids::parse_cid;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -15,12 +16,11 @@ use crate::cluster::fanout::Scope;
 /// Pins a CID, or the content at an IPFS path.
 pub async fn pin(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<Answer> {
     let text = form.get("cid").trim();
-    let path = text.strip_prefix("ipfs://").unwrap_or(text).trim_end_matches('/');
-    if path.is_empty() {
+    if text.is_empty() {
         return Err(Error::invalid("cid: paste a CID, or a path such as /ipns/example.com"));
     }
     let choices = Choices::parse(form, Timestamp::now())?;
-    let cid = web.operations.resolve(&visitor.user, path).await?;
+    let cid = web.operations.resolve(&visitor.user, &to_path(text)?).await?;
     web.operations.pin(&visitor.user, choices.request(&cid)?, Vec::new()).await?;
     Ok(redirect(&format!("{ROOT}pins/{cid}?done=pinned")))
 }

@@ -1,6 +1,7 @@
 //! The page of a single pin: where its copies are, why some are missing, and what to do about it.
 
 use maud::{Markup, html};
+use pinfold_common::content_address::other_version;
 use pinfold_common::ids::{parse_cid, peer_from_bytes};
 use pinfold_common::phrases::copies;
 use pinfold_common::pin::PinMode;
@@ -32,6 +33,10 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     );
     let (entry, mut peers) = (entry?.pin, peers?);
     peers.sort_by(|one, other| one.peername.cmp(&other.peername));
+    let other_version = match other_version(&cid).filter(|_| entry.is_none()) {
+        Some(other) => web.operations.get(&visitor.user, &other, Consistency::Local).await?.pin.map(|_| other),
+        None => None,
+    };
     let options = entry.as_ref().and_then(|pin| pin.options.clone()).unwrap_or_default();
     let title = if options.name.is_empty() { short(&cid.to_string()) } else { options.name.clone() };
     let now = Timestamp::now();
@@ -48,7 +53,13 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
                 }
             }
             None => {
-                p.notice { "This content is not pinned." }
+                @match other_version {
+                    Some(other) => p.notice {
+                        "This CID is not pinned, but the same content is pinned as "
+                        a href={ (ROOT) "pins/" (other) } { (short(&other.to_string())) } "."
+                    },
+                    None => p.notice { "This content is not pinned." },
+                }
                 @if !peers.is_empty() { (copies_card(&peers, &options, now)) }
                 @if visitor.may(Permission::Pin) {
                     div.actions {

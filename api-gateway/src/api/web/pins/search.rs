@@ -2,7 +2,8 @@
 //! together, as in `team="web design"`. Pure functions.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use pinfold_common::ids::{parse_cid, parse_peer_id};
+use pinfold_common::content_address::to_cid;
+use pinfold_common::ids::parse_peer_id;
 use pinfold_common::query::Query;
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::{Cid, Error, PeerId, Result};
@@ -127,8 +128,7 @@ impl Search {
 
     /// The CID, if the text is one.
     pub fn cid(&self) -> Option<Cid> {
-        let text = self.text.strip_prefix("ipfs://").or_else(|| self.text.strip_prefix("/ipfs/"));
-        parse_cid(text.unwrap_or(&self.text).trim_end_matches('/')).ok()
+        to_cid(&self.text).ok()
     }
 
     pub fn is_everything(&self) -> bool {

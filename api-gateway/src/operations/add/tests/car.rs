@@ -18,10 +18,10 @@ fn params() -> AddParams {
 /// Uploads a file in small pieces. Returns the result, the events, and the calls that the cluster received.
 async fn upload(car: &[u8]) -> (Result<Done>, Vec<Event>, Calls) {
     let cluster = Arc::new(FakeCluster::new(&peers(1), 1));
-    let mut input = vec![Ok(Input::File { path: "x.car".to_owned(), attributes: Attributes::default() })];
+    let mut input = vec![Ok(Input::File { path: "x.car".into(), attributes: Attributes::default() })];
     input.extend(car.chunks(7_001).map(|piece| Ok(Input::Data(Bytes::copy_from_slice(piece)))));
     input.push(Ok(Input::EndOfFile));
-    input.extend(file("ignored", b"further parts are ignored"));
+
     let (done, events) = run(cluster.clone(), PeerId::random(), params(), input).await;
     let calls = std::mem::take(&mut *cluster.calls.lock());
     (done, events, calls)
@@ -33,7 +33,7 @@ async fn assert_rejected(car: &[u8], reason: &str) {
     let error = done.unwrap_err();
     assert_eq!(error.code, Code::InvalidArgument, "{error}");
     assert!(error.message.contains(reason), "{error} does not contain {reason:?}");
-    assert!(events.is_empty() && calls.pins.is_empty() && calls.completed.is_empty());
+    assert!(events.is_empty() && calls.pins.is_empty());
 }
 
 fn varint(number: u64) -> Vec<u8> {
@@ -156,6 +156,20 @@ async fn raw_and_dag_cbor_roots_inline_cids_and_duplicate_blocks_are_supported()
 }
 
 #[tokio::test]
+async fn all_roots_are_pinned_and_a_file_without_one_has_its_top_pinned() {
+    let ((leaf, leaf_section), (other, other_section)) = (raw(b"leaf"), raw(b"other"));
+    let (root, root_section) = list(&[leaf]);
+    for (car, expected) in [
+        ([header(1, &[leaf, other]), leaf_section.clone(), other_section], vec![leaf, other]),
+        ([header(1, &[]), leaf_section, root_section], vec![root]),
+    ] {
+        let (done, _, calls) = upload(&car.concat()).await;
+        done.unwrap();
+        assert_eq!(calls.pins.iter().map(|(pin, ..)| pin.cid).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_truncated_or_modified_car_is_never_pinned() {
     for end in 0..SMALL_CAR.len() {
         let (done, _, calls) = upload(&SMALL_CAR[..end]).await;
@@ -183,8 +197,8 @@ async fn malicious_and_unsupported_cars_are_rejected_with_a_reason() {
     let (root, root_section) = list(&[leaf, other]);
     let with = |parts: &[&[u8]]| [&[header(1, &[root]).as_slice()], parts].concat().concat();
 
-    assert_rejected(&[header(1, &[leaf, other]), leaf_section.clone()].concat(), "single root").await;
-    assert_rejected(&[header(1, &[]), leaf_section.clone()].concat(), "single root").await;
+    assert_rejected(&[header(1, &[leaf, other]), leaf_section.clone()].concat(), "the root").await;
+    assert_rejected(&[header(1, &[]), leaf_section.clone(), other_section.clone()].concat(), "no root").await;
     assert_rejected(&[header(2, &[leaf]), leaf_section.clone()].concat(), "version 2").await;
     assert_rejected(&[header(3, &[leaf]), leaf_section.clone()].concat(), "version 3").await;
     assert_rejected(&with(&[&leaf_section, &root_section]), "1 linked blocks are not in the file").await;
@@ -197,8 +211,8 @@ async fn malicious_and_unsupported_cars_are_rejected_with_a_reason() {
     assert_rejected(&frame(b"no cbor at all"), "header").await;
     let big = vec![0; MAX_BLOCK_BYTES + 1];
     assert_rejected(&with(&[&section(&cid_of(RAW, &big), &big)]), "at most").await;
-    const GIT: u64 = 0x78;
-    assert_rejected(&with(&[&section(&cid_of(GIT, b"tree"), b"tree")]), "codec").await;
+    const BITCOIN: u64 = 0xb0;
+    assert_rejected(&with(&[&section(&cid_of(BITCOIN, b"tree"), b"tree")]), "codec").await;
     let node = b"\x12\xff\xff\xff\xff\x0f";
     assert_rejected(&with(&[&section(&cid_of(DAG_PB, node), node)]), "block").await;
     // Deep nesting, and a list that claims to have 2^62 items.

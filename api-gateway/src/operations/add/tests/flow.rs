@@ -109,10 +109,9 @@ async fn the_event_of_the_root_is_sent_only_after_the_root_is_pinned() {
 #[tokio::test]
 async fn malformed_uploads_are_invalid_arguments_and_pin_nothing() {
     let plain = AddParams::default;
-    let wrapped = || AddParams { wrap_with_directory: true, ..plain() };
+
     let car = || AddParams { format: Format::Car, ..plain() };
-    let directory =
-        |path: &str| vec![Ok(Input::Directory { path: path.to_owned(), attributes: Attributes::default() })];
+    let directory = |path: &str| vec![Ok(Input::Directory { path: path.into(), attributes: Attributes::default() })];
     for (params, input) in [
         (plain(), vec![]),
         (plain(), vec![Ok(Input::Data(Bytes::from_static(b"x")))]),
@@ -123,10 +122,9 @@ async fn malformed_uploads_are_invalid_arguments_and_pin_nothing() {
         (plain(), [file("d/x", b"1"), file("d/x/y", b"2")].concat_all()),
         (
             plain(),
-            [vec![Ok(Input::File { path: "x".to_owned(), attributes: Attributes::default() })], file("y", b"2")]
+            [vec![Ok(Input::File { path: "x".into(), attributes: Attributes::default() })], file("y", b"2")]
                 .concat_all(),
         ),
-        (wrapped(), file("", b"x")),
         (AddParams { cid_version: 2, ..plain() }, file("x", b"x")),
         (AddParams { hash: "md5".to_owned(), ..plain() }, file("x", b"x")),
         (AddParams { wrap_with_directory: true, ..car() }, file("x", b"x")),
@@ -206,7 +204,7 @@ async fn an_upload_ends_when_too_few_destinations_are_left() {
     let destinations = peers(3);
     let cluster = FakeCluster { broken: destinations[1..].to_vec(), ..FakeCluster::new(&destinations, 2) };
     let context = AddContext::with_target(Arc::new(cluster), PeerId::random());
-    let begin = Input::File { path: "x".to_owned(), attributes: Attributes::default() };
+    let begin = Input::File { path: "x".into(), attributes: Attributes::default() };
     let mut content = Content::new(1);
     let endless = std::iter::repeat_with(move || Input::Data(Bytes::from(content.take(1 << 20))));
     let input = stream::iter(std::iter::once(begin).chain(endless).map(Ok));
@@ -232,7 +230,7 @@ async fn a_stalled_destination_is_dropped_after_the_deadline() {
         Ok(Input::Data(Bytes::from(content.take(PIECE_BYTES as usize))))
     });
     let input = stream::iter(
-        [Ok(Input::File { path: "x".to_owned(), attributes: Attributes::default() })].into_iter().chain(pieces),
+        [Ok(Input::File { path: "x".into(), attributes: Attributes::default() })].into_iter().chain(pieces),
     );
     let input = futures::StreamExt::chain(input, stream::iter([Ok(Input::EndOfFile)]));
     let (output, _events) = mpsc::channel(16);

@@ -175,8 +175,8 @@ async fn directory_trees_have_the_cids_sizes_and_event_order_of_kubo() {
 fn inputs(entry: &TreeEntry) -> Vec<Result<Input>> {
     let (path, attributes) = (entry.path.clone(), entry.attributes.attributes());
     match entry.kind.as_str() {
-        "directory" => vec![Ok(Input::Directory { path, attributes })],
-        "symlink" => vec![Ok(Input::Symlink { path, target: entry.target.clone(), attributes })],
+        "directory" => vec![Ok(Input::Directory { path: path.into(), attributes })],
+        "symlink" => vec![Ok(Input::Symlink { path: path.into(), target: entry.target.clone().into(), attributes })],
         "file" => file_with(&path, attributes, &Content::new(entry.seed).take(entry.bytes)),
         other => panic!("{other}"),
     }
@@ -193,7 +193,7 @@ async fn large_directories_are_sharded_like_in_kubo() {
             let longer = if number + 1 == vector.count { vector.last_name_longer_by } else { 0 };
             format!("top/{number:0width$}", width = vector.name_bytes + longer)
         };
-        let top = Input::Directory { path: "top".to_owned(), attributes: vector.attributes.attributes() };
+        let top = Input::Directory { path: "top".into(), attributes: vector.attributes.attributes() };
         let files = (0..vector.count).flat_map(|number| {
             file_with(&name(number), vector.file_attributes.attributes(), &Content::new(number).take(10))
         });

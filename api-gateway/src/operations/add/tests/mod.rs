@@ -173,7 +173,7 @@ pub(super) fn file(path: &str, content: &[u8]) -> Vec<Result<Input>> {
 }
 
 pub(super) fn file_with(path: &str, attributes: Attributes, content: &[u8]) -> Vec<Result<Input>> {
-    let mut input = vec![Ok(Input::File { path: path.to_owned(), attributes })];
+    let mut input = vec![Ok(Input::File { path: path.into(), attributes })];
     input.extend(content.chunks(64 * 1024).map(|piece| Ok(Input::Data(Bytes::copy_from_slice(piece)))));
     input.push(Ok(Input::EndOfFile));
     input

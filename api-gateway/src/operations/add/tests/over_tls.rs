@@ -270,7 +270,7 @@ async fn a_slow_destination_slows_down_the_client_instead_of_filling_memory() {
         counter.fetch_add(PIECE_BYTES, Ordering::Relaxed);
         Ok(Input::Data(Bytes::from(content.take(PIECE_BYTES as usize))))
     });
-    let begin = [Ok(Input::File { path: "x".to_owned(), attributes: Attributes::default() })];
+    let begin = [Ok(Input::File { path: "x".into(), attributes: Attributes::default() })];
     let input = stream::iter(begin.into_iter().chain(pieces).chain([Ok(Input::EndOfFile)]));
     let (output, _events) = mpsc::channel(16);
     let adding = add(&cluster.context, AddParams::default(), input, output);

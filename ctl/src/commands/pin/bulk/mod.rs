@@ -23,6 +23,7 @@ use crate::output::{self, number_text};
 use crate::progress;
 
 pub use cid_file::CidFile;
+pub use pending::complete_pins;
 pub use selection::Selection;
 
 /// Number of pins in one request. The request stays below the size limit even if all pins have the largest possible
@@ -117,6 +118,36 @@ impl<'a> Bulk<'a> {
         if self.queue.len() < BATCH_PINS { Ok(()) } else { self.flush().await }
     }
 
+    /// Pins the content at a path at once.
+    pub async fn pin_path(&mut self, path: String, request: api::PinRequest) -> Outcome {
+        if self.run == Run::Dry {
+            return self.preview(&path, request.name.as_deref().unwrap_or_default());
+        }
+        // Of two requests for the same content, the later one counts.
+        self.flush().await?;
+        let call = api::PinPathRequest { path, request: Some(request), request_key: request_key() };
+        let send = || {
+            let (mut pins, call) = (self.client.pins(), call.clone());
+            async move { pins.pin_path(call).await }
+        };
+        match retrying(send).await {
+            Ok(reply) => self.accept(&reply.into_inner().pin.unwrap_or_default().cid),
+            Err(Failure::Api(error)) => self.refuse(&call.path, &error.message),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Counts a pin that the cluster has accepted.
+    fn accept(&mut self, cid: &[u8]) -> Outcome {
+        self.succeeded += 1;
+        self.accepted.as_mut().map_or(Ok(()), |accepted| accepted.add(cid))
+    }
+
+    /// Shows what the command is doing between two requests.
+    pub fn set_activity(&self, activity: String) {
+        self.bar.set_message(activity);
+    }
+
     /// Sends the queued requests.
     pub async fn flush(&mut self) -> Outcome {
         let requests = std::mem::take(&mut self.queue);
@@ -134,12 +165,7 @@ impl<'a> Bulk<'a> {
         self.pending = 0;
         for request in &call.requests {
             match results.next().and_then(|result| result.result) {
-                Some(Pinned::Pin(_)) => {
-                    self.succeeded += 1;
-                    if let Some(accepted) = &mut self.accepted {
-                        accepted.add(&request.cid)?;
-                    }
-                }
+                Some(Pinned::Pin(_)) => self.accept(&request.cid)?,
                 Some(Pinned::Failure(failure)) => {
                     self.refuse(&ids::cid_from_bytes(&request.cid)?.to_string(), &failure.message)?;
                 }

@@ -1,12 +1,13 @@
 //! Waits until the cluster has fetched the content of many pins.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
 
-use super::{Bulk, CidFile, retrying};
+use super::{BATCH_PINS, Bulk, CidFile, retrying};
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::progress;
@@ -68,6 +69,16 @@ pub async fn report(missing: CidFile, client: &Client, bulk: &mut Bulk<'_>) -> O
         }
     }
     Ok(())
+}
+
+/// Returns those pins of which at least one peer has the whole content.
+pub async fn complete_pins(client: &Client, cids: Vec<Vec<u8>>) -> Outcome<HashSet<Cid>> {
+    let mut complete = HashSet::new();
+    for batch in cids.chunks(BATCH_PINS) {
+        let states = states(client, batch.to_vec()).await?;
+        complete.extend(states.into_iter().filter(|(_, state)| *state == State::Complete).map(|(cid, _)| cid));
+    }
+    Ok(complete)
 }
 
 async fn states(client: &Client, cids: Vec<Vec<u8>>) -> Outcome<Vec<(Cid, State)>> {

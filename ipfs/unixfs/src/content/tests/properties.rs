@@ -17,7 +17,11 @@ fn style() -> impl Strategy<Value = (Chunker, Layout, CidFormat)> {
     let rabin = Just(Chunker::parse("rabin-16-32-64").unwrap());
     let chunker = prop_oneof![(1..40_usize).prop_map(|bytes| Chunker::Size { bytes }), rabin];
     let version_0 = CidFormat { version: cid::Version::V0, raw_leaves: false, ..FORMAT };
-    let formats = vec![FORMAT, version_0, CidFormat { raw_leaves: false, hash: Code::Blake3_256, ..FORMAT }];
+    let formats = vec![
+        FORMAT,
+        version_0,
+        CidFormat { raw_leaves: false, hash: crate::HashFunction::of_name("blake3").unwrap(), ..FORMAT },
+    ];
     (chunker, select(vec![Layout::Balanced, Layout::Trickle]), select(formats))
 }
 
@@ -78,14 +82,14 @@ proptest! {
     ) {
         let (source, copy) = (Memory::default(), Memory::default());
         let root = store(&source, &content, piece, style);
-        let resolved = run(resolve(&source, root, &[])).unwrap();
+        let resolved = run(resolve(&source, root, &[""; 0])).unwrap();
         let car = run(async { collect(write_car(source.clone(), &resolved, Scope::All, Duplicates::Omit)).await });
         let mut reader = CarReader::default();
         for data in car.unwrap().chunks(piece) {
             reader.feed(data);
             copy.put(std::iter::from_fn(|| reader.next_block().unwrap()).collect());
         }
-        prop_assert_eq!(reader.finish().unwrap(), root);
+        prop_assert_eq!(reader.finish().unwrap(), [root]);
         prop_assert_eq!(&*copy.blocks.lock(), &*source.blocks.lock());
     }
 

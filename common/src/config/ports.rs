@@ -1,0 +1,64 @@
+//! Checks the addresses on which the services of a peer listen, without opening their ports.
+
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
+
+use multiaddr::Multiaddr;
+
+use super::{File, listen_key_name, metrics_key};
+use crate::address::host_port;
+use crate::tls::ServiceKind;
+use crate::{Error, Result};
+
+impl File {
+    /// Fails if a service could not listen on one of its addresses, even if no other program used the port.
+    pub fn check_ports(&self) -> Result<()> {
+        let mut sockets: Vec<(&str, SocketAddr)> = Vec::new();
+        for (key, address) in self.listen_addresses()? {
+            // Names are not resolved here.
+            let Ok(socket) = host_port(&address).map_err(|error| error.context(key))?.parse::<SocketAddr>() else {
+                continue;
+            };
+            if TcpListener::bind((socket.ip(), 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
+                let host = socket.ip();
+                return Err(Error::invalid(format!(
+                    "{key}: {host} is not an address of this machine; choose another address"
+                )));
+            }
+            if let Some((other, _)) = sockets.iter().find(|(_, other)| overlap(socket, *other)) {
+                return Err(Error::invalid(format!(
+                    "{key}: {other} has port {} too; choose another port",
+                    socket.port()
+                )));
+            }
+            sockets.push((key, socket));
+        }
+        Ok(())
+    }
+
+    /// The addresses without which a service does not start, each with its key.
+    fn listen_addresses(&self) -> Result<Vec<(&'static str, Multiaddr)>> {
+        let mut found = Vec::new();
+        let mut lists = vec![listen_key_name(ServiceKind::Gateway)];
+        for service in [ServiceKind::Consensus, ServiceKind::Monitor, ServiceKind::Connector, ServiceKind::Gateway] {
+            if service != ServiceKind::Gateway {
+                found.push((listen_key_name(service), self.listen(service)?));
+            }
+            found.extend(metrics_key(service).zip(self.metrics_listen(service)?));
+        }
+        lists.extend(["api.pinsvcapi.http_listen_multiaddress", "api.ipfsproxy.http_listen_multiaddress"]);
+        if self.string("ipfs.backend")? == "embedded" {
+            lists.push("ipfs.gateway.http_listen_multiaddress");
+        }
+        // The other ports stay closed if their default address cannot be used.
+        for (_, key) in lists.into_iter().enumerate().filter(|(at, key)| *at == 0 || self.is_present(key)) {
+            found.extend(self.multiaddrs(key)?.into_iter().map(|address| (key, address)));
+        }
+        Ok(found)
+    }
+}
+
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let is_any = one.is_ipv4() == other.is_ipv4() && (one.ip().is_unspecified() || other.ip().is_unspecified());
+    one.port() == other.port() && one.port() != 0 && (one.ip() == other.ip() || is_any)
+}

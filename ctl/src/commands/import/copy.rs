@@ -1,0 +1,107 @@
+//! Copies content from a Kubo node to the cluster as uploads, so that the IPFS nodes need no connection to each other.
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use ipfs_unixfs::car::writer;
+use ipfs_unixfs::{Block, MAX_BLOCK_BYTES, is_identity};
+use pinfold_common::pin::PinMode;
+use pinfold_proto::api::{self, add_reply::Reply, add_request::Part};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::Planned;
+use super::kubo::Kubo;
+use crate::client::{Client, Failure, Outcome};
+use crate::commands::add::upload;
+use crate::commands::pin::bulk::{Bulk, complete_pins};
+use crate::commands::pin::request_key;
+use crate::output;
+
+const PARALLEL_COPIES: usize = 8;
+const QUEUED_MESSAGES: usize = 8;
+const MAX_MESSAGE_BYTES: usize = 256 * 1024;
+
+type Sender = mpsc::Sender<api::AddRequest>;
+
+/// Copies the content that the cluster lacks. A pin whose content cannot be copied is still imported, because the
+/// cluster may find the content elsewhere.
+pub(super) async fn all(client: &Client, kubo: &Kubo, pins: &[Planned], bulk: &Bulk<'_>) -> Outcome {
+    let existing = pins.iter().filter(|pin| pin.existing.is_some()).map(|pin| pin.cid.to_bytes());
+    let complete = complete_pins(client, existing.collect()).await?;
+    let is_needed = |pin: &&Planned| !complete.contains(&pin.cid) && !is_identity(&pin.cid);
+    let needed: Vec<&Planned> = pins.iter().filter(is_needed).collect();
+    let copies = stream::iter(&needed).map(|pin| async { (pin.cid, copy(client, kubo, pin).await) });
+    let mut copies = copies.buffer_unordered(PARALLEL_COPIES).enumerate();
+    while let Some((done, (cid, result))) = copies.next().await {
+        bulk.set_activity(format!("copied the content of {} of the next {}", done + 1, needed.len()));
+        match result {
+            Ok(()) => {}
+            Err(failure @ Failure::Network(_)) => return Err(failure),
+            Err(failure) => output::note(format_args!("warning: the content of {cid} was not copied: {failure}")),
+        }
+    }
+    bulk.set_activity(String::new());
+    Ok(())
+}
+
+async fn copy(client: &Client, kubo: &Kubo, pin: &Planned) -> Outcome {
+    let (sender, receiver) = mpsc::channel(QUEUED_MESSAGES);
+    let reading = async move { send(kubo, pin, &sender).await.map_err(|failure| (failure, sender)) };
+    let receiving = async {
+        let mut replies = client.add().add(ReceiverStream::new(receiver)).await?.into_inner();
+        while let Some(reply) = replies.message().await? {
+            if let Some(Reply::Done(done)) = reply.reply {
+                return Ok(done);
+            }
+        }
+        Err(Failure::Network("the connection was lost".to_owned()))
+    };
+    upload(reading, receiving).await.map(drop)
+}
+
+async fn send(kubo: &Kubo, pin: &Planned, sender: &Sender) -> Outcome {
+    let unreadable = |error: String| Failure::local("reading from Kubo", error);
+    let is_direct = pin.mode == PinMode::Direct || pin.existing.as_ref().is_some_and(|pin| pin.max_depth == 0);
+    let options = api::RootPinOptions {
+        replication_factor_min: pin.request.replication_factor_min,
+        replication_factor_max: pin.request.replication_factor_max,
+        name: pin.request.name.clone(),
+        ..api::RootPinOptions::default()
+    };
+    // An upload can pin only recursively.
+    let options = api::AddOptions {
+        pin: Some(options),
+        format: "car".to_owned(),
+        no_pin: is_direct,
+        request_key: request_key(),
+        ..api::AddOptions::default()
+    };
+    let body = if is_direct { kubo.block(&pin.cid).await } else { kubo.export(&pin.cid).await };
+    let mut body = body.map_err(unreadable)?;
+    send_part(sender, Part::Options(options)).await?;
+    send_part(sender, Part::Entry(api::Entry { path: pin.cid.to_string(), ..api::Entry::default() })).await?;
+    let mut block = Vec::new();
+    while let Some(data) = body.next().await.map_err(unreadable)? {
+        match is_direct {
+            true if block.len() > MAX_BLOCK_BYTES => return Err(unreadable("the block is too large".to_owned())),
+            true => block.extend_from_slice(&data),
+            false => send_data(sender, data).await?,
+        }
+    }
+    if is_direct {
+        send_data(sender, writer::encode(&pin.cid, &[Block { cid: pin.cid, data: block.into() }]).into()).await?;
+    }
+    Ok(())
+}
+
+async fn send_data(sender: &Sender, mut data: Bytes) -> Outcome {
+    while !data.is_empty() {
+        send_part(sender, Part::Data(data.split_to(data.len().min(MAX_MESSAGE_BYTES)))).await?;
+    }
+    Ok(())
+}
+
+async fn send_part(sender: &Sender, part: Part) -> Outcome {
+    let sent = sender.send(api::AddRequest { part: Some(part) }).await;
+    sent.map_err(|_| Failure::Network("the gateway ended the upload".to_owned()))
+}

@@ -1,0 +1,146 @@
+//! Lists with one pin on each line: plain ones, and the output of programs.
+
+use std::fs::File;
+use std::io;
+
+use pinfold_common::content_address::Content;
+use pinfold_common::pin::PinMode;
+
+use super::{Entries, Entry, problem, significant_lines};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listing {
+    /// `<address> <name>`
+    Plain,
+    /// `<cid> recursive <name>`
+    KuboPins,
+    /// `<cid> | <name> | PIN | Repl. Factor: …`
+    ClusterPins,
+    /// `<cid> | <name>:`, followed by a line for each peer.
+    Statuses,
+    /// A table for terminals, whose names may be shortened.
+    Columns,
+    /// `added <cid> <path>`. Contains the number of the last line with a folder that wraps the lines before it.
+    Added { wrapped_until: u64 },
+}
+
+impl Listing {
+    /// Recognises the output of a program.
+    pub fn recognise(sample: &[(u64, String)], copy: &File) -> io::Result<Option<Listing>> {
+        let Some((first_number, first)) = sample.first() else { return Ok(None) };
+        let all_are_kubo_pins = sample.iter().all(|(_, line)| kubo_pin(line).is_some());
+        let is_certain = |line: &str| kubo_pin(line).is_some_and(|(_, kind, name)| kind != "direct" || name.is_empty());
+        Ok(Some(match first.split_whitespace().take(2).collect::<Vec<_>>()[..] {
+            ["CID", "COPIES"] => Listing::Columns,
+            ["added", _] => Listing::Added { wrapped_until: last_wrapper(copy)? },
+            _ if cluster_pin(first).is_some() => Listing::ClusterPins,
+            _ if first.ends_with(':') && sample.get(1).is_some_and(|(_, line)| is_peer(line)) => Listing::Statuses,
+            _ if all_are_kubo_pins && sample.iter().any(|(_, line)| is_certain(line)) => Listing::KuboPins,
+            _ if all_are_kubo_pins => {
+                let why = "\"direct\" may begin the name, or be the pin mode in the output of `ipfs pin ls`; use CSV \
+                           with the first line cid,name";
+                return Err(problem(*first_number, why));
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    pub fn description(self) -> &'static str {
+        match self {
+            Listing::Plain => "a list of CIDs with optional names",
+            Listing::KuboPins => "the output of `ipfs pin ls`; indirect pins are left out",
+            Listing::ClusterPins => "the output of a cluster's `pin ls`; only CIDs, names and modes are used",
+            Listing::Statuses => "the output of a cluster's `status`; only CIDs and names are used",
+            Listing::Columns => "a table of `ctl`; only CIDs are used, because tables shorten names",
+            Listing::Added { .. } => "the output of `add`; only the roots are pinned",
+        }
+    }
+
+    pub fn entries(self, copy: &File) -> io::Result<Entries<'_>> {
+        let entry = move |line: io::Result<(u64, String)>| line.and_then(|(number, line)| self.entry(number, &line));
+        Ok(Box::new(significant_lines(copy)?.map(entry).filter_map(Result::transpose)))
+    }
+
+    /// Returns `None` for a line that names nothing to pin.
+    fn entry(self, number: u64, line: &str) -> io::Result<Option<Entry>> {
+        let entry = |address: &str, name: &str, mode| Some(Entry { mode, ..Entry::new(number, address, name) });
+        let unlike = |what: &str| problem(number, format!("unlike the first line, this is not a line of `{what}`"));
+        let (first, rest) = first_word(line);
+        Ok(match self {
+            Listing::Plain if first.eq_ignore_ascii_case("cid") && rest.eq_ignore_ascii_case("name") => None,
+            Listing::Plain if is_other_form(line) => {
+                return Err(problem(number, "this line has another form than the first ones; use one file for each"));
+            }
+            Listing::Plain => entry(first, rest, None),
+            Listing::KuboPins => match kubo_pin(line).ok_or_else(|| unlike("ipfs pin ls"))? {
+                (_, "indirect", _) => None,
+                (cid, kind, name) => entry(cid, name, (kind == "direct").then_some(PinMode::Direct)),
+            },
+            Listing::ClusterPins => match cluster_pin(line).ok_or_else(|| unlike("pin ls"))? {
+                // The internal pins of sharded content.
+                (_, _, "SHARD-PIN" | "CLUSTERDAG-PIN" | "CLUSTERDAG-PIN-DIRECT") => None,
+                (cid, name, kind) => entry(cid, name, (kind == "PIN-DIRECT").then_some(PinMode::Direct)),
+            },
+            Listing::Statuses if is_peer(line) => None,
+            Listing::Statuses => {
+                let pin = line.strip_suffix(':').ok_or_else(|| unlike("status"))?;
+                let (cid, name) = pin.split_once(" | ").unwrap_or((pin, ""));
+                entry(cid.trim(), name, None)
+            }
+            Listing::Columns if first == "CID" => None,
+            Listing::Columns => entry(first, "", None),
+            Listing::Added { wrapped_until } => match added(line).ok_or_else(|| unlike("add"))? {
+                (_, path) if !path.is_empty() && (path.contains('/') || number < wrapped_until) => None,
+                // Standard input is named after its CID.
+                (cid, path) => entry(cid, if path == cid { "" } else { path }, None),
+            },
+        })
+    }
+}
+
+/// Splits a line after its first word, and trims both parts.
+fn first_word(line: &str) -> (&str, &str) {
+    let line = line.trim();
+    line.split_once(char::is_whitespace).map_or((line, ""), |(first, rest)| (first, rest.trim_start()))
+}
+
+/// Whether a name in a plain list is more likely something else.
+fn is_other_form(line: &str) -> bool {
+    let name = first_word(line).1;
+    name.contains("Repl. Factor:") || ["recursive", "indirect"].contains(&name) || name.contains('\t')
+}
+
+/// Returns the CID, the type and the name.
+fn kubo_pin(line: &str) -> Option<(&str, &str, &str)> {
+    let (cid, rest) = line.trim().split_once(' ')?;
+    let (kind, name) = rest.split_once(' ').unwrap_or((rest, ""));
+    (["recursive", "direct", "indirect"].contains(&kind) && Content::parse(cid).is_ok()).then_some((cid, kind, name))
+}
+
+/// Returns the CID, the name and the type. The name may contain bars too.
+fn cluster_pin(line: &str) -> Option<(&str, &str, &str)> {
+    let (cid, rest) = line.rsplit_once(" | Repl. Factor: ")?.0.split_once(" | ")?;
+    let (name, kind) = rest.rsplit_once(" | ")?;
+    Some((cid.trim(), name, kind))
+}
+
+fn is_peer(line: &str) -> bool {
+    line.trim_start().starts_with("> ")
+}
+
+/// Returns the CID and the path.
+fn added(line: &str) -> Option<(&str, &str)> {
+    line.trim().strip_prefix("added ").map(first_word)
+}
+
+/// Returns the number of the last line without a path. Fails if the output ends before its root.
+fn last_wrapper(copy: &File) -> io::Result<u64> {
+    let (mut wrapper, mut unfinished) = (0, None);
+    for line in significant_lines(copy)? {
+        let (number, line) = line?;
+        let Some((_, path)) = added(&line) else { continue };
+        wrapper = if path.is_empty() { number } else { wrapper };
+        unfinished = path.contains('/').then_some(number);
+    }
+    unfinished.map_or(Ok(wrapper), |number| Err(problem(number, "this output of `add` ends before its root")))
+}

@@ -1,0 +1,159 @@
+//! Lists with columns, as spreadsheets and dashboards export them: CSV and TSV, with or without titles.
+
+use std::fs::File;
+use std::io::{self, BufRead as _};
+
+use csv::{ReaderBuilder, StringRecord, Trim};
+use pinfold_common::content_address::{Content, to_cid};
+
+use super::{Entries, Entry, from_start, problem};
+
+const DELIMITERS: [u8; 3] = [b'\t', b',', b';'];
+/// Titles of the column with the content, without punctuation. Earlier ones take precedence.
+const ADDRESS_TITLES: [&str; 9] =
+    ["cid", "rootcid", "ipfscid", "contentid", "ipfspinhash", "ipfshash", "hash", "root", "url"];
+const NAME_TITLES: [&str; 5] = ["name", "pinname", "metadataname", "filename", "title"];
+/// A longer cell is a mistyped CID rather than a title.
+const MAX_TITLE_BYTES: usize = 30;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Table {
+    delimiter: u8,
+    /// Whether quotation marks enclose cells. Many programs write TSV in which they are ordinary characters.
+    has_quoting: bool,
+    /// Number of the line after which the pins begin.
+    titles_until: u64,
+    columns: usize,
+    address: usize,
+    name: Option<usize>,
+}
+
+impl Table {
+    pub fn recognise(sample: &[(u64, String)], copy: &File) -> io::Result<Option<Table>> {
+        let mut titles_until = 0;
+        for (number, line) in sample {
+            let first_word = line.split_whitespace().next().unwrap_or_default();
+            let found = DELIMITERS.into_iter().map(|delimiter| (delimiter, cells(line, delimiter)));
+            let mut found: Vec<_> = found.filter(|(_, cells)| is_row(cells)).collect();
+            found.sort_by_key(|(_, cells)| std::cmp::Reverse(cells.len()));
+            let table = match found.into_iter().next() {
+                Some((delimiter, cells)) if cells.iter().all(|cell| to_cid(cell).is_err()) => {
+                    Table::with_titles(*number, delimiter, &cells)
+                }
+                // A CID without a name does not show the form.
+                Some((_, cells)) if cells.len() == 1 && !line.contains('"') => continue,
+                Some((b'\t', cells)) if cells.len() == 2 && to_cid(first_word).is_ok() && !is_quoted(&cells, line) => {
+                    return Ok(None);
+                }
+                Some((b',' | b';', _)) | None if Content::parse(first_word).is_ok() => return Ok(None),
+                Some((delimiter, cells)) => {
+                    Table { titles_until, ..Table::without_titles(*number, delimiter, &cells)? }
+                }
+                None => {
+                    let is_title = line.split(['\t', ',', ';', ' ']).all(|word| word.len() <= MAX_TITLE_BYTES);
+                    titles_until = if is_title && *number == sample[0].0 { *number } else { titles_until };
+                    continue;
+                }
+            };
+            return match broken_quotation(copy, table.delimiter)? {
+                None => Ok(Some(table)),
+                Some(_) if table.delimiter == b'\t' => Ok(Some(Table { has_quoting: false, ..table })),
+                Some(line) => Err(problem(line, "a quotation mark begins a cell, but none ends it")),
+            };
+        }
+        Ok(None)
+    }
+
+    fn with_titles(line: u64, delimiter: u8, titles: &StringRecord) -> Table {
+        let (address, name) = (column(titles, &ADDRESS_TITLES).unwrap_or_default(), column(titles, &NAME_TITLES));
+        Table { delimiter, has_quoting: true, titles_until: line, columns: titles.len(), address, name }
+    }
+
+    /// Takes the first two columns for the CID and the name, in any order.
+    fn without_titles(line: u64, delimiter: u8, cells: &StringRecord) -> io::Result<Table> {
+        let cids: Vec<usize> = (0..cells.len()).filter(|at| to_cid(&cells[*at]).is_ok()).collect();
+        let is_figure = |cell: &str| !cell.is_empty() && !cell.contains(char::is_alphabetic);
+        match cids[..] {
+            [address @ (0 | 1)] if !cells.get(1 - address).is_some_and(is_figure) => {
+                let (columns, name) = (cells.len(), (cells.len() > 1).then_some(1 - address));
+                Ok(Table { delimiter, has_quoting: true, titles_until: 0, columns, address, name })
+            }
+            _ => Err(problem(line, "the meaning of the columns is unclear; add a first line such as cid,size,name")),
+        }
+    }
+
+    pub fn description(&self) -> String {
+        let format = if self.delimiter == b'\t' { "TSV" } else { "CSV" };
+        let names = self.name.map_or_else(|| "no names".to_owned(), |name| format!("names in column {}", name + 1));
+        format!("{format} with CIDs in column {} and {names}", self.address + 1)
+    }
+
+    pub fn entries(self, copy: &File) -> io::Result<Entries<'_>> {
+        let rows = reader(self.delimiter).quoting(self.has_quoting).from_reader(from_start(copy)?).into_records();
+        Ok(Box::new(rows.map(move |row| self.entry(&row?)).filter_map(Result::transpose)))
+    }
+
+    fn entry(&self, row: &StringRecord) -> io::Result<Option<Entry>> {
+        let line = row.position().map_or(0, csv::Position::line);
+        let address = row.get(self.address).unwrap_or_default();
+        let is_comment = row.get(0).is_some_and(|first| first.starts_with('#')) && Content::parse(address).is_err();
+        if line <= self.titles_until || is_comment || row.iter().all(str::is_empty) {
+            return Ok(None);
+        }
+        // With a missing or an additional cell, the others may be in the wrong columns.
+        let is_cut_short =
+            (2..self.columns).contains(&row.len()) && self.name.max(Some(self.address)) >= Some(row.len());
+        if row.iter().skip(self.columns).any(|cell| !cell.is_empty()) || is_cut_short && self.address > 0 {
+            let (found, expected) = (row.len(), self.columns);
+            let advice = "put names that contain the separator in quotation marks";
+            return Err(problem(line, format!("{found} columns, but the first line has {expected}; {advice}")));
+        }
+        Ok(Some(Entry::new(line, address, self.name.and_then(|name| row.get(name)).unwrap_or_default())))
+    }
+}
+
+fn reader(delimiter: u8) -> ReaderBuilder {
+    let mut builder = ReaderBuilder::new();
+    builder.delimiter(delimiter).has_headers(false).flexible(true).trim(Trim::All);
+    builder
+}
+
+fn cells(line: &str, delimiter: u8) -> StringRecord {
+    reader(delimiter).from_reader(line.as_bytes()).into_records().next().and_then(Result::ok).unwrap_or_default()
+}
+
+/// Whether the cells are titles, or describe a pin.
+fn is_row(cells: &StringRecord) -> bool {
+    column(cells, &ADDRESS_TITLES).is_some() || cells.iter().any(|cell| to_cid(cell).is_ok())
+}
+
+/// Whether the last cell is in quotation marks.
+fn is_quoted(cells: &StringRecord, line: &str) -> bool {
+    line.ends_with('"') && cells.iter().next_back().is_some_and(|cell| !line.ends_with(&format!("\t{cell}")))
+}
+
+/// Finds the column that has one of the titles.
+fn column(titles: &StringRecord, known: &[&str]) -> Option<usize> {
+    let plain = |title: &str| title.to_lowercase().replace(|character: char| !character.is_alphanumeric(), "");
+    known.iter().find_map(|known| titles.iter().position(|title| plain(title) == *known))
+}
+
+/// Returns the line of a quoted cell that does not end properly. The CSV library would accept it, and join rows.
+fn broken_quotation(copy: &File, delimiter: u8) -> io::Result<Option<u64>> {
+    let mut open_since = None;
+    for (number, line) in (1..).zip(from_start(copy)?.lines()) {
+        let line = line?;
+        let (mut bytes, mut is_at_start) = (line.trim_end().bytes().peekable(), open_since.is_none());
+        while let Some(byte) = bytes.next() {
+            match (byte, open_since) {
+                (b'"', None) if is_at_start => open_since = Some(number),
+                (b'"', Some(_)) if bytes.next_if_eq(&b'"').is_some() => {}
+                (b'"', Some(_)) if bytes.peek().is_none_or(|next| *next == delimiter) => open_since = None,
+                (b'"', Some(_)) => return Ok(open_since),
+                _ => {}
+            }
+            is_at_start = byte == delimiter && open_since.is_none();
+        }
+    }
+    Ok(open_since)
+}
