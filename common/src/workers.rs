@@ -20,7 +20,8 @@ pub fn change_and_list(workers: &[Worker], change: Option<&WorkerChange>) -> Res
             Some(worker_change::Change::PauseSeconds(seconds)) => Change::Pause(Duration::from_secs(*seconds)),
             Some(worker_change::Change::Resume(_)) => Change::Resume,
             Some(worker_change::Change::ThrottlePercent(percent)) => Change::Throttle(*percent),
-            None => return Err(Error::invalid("change: set pause_seconds, resume or throttle_percent")),
+            Some(worker_change::Change::Start(_)) => Change::Start,
+            None => return Err(Error::invalid("change: set pause_seconds, resume, throttle_percent or start")),
         })?;
     }
     Ok(workers.iter().map(|worker| to_proto(worker.status())).collect())
@@ -40,6 +41,7 @@ fn to_proto(status: Status) -> types::Worker {
             ended_ago_ms: milliseconds(run.ended.elapsed()),
             duration_ms: milliseconds(run.duration),
             items: run.items,
+            damaged: run.damaged,
             error: run.error.unwrap_or_default(),
         }),
     }
@@ -81,6 +83,7 @@ pub fn details(worker: &types::Worker) -> String {
     let last_run = worker.last_run.as_ref().map(|run| {
         let when = relative_text(-offset(run.ended_ago_ms));
         match run.error.as_str() {
+            "" if run.damaged > 0 => format!("last run {when}, {}, {} damaged", items(run.items), run.damaged),
             "" => format!("last run {when}, {}", items(run.items)),
             error => format!("last run {when}: {error}"),
         }

@@ -24,6 +24,11 @@ pub fn pins(encoding: Encoding, total: Option<u64>) -> ProgressBar {
     create(encoding, total, template)
 }
 
+/// Creates a spinner that counts things. Hidden for JSON output.
+pub fn items(encoding: Encoding, what: &str) -> ProgressBar {
+    create(encoding, None, &format!("{{spinner}} {{human_pos}} {what}"))
+}
+
 fn create(encoding: Encoding, total: Option<u64>, template: &str) -> ProgressBar {
     let bar = total.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
     match encoding {

@@ -132,3 +132,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="PinfoldPinsDamaged"}', value: 1}
           - {labels: '{alertname="PinfoldPinsUnavailable"}', value: 1}
+
+  - name: repeated damage and late scrubbing raise alerts, but a single damaged block does not
+    interval: 1m
+    input_series:
+      - {series: 'pinfold_blocks_damaged_total{peer="a"}', values: "0x90 1x120 2x120 3x200"}
+      - {series: 'pinfold_blocks_damaged_total{peer="b"}', values: "0x90 1x440"}
+      - {series: 'pinfold_scrub_delay_seconds{peer="a"}', values: "3600x530"}
+      - {series: 'pinfold_scrub_delay_seconds{peer="b"}', values: "500000x530"}
+    promql_expr_test:
+      - expr: 'count by (alertname, peer) (ALERTS{alertstate="firing", alertname=~"Pinfold(DiskKeeps|Scrub).*"})'
+        eval_time: 8h
+        exp_samples:
+          - {labels: '{alertname="PinfoldDiskKeepsFailing", peer="a"}', value: 1}
+          - {labels: '{alertname="PinfoldScrubBehind", peer="b"}', value: 1}

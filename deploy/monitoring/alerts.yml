@@ -33,6 +33,22 @@ groups:
           summary: "{{ $value }} pins have a damaged copy that is not repaired yet"
           description: "`ctl health` names the pins, and `ctl pin explain <cid>` the peer. Check the disk of this peer."
 
+      - alert: PinfoldDiskKeepsFailing
+        # Damage was found in at least three different hours of the last week.
+        expr: count_over_time((increase(pinfold_blocks_damaged_total[1h]) > 0)[7d:1h]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.peer }} keeps damaging blocks"
+          description: "Check the disk. To replace it, move its content away with `ctl peers drain`."
+
+      - alert: PinfoldScrubBehind
+        expr: pinfold_scrub_delay_seconds > 5 * 24 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.peer }} has not verified all of its blocks for more than 30 days"
+          description: "See `ctl workers`. `ctl ipfs scrub` starts a pass at full speed."
+
       - alert: PinfoldPinsUnavailable
         expr: max(pinfold_consensus_pins_unavailable) > 0
         for: 1d

@@ -15,10 +15,11 @@ use pinfold_common::{Cid, Error};
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Consistency, GetCall};
 use tokio::time::sleep;
+use tonic::transport::Channel;
 
 use crate::error::Result;
 use crate::leases::{Lease, Leases};
-use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError};
+use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError, Roots};
 use crate::tracker::plan::item::Operation;
 use crate::tracker::{PAGE, Tracker};
 
@@ -43,6 +44,11 @@ impl Collector {
     /// Starts a garbage collection. It needs no leader, so that it can free a disk on which consensus-svc has failed.
     pub async fn collect(&self) -> Result<GcEvents> {
         self.catch_up().await;
+        Ok(self.tracker.node.gc(self.roots().await?))
+    }
+
+    /// Returns what a collection must keep.
+    pub async fn roots(&self) -> Result<Roots> {
         let store = self.tracker.store.clone();
         if store.cursor().is_none() {
             let why = "gc: removed nothing, because this peer has not received the pinset yet; try again later";
@@ -66,7 +72,7 @@ impl Collector {
             let cid = cid.and_then(|bytes| Ok(cid_from_bytes(&bytes)?));
             cid.map_err(|error| NodeError::Other(format!("cannot list the unfinished pins: {error}")))
         });
-        Ok(self.tracker.node.gc(roots.boxed()))
+        Ok(roots.boxed())
     }
 
     /// Ends leases that are no longer needed, until `shutdown`.
@@ -80,6 +86,10 @@ impl Collector {
                 tracing::debug!(%error, "cannot end the leases of uploads; retrying");
             }
         }
+    }
+
+    pub fn pinset(&self) -> PinsClient<Channel> {
+        PinsClient::new(self.channels.to(ServiceKind::Consensus, &self.channels.own(), &self.consensus))
     }
 
     async fn end_pinned(&self) -> Result<()> {
@@ -111,13 +121,11 @@ impl Collector {
     }
 
     /// Waits briefly until the tracker's table has every committed change. Returns whether it has.
-    async fn catch_up(&self) -> bool {
-        let channel = self.channels.to(ServiceKind::Consensus, &self.channels.own(), &self.consensus);
+    pub async fn catch_up(&self) -> bool {
         // Only the index in the reply matters, so any CID will do.
         let cid = Cid::new_v1(codec::RAW, multihash::Multihash::default()).to_bytes();
         let request = GetCall { cid, consistency: Consistency::Linearizable.into(), min_index: 0 };
-        let Ok(reply) = call("read the latest log index", INDEX_DEADLINE, PinsClient::new(channel).get(request)).await
-        else {
+        let Ok(reply) = call("read the latest log index", INDEX_DEADLINE, self.pinset().get(request)).await else {
             return false;
         };
         self.tracker.wait_for_index(reply.index).await;

@@ -161,6 +161,9 @@ fn backend(file: &File) -> Result<Backend> {
             Ok(Backend::Embedded(EmbeddedConfig {
                 storage_max_bytes: (storage_max_bytes > 0).then_some(storage_max_bytes),
                 gateways: file.strings("ipfs.embedded.gateways")?,
+                retention: file
+                    .bool("ipfs.embedded.collect_automatically")?
+                    .then_some(file.duration("ipfs.embedded.retention")?),
                 fetch_parallel: usize::try_from(parallel).unwrap_or(usize::MAX),
                 pin_timeout,
                 own_gateway: gateway.as_ref().map(|gateway| gateway.url.clone()),

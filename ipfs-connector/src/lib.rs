@@ -15,6 +15,7 @@ pub mod kubo;
 mod leases;
 mod metric_help;
 pub mod node;
+mod reclaim;
 mod swarm;
 pub mod take_over;
 mod tracker;
@@ -87,7 +88,8 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
             // If `run_with` has failed, the gateway is still running and must be stopped.
             shutdown.trigger();
             while serving.join_next().await.is_some() {}
-            ran.and(node.close().await.map_err(Error::from))
+            node.close().await;
+            ran
         }
     }
 }
@@ -204,6 +206,11 @@ async fn run_with(
     let probe = tracker::probe::Probe { node: node.clone(), health: health.clone(), identity };
     let node_failures = tracker::node_failures::watch(store.clone(), health.clone(), stop());
     tasks.spawn(essential("node failures", node_failures, stop()));
+    if let Some(node) = node.embedded().cloned() {
+        let reclaimer =
+            reclaim::Reclaimer { node, collector: collector.clone(), lineage_file: folder.join(reclaim::LINEAGE_FILE) };
+        tasks.spawn(essential("automatic collection", reclaimer.run(stop()), stop()));
+    }
     let gc_watch = tracker::gc_mode::watch(node, health, stop());
     tasks.spawn(essential("GC watch", gc_watch, stop()));
     tasks.spawn(essential("health probe", probe.run(stop()), stop()));
@@ -245,6 +252,10 @@ async fn gauges(tracker: tracker::Tracker, shutdown: Shutdown) {
         metrics::gauge!("pinfold_pins_unpin_error").set(count(TrackerStatus::UnpinError));
         metrics::gauge!("pinfold_pin_slots").set(tracker.queue.running().pin_slots() as f64);
         metrics::gauge!("pinfold_pins_waiting_aside").set(tracker.queue.running().without_slot() as f64);
+        if let Some(node) = tracker.node.embedded() {
+            metrics::gauge!("pinfold_blocks_garbage_bytes").set(node.garbage_bytes() as f64);
+            metrics::gauge!("pinfold_scrub_delay_seconds").set(node.scrub_delay().as_secs_f64());
+        }
         if shutdown.race(tokio::time::sleep(GAUGE_INTERVAL)).await.is_none() {
             return;
         }

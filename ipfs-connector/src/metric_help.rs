@@ -23,6 +23,7 @@ pub const TEXTS: &[(&str, &str)] = &[
         "pinfold_blocks_damaged_total",
         "Blocks that were found damaged or unreadable on the disk of this peer since the start",
     ),
+    ("pinfold_blocks_garbage_bytes", "Size of the blocks that the embedded node keeps although no pin needs them"),
     ("pinfold_connector_disk_full", "Whether this peer has no space for new pins"),
     ("pinfold_ipfs_gateway_blocked_total", "Requests blocked by a denylist since the start"),
     ("pinfold_ipfs_up", "Whether the IPFS node of this peer responds"),
@@ -34,4 +35,5 @@ pub const TEXTS: &[(&str, &str)] = &[
         "Number of running pins that do not count towards pinfold_pin_slots: they receive no blocks, or receive blocks \
          again but still wait for a slot",
     ),
+    ("pinfold_scrub_delay_seconds", "Time for which a pass of scrubbing has been due without being complete"),
 ];

@@ -22,7 +22,7 @@ use crate::outages::{self, LeaderLoss};
 use crate::report::Report;
 use crate::rest::{self, BenchError, fresh_cid};
 use crate::search::wait_for_index;
-use crate::{Arguments, Part, add, expiry, objects, pages, pin, proposals, read, small_files, users};
+use crate::{Arguments, Part, add, expiry, objects, pages, pin, proposals, read, small_files, store, users};
 
 pub const TIMEOUT: Duration = Duration::from_secs(300);
 const BATCH_SIZE: u64 = 100;
@@ -34,6 +34,7 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
         Part::AddKubo
         | Part::PinKubo
         | Part::SmallFiles
+        | Part::Store
         | Part::Objects
         | Part::Read
         | Part::Proposals
@@ -74,6 +75,9 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
     }
     if arguments.wants(Part::SmallFiles) {
         small_files::run(report).await?;
+    }
+    if arguments.wants(Part::Store) {
+        store::run(report, arguments.files, arguments.add_kubo_mib).await?;
     }
     if arguments.wants(Part::Read) {
         read::run(report, arguments.read_mib).await?;

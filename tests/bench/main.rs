@@ -25,6 +25,7 @@ mod small_files;
 mod sqlite;
 mod state;
 mod status;
+mod store;
 mod users;
 
 use clap::Parser;
@@ -56,9 +57,12 @@ struct Arguments {
     /// Size in MiB of the file to add
     #[arg(long, default_value_t = 256)]
     add_mib: usize,
-    /// Size in MiB of the file to add in the comparison with Kubo
+    /// Size in MiB of the file to add and to copy in the comparisons with Kubo
     #[arg(long, default_value_t = 1024)]
     add_kubo_mib: usize,
+    /// Number of small files in the benchmark of the block store
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    files: u64,
     /// Size in MiB of the file to read through the IPFS gateway
     #[arg(long, default_value_t = 1024)]
     read_mib: usize,
@@ -129,6 +133,8 @@ enum Part {
     PinKubo,
     /// Adding many small files to embedded nodes, compared with `ipfs add`
     SmallFiles,
+    /// The block store: space, copying, collection, restart and scrubbing, compared with Kubo
+    Store,
     /// Reading through the IPFS gateways of an embedded node and of Kubo
     Read,
 }

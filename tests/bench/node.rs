@@ -151,7 +151,7 @@ pub async fn ipfs(repository: &Path, arguments: &[&str]) -> Result<String, Bench
     run(Command::new("ipfs").args(arguments).env("IPFS_PATH", repository)).await
 }
 
-async fn run(command: &mut Command) -> Result<String, BenchError> {
+pub async fn run(command: &mut Command) -> Result<String, BenchError> {
     let output = tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await??;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());

@@ -49,6 +49,8 @@ pub async fn run(report: &mut Report, items: u64, arguments: &Arguments) -> Resu
     let process = peer.service(ServiceKind::Gateway).and_then(|service| service.pid()).ok_or("no gateway")?;
     let written = written_bytes(process)? / 1e9;
     report.figure("search.written", "written to the disk by the gateway meanwhile", written, "GB");
+    let per_million = written / items as f64 * 1e6;
+    report.goal("at most 3 GB for a million pins", per_million <= 3.0, &format!("{per_million:.2} GB"));
     let size = std::fs::metadata(peer.folder.join("gateway/index.db"))?.len() as f64 / 1e9;
     report.figure("search.size", "size of the index", size, "GB");
 

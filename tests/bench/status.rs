@@ -221,7 +221,7 @@ async fn pin_behind_failing_ones(report: &mut Report, cluster: &Cluster) -> Resu
     for peer in 0..cluster.peers.len() {
         let mut tracker = tracker(cluster, peer);
         loop {
-            let call = TrackerStatusCall { cids: vec![cid.clone()], min_index: 0 };
+            let call = TrackerStatusCall { cids: vec![cid.clone()], min_index: 0, with_verified: false };
             let infos = tracker.status(call).await?.into_inner().infos;
             if infos.iter().any(|info| TrackerStatus::from_proto(info.status) == TrackerStatus::Pinned) {
                 break;
@@ -257,7 +257,7 @@ async fn restart(report: &mut Report, cluster: &Cluster) -> Result<(), BenchErro
     let started = Instant::now();
     service.resume().await;
     let info = loop {
-        let call = TrackerStatusCall { cids: vec![cid.clone()], min_index: 0 };
+        let call = TrackerStatusCall { cids: vec![cid.clone()], min_index: 0, with_verified: false };
         let answer = tracker(cluster, 1).status(call).await;
         if let Some(info) = answer.ok().and_then(|reply| reply.into_inner().infos.into_iter().next()) {
             break info;

@@ -321,7 +321,7 @@ impl PeerClients {
                 })
             }
             Request::Unpin => {
-                let call = api::UnpinRequest { cid: cid.to_bytes(), request_key: Vec::new() };
+                let call = api::UnpinRequest { cid: cid.to_bytes(), request_key: Vec::new(), purge: false };
                 client.unpin(call).await.map(|_| Answer::Unpinned)
             }
             Request::Get => {

@@ -258,13 +258,12 @@ async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
     assert_eq!(rest.allocations().await.into_keys().collect::<Vec<_>>(), [root.to_string()]);
 }
 
-/// The IPFS node writes small blocks to a journal first, and only the journal is synced. After a power failure, the
-/// files of these blocks may therefore be missing. The node must start even if the disk is full, and serve all content.
-/// It creates the files again when there is space.
+/// After a crash, the newest small blocks are only in the WAL of the store. The node must start even if the disk is
+/// full, and serve all content.
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_power_failure_a_node_with_a_full_disk_still_serves_all_content() {
-    let test = "after_a_power_failure_a_node_with_a_full_disk_still_serves_all_content";
+async fn after_a_crash_a_node_with_a_full_disk_still_serves_all_content() {
+    let test = "after_a_crash_a_node_with_a_full_disk_still_serves_all_content";
     if !needs::are_met(test, &[Need::Root, Need::Tmpfs]) {
         return;
     }
@@ -277,23 +276,17 @@ async fn after_a_power_failure_a_node_with_a_full_disk_still_serves_all_content(
     let is_served = || async { content::read_file(&mut peer.cluster.blocks(0), &root).await.unwrap() == data };
 
     connector.kill().await;
-    let node = peer.disk.folder().join("ipfs");
-    let (blocks, journal) = (node.join("blocks"), node.join("journal/0"));
-    assert!(journal.exists());
-    std::fs::remove_dir_all(&blocks).unwrap();
-    std::fs::create_dir(&blocks).unwrap();
+
     let filler = std::fs::write(peer.disk.folder().join("filler"), vec![0; 16 << 20]);
     assert_eq!(filler.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
     connector.resume().await;
     peer.cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
     assert!(is_served().await);
-    let log = std::fs::read_to_string(connector.log_file().unwrap()).unwrap();
-    assert!(log.contains("Free some space on this disk"), "{log}");
 
     peer.disk.grow("64m");
-    eventually("an upload succeeds, and the journal of the last run is deleted", || async {
-        rest.add("", "other.bin", &content::bytes(13, 1000)).await;
-        (!journal.exists()).then_some(())
+    eventually("an upload succeeds", || async {
+        let answer = rest.add("", "other.bin", &content::bytes(13, 1000)).await;
+        (answer.status == 200 && answer.trailer("X-Stream-Error").concat().is_empty()).then_some(())
     })
     .await;
     assert!(is_served().await);

@@ -219,7 +219,7 @@ async fn change(cluster: &TestCluster, at: usize, label: &str) {
     let removed: Vec<Vec<u8>> = requests.iter().take(5).map(|request| request.cid.clone()).collect();
     pins::pin_all(cluster.pins(at), requests).await;
     for cid in removed {
-        cluster.pins(at).unpin(api::UnpinRequest { cid, request_key: Vec::new() }).await.unwrap();
+        cluster.pins(at).unpin(api::UnpinRequest { cid, request_key: Vec::new(), purge: false }).await.unwrap();
     }
 }
 

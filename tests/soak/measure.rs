@@ -59,12 +59,11 @@ async fn measurements(member: &Member) -> Result<Vec<(Measure, u64)>, SoakError>
     Ok(values)
 }
 
-/// Returns the disk usage of a folder as two numbers: data, and write-ahead logs with journals.
+/// Returns the disk usage of a folder as two numbers: data, and write-ahead logs.
 fn disk_bytes(top: PathBuf) -> (u64, u64) {
     let (mut data, mut logs) = (0, 0);
     let mut folders = vec![top];
     while let Some(folder) = folders.pop() {
-        let is_journal = folder.ends_with("journal");
         // The peer may delete files and folders at any time.
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
@@ -72,7 +71,7 @@ fn disk_bytes(top: PathBuf) -> (u64, u64) {
                 folders.push(entry.path());
                 continue;
             }
-            let is_log = is_journal || entry.file_name().to_string_lossy().ends_with("-wal");
+            let is_log = entry.file_name().to_string_lossy().ends_with("-wal");
             let total = if is_log { &mut logs } else { &mut data };
             *total += metadata.blocks() * BLOCK_BYTES;
         }

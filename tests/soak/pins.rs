@@ -152,7 +152,7 @@ impl Clients<'_> {
     async fn remove_pin(&self, batch: u64, item: u32) -> Result<(), SoakError> {
         let World { cluster, names, .. } = self.world;
         let request_key = format!("unpin {batch} {item}").into_bytes();
-        let call = api::UnpinRequest { cid: names.cid(batch, item).to_bytes(), request_key };
+        let call = api::UnpinRequest { cid: names.cid(batch, item).to_bytes(), request_key, purge: false };
         let user = cluster.access().user;
         let found = cluster.ask("unpin", |client| unpin(client, call.clone())).await?;
         // An earlier attempt may have removed the pin, although its answer was lost. The request key lets a retry get

@@ -1,5 +1,5 @@
 //! Content whose blocks a test can find on the disks of the peers, and damage. This works with both kinds of IPFS node,
-//! because both store a raw block as a file with the same bytes.
+//! because both store a large raw block as a file with the same bytes.
 
 use std::path::{Path, PathBuf};
 
@@ -8,9 +8,9 @@ use ctl::local::peer::Peer;
 use crate::content;
 
 /// Size of a piece.
-const PIECE_BYTES: usize = 4096;
+const PIECE_BYTES: usize = 66_000;
 /// Options of an upload that make each piece a raw block.
-pub const AS_PIECES: &str = "raw-leaves=true&chunker=size-4096";
+pub const AS_PIECES: &str = "raw-leaves=true&chunker=size-66000";
 
 /// A file that consists of numbered pieces. Pieces with the same number are equal.
 pub fn file(pieces: &[u64]) -> Vec<u8> {

@@ -12,6 +12,7 @@ mod node;
 mod objects;
 mod peers;
 mod pins;
+mod removals;
 mod search;
 mod status;
 mod wait;

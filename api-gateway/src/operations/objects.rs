@@ -93,7 +93,7 @@ impl Operations {
         let cid = self.cid_to_remove(user, id, &request_key).await?;
         let (request_key, requester) = (user.own_key(request_key), user.requester());
         let removed =
-            self.cluster.unpin(UnpinCall { successor: Vec::new(), cid, request_key, requester, object: id }).await;
+            self.cluster.unpin(UnpinCall { cid, request_key, requester, object: id, ..UnpinCall::default() }).await;
         audit::record(user, "remove pin object", &pin_object::id_text(id), &removed);
         removed.map(drop)
     }

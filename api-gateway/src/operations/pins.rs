@@ -69,7 +69,7 @@ impl Operations {
     }
 
     pub async fn unpin(&self, user: &User, cid: &Cid, request_key: Vec<u8>) -> Result<PinReply> {
-        self.unpin_after(user, cid, Vec::new(), request_key).await
+        self.unpin_with(user, cid, UnpinCall { request_key, ..UnpinCall::default() }).await
     }
 
     /// Unpins `old` once the pin `new` has enough copies. If that takes more than a moment, this call returns, and the
@@ -81,15 +81,17 @@ impl Operations {
             return Err(Error::rejected(format!("{new} has been unpinned in the meantime, so {old} stays pinned")));
         }
         let successor = if is_complete { Vec::new() } else { new.to_bytes() };
-        self.unpin_after(user, old, successor, Vec::new()).await
+        self.unpin_with(user, old, UnpinCall { successor, ..UnpinCall::default() }).await
     }
 
-    async fn unpin_after(&self, user: &User, cid: &Cid, successor: Vec<u8>, request_key: Vec<u8>) -> Result<PinReply> {
+    pub(super) async fn unpin_with(&self, user: &User, cid: &Cid, call: UnpinCall) -> Result<PinReply> {
         user.require(Permission::Pin)?;
-        let (request_key, requester) = (user.own_key(request_key), user.requester());
-        let call = UnpinCall { cid: cid.to_bytes(), request_key, requester, object: 0, successor };
-        let unpinned = self.cluster.unpin(call).await;
-        audit::record(user, "unpin", cid, &unpinned);
+        let (request_key, action) = (user.own_key(call.request_key), if call.purge { "purge" } else { "unpin" });
+        let unpinned = self
+            .cluster
+            .unpin(UnpinCall { cid: cid.to_bytes(), request_key, requester: user.requester(), ..call })
+            .await;
+        audit::record(user, action, cid, &unpinned);
         unpinned
     }
 

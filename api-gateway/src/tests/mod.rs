@@ -250,7 +250,7 @@ async fn paths_are_resolved_over_rest_and_grpc() {
         let request = Some(api::PinRequest::default());
         let call = api::PinPathRequest { path: path.to_owned(), request, request_key: Vec::new() };
         assert_eq!(pins.pin_path(call).await.unwrap().into_inner().pin.unwrap().cid, bytes, "{path}");
-        let call = api::UnpinPathRequest { path: path.to_owned(), request_key: Vec::new() };
+        let call = api::UnpinPathRequest { path: path.to_owned(), request_key: Vec::new(), purge: false };
         assert_eq!(pins.unpin_path(call).await.unwrap().into_inner().pin.unwrap().cid, bytes, "{path}");
     }
     let nowhere = gateway.send("POST /pins/ipns/nobody.example").await;

@@ -150,6 +150,13 @@ impl Pins for Consensus {
         Err(Error::unavailable("no peers to allocate").into())
     }
 
+    async fn removals(
+        &self,
+        _: Request<pinfold_proto::consensus::RemovalsCall>,
+    ) -> Result<Response<pinfold_proto::consensus::RemovalsReply>, tonic::Status> {
+        Ok(Response::new(Default::default()))
+    }
+
     async fn replication(&self, _: Request<consensus::ReplicationCall>) -> Answer<consensus::ReplicationReply> {
         Err(Error::unavailable("not in these tests").into())
     }

@@ -62,6 +62,9 @@ pub enum Proposal {
         cids: Vec<Vec<u8>>,
         revision: u64,
         object: i64,
+        /// Who has asked for it, if all members can record that.
+        user: String,
+        purge: bool,
     },
 }
 

@@ -308,6 +308,13 @@ fn propose_item(
         versions::check_members(&facts.settings, &facts.peers, versions::PIN_OBJECTS)?;
     }
     let has_new_fields = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT);
+    let user = |requester: &Option<types::Requester>| {
+        requester
+            .as_ref()
+            .filter(|_| has_new_fields.is_ok())
+            .map(|requester| requester.user.clone())
+            .unwrap_or_default()
+    };
     let put = |mut draft: Draft| {
         if has_new_fields.is_err() {
             draft.without_new_fields();
@@ -329,18 +336,24 @@ fn propose_item(
                 draft.replaced = Some(storage::Unpin {
                     cid: cid.clone(),
                     expected_revision: pin.revision,
-                    request_key: Vec::new(),
                     object: object.replaced_id,
+                    ..storage::Unpin::default()
                 });
             }
             put(draft)
         }
-        Work::Unpin { cid, requester, object, successor: _ } if *object != 0 => {
+        Work::Unpin { cid, requester, object, .. } if *object != 0 => {
             let pin = rows.pin_of_object(*object, cid, requester.as_ref())?;
-            Ok(Proposal::Unpin { cids: vec![cid.clone()], revision: pin.revision, object: *object })
+            Ok(Proposal::Unpin {
+                cids: vec![cid.clone()],
+                revision: pin.revision,
+                object: *object,
+                user: user(requester),
+                purge: false,
+            })
         }
-        Work::Unpin { cid, requester, object: _, successor } => {
-            if !successor.is_empty() {
+        Work::Unpin { cid, requester, object: _, successor, purge } => {
+            if !successor.is_empty() || *purge {
                 has_new_fields.clone()?;
             }
             let existing_pin = rows.pins.get(cid).ok_or_else(Error::not_in_pinset)?;
@@ -348,7 +361,13 @@ fn propose_item(
             let mut requests = Requests::of(existing_pin);
             requests.unpin(existing_pin, requester.as_ref(), successor)?;
             if requests.is_empty() {
-                return Ok(Proposal::Unpin { cids, revision: existing_pin.revision, object: 0 });
+                return Ok(Proposal::Unpin {
+                    cids,
+                    revision: existing_pin.revision,
+                    object: 0,
+                    user: user(requester),
+                    purge: *purge,
+                });
             }
             put(Draft::with_requests(existing_pin.clone(), &requests, &facts.peers))
         }

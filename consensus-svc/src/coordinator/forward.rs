@@ -141,13 +141,14 @@ fn group(jobs: Vec<Job>) -> Vec<Vec<Job>> {
 async fn send(cluster: &Cluster, leader: &PeerId, jobs: &[Job]) -> Result<Answer> {
     let mut client = cluster.forward_client(leader)?;
     let key = jobs[0].key.clone();
-    if let Work::Unpin { cid, requester, object, successor } = &jobs[0].work {
+    if let Work::Unpin { cid, requester, object, successor, purge } = &jobs[0].work {
         let request = UnpinCall {
             cid: cid.clone(),
             request_key: key,
             requester: requester.clone(),
             object: *object,
             successor: successor.clone(),
+            purge: *purge,
         };
         let result = call("ask the leader to unpin", FORWARD_DEADLINE, client.unpin(with_size(request))).await;
         return match result {
@@ -227,7 +228,8 @@ mod tests {
     /// one.
     #[tokio::test]
     async fn only_pin_requests_share_a_random_key() {
-        let unpin = || job_of(Work::Unpin { cid: vec![1], requester: None, object: 0, successor: Vec::new() });
+        let unpin =
+            || job_of(Work::Unpin { cid: vec![1], requester: None, object: 0, successor: Vec::new(), purge: false });
         let (mut jobs, _answers): (Vec<Job>, Vec<_>) = [job(&[1]), job(&[2]), unpin(), unpin()].into_iter().unzip();
         give_keys(&mut jobs);
         assert!(jobs[0].key == jobs[1].key && !jobs[0].key.is_empty());

@@ -63,7 +63,7 @@ pub(crate) enum Work {
     Pin(Vec<PinRequest>),
     /// Removes a pin. If others still need the pin, removes only one of its owners. If `object` is not 0, removes only
     /// the pin object with this ID.
-    Unpin { cid: Vec<u8>, requester: Option<types::Requester>, object: i64, successor: Vec<u8> },
+    Unpin { cid: Vec<u8>, requester: Option<types::Requester>, object: i64, successor: Vec<u8>, purge: bool },
 }
 
 impl Work {
@@ -194,7 +194,7 @@ impl Coordinator {
     /// need the pin, returns its new version.
     pub async fn unpin(&self, call: consensus::UnpinCall, origin: Origin) -> Result<(types::Pin, u64)> {
         self.check_writable()?;
-        let consensus::UnpinCall { cid, request_key, requester, object, successor } = call;
+        let consensus::UnpinCall { cid, request_key, requester, object, successor, purge } = call;
         pinfold_common::ids::optional_cid(&successor)?;
         // If the first attempt has already removed the pin object, a retry does not know its CID.
         let may_lack_cid = object != 0 && !request_key.is_empty();
@@ -202,7 +202,7 @@ impl Coordinator {
             pinfold_common::ids::cid_from_bytes(&cid)?;
         }
         let size_bytes = cid.len();
-        let work = Work::Unpin { requester: check_requester(requester)?, cid, object, successor };
+        let work = Work::Unpin { requester: check_requester(requester)?, cid, object, successor, purge };
         let answer = self.submit(work, request_key, origin, size_bytes).await?;
         single(answer)
     }

@@ -106,12 +106,19 @@ fn log_entries(open: &[OpenJob], proposals: Vec<(Item, Proposal)>) -> (Vec<Puts>
                     batch.size_bytes += size_bytes;
                 }
             }
-            Proposal::Unpin { cids, revision, object } => {
+            Proposal::Unpin { cids, revision, object, user, purge } => {
                 // Check only the revision of the requested pin, not that of its cluster DAG.
                 let mut own = Some(item);
                 for (cid, expected_revision) in cids.into_iter().zip([revision, 0]) {
                     let request_key = request_key.clone();
-                    unpins.unpins.push(storage::Unpin { cid, expected_revision, request_key, object });
+                    unpins.unpins.push(storage::Unpin {
+                        cid,
+                        expected_revision,
+                        request_key,
+                        object,
+                        user: user.clone(),
+                        purge,
+                    });
                     unpins.items.push(own.take());
                 }
             }

@@ -129,8 +129,7 @@ fn commands(expired: &[types::Pin]) -> Vec<Kind> {
     let unpins = removed.into_iter().map(|pin| storage::Unpin {
         cid: pin.cid.clone(),
         expected_revision: pin.revision,
-        request_key: Vec::new(),
-        object: 0,
+        ..storage::Unpin::default()
     });
     let unpins: Vec<storage::Unpin> = unpins.collect();
     if !unpins.is_empty() {

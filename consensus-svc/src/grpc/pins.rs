@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use pinfold_common::Error;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::pins_server::Pins;
 use pinfold_proto::consensus::{
     AllocateCall, AllocateReply, Consistency, FollowCall, FollowReply, GetCall, GetReply, ListCall, ListReply, PinCall,
-    PinManyCall, PinManyReply, PinReply, ReplicationCall, ReplicationReply, UnpinCall,
+    PinManyCall, PinManyReply, PinReply, RemovalsCall, RemovalsReply, ReplicationCall, ReplicationReply, UnpinCall,
 };
 use pinfold_proto::types;
 use tokio::sync::mpsc;
@@ -77,6 +78,13 @@ impl Pins for Services {
 
     async fn allocate_for_add(&self, request: Request<AllocateCall>) -> Result<Response<AllocateReply>, Status> {
         Ok(Response::new(self.coordinator.allocate_for_add(request.into_inner(), Origin::Own).await?))
+    }
+
+    async fn removals(&self, request: Request<RemovalsCall>) -> Result<Response<RemovalsReply>, Status> {
+        let RemovalsCall { selection, min_index } = request.into_inner();
+        let selection = selection.ok_or_else(|| Error::invalid("selection: missing"))?;
+        self.wait_for_unless_stale(Consistency::Local, min_index).await?;
+        Ok(Response::new(self.cluster.state.removals(selection, Timestamp::now().seconds).await.map_err(unreadable)?))
     }
 
     async fn replication(&self, request: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {

@@ -83,6 +83,8 @@ pub struct Dirty {
     pub objects: BTreeMap<i64, Option<types::PinObject>>,
     /// Changed request keys. If `View::keys` has `None` for a key, its stored row must be deleted.
     pub keys: BTreeSet<Vec<u8>>,
+    /// The pins that have ended, in log order.
+    pub removals: Vec<types::Removal>,
     /// The changes for clients that follow the pinset, in log order.
     pub changes: Vec<Change>,
 }
@@ -137,8 +139,23 @@ impl View {
         self.dirty.changes.push(Change::Put { index, pin, cause: cause.to_vec() });
     }
 
-    fn remove(&mut self, index: u64, cid: &[u8]) -> Option<Arc<types::Pin>> {
+    fn remove(&mut self, entry: &Entry, unpin: &storage::Unpin) -> Option<Arc<types::Pin>> {
+        let (index, cid) = (entry.index, unpin.cid.as_slice());
         let before = self.pins.insert(cid.to_vec(), None).flatten()?;
+        let expire_at = before.options.as_ref().map_or(0, |options| options.expire_at_seconds);
+        self.dirty.removals.push(types::Removal {
+            // What must go at once includes the name.
+            pin: Some(if unpin.purge {
+                types::Pin { cid: cid.to_vec(), ..types::Pin::default() }
+            } else {
+                before.as_ref().clone()
+            }),
+            time: Some(types::Time { seconds: entry.at_seconds, nanos: 0 }),
+            user: unpin.user.clone(),
+            expired: (1..=entry.at_seconds).contains(&expire_at),
+            purged: unpin.purge,
+            index,
+        });
         self.pin_count = self.pin_count.saturating_sub(1);
         self.dirty.pins.insert(cid.to_vec());
         self.dirty.changes.push(Change::Removed { index, cid: cid.to_vec() });
@@ -327,7 +344,7 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
         if let Some(predecessor) = put.predecessor.as_deref().filter(|pin| pin.cid == replaced.cid) {
             view.put(entry.index, predecessor.clone(), NO_CAUSE);
         }
-        objects::remove(view, entry, &replaced.cid, replaced.object);
+        objects::remove(view, entry, replaced);
     }
     Ok(ItemOutcome::Written(entry.index))
 }
@@ -361,13 +378,13 @@ fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> Result<Item
         return Ok(ItemOutcome::Stale(Stale::Moved));
     }
     if unpin.object != 0 {
-        return Ok(objects::remove(view, entry, &unpin.cid, unpin.object));
+        return Ok(objects::remove(view, entry, unpin));
     }
     if existing.objects > 0 {
         // Only a leader with an older release, which does not know pin objects, tries to remove a pin that has some.
         return Ok(ItemOutcome::Stale(Stale::Moved));
     }
-    view.remove(entry.index, &unpin.cid);
+    view.remove(entry, unpin);
     Ok(ItemOutcome::Removed(existing))
 }
 

@@ -1,7 +1,7 @@
 //! Adds and removes the pin objects of the Pinning Service API. A pin stores only the number of its objects. The
 //! objects have rows of their own, so that a pin with many objects stays small.
 
-use pinfold_proto::types;
+use pinfold_proto::{storage, types};
 
 use super::{Entry, ItemOutcome, NO_CAUSE, View, row};
 
@@ -19,7 +19,8 @@ pub(super) fn add(view: &mut View, entry: &Entry, object: types::PinObject) {
 }
 
 /// Removes an object. Also removes its pin if nobody else needs the pin.
-pub(super) fn remove(view: &mut View, entry: &Entry, cid: &[u8], id: i64) -> ItemOutcome {
+pub(super) fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> ItemOutcome {
+    let (cid, id) = (unpin.cid.as_slice(), unpin.object);
     let Some(existing) = row(view, cid) else { return ItemOutcome::Absent };
     match view.dirty.objects.get(&id) {
         // The object was added in the same transaction, so there is no stored row to delete.
@@ -28,7 +29,7 @@ pub(super) fn remove(view: &mut View, entry: &Entry, cid: &[u8], id: i64) -> Ite
     };
     let pin = types::Pin { objects: existing.objects.saturating_sub(1), ..existing.as_ref().clone() };
     if pin.objects == 0 && pin.owners.is_empty() {
-        view.remove(entry.index, cid);
+        view.remove(entry, unpin);
         return ItemOutcome::Removed(existing);
     }
     view.put(entry.index, pin, NO_CAUSE);

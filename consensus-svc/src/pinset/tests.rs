@@ -96,9 +96,9 @@ fn a_decision_based_on_an_old_revision_is_stale() {
     assert_eq!(run(&mut view, 6, puts(vec![put(pin(1), 0)])), stale(Stale::Moved));
     assert_eq!(run(&mut view, 7, puts(vec![put(pin(1), 4)])), stale(Stale::Moved));
     assert_eq!(run(&mut view, 8, puts(vec![put(pin(1), 5)])), written(8));
-    let old = storage::Unpin { cid: vec![1], expected_revision: 5, request_key: Vec::new(), object: 0 };
+    let old = storage::Unpin { cid: vec![1], expected_revision: 5, request_key: Vec::new(), ..Default::default() };
     assert_eq!(run(&mut view, 9, unpin(old)), stale(Stale::Moved));
-    let any = storage::Unpin { cid: vec![1], expected_revision: 0, request_key: Vec::new(), object: 0 };
+    let any = storage::Unpin { cid: vec![1], expected_revision: 0, request_key: Vec::new(), ..Default::default() };
     let removed = run(&mut view, 10, unpin(any.clone()));
     assert!(
         matches!(&removed, Outcome::Items(items) if matches!(&items[0], ItemOutcome::Removed(pin) if pin.revision == 8))
@@ -345,7 +345,7 @@ fn the_same_log_gives_the_same_state_in_batches_of_any_size() {
         let cid = (state >> 33) as u8 % 16;
         let key = vec![(state >> 41) as u8 % 8];
         let mut command = command(match (state >> 50) % 4 {
-            0 => unpin(storage::Unpin { cid: vec![cid], expected_revision: 0, request_key: key, object: 0 }),
+            0 => unpin(storage::Unpin { cid: vec![cid], expected_revision: 0, request_key: key, ..Default::default() }),
             1 => puts(vec![put(pin(cid), 0), put(pin(cid.wrapping_add(1)), index - 1)]),
             2 => puts(vec![storage::Put { request_key: key, ..put(pin(cid), 0) }]),
             _ => Kind::Setting(storage::Setting { key: format!("k{cid}"), value: "x".repeat(usize::from(cid % 3)) }),

@@ -31,7 +31,8 @@ pub const PIN_OBJECTS: u32 = 1;
 /// Minor version of the field `Accounts.ended_sessions`.
 const ENDED_SESSIONS: u32 = 1;
 
-/// Minor version of `MarkStored`, `Put.predecessor`, `Pin.stored` and `Pin.owner_options`.
+/// Minor version of `MarkStored`, `Put.predecessor`, `Pin.stored`, `Pin.owner_options`, `Unpin.user` and
+/// `Unpin.purge`.
 pub const CONTENT: u32 = 2;
 
 fn has_content_fields(put: &storage::Put) -> bool {
@@ -43,6 +44,11 @@ pub fn needed_by(command: &Kind) -> u32 {
     match command {
         Kind::MarkStored(_) => CONTENT,
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_content_fields) => CONTENT,
+        Kind::UnpinMany(many) | Kind::RemoveObjects(many)
+            if many.unpins.iter().any(|unpin| unpin.purge || !unpin.user.is_empty()) =>
+        {
+            CONTENT
+        }
         Kind::PutObjects(_) | Kind::RemoveObjects(_) => PIN_OBJECTS,
         Kind::RequireVersion(require) => require.minor,
         Kind::SetAccounts(change) if change.accounts.as_ref().is_some_and(|new| !new.ended_sessions.is_empty()) => {

@@ -201,7 +201,12 @@ mod tests {
     use pinfold_proto::storage::{command, entry};
 
     fn command() -> storage::Command {
-        let unpin = storage::Unpin { cid: vec![1, 2, 3], expected_revision: 7, request_key: b"k".to_vec(), object: 0 };
+        let unpin = storage::Unpin {
+            cid: vec![1, 2, 3],
+            expected_revision: 7,
+            request_key: b"k".to_vec(),
+            ..Default::default()
+        };
         let unpins = storage::UnpinMany { unpins: vec![unpin] };
         storage::Command { command: Some(command::Command::UnpinMany(unpins)), ..Default::default() }
     }

@@ -192,6 +192,7 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
         "kubo" | "embedded" => keys.push(("ipfs.backend", json!(machine.ipfs))),
         _ => return Err(Failure::local("reading --ipfs", "must be kubo or embedded")),
     }
+    keys.push(("ipfs.embedded.collect_automatically", json!(true)));
     if !founders.is_empty() {
         let peers: Outcome<Vec<String>> = founders.iter().map(|text| peer_id_of(text)).collect();
         keys.push(("consensus.raft.init_peerset", json!(peers?)));

@@ -139,6 +139,7 @@ async fn dispatch(cli: Cli) -> Outcome {
             let done = match command {
                 PinCommand::Add(add) => pin::add::run(&client, encoding, add).await,
                 PinCommand::Rm(rm) => pin::rm::run(&client, encoding, rm).await,
+                PinCommand::Restore(restore) => pin::removed::restore(&client, encoding, restore).await,
                 PinCommand::Set(set) => pin::set::run(&client, encoding, set).await,
                 PinCommand::Update(update) => pin::update::run(&client, encoding, update).await,
                 PinCommand::Ls(ls) => pin::ls::run(&client, encoding, *ls).await,
@@ -156,6 +157,9 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Approve(arguments) => approve::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Ipfs(Ipfs::Gc(arguments)) => {
             ipfs::gc::run(&Client::connect(&global).await?, encoding, arguments).await
+        }
+        Command::Ipfs(Ipfs::Scrub(arguments)) => {
+            ipfs::scrub::run(&Client::connect(&global).await?, encoding, arguments).await
         }
         Command::Ipfs(Ipfs::Peering) => ipfs::peering::run(&Client::connect(&global).await?).await,
         Command::Workers(arguments) => workers::run(&Client::connect(&global).await?, encoding, arguments).await,

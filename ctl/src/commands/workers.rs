@@ -70,7 +70,11 @@ pub async fn run(client: &Client, encoding: Encoding, Workers { local, action }:
             client.cluster().change_worker(ChangeWorkerRequest { local, change: Some(action.into()) }).await?
         }
     };
-    let mut peers = reply.into_inner().peers;
+    print(encoding, reply.into_inner().peers)
+}
+
+/// Prints the workers. Fails if a peer has not answered.
+pub fn print(encoding: Encoding, mut peers: Vec<PeerWorkers>) -> Outcome {
     peers.sort_by(|left, right| left.peername.cmp(&right.peername));
     match encoding {
         Encoding::Json => output::print_all_json(&peers.iter().map(peer_json).collect::<Outcome<Vec<_>>>()?)?,
@@ -118,7 +122,7 @@ fn peer_json(peer: &PeerWorkers) -> Outcome<Value> {
 
 fn worker_json(worker: &Worker) -> Value {
     let last_run = worker.last_run.as_ref().map(|run| {
-        json!({"ended_ago_ms": run.ended_ago_ms, "duration_ms": run.duration_ms, "items": run.items, "error": run.error})
+        json!({"ended_ago_ms": run.ended_ago_ms, "duration_ms": run.duration_ms, "items": run.items, "damaged": run.damaged, "error": run.error})
     });
     json!({
         "name": worker.name,

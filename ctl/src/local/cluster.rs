@@ -242,6 +242,7 @@ fn prepare(options: &Options, plan: &PortPlan, index: u16, folder: &Path, secret
         // Retry sooner than by default, because first attempts often fail while the other peers are still starting.
         ("pin_tracker.stateless.first_retry_delay", json!("1s")),
     ];
+    keys.push(("ipfs.embedded.collect_automatically", json!(true)));
     keys.extend(addresses(&ports));
     match &options.ipfs {
         Ipfs::Embedded { gateways } => {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use http::{Request, Response};
 use ipfs_gateway::{Gateway, Neighbour, PROBE, Search, Source};
 use ipfs_network::routers::Routers;
-use ipfs_node::{EmbeddedNode, Reach};
+use ipfs_node::{EmbeddedNode, Reach, Reader};
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Cid, PeerId, Result};
@@ -81,7 +81,7 @@ impl ipfs_gateway::Node for ClusterNode {
     }
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {
-        Ok(self.node.get_block_local(cid).await?.is_some())
+        Ok(self.node.get_run(&[*cid], Reader::Stranger).await?.iter().any(Option::is_some))
     }
 
     async fn neighbours(&self, cid: Option<&Cid>) -> Vec<Neighbour> {

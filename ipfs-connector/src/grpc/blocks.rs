@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
+use pinfold_common::Cid;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_proto::connector::blocks_server::Blocks;
 use pinfold_proto::connector::{BlockReply, GetBlocks, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply};
@@ -12,16 +15,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
-use crate::node::{GcMode, NodeError};
+use crate::node::{GcMode, MAX_CIDS, NodeError, Reader};
 
-/// Maximum number of CIDs per message.
-const MAX_CIDS: usize = 256;
 /// Maximum number of roots in a call of `Pinned`.
 const MAX_PINNED: usize = 1000;
-/// Maximum number of blocks that are read ahead for a slow caller. A block has up to 2 MiB.
-const READ_AHEAD: usize = 8;
-/// Maximum number of replies that are buffered for a slow caller.
-const REPLIES: usize = 2;
+
+/// Maximum number of runs of blocks that are buffered for a slow caller.
+const REPLIES: usize = 1;
 
 pub(super) struct BlocksService(pub Arc<Shared>);
 
@@ -57,7 +57,7 @@ impl Blocks for BlocksService {
         Ok(Response::new(PinnedReply {}))
     }
 
-    type GetStream = ReceiverStream<Result<BlockReply, Status>>;
+    type GetStream = BoxStream<'static, Result<BlockReply, Status>>;
 
     async fn get(&self, request: Request<Streaming<GetBlocks>>) -> Result<Response<Self::GetStream>, Status> {
         let mut calls = request.into_inner();
@@ -68,14 +68,14 @@ impl Blocks for BlocksService {
                 while let Some(call) = calls.message().await.transpose() {
                     if let Err(status) = serve(&shared, call, &replies).await {
                         // Sending fails only if the caller has disconnected.
-                        let _ = replies.send(Err(status)).await;
+                        let _ = replies.send(vec![Err(status)]).await;
                         return;
                     }
                 }
             };
             shared.shutdown.race(work).await;
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(Response::new(ReceiverStream::new(stream).flat_map(stream::iter).boxed()))
     }
 }
 
@@ -83,30 +83,28 @@ impl Blocks for BlocksService {
 async fn serve(
     shared: &Shared,
     call: Result<GetBlocks, Status>,
-    replies: &mpsc::Sender<Result<BlockReply, Status>>,
+    replies: &mpsc::Sender<Vec<Result<BlockReply, Status>>>,
 ) -> Result<(), Status> {
-    let GetBlocks { cids, root } = call?;
+    let GetBlocks { cids, root, for_stranger } = call?;
     optional_cid(&root)?;
     if cids.len() > MAX_CIDS {
         return Err(
             ConnectorError::Invalid(format!("blocks: {} CIDs given, at most {MAX_CIDS} allowed", cids.len())).into()
         );
     }
-    let mut blocks = stream::iter(cids).map(|cid| read(shared, cid)).buffered(READ_AHEAD);
-    while let Some(block) = blocks.next().await {
-        let block = block?;
-        if !block.found && !root.is_empty() {
+    let reader = if for_stranger { Reader::Stranger } else { Reader::Member };
+    let mut left: Vec<Cid> = cids.iter().map(|cid| cid_from_bytes(cid)).collect::<Result<_, _>>()?;
+    while !left.is_empty() {
+        let run = shared.node.get_run(&left, reader).await.map_err(ConnectorError::from)?;
+        if run.contains(&None) && !root.is_empty() {
             shared.tracker.verifier.suspect(&root);
         }
-        if replies.send(Ok(block)).await.is_err() {
+        let reply = |(cid, data): (Cid, Option<Bytes>)| {
+            Ok(BlockReply { cid: cid.to_bytes(), found: data.is_some(), data: data.unwrap_or_default() })
+        };
+        if replies.send(left.drain(..run.len()).zip(run).map(reply).collect()).await.is_err() {
             return Err(Status::cancelled("the caller is gone"));
         }
     }
     Ok(())
-}
-
-async fn read(shared: &Shared, bytes: Vec<u8>) -> Result<BlockReply, Status> {
-    let cid = cid_from_bytes(&bytes)?;
-    let data = shared.node.get_block_local(&cid).await.map_err(ConnectorError::from)?;
-    Ok(BlockReply { cid: bytes, found: data.is_some(), data: data.unwrap_or_default() })
 }

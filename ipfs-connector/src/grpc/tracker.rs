@@ -50,7 +50,7 @@ struct Ended;
 #[tonic::async_trait]
 impl Tracker for TrackerService {
     async fn status(&self, request: Request<TrackerStatusCall>) -> Result<Response<TrackerStatusReply>, Status> {
-        let TrackerStatusCall { cids, min_index } = request.into_inner();
+        let TrackerStatusCall { cids, min_index, with_verified } = request.into_inner();
         if cids.len() > MAX_CIDS {
             return Err(ConnectorError::Invalid(format!(
                 "status: {} CIDs given, at most {MAX_CIDS} allowed",
@@ -63,6 +63,11 @@ impl Tracker for TrackerService {
         }
         self.0.tracker.wait_for_index(min_index).await;
         let mut infos = self.0.tracker.status(&cids).await?;
+        if let (Some(node), Some(info), true) = (self.0.node.embedded(), infos.first_mut(), with_verified) {
+            // The status is useful without this.
+            let time = node.verified_at(&cid_from_bytes(&info.cid)?).await.ok().flatten();
+            info.verified = time.map(|seconds| pinfold_proto::types::Time { seconds, nanos: 0 });
+        }
         if infos.iter().map(|info| info.encoded_len()).sum::<usize>() > REPLY_BYTES {
             // Leave out the pin options, because callers that ask for many pins already know them.
             infos = infos.into_iter().map(without_options).collect();
@@ -142,6 +147,8 @@ impl Tracker for TrackerService {
             connections: connections.map_or(0, |connections| connections.len() as u64),
             max_connections: maximum.ok().flatten().unwrap_or(0),
             blocks: stat.blocks.unwrap_or(0),
+            collects_only_on_request: node.embedded().is_some_and(|node| node.retention().is_none()),
+            garbage_bytes: node.embedded().map_or(0, |node| node.garbage_bytes()),
         }))
     }
 

@@ -27,7 +27,7 @@ pub async fn metrics(informer: &Informer, node: &dyn IpfsNode, health: &Health, 
     match informer {
         Informer::Disk { kind, watermark } => {
             let stat = match tokio::time::timeout(STAT_DEADLINE, node.repo_stat()).await {
-                Ok(Ok(stat)) => stat,
+                Ok(Ok(stat)) => stat.after_reclaiming(),
                 Ok(Err(error)) => {
                     health.report_failure(&error);
                     tracing::debug!(%error, "failed to read the size of the IPFS repository");
@@ -127,7 +127,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     fn stat(size_bytes: u64, storage_max_bytes: u64) -> RepoStat {
-        RepoStat { size_bytes, storage_max_bytes, blocks: None, disk: None }
+        RepoStat { size_bytes, storage_max_bytes, reclaimable_bytes: 0, blocks: None, disk: None }
     }
 
     fn beside(stat: RepoStat, free_bytes: u64, size_bytes: u64) -> RepoStat {

@@ -354,7 +354,13 @@ impl IpfsNode for KuboNode {
         let call = Call::new("repo/stat").option("size-only", true);
         let answer: StatAnswer = self.0.rpc.ask(call, self.0.config.request_timeout).await?;
         let disk = self.disk(answer.repo_size).await;
-        Ok(RepoStat { size_bytes: answer.repo_size, storage_max_bytes: answer.storage_max, blocks: None, disk })
+        Ok(RepoStat {
+            size_bytes: answer.repo_size,
+            storage_max_bytes: answer.storage_max,
+            blocks: None,
+            disk,
+            reclaimable_bytes: 0,
+        })
     }
 
     async fn resolve(&self, path: &str) -> Result<Cid> {

@@ -10,7 +10,7 @@ use pinfold_common::{Cid, PeerId};
 
 use super::{
     Blocks, Capabilities, Check, GcEvents, GcMode, IpfsNode, NodeId, PinAdd, PinEvents, PinList, PinState, PutReport,
-    RepoStat, Result, Roots, VerifyEvents,
+    Reader, RepoStat, Result, Roots, VerifyEvents,
 };
 
 #[async_trait]
@@ -21,6 +21,10 @@ impl IpfsNode for EmbeddedNode {
 
     fn capabilities(&self) -> Capabilities {
         Capabilities { dials_peers: false, answers_at_once: true }
+    }
+
+    fn embedded(&self) -> Option<&EmbeddedNode> {
+        Some(self)
     }
 
     async fn id(&self) -> Result<NodeId> {
@@ -45,6 +49,10 @@ impl IpfsNode for EmbeddedNode {
 
     async fn get_block_local(&self, cid: &Cid) -> Result<Option<Bytes>> {
         EmbeddedNode::get_block_local(self, cid).await
+    }
+
+    async fn get_run(&self, cids: &[Cid], reader: Reader) -> Result<Vec<Option<Bytes>>> {
+        EmbeddedNode::get_run(self, cids, reader).await
     }
 
     fn pin_add(&self, request: PinAdd) -> PinEvents {

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
+use ipfs_node::EmbeddedNode;
 use multiaddr::Multiaddr;
 use pinfold_common::pin::PinMode;
 use pinfold_common::workers::Worker;
@@ -18,11 +19,14 @@ use pinfold_common::{Cid, PeerId};
 
 pub use ipfs_node::{
     Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, MAX_ORIGINS_DIALED, MissingBlock, NodeError,
-    NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PinState, PutReport, RepoStat, Result, Roots,
+    NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PinState, PutReport, Reader, RepoStat, Result, Roots,
     VerifyEvent, VerifyEvents,
 };
-pub use peer_exchange::PeerExchange;
+pub use peer_exchange::{MAX_CIDS, PeerExchange};
 pub use pinfold_common::disk::Disk;
+
+/// Number of blocks that are read together by default. A block has up to 2 MiB.
+const PARALLEL_READS: usize = 8;
 
 /// A call to the node's own RPC API, as a client sent it.
 pub struct ForwardedCall {
@@ -70,6 +74,11 @@ pub trait IpfsNode: Send + Sync + 'static {
 
     fn capabilities(&self) -> Capabilities;
 
+    /// The embedded node knows the links between its blocks, so it can tell and do more than this trait asks.
+    fn embedded(&self) -> Option<&EmbeddedNode> {
+        None
+    }
+
     /// Returns the identity of the node. This call also serves as a health check.
     async fn id(&self) -> Result<NodeId>;
 
@@ -94,6 +103,12 @@ pub trait IpfsNode: Send + Sync + 'static {
     /// other nodes.
     async fn get_block_local(&self, cid: &Cid) -> Result<Option<Bytes>>;
 
+    /// Like `get_block_local`, for the first blocks of a list. Returns at least one result, unless the list is empty.
+    async fn get_run(&self, cids: &[Cid], _reader: Reader) -> Result<Vec<Option<Bytes>>> {
+        let reads: Vec<_> = cids.iter().take(PARALLEL_READS).map(|cid| self.get_block_local(cid)).collect();
+        futures::future::try_join_all(reads).await
+    }
+
     /// Fetches missing and damaged blocks and pins the DAG, even if it is pinned already. Ends with `Stalled` if there
     /// is no progress for the configured time. A direct pin can be changed to a recursive one. The reverse change fails
     /// with `Refused`.
@@ -102,8 +117,7 @@ pub trait IpfsNode: Send + Sync + 'static {
     /// Verifies the blocks of a DAG on the node's disk. Changes no pin.
     fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents;
 
-    /// Waits until the node has found a bad block that it cannot replace at once. The node does not know which pins
-    /// need the block. Only one task may wait.
+    /// Waits until the node has found a bad block that it cannot replace at once. Only one task may wait.
     async fn damage_found(&self);
 
     /// Removes a direct or recursive pin. Succeeds even if the pin does not exist.

@@ -2,13 +2,15 @@
 //! the same DAG. If that peer does not have the block, all other peers are asked, a few at a time.
 
 use std::collections::HashMap;
+use std::future::ready;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _};
 use ipfs_network::exchange::{BlockExchange, Want};
 use ipfs_network::{FetchError, Result};
+use ipfs_node::Reader;
 use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
@@ -30,6 +32,8 @@ const SKIP_AFTER_FAILURE: Duration = Duration::from_secs(5);
 const HOLDER_PATIENCE: Duration = Duration::from_secs(60);
 /// Maximum number of entries in `holders`. When the limit is reached, all entries are deleted.
 const MAX_HOLDERS: usize = 1024;
+/// Maximum number of CIDs in one message.
+pub const MAX_CIDS: usize = 256;
 
 /// Fetches blocks from all other members of the peerset.
 pub struct PeerExchange {
@@ -96,14 +100,14 @@ impl PeerExchange {
         history.holders.insert(root, (peer, Instant::now()));
     }
 
-    async fn ask(&self, peer: PeerId, address: String, want: Want) -> Result<Option<Verified>> {
+    async fn ask(&self, peer: PeerId, address: String, want: Want, reader: Reader) -> Result<Option<Verified>> {
         if let Some(error) = self.recent_failure(&peer) {
             return Err(self.judge(peer, &want.root, error));
         }
         // The request runs to its end even if another peer is faster. HTTP/2 closes a connection on which too many
         // requests are cancelled.
         let channel = self.channels.to(ServiceKind::Connector, &peer, &address);
-        let answer = match tokio::spawn(timeout(BLOCK_DEADLINE, request(channel, want))).await {
+        let answer = match tokio::spawn(timeout(BLOCK_DEADLINE, request(channel, want, reader))).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(status))) => Err(FetchError::Down(format!("{peer}: {}", status.message()))),
             Ok(Err(_)) => Err(FetchError::Timeout(format!("{peer}: no answer within {BLOCK_DEADLINE:?}"))),
@@ -124,12 +128,38 @@ impl PeerExchange {
     }
 }
 
-async fn request(channel: Channel, want: Want) -> Result<Option<Bytes>, tonic::Status> {
-    let mut client = BlocksClient::new(channel)
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let wanted = stream::iter([GetBlocks { cids: vec![want.cid.to_bytes()], root: want.root.to_bytes() }]);
-    let mut answers = client.get(wanted).await?.into_inner();
+fn client(channel: Channel) -> BlocksClient<Channel> {
+    BlocksClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+/// Streams the blocks that a peer has. Ends at the first problem; single requests then find out what it is.
+fn request_many(channel: Channel, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+    let call = |cids: &[Cid]| GetBlocks {
+        cids: cids.iter().map(Cid::to_bytes).collect(),
+        root: root.to_bytes(),
+        for_stranger: false,
+    };
+    let calls: Vec<GetBlocks> = cids.chunks(MAX_CIDS).map(call).collect();
+    let opening = async move {
+        timeout(BLOCK_DEADLINE, client(channel).get(stream::iter(calls)))
+            .await
+            .ok()?
+            .ok()
+            .map(tonic::Response::into_inner)
+    };
+    let replies = stream::once(opening)
+        .filter_map(ready)
+        .flat_map(|replies| tokio_stream::StreamExt::timeout(replies, BLOCK_DEADLINE));
+    let replies = replies.map(|reply| reply.ok()?.ok()).take_while(|reply| ready(reply.is_some())).filter_map(ready);
+    // The replies come first, so that their end is read. Otherwise, the request would count as cancelled.
+    let found = replies.zip(stream::iter(cids).chain(stream::iter([root]))).filter(|(reply, _)| ready(reply.found));
+    found.filter_map(|(reply, cid)| ready(Verified::check(cid, reply.data).ok())).boxed()
+}
+
+async fn request(channel: Channel, want: Want, reader: Reader) -> Result<Option<Bytes>, tonic::Status> {
+    let (cids, root) = (vec![want.cid.to_bytes()], want.root.to_bytes());
+    let wanted = stream::iter([GetBlocks { cids, root, for_stranger: reader == Reader::Stranger }]);
+    let mut answers = client(channel).get(wanted).await?.into_inner();
     let answer = answers.message().await?;
     // Read the end of the stream, because dropping it earlier would cancel the request.
     answers.message().await?;
@@ -143,13 +173,36 @@ impl BlockExchange for PeerExchange {
     }
 
     async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
+        self.ask_all(want, Reader::Member).await
+    }
+
+    async fn fetch_for_stranger(&self, want: Want) -> Result<Option<Verified>> {
+        self.ask_all(want, Reader::Stranger).await
+    }
+
+    /// Asks the peer that had the previous block of the DAG. If there is none yet, single requests find one.
+    fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+        let holder = self.history.lock().holders.get(&root).map(|(peer, _)| *peer);
+        let holder = self
+            .others(&root)
+            .into_iter()
+            .next()
+            .filter(|(peer, _)| Some(*peer) == holder && self.recent_failure(peer).is_none());
+        let Some((peer, address)) = holder else { return stream::empty().boxed() };
+        self.remember(root, peer);
+        request_many(self.channels.to(ServiceKind::Connector, &peer, &address), root, cids)
+    }
+}
+
+impl PeerExchange {
+    async fn ask_all(&self, want: Want, reader: Reader) -> Result<Option<Verified>> {
         let others = self.others(&want.root);
         let mut last_error = None;
         let has_holder = self.history.lock().holders.contains_key(&want.root);
         let (first, rest) = others.split_at(if has_holder { others.len().min(1) } else { 0 });
         let groups = [first, rest].into_iter().filter(|group| !group.is_empty());
         for group in groups {
-            let requests = stream::iter(group.to_vec()).map(|(peer, address)| self.ask(peer, address, want));
+            let requests = stream::iter(group.to_vec()).map(|(peer, address)| self.ask(peer, address, want, reader));
             let mut answers = requests.buffer_unordered(PARALLEL_REQUESTS);
             while let Some(answer) = answers.next().await {
                 match answer {

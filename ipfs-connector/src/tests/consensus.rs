@@ -210,6 +210,13 @@ impl Pins for Service {
         not_here()
     }
 
+    async fn removals(
+        &self,
+        _: Request<pinfold_proto::consensus::RemovalsCall>,
+    ) -> Result<Response<pinfold_proto::consensus::RemovalsReply>, tonic::Status> {
+        not_here()
+    }
+
     async fn replication(&self, _: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {
         not_here()
     }

@@ -274,7 +274,8 @@ async fn pins_with_large_options_can_be_listed() {
         if listed == PINS as usize { Ok(()) } else { Err(listed.to_string()) }
     })
     .await;
-    let call = TrackerStatusCall { cids: (0..PINS).map(|number| cid(number).to_bytes()).collect(), min_index: 0 };
+    let call =
+        TrackerStatusCall { cids: (0..PINS).map(|number| cid(number).to_bytes()).collect(), ..Default::default() };
     let infos = connector.tracker().status(call).await.unwrap().into_inner().infos;
     assert!(infos.iter().all(|info| TrackerStatus::from_proto(info.status) == TrackerStatus::Remote));
     assert_eq!(infos.len(), PINS as usize);
@@ -327,7 +328,7 @@ async fn the_embedded_node_stores_pins_and_serves_blocks() {
     peer.pinset.put([peer.local_pin(&one)]);
     connector.until(&one, TrackerStatus::Pinned).await;
     assert_eq!(node.pin_state(&one).await.unwrap(), PinState::Recursive);
-    let ask = GetBlocks { root: Vec::new(), cids: vec![one.to_bytes(), cid(2).to_bytes()] };
+    let ask = GetBlocks { for_stranger: false, root: Vec::new(), cids: vec![one.to_bytes(), cid(2).to_bytes()] };
     let mut stream = connector.blocks().get(futures::stream::iter([ask])).await.unwrap().into_inner();
     let first = stream.message().await.unwrap().unwrap();
     assert_eq!((first.found, first.data.as_ref()), (true, data.as_slice()));
@@ -336,7 +337,7 @@ async fn the_embedded_node_stores_pins_and_serves_blocks() {
     connector.until(&one, TrackerStatus::Unpinned).await;
     assert_eq!(node.pin_state(&one).await.unwrap(), PinState::NotPinned);
     connector.stop().await;
-    tokio::time::timeout(WAIT_TIMEOUT, node.close()).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, node.close()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

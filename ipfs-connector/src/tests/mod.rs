@@ -216,7 +216,7 @@ impl Connector {
     }
 
     async fn info(&self, cid: &Cid, min_index: u64) -> PinInfo {
-        let call = TrackerStatusCall { cids: vec![cid.to_bytes()], min_index };
+        let call = TrackerStatusCall { cids: vec![cid.to_bytes()], min_index, with_verified: false };
         self.tracker().status(call).await.unwrap().into_inner().infos.remove(0)
     }
 

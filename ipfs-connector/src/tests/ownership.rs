@@ -74,13 +74,14 @@ async fn pin_and_unpin_all(items: u32, list: ListFault, latency: Duration) -> us
             pin.unwrap();
             left += 1;
         }
-        // The connector has removed none of the pins that others created, but has made the direct ones recursive.
-        if left == items + 20 - OURS_REMOVED { Ok(()) } else { Err(left.to_string()) }
+        // The connector has removed none of the pins that others created, and the direct ones are direct again.
+        if left == items + 20 - OURS_REMOVED - foreign / 2 { Ok(()) } else { Err(left.to_string()) }
     })
     .await;
     for n in 0..foreign {
         let state = sim.engine().pin_state(&item(n * STEP)).await.unwrap();
-        assert_eq!(state, PinState::Recursive, "{n} was pinned by someone else");
+        let expected = if n % 2 == 0 { PinState::Recursive } else { PinState::Direct };
+        assert_eq!(state, expected, "{n} was pinned by someone else");
     }
     connector.stop().await;
     look_ups

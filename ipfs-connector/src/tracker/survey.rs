@@ -1,5 +1,5 @@
-//! Finds the pins that a bad block belongs to. IPFS nodes do not know this, so all copies on this peer are checked. A
-//! survey runs when the node reports a block that it cannot replace, and when a regular sample of copies has a gap.
+//! Finds the pins that a bad block belongs to. The embedded node knows them; with Kubo, all copies on this peer are checked.
+//! A survey runs when the node reports a block that it cannot replace, and when a regular sample of copies has a gap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,12 +51,31 @@ impl Survey {
                     () = sleep(self.interval) => false,
                 };
                 self.health.wait_until_up().await;
+                if is_reported && self.mark_known().await {
+                    continue;
+                }
                 if is_reported || self.sample_has_gap(&mut sampled).await {
                     self.survey().await;
                 }
             }
         };
         shutdown.race(work).await;
+    }
+
+    /// Marks the copies that the node knows to be damaged. Returns false if it does not know them.
+    async fn mark_known(&self) -> bool {
+        let Some(node) = self.node.embedded() else { return false };
+        let Some(pins) = node.damaged_pins().await else { return false };
+        let marking = async {
+            for pins in pins.chunks(PAGE) {
+                let items = self.store.get(&pins.iter().map(|cid| cid.to_bytes()).collect::<Vec<_>>()).await?;
+                for item in items.values().filter(|item| item.is_complete()) {
+                    self.verifier.mark_damaged(item, "a block is missing or damaged".to_owned()).await?;
+                }
+            }
+            Result::<()>::Ok(())
+        };
+        marking.await.is_ok()
     }
 
     /// Reads the roots of the copies that follow the CID `after`. This notices a node that has lost all of its blocks,

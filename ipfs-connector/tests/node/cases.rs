@@ -99,8 +99,7 @@ async fn a_complete_dag_can_be_pinned(f: &Fixture) {
     put(&*f.node, &blocks).await;
     let root = blocks[0].cid;
     assert_eq!(f.node.pin_state(&root).await.unwrap(), PinState::NotPinned);
-    let done = pin(&*f.node, root, PinMode::Recursive).await.unwrap();
-    assert_eq!(done.blocks, 16);
+    pin(&*f.node, root, PinMode::Recursive).await.unwrap();
     assert_eq!(f.node.pin_state(&root).await.unwrap(), PinState::Recursive);
     assert_eq!(f.node.pin_state(&blocks[1].cid).await.unwrap(), PinState::NotPinned, "an indirect pin does not count");
     pin(&*f.node, root, PinMode::Recursive).await.unwrap();

@@ -1,22 +1,36 @@
 //! Tests the embedded node after a crash: dropped without a shutdown, with an index that does not match the files, with
 //! a damaged file, and killed while writing.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cid::multibase::Base;
 use ipfs_connector::node::{Block, IpfsNode, PinAdd, PinState, RepoStat};
 use ipfs_node::EmbeddedNode;
 use pinfold_common::pin::PinMode;
+use sqlx::ConnectOptions as _;
+
 use tempfile::TempDir;
 
 use crate::dag::*;
-use crate::embedded::{config, open};
+use crate::embedded::{config, open, scrub};
 
-/// The path of a block's file, as documented in the module `files`.
+/// The path of a large block's file, as documented in the module `files`.
 pub fn file_of(folder: &TempDir, block: &Block) -> PathBuf {
     let name = Base::Base32Lower.encode(block.cid.hash().to_bytes());
     let letter = |from_end: usize| &name[name.len() - from_end..=name.len() - from_end];
     folder.path().join("ipfs/blocks").join(letter(3)).join(letter(2)).join(&name)
+}
+
+/// Changes the data of a block on the disk, or deletes it.
+pub async fn damage(folder: &TempDir, block: &Block, is_deleted: bool) {
+    let statement = match (file_of(folder, block), is_deleted) {
+        (file, true) if file.exists() => return std::fs::remove_file(file).unwrap(),
+        (file, false) if file.exists() => return std::fs::write(file, vec![8; block.data.len()]).unwrap(),
+        (_, true) => "DELETE FROM small WHERE data = ?",
+        (_, false) => "UPDATE small SET data = zeroblob(length(data)) WHERE data = ?",
+    };
+    let mut database = pinfold_sqlite::options(&folder.path().join("ipfs/store.db"), 64).connect().await.unwrap();
+    assert_eq!(sqlx::query(statement).bind(&block.data[..]).execute(&mut database).await.unwrap().rows_affected(), 1);
 }
 
 /// Opens the folder again. Retries while the tasks of the dropped node still hold the lock.
@@ -58,50 +72,22 @@ async fn a_node_dropped_without_shutdown_keeps_what_it_acknowledged() {
     assert_eq!(node.id().await.unwrap(), id);
 }
 
-/// A power failure may remove or damage the files of small blocks, because only the journal was synced.
+/// After a crash, a file may have no row in the index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_blocks_are_restored_from_the_journal_after_a_power_failure() {
+async fn a_file_without_a_row_is_served_and_scrubbing_counts_it() {
     let folder = tempfile::tempdir().unwrap();
     let node = open(&folder, Vec::new()).await;
-    let blocks: Vec<_> = (0..100).map(|_| leaf(500)).collect();
-    put(&node, &blocks).await;
+    put(&node, &[leaf(100)]).await;
     drop(node);
-    for (number, block) in blocks.iter().enumerate() {
-        match number % 3 {
-            0 => std::fs::remove_file(file_of(&folder, block)).unwrap(),
-            1 => std::fs::write(file_of(&folder, block), b"").unwrap(),
-            _ => {}
-        }
-    }
-    let node = reopen(&folder).await;
-    for block in &blocks {
-        assert_eq!(node.get_block_local(&block.cid).await.unwrap().as_ref(), Some(&block.data));
-    }
-    assert_eq!(std::fs::read_dir(folder.path().join("ipfs/journal")).unwrap().count(), 0);
-}
-
-/// After a crash, a file may have no index row, or a row may have no file.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_index_is_repaired_after_a_crash() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = open(&folder, Vec::new()).await;
-    let kept = [leaf(100), leaf(200), leaf(300)];
-    put(&node, &kept).await;
-    drop(node);
-    // Delete the journal, because the next start would restore missing blocks from it.
-    std::fs::remove_dir_all(folder.path().join("ipfs/journal")).unwrap();
-    let orphan = leaf(1000);
+    let orphan = leaf(100_000);
     let path = file_of(&folder, &orphan);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     std::fs::write(path, &orphan.data).unwrap();
-    std::fs::remove_file(file_of(&folder, &kept[0])).unwrap();
 
     let node = reopen(&folder).await;
-    while node.repo_stat().await.unwrap().size_bytes != 1500 {
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(node.repo_stat().await.unwrap().blocks, Some(3));
-    assert!(has(&node, &orphan).await && !has(&node, &kept[0]).await);
+    assert!(has(&node, &orphan).await);
+    scrub(&node).await;
+    assert_eq!(node.repo_stat().await.unwrap().size_bytes, 100_100);
 }
 
 #[tokio::test]
@@ -113,11 +99,10 @@ async fn a_damaged_block_is_never_returned_and_can_be_stored_again() {
     for block in &blocks {
         // The damage must be noticed even if the node has just verified the block.
         assert!(has(&node, block).await);
-        std::fs::write(file_of(&folder, block), vec![7u8; block.data.len()]).unwrap();
+        damage(&folder, block, false).await;
         assert_eq!(node.get_block_local(&block.cid).await.unwrap(), None);
     }
-    assert_eq!(std::fs::read_dir(folder.path().join("ipfs/damaged")).unwrap().count(), 2);
-    assert_eq!(node.repo_stat().await.unwrap().blocks, Some(0));
+
     put(&node, &blocks).await;
     assert_eq!(count_here(&node, &blocks).await, 2);
 }
@@ -130,7 +115,7 @@ async fn an_open_folder_is_locked_and_a_closed_one_can_be_reopened() {
     put(&node, std::slice::from_ref(&block)).await;
     let error = EmbeddedNode::open(config(&folder), Vec::new()).await.err().unwrap();
     assert!(error.to_string().contains("lock"), "{error}");
-    node.close().await.unwrap();
+    node.close().await;
     assert!(node.pin_state(&block.cid).await.is_err());
     drop(node);
     let node = reopen(&folder).await;
@@ -148,7 +133,7 @@ async fn writes_until_killed() {
         ipfs_node::EmbeddedConfig { storage_max_bytes: Some(1_000_000_000), ..ipfs_node::EmbeddedConfig::new(folder) };
     let node = EmbeddedNode::open(config, Vec::new()).await.unwrap();
     loop {
-        let blocks = [leaf(50_000), leaf(10)];
+        let blocks = [leaf(70_000), leaf(100)];
         put(&node, &blocks).await;
         pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
         println!("\nSTORED {} {}", blocks[0].cid, blocks[1].cid);
@@ -185,21 +170,13 @@ async fn a_killed_node_loses_no_acknowledged_block() {
             assert_eq!(node.pin_state(cid).await.unwrap(), PinState::Recursive);
         }
     }
-    // The repair runs in the background. Wait until the counter matches the files.
-    let on_disk = |folder: &TempDir| -> u64 {
-        let mut bytes = 0;
-        let mut pending = vec![folder.path().join("ipfs/blocks")];
-        while let Some(path) = pending.pop() {
-            for entry in std::fs::read_dir(path).unwrap().map(Result::unwrap) {
-                match entry.metadata().unwrap() {
-                    metadata if metadata.is_dir() => pending.push(entry.path()),
-                    metadata => bytes += metadata.len(),
-                }
-            }
-        }
-        bytes
-    };
-    while node.repo_stat().await.unwrap().size_bytes != on_disk(&folder) {
-        tokio::task::yield_now().await;
-    }
+    scrub(&node).await;
+    let files = files_below(&folder.path().join("ipfs/blocks"));
+    let stat = node.repo_stat().await.unwrap();
+    assert_eq!(stat.size_bytes, files * 70_000 + (stat.blocks.unwrap() - files) * 100);
+}
+
+fn files_below(folder: &Path) -> u64 {
+    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    paths.map(|path| if path.is_dir() { files_below(&path) } else { 1 }).sum()
 }

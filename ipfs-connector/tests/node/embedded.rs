@@ -9,12 +9,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cid::Cid;
 use futures::StreamExt as _;
-use ipfs_connector::node::{Block, GcEvent, IpfsNode, NodeError, PinAdd, PinState, Result};
+use ipfs_connector::node::{Block, GcEvent, IpfsNode, NodeError, PinAdd, PinState};
 use ipfs_network::exchange::{BlockExchange, Want};
 use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reach};
 use ipfs_unixfs::Verified;
 use ipfs_unixfs::content::read_block;
 use multihash::Multihash;
+use pinfold_base::worker::Change;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::pin::PinMode;
 use tempfile::TempDir;
@@ -22,6 +23,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cases::{CASES, Fixture, PIN_TIMEOUT};
+use crate::crash::{damage, file_of};
 use crate::dag::*;
 
 /// Another node in the same process, which plays the role of another peer.
@@ -63,6 +65,19 @@ pub fn config(folder: &TempDir) -> EmbeddedConfig {
 
 pub async fn open(folder: &TempDir, exchanges: Vec<Arc<dyn BlockExchange>>) -> EmbeddedNode {
     EmbeddedNode::open(config(folder), exchanges).await.unwrap()
+}
+
+/// Hashes all blocks, and returns the number of damaged ones.
+pub async fn scrub(node: &EmbeddedNode) -> u64 {
+    let worker = node.workers().into_iter().find(|worker| worker.name() == "scrub").unwrap();
+    let before = worker.status().last_run;
+    worker.change(Change::Start).unwrap();
+    while worker.status().last_run == before {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let run = worker.status().last_run.unwrap();
+    assert_eq!(run.error, None);
+    run.damaged
 }
 
 struct Pair {
@@ -347,59 +362,51 @@ async fn only_one_gc_runs_at_a_time() {
     assert_eq!(count_here(&node, &leaves).await, 0);
 }
 
-/// Without the missing DAG node, nobody knows which leaves belong to the pin. They may be the only copies, so all
-/// blocks must stay.
+/// The leaves may be the only copies.
 #[tokio::test]
-async fn gc_removes_nothing_if_a_pinned_dag_is_incomplete() {
+async fn gc_keeps_the_blocks_below_a_lost_node() {
     let folder = tempfile::tempdir().unwrap();
     let node = open(&folder, Vec::new()).await;
-    let blocks = tree(2, 2);
-    put(&node, &blocks).await;
-    pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
-    std::fs::remove_file(crate::crash::file_of(&folder, &blocks[1])).unwrap();
-    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
-    assert!(
-        matches!(events.as_slice(), [Ok(GcEvent::Failed(text)), Err(_)] if text.contains("is not on disk")),
-        "{events:?}"
-    );
+    let (blocks, garbage) = (tree(2, 2), tree(1, 1));
+    for dag in [&blocks, &garbage] {
+        put(&node, dag).await;
+        pin(&node, dag[0].cid, PinMode::Recursive).await.unwrap();
+    }
+    node.pin_rm(&garbage[0].cid).await.unwrap();
+    damage(&folder, &blocks[1], true).await;
+    assert!(!has(&node, &blocks[1]).await);
+    assert_eq!(gc(&node).await.len(), garbage.len());
     assert_eq!(count_here(&node, &blocks).await, blocks.len() - 1);
 }
 
-/// Missing blocks of an unfinished pin are normal, but a complete pin may need the same blocks.
-#[tokio::test]
-async fn an_unfinished_pin_does_not_hide_that_a_complete_pin_lacks_a_block() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = open(&folder, Vec::new()).await;
-    let blocks = tree(2, 2);
-    put(&node, &blocks).await;
-    pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
-    let unfinished = loop {
-        let root = dag_pb(&[("shared", &blocks[1]), ("missing", &leaf(10))], None);
-        // The garbage collection visits pins in the order of their CIDs, and in this test, it must visit the unfinished
-        // one first.
-        if root.cid.to_bytes() < blocks[0].cid.to_bytes() {
-            break root;
-        }
-    };
-    put(&node, std::slice::from_ref(&unfinished)).await;
-    pin(&node, unfinished.cid, PinMode::Recursive).await.unwrap_err();
-    std::fs::remove_file(crate::crash::file_of(&folder, &blocks[1])).unwrap();
-    let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
-    assert!(matches!(events.last(), Some(Err(_))), "{events:?}");
-    assert_eq!(count_here(&node, &blocks).await, blocks.len() - 1);
-}
-
+// guarantees: K3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gc_fetches_missing_and_damaged_blocks_of_pinned_dags_again() {
+async fn scrubbing_finds_missing_and_damaged_blocks_and_they_are_fetched_again() {
     let pair = pair().await;
     let blocks = tree(2, 2);
     put(&pair.other, &blocks).await;
     pin(&pair.node, blocks[0].cid, PinMode::Recursive).await.unwrap();
-    std::fs::remove_file(crate::crash::file_of(&pair.folders[0], &blocks[1])).unwrap();
-    std::fs::write(crate::crash::file_of(&pair.folders[0], &blocks[2]), b"damaged").unwrap();
-    let events: Vec<_> = pair.node.gc(futures::stream::empty().boxed()).map(Result::unwrap).collect().await;
-    assert!(events.iter().all(|event| matches!(event, GcEvent::Failed(_))), "{events:?}");
-    assert_eq!(count_here(&pair.node, &blocks).await, blocks.len());
+    damage(&pair.folders[0], &blocks[1], true).await;
+    damage(&pair.folders[0], &blocks[5], false).await;
+    assert_eq!(scrub(&pair.node).await, 2);
+    while count_here(&pair.node, &blocks).await < blocks.len() {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(scrub(&pair.node).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_version_of_a_dag_reads_only_what_has_changed() {
+    let pair = pair().await;
+    let old = tree(10, 20);
+    let file = leaf(100);
+    let links: Vec<_> = old[1..=10].iter().chain([&file]).map(|block| ("", block)).collect();
+    let new = [dag_pb(&links, None), file.clone()];
+    put(&pair.other, &[&new[..], &old].concat()).await;
+    pin(&pair.node, old[0].cid, PinMode::Recursive).await.unwrap();
+    assert_eq!(pin(&pair.node, new[0].cid, PinMode::Recursive).await.unwrap().blocks, 2);
+    pair.node.pin_rm(&old[0].cid).await.unwrap();
+    assert_eq!(gc(&pair.node).await.len(), 1);
 }
 
 /// Replaces a file by one that cannot be read. Reading the memory of a process at address 0 fails with EIO, like
@@ -417,7 +424,7 @@ async fn a_block_that_the_disk_cannot_read_comes_from_another_peer_and_is_replac
     for node in [&pair.node, &pair.other] {
         put(node, std::slice::from_ref(&block)).await;
     }
-    let file = crate::crash::file_of(&pair.folders[0], &block);
+    let file = file_of(&pair.folders[0], &block);
     make_unreadable(&file);
     let source = pair.node.blocks(block.cid, Reach::Cluster, ReaderMemory::default());
     assert_eq!(*read_block(&source, &block.cid).await.unwrap().data(), block.data);
@@ -435,18 +442,16 @@ async fn a_block_that_can_be_read_again_needs_no_other_copy() {
     let node = open(&folder, Vec::new()).await;
     let blocks = [leaf(100_000), leaf(100_000)];
     put(&node, &blocks).await;
-    let files = blocks.each_ref().map(|block| crate::crash::file_of(&folder, block));
+    let files = blocks.each_ref().map(|block| file_of(&folder, block));
     let intact = folder.path().join("intact");
     std::fs::copy(&files[0], &intact).unwrap();
     make_unreadable(&files[0]);
     assert!(!has(&node, &blocks[0]).await);
-    std::fs::rename(&intact, folder.path().join("ipfs/damaged").join(files[0].file_name().unwrap())).unwrap();
+    std::fs::rename(&intact, &files[0]).unwrap();
     // Damage another block, so that the node tries to replace all damaged blocks again.
     make_unreadable(&files[1]);
     assert!(!has(&node, &blocks[1]).await);
-    while !has(&node, &blocks[0]).await {
-        tokio::task::yield_now().await;
-    }
+    assert!(has(&node, &blocks[0]).await);
 }
 
 /// If more than 100 blocks are damaged, the disk may be failing. The blocks are then replaced slowly, but pins do not
@@ -461,7 +466,7 @@ async fn a_pin_replaces_the_damaged_blocks_that_it_needs_on_a_failing_disk() {
     }
     put(&pair.other, &needed).await;
     for block in others.iter().chain(&needed) {
-        std::fs::write(crate::crash::file_of(&pair.folders[0], block), b"damaged").unwrap();
+        damage(&pair.folders[0], block, false).await;
         assert!(!has(&pair.node, block).await);
     }
     pin(&pair.node, needed[0].cid, PinMode::Recursive).await.unwrap();

@@ -1,17 +1,23 @@
-//! The blocks and pins of the embedded IPFS node on disk. Every block is hashed when it is read. This crate does not use
-//! the network: it reports missing and damaged blocks, and `ipfs-node` replaces them.
+//! The blocks and pins of the embedded IPFS node on disk. `docs/background/block-store.md` explains the design.
+//!
+//! Small blocks, the links between all blocks, and the pins are in one SQLite database. Large blocks are files. A block
+//! is kept while a pin or a lease leads to it. Every block is hashed when it is read. This crate does not use the
+//! network: it reports missing and damaged blocks, and `ipfs-node` replaces them.
 
+mod clock;
+mod database;
 mod error;
 mod files;
-pub mod index;
-mod journal;
+mod graph;
 pub mod key;
 pub mod keyset;
 mod pin_state;
 pub mod recent;
+mod schema;
 pub mod stack;
 pub mod store;
-pub mod uploads;
 
+pub use clock::now;
 pub use error::{Result, StoreError};
+pub use files::MAX_SMALL_BYTES;
 pub use pin_state::PinState;

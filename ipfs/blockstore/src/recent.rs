@@ -40,6 +40,10 @@ impl RecentBlocks {
         cids.iter().map_while(|cid| self.0.get(cid)).collect()
     }
 
+    pub fn clear(&self) {
+        self.0.invalidate_all();
+    }
+
     pub fn add(&self, blocks: &[Verified]) {
         for block in blocks.iter().filter(|block| block.data().len() as u64 <= MAX_SMALL_BYTES) {
             self.0.insert(*block.cid(), block.clone());

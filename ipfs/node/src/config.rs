@@ -17,8 +17,7 @@ const FETCH_PARALLEL: usize = 24;
 pub struct EmbeddedConfig {
     /// The node's folder, `<peer folder>/ipfs`. It is created if it does not exist.
     pub folder: PathBuf,
-    /// Maximum total size of all blocks. By default, the current size plus `DEFAULT_SHARE_OF_FREE` percent of the free
-    /// space at the start.
+    /// Maximum total size of all blocks. `None` follows the size of the disk.
     pub storage_max_bytes: Option<u64>,
     /// Delegated routers, which name providers for content that no peer has. `None` prevents such look-ups.
     pub routers: Option<Routers>,
@@ -28,8 +27,10 @@ pub struct EmbeddedConfig {
     pub fetch_parallel: usize,
     /// Maximum time without progress before a pin is given up.
     pub pin_timeout: Duration,
-    /// Time for which a new block is protected from garbage collection.
+    /// Time for which the blocks of an upload are protected from garbage collection, unless they are pinned before.
     pub protection: Duration,
+    /// If set, the owner of the node collects garbage after this time, and strangers do not get removed content.
+    pub retention: Option<Duration>,
     /// URL of the IPFS gateway that serves this node's content.
     pub own_gateway: Option<String>,
     /// Addresses at which other IPFS nodes reach this peer's IPFS gateway.
@@ -48,6 +49,7 @@ impl EmbeddedConfig {
             fetch_parallel: FETCH_PARALLEL,
             pin_timeout: Duration::from_secs(120),
             protection: DEFAULT_PROTECTION,
+            retention: None,
             own_gateway: None,
             own_addresses: Vec::new(),
             shutdown: Shutdown::new(),

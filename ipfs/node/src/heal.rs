@@ -1,20 +1,17 @@
-//! Replaces blocks that are damaged on disk, or that the disk cannot read. Their files are moved to a separate folder,
-//! and stay there until an intact copy is stored. This folder therefore shows which blocks must still be replaced. If
-//! the file of a block is missing, the folder contains an empty file for it.
+//! Replaces needed blocks that the store has found damaged, unreadable or missing.
 //!
 //! Blocks are replaced one after the other. If many are damaged, there is a pause before each fetch, so a failing disk
 //! causes little traffic. Pins do not wait for this task: they fetch the blocks that they need themselves.
 //!
-//! If no source has an intact copy, the attempts become less frequent, because possibly no pin needs the block any more.
-//! They never end, and the damaged file is kept: it may be the only copy, and the disk may be able to read it again.
+//! If no source has an intact copy, the attempts become less frequent.
+//! They end only when no pin needs the block.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ipfs_blockstore::key::Key;
 use ipfs_network::exchange::Want;
-use ipfs_unixfs::Verified;
+
 use pinfold_base::Cid;
 use pinfold_base::backoff::Backoff;
 use pinfold_base::worker::{FULL_SPEED, Run, Worker};
@@ -34,7 +31,7 @@ const FETCH_PAUSE: Duration = Duration::from_secs(1);
 /// How soon the pause of the worker is noticed while blocks wait for their replacement.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of damaged blocks that are listed at a time.
-const BLOCKS_AT_ONCE: usize = 100;
+const BLOCKS_AT_ONCE: u32 = 100;
 
 /// Minimum interval between two searches for blocks whose files have vanished.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
@@ -45,21 +42,21 @@ const SEARCH_PAUSE_FACTOR: u32 = 200;
 pub async fn search_missing(inner: Weak<Inner>, worker: Worker) {
     loop {
         let mut run = worker.begin().await;
-        let mut after = None;
+        let mut after = 0;
         let searched = loop {
             let Some(node) = inner.upgrade() else { return };
-            let part = match node.store.find_missing_after(after.as_ref()).await {
+            let (last, files) = match node.store.find_missing_after(after).await {
                 Ok(Some(part)) => part,
                 Ok(None) => break Ok(()),
                 Err(error) => {
                     tracing::error!(%error, "cannot compare the index with the files of the blocks");
-                    node.store.report_lasting_damage();
+                    node.lasting_damage.notify_one();
                     break Err(error);
                 }
             };
             drop(node);
-            after = Some(part.last);
-            run.step(part.blocks).await;
+            after = last;
+            run.step(files).await;
         };
         let pause = SEARCH_INTERVAL.max(run.worked() * SEARCH_PAUSE_FACTOR);
         run.finish(&searched);
@@ -112,10 +109,10 @@ async fn report_while_held_up(
         }
         let status = worker.status();
         if is_new
-            && (status.pause().is_some() || status.throttle != Some(FULL_SPEED))
             && let Some(node) = inner.upgrade()
+            && (status.pause().is_some() || status.throttle != Some(FULL_SPEED) || node.store.has_much_damage())
         {
-            node.store.report_lasting_damage();
+            node.lasting_damage.notify_one();
             is_new = false;
         }
     }
@@ -124,110 +121,55 @@ async fn report_while_held_up(
 /// Tries to replace each damaged block, and returns the last error. If `is_new` is set, the first failure is reported.
 /// Returns `None` if the node no longer exists.
 async fn replace_all(inner: &Weak<Inner>, run: &mut Run, mut is_new: bool) -> Option<Result<()>> {
-    let (mut after, mut outcome) = (None, Ok(()));
+    let (mut after, mut outcome) = (0, Ok(()));
     loop {
-        let keys = match inner.upgrade()?.store.damaged_after(after.take(), BLOCKS_AT_ONCE).await {
-            Ok(keys) if keys.is_empty() => return Some(outcome),
-            Ok(keys) => keys,
+        let node = inner.upgrade()?;
+        // So many blocks are replaced only slowly, and unrecorded ones not at all.
+        if is_new && (node.store.has_much_damage() || node.store.has_unrecorded_damage()) {
+            node.lasting_damage.notify_one();
+        }
+        let blocks = match node.store.damaged_after(after, BLOCKS_AT_ONCE).await {
+            Ok(blocks) if blocks.is_empty() => return Some(outcome),
+            Ok(blocks) => blocks,
             Err(error) => {
                 tracing::error!(%error, "cannot replace damaged blocks");
                 return Some(Err(NodeError::from(error)));
             }
         };
-        for key in keys {
+        drop(node);
+        for (position, cid) in blocks {
             let node = inner.upgrade()?;
-            match replace(&node, &key).await {
-                Ok(()) => tracing::info!(block = key.name(), "replaced a damaged block"),
+            match replace(&node, cid).await {
+                Ok(()) => tracing::info!(%cid, "replaced a damaged block"),
                 Err(error) => {
-                    tracing::error!(block = key.name(), %error, "no intact copy of a damaged block found");
+                    tracing::error!(%cid, %error, "no intact copy of a damaged block found");
                     if std::mem::take(&mut is_new) {
-                        node.store.report_lasting_damage();
+                        node.lasting_damage.notify_one();
                     }
                     outcome = Err(error);
                 }
             }
             drop(node);
-            after = Some(key);
+            after = position;
             run.step(1).await;
         }
     }
 }
 
 /// Returns once an intact copy of the block is on disk.
-async fn replace(inner: &Inner, key: &Key) -> Result<()> {
-    if let Some(cid) = key.to_cid() {
-        let block = find(inner, cid).await?;
-        // If another task is storing the same block, this call waits until its file is durable.
-        inner.store.put(block, inner.config.protection).await?;
-    }
-    Ok(inner.store.forget_damaged(key.clone()).await?)
-}
-
-/// Finds an intact copy of a damaged block.
-async fn find(inner: &Inner, cid: Cid) -> Result<Verified> {
-    // A pin or an upload may have replaced the block.
-    if let Some(block) = inner.store.get_or_clear(&cid).await? {
-        return Ok(block);
-    }
-    // After a temporary problem of the disk, the file is intact, and may be the only copy.
-    if let Some(block) = inner.store.read_damaged(cid).await? {
-        return Ok(block);
-    }
-    if inner.store.has_much_damage() {
-        sleep(FETCH_PAUSE).await;
-    }
-    inner.sources.fetch(Want { cid, root: cid }, BLOCK_DEADLINE).await
-}
-
-#[cfg(test)]
-mod tests {
-    use async_trait::async_trait;
-    use ipfs_network::exchange::BlockExchange;
-    use ipfs_unixfs::codec;
-    use multihash_codetable::{Code, MultihashDigest as _};
-    use tokio::sync::mpsc;
-    use tokio::time::Instant;
-
-    use super::*;
-    use crate::{EmbeddedConfig, EmbeddedNode};
-
-    /// A source without any blocks. Reports when it was asked.
-    struct Empty(mpsc::UnboundedSender<Instant>);
-
-    #[async_trait]
-    impl BlockExchange for Empty {
-        fn name(&self) -> &'static str {
-            "empty"
+async fn replace(inner: &Inner, cid: Cid) -> Result<()> {
+    // A pin or an upload may have replaced the block, or the disk had only a temporary problem.
+    let enqueued = match inner.store.get(&cid).await? {
+        Some(block) => inner.store.confirm(vec![block]).await?,
+        None => {
+            if inner.store.has_much_damage() {
+                sleep(FETCH_PAUSE).await;
+            }
+            let block = inner.sources.fetch(Want { cid, root: cid }, BLOCK_DEADLINE).await?;
+            inner.store.enqueue(vec![block], None).await?
         }
-
-        async fn fetch(&self, _: Want) -> ipfs_network::Result<Option<Verified>> {
-            // Sending fails only after the end of the test.
-            let _ = self.0.send(Instant::now());
-            Ok(None)
-        }
-    }
-
-    #[tokio::test]
-    async fn a_block_that_nobody_has_is_searched_for_less_and_less_often() {
-        let folder = tempfile::tempdir().unwrap();
-        let missing = Key::of(&Cid::new_v1(codec::RAW, Code::Sha2_256.digest(b"missing")));
-        let damaged = folder.path().join("damaged");
-        std::fs::create_dir(&damaged).unwrap();
-        std::fs::write(damaged.join(missing.name()), b"").unwrap();
-        let (requests, mut times) = mpsc::unbounded_channel();
-        let config = EmbeddedConfig::new(folder.path());
-        let _node = EmbeddedNode::open(config, vec![Arc::new(Empty(requests))]).await.unwrap();
-        times.recv().await.unwrap();
-
-        // From now on, the clock advances whenever all tasks wait for it.
-        tokio::time::pause();
-        let mut last = times.recv().await.unwrap();
-        let mut minutes = Vec::new();
-        for _ in 0..7 {
-            let next = times.recv().await.unwrap();
-            minutes.push((next - last).as_secs() / 60);
-            last = next;
-        }
-        assert_eq!(minutes, [20, 40, 80, 160, 320, 360, 360]);
-    }
+    };
+    enqueued.on_disk().await?;
+    // The links of the block may have been unknown, and may lead to further gaps.
+    Ok(inner.store.audit().await?)
 }

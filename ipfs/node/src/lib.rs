@@ -1,10 +1,11 @@
-//! A small IPFS node inside this process, for machines without Kubo. It stores blocks in files, has an index in SQLite,
+//! A small IPFS node inside this process, for machines without Kubo. It keeps blocks in `ipfs-blockstore`,
 //! and fetches missing blocks from other peers, and then over HTTP from outside of the cluster. It does not use libp2p,
 //! so it reaches only the part of the public IPFS network that speaks HTTP.
 
 mod config;
 pub mod dag;
 mod error;
+mod fill;
 mod gc;
 mod heal;
 mod identity;
@@ -14,36 +15,41 @@ mod reader;
 mod sources;
 mod task_stream;
 mod types;
+mod upkeep;
 
 use std::collections::HashMap;
 use std::fs::File;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use ipfs_blockstore::index::Index;
+
+use ipfs_blockstore::now;
 use ipfs_blockstore::recent::RecentBlocks;
-use ipfs_blockstore::store::{Enqueued, Store};
-use ipfs_blockstore::uploads::Uploads;
+use ipfs_blockstore::store::{Enqueued, Lease, Options, Store, Usage};
+
 use ipfs_network::exchange::{BlockExchange, Gateways, Providers};
 use ipfs_unixfs::{Verified, inline_data};
 use multiaddr::Protocol;
 use parking_lot::Mutex;
-use pinfold_base::disk::Disk;
+
 use pinfold_base::files::lock_folder;
 use pinfold_base::memory::ReaderMemory;
 use pinfold_base::tasks::finite;
 use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, PeerId, PinMode};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
+pub use gc::Goal;
 pub use ipfs_blockstore::PinState;
+pub use ipfs_blockstore::store::Reader;
 pub use reader::{NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
@@ -53,13 +59,10 @@ pub use types::{
 };
 
 /// Maximum number of blocks that an upload verifies and stores together.
-const GROUP_BLOCKS: usize = 64;
+const GROUP_BLOCKS: usize = 256;
 /// Number of rows that a listing reads at a time.
 const PINS_AT_ONCE: u32 = 1000;
-/// Percentage of the free space that the node may use if no limit is configured.
-const DEFAULT_SHARE_OF_FREE: u64 = 90;
-/// Interval between attempts to repair the index.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
+
 const IDENTITY_FOLDER: &str = "identity";
 
 /// The embedded node. All clones refer to the same node.
@@ -78,19 +81,22 @@ struct Inner {
     outside: Sources,
     /// All sources: first the other peers, then those in `outside`.
     sources: Sources,
-    /// The running uploads.
-    uploads: Uploads,
-    /// Whether a garbage collection is running.
-    collecting: AtomicBool,
+    /// Held while a collection runs that somebody has asked for.
+    collecting: tokio::sync::Mutex<()>,
+    /// Signals damage that is not repaired at once.
+    lasting_damage: Notify,
     /// Number of running pin requests for each CID.
     running: Mutex<HashMap<Cid, usize>>,
-    /// The task that repairs the index after a crash.
-    repairing: Mutex<Option<JoinHandle<()>>>,
-    /// The task that finds missing blocks, and replaces them and damaged ones.
-    healing: Mutex<Option<AbortOnDropHandle<()>>>,
+    /// The task that runs the workers.
+    upkeep: Mutex<Option<AbortOnDropHandle<()>>>,
     collection: Worker,
     replacing: Worker,
     searching: Worker,
+    converting: Worker,
+    scrubbing: Worker,
+    scrub_due_at: Arc<AtomicI64>,
+    /// Whether the store had to be converted when it was opened.
+    is_converted: bool,
     /// Prevents other processes from using the folder.
     _lock: File,
 }
@@ -104,16 +110,13 @@ impl EmbeddedNode {
         };
         let lock = lock_folder(&config.folder).map_err(|error| at(&error))?;
         let peer_id = identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| at(&error))?;
-        let index = Index::open(&config.folder, &config.shutdown).await?;
-        let storage_max_bytes = match config.storage_max_bytes {
-            Some(bytes) => bytes,
-            None => {
-                let free = Disk::of(&config.folder).map_err(|error| at(&error))?.free_bytes;
-                index.size_bytes().saturating_add(free / 100 * DEFAULT_SHARE_OF_FREE)
-            }
-        };
-        let store = Store::open(&config.folder, index, storage_max_bytes, &config.shutdown).await?;
-        let needs_repair = !store.was_closed();
+        let store = Store::open(Options {
+            folder: config.folder.clone(),
+            storage_max_bytes: config.storage_max_bytes,
+            lease_time: config.protection,
+            shutdown: config.shutdown.clone(),
+        })
+        .await?;
         let mut outside: Vec<Arc<dyn BlockExchange>> = Vec::new();
         if let Some(routers) = &config.routers {
             outside.push(Arc::new(Providers::new(routers.clone())));
@@ -125,52 +128,46 @@ impl EmbeddedNode {
         let inner = Arc::new(Inner {
             config,
             peer_id,
-            store,
+            is_converted: store.adoption().is_some(),
+            store: store.clone(),
             recent: RecentBlocks::default(),
             peers: Sources::new(exchanges),
             outside: Sources::new(outside),
             sources: Sources::new(all),
-            uploads: Uploads::default(),
-            collecting: AtomicBool::new(false),
+            collecting: tokio::sync::Mutex::new(()),
+            lasting_damage: Notify::new(),
             running: Mutex::default(),
-            repairing: Mutex::new(None),
-            healing: Mutex::new(None),
+            upkeep: Mutex::new(None),
             collection: Worker::in_steps("collection", "block"),
             replacing: Worker::in_steps("healing", "damaged block"),
             searching: Worker::in_steps("missing-blocks", "block"),
+            converting: Worker::in_steps("conversion", "block"),
+            scrubbing: Worker::in_steps("scrub", "block").startable(),
+            scrub_due_at: Arc::default(),
             _lock: lock,
         });
-        let shutdown = &inner.config.shutdown;
-        if needs_repair {
-            let repairing = finite("the repair of the embedded node", repair(Arc::downgrade(&inner)), shutdown.clone());
-            *inner.repairing.lock() = Some(tokio::spawn(repairing));
-        }
+
         let replacing = heal::run(Arc::downgrade(&inner), inner.replacing.clone(), inner.store.found_damage());
         let searching = heal::search_missing(Arc::downgrade(&inner), inner.searching.clone());
-        let healing = futures::future::join(replacing, searching).map(drop);
-        let healing = tokio::spawn(finite("the replacement of damaged blocks", healing, shutdown.clone()));
-        *inner.healing.lock() = Some(AbortOnDropHandle::new(healing));
+        let converting = upkeep::convert(store.clone(), inner.converting.clone());
+        let scrubbing = upkeep::scrub(store.clone(), inner.scrubbing.clone(), inner.scrub_due_at.clone());
+        let workers =
+            futures::future::join5(replacing, searching, converting, scrubbing, upkeep::end_leases(store)).map(drop);
+        let workers = tokio::spawn(finite("the upkeep of the embedded node", workers, inner.config.shutdown.clone()));
+        *inner.upkeep.lock() = Some(AbortOnDropHandle::new(workers));
         Ok(EmbeddedNode(inner))
     }
 
-    /// Returns the blocks of the DAG below `root`, for reading files and directories. Blocks in use count towards the
-    /// limit of `memory`.
+    /// Returns the blocks of the DAG below `root` that strangers may read. Blocks in use count towards the limit of
+    /// `memory`.
     pub fn blocks(&self, root: Cid, reach: Reach, memory: ReaderMemory) -> NodeBlocks {
-        NodeBlocks::new(self.0.clone(), root, reach, memory)
+        NodeBlocks::new(self.0.clone(), root, reach, Reader::Stranger, memory)
     }
 
-    /// Shuts the node down cleanly, so that the next start needs no repair. Later calls fail.
-    pub async fn close(&self) -> Result<()> {
-        drop(self.0.healing.lock().take());
-        let repairing = self.0.repairing.lock().take();
-        match repairing {
-            // The repair has not finished, so the next start has to repeat it.
-            Some(repairing) if !repairing.is_finished() => repairing.abort(),
-            // A task may have panicked before it had written the index, so the next start has to check it.
-            Some(_) | None if self.0.config.shutdown.outcome().is_err() => {}
-            Some(_) | None => self.0.store.close().await?,
-        }
-        Ok(())
+    /// Shuts the node down. Later calls fail.
+    pub async fn close(&self) {
+        drop(self.0.upkeep.lock().take());
+        self.0.store.close().await;
     }
 }
 
@@ -178,32 +175,27 @@ fn verify(block: Block) -> Result<Verified> {
     Ok(Verified::check(block.cid, block.data)?)
 }
 
-/// Repairs the index after a crash. If that fails, for example because the disk is full, it is tried again later.
-async fn repair(inner: std::sync::Weak<Inner>) {
-    loop {
-        let Some(node) = inner.upgrade() else { return };
-        match node.store.repair(node.config.protection).await {
-            Ok(repaired) => {
-                tracing::info!(repaired, "the embedded node was not shut down cleanly; its index has been checked");
-                return;
-            }
-            Err(error) => tracing::error!(%error, "the embedded node was not shut down cleanly, and its repair failed"),
-        }
-        drop(node);
-        tokio::time::sleep(REPAIR_INTERVAL).await;
-    }
-}
-
 impl Inner {
     /// Verifies and queues blocks. Blocks with an identity CID are not stored.
-    async fn enqueue(&self, blocks: Vec<Result<Block>>) -> Result<(PutReport, Enqueued)> {
+    async fn enqueue(&self, blocks: Vec<Result<Block>>, lease: &Arc<Lease>) -> Result<(PutReport, Enqueued)> {
         let verifying = spawn_blocking(move || blocks.into_iter().map(|block| verify(block?)).collect::<Result<_>>());
         let mut blocks: Vec<Verified> =
             verifying.await.map_err(|error| NodeError::Other(format!("embedded node: verify blocks: {error}")))??;
         blocks.retain(|block| inline_data(block.cid()).is_none());
         let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
         let report = PutReport { blocks: blocks.len() as u64, bytes, may_be_collected: false };
-        Ok((report, self.store.enqueue(blocks, self.config.protection).await?))
+        Ok((report, self.store.enqueue(blocks, Some(lease)).await?))
+    }
+
+    /// Reads the first blocks of a list from the disk.
+    async fn read_run(&self, cids: &[Cid], reader: Reader) -> Result<Vec<Option<Verified>>> {
+        let stored = cids.iter().take_while(|cid| inline_data(cid).is_none()).count();
+        if stored == 0 {
+            return Ok(cids.iter().map_while(Verified::inline).map(Some).collect());
+        }
+        // Without automatic collection, removed content is served until somebody collects it.
+        let reader = if self.config.retention.is_some() { reader } else { Reader::Member };
+        Ok(self.store.get_run(&cids[..stored], reader).await?)
     }
 
     /// Counts a running pin request until the returned guard is dropped.
@@ -249,7 +241,12 @@ impl EmbeddedNode {
     }
 
     pub fn workers(&self) -> Vec<Worker> {
-        vec![self.0.collection.clone(), self.0.replacing.clone(), self.0.searching.clone()]
+        let Inner { collection, replacing, searching, scrubbing, converting, is_converted, .. } = &*self.0;
+        [collection, replacing, searching, scrubbing]
+            .into_iter()
+            .chain(is_converted.then_some(converting))
+            .cloned()
+            .collect()
     }
 
     pub fn own_gateway(&self) -> Option<String> {
@@ -257,12 +254,12 @@ impl EmbeddedNode {
     }
 
     pub async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
-        let _running = self.0.uploads.begin();
+        let lease = self.0.store.lease();
         let mut groups = blocks.ready_chunks(GROUP_BLOCKS);
         let mut total = PutReport::default();
         let mut storing = FuturesUnordered::new();
         while let Some(group) = groups.next().await {
-            let (report, group) = self.0.enqueue(group).await?;
+            let (report, group) = self.0.enqueue(group, &lease).await?;
             total.blocks += report.blocks;
             total.bytes += report.bytes;
             storing.push(group.on_disk());
@@ -274,14 +271,21 @@ impl EmbeddedNode {
         while let Some(stored) = storing.next().await {
             stored?;
         }
+        self.0.store.finish(&lease);
         Ok(total)
     }
 
     pub async fn get_block_local(&self, cid: &Cid) -> Result<Option<Bytes>> {
         match inline_data(cid) {
             Some(data) => Ok(Some(Bytes::copy_from_slice(data))),
-            None => Ok(self.0.store.get(cid).await?),
+            None => Ok(self.0.store.get(cid).await?.map(Verified::into_data)),
         }
+    }
+
+    /// Like [`get_block_local`](EmbeddedNode::get_block_local), for the first blocks of a list. Returns at least one
+    /// result, unless the list is empty.
+    pub async fn get_run(&self, cids: &[Cid], reader: Reader) -> Result<Vec<Option<Bytes>>> {
+        Ok(self.0.read_run(cids, reader).await?.into_iter().map(|block| block.map(Verified::into_data)).collect())
     }
 
     pub fn pin_add(&self, request: PinAdd) -> PinEvents {
@@ -292,20 +296,51 @@ impl EmbeddedNode {
     pub fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents {
         let inner = self.0.clone();
         task_stream(move |events| async move {
-            dag::verify(&local::DiskBlocks::for_verification(&inner), cid, mode, check, &events).await.map(drop)
+            let began = now();
+            let missing = dag::verify(&local::DiskBlocks::new(&inner), cid, mode, check, &events).await?;
+            if missing.is_none()
+                && check != Check::Presence
+                && inner.store.pin(&cid).await?.is_some_and(|row| row.state().is(mode))
+            {
+                // The result has been sent, and this only improves what `verified_at` knows.
+                let inner = inner.clone();
+                tokio::spawn(async move { inner.store.pin_verified(&cid, began).await });
+            }
+            Ok(())
         })
     }
 
     pub async fn damage_found(&self) {
-        self.0.store.lasting_damage().await;
+        self.0.lasting_damage.notified().await;
+    }
+
+    /// The pins that need a damaged block. `None` if all pins have to be checked.
+    pub async fn damaged_pins(&self) -> Option<Vec<Cid>> {
+        // During a conversion, the links are not known yet.
+        self.0.store.damaged_pins().await.ok().flatten().filter(|_| self.0.store.adoption().is_none())
+    }
+
+    /// Returns a Unix time since which every block of a pin has been hashed, if one is known.
+    pub async fn verified_at(&self, pin: &Cid) -> Result<Option<i64>> {
+        Ok(self.0.store.verified_at(pin).await?)
+    }
+
+    /// For how long a pass of scrubbing has been due without being complete.
+    pub fn scrub_delay(&self) -> Duration {
+        let due_at = Some(self.0.scrub_due_at.load(Ordering::Relaxed)).filter(|time| *time > 0);
+        Duration::from_secs(due_at.and_then(|time| u64::try_from(now() - time).ok()).unwrap_or(0))
     }
 
     pub async fn pin_rm(&self, cid: &Cid) -> Result<()> {
-        Ok(self.0.store.index().pin_removed(cid).await?)
+        self.0.store.pin_removed(cid).await?;
+        if self.0.config.retention.is_some() {
+            self.0.recent.clear();
+        }
+        Ok(())
     }
 
     pub async fn pin_state(&self, cid: &Cid) -> Result<PinState> {
-        Ok(self.0.store.index().pin(cid).await?.map_or(PinState::NotPinned, |row| row.state()))
+        Ok(self.0.store.pin(cid).await?.map_or(PinState::NotPinned, |row| row.state()))
     }
 
     pub fn pin_ls(&self, mode: PinMode) -> PinList {
@@ -313,7 +348,7 @@ impl EmbeddedNode {
         task_stream(move |pins| async move {
             let mut after: Option<Cid> = None;
             loop {
-                let rows = inner.store.index().pins_after(after.as_ref(), PINS_AT_ONCE).await?;
+                let rows = inner.store.pins_after(after.as_ref(), PINS_AT_ONCE).await?;
                 let Some(last) = rows.last() else { return Ok(()) };
                 after = Some(last.cid);
                 for row in rows.into_iter().filter(|row| row.pinned == Some(mode)) {
@@ -326,23 +361,45 @@ impl EmbeddedNode {
     }
 
     pub fn gc(&self, keep: Roots) -> GcEvents {
+        self.collect(keep, Goal::Everything)
+    }
+
+    /// Removes garbage, except the DAGs below `keep`.
+    pub fn collect(&self, keep: Roots, goal: Goal) -> GcEvents {
         let inner = self.0.clone();
-        task_stream(move |events| async move { gc::collect(&inner, keep, events).await })
+        task_stream(move |events| async move { gc::collect(&inner, keep, goal, events).await })
+    }
+
+    /// The time after which garbage should be collected. `None` if that is done only on request.
+    pub fn retention(&self) -> Option<Duration> {
+        self.0.config.retention
+    }
+
+    pub fn garbage_bytes(&self) -> u64 {
+        self.0.store.usage().garbage_bytes
+    }
+
+    pub async fn is_collection_due(&self) -> Result<bool> {
+        gc::is_due(&self.0).await
+    }
+
+    /// Says why automatic collections are held up, or that they run. While they run, garbage counts as reclaimable, and
+    /// new blocks wait for the room that it leaves.
+    pub fn hold_collections(&self, why: Option<&str>) {
+        self.0.store.set_makes_room(why.is_none() && self.0.collection.status().pause().is_none());
+        if let Some(why) = why {
+            self.0.collection.fail(format_args!("held up, because {why}"));
+        }
+    }
+
+    /// Waits until new blocks need a collection. Only one task may wait.
+    pub async fn needs_room(&self) {
+        self.0.store.needs_room().await;
     }
 
     pub fn usage(&self) -> RepoStat {
-        let folder = &self.0.config.folder;
-        // This is a single system call without disk access, so it needs no blocking thread.
-        let disk = Disk::of(folder)
-            .inspect_err(|error| tracing::debug!(folder = %folder.display(), %error, "cannot query the file system"))
-            .ok();
-        let store = &self.0.store;
-        RepoStat {
-            disk,
-            size_bytes: store.index().size_bytes(),
-            storage_max_bytes: store.storage_max_bytes(),
-            blocks: Some(store.index().blocks()),
-        }
+        let Usage { blocks, bytes, max_bytes, reclaimable_bytes, disk, .. } = self.0.store.usage();
+        RepoStat { disk, size_bytes: bytes, storage_max_bytes: max_bytes, reclaimable_bytes, blocks: Some(blocks) }
     }
 
     pub async fn resolve(&self, path: &str) -> Result<Cid> {

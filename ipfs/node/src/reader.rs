@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
+use ipfs_blockstore::store::Reader;
 use ipfs_network::exchange::Want;
 use ipfs_unixfs::Verified;
 use ipfs_unixfs::content::{BlockSource, ReadError, resolve};
@@ -40,14 +41,15 @@ pub struct NodeBlocks {
     /// The root of the DAG. Peers that had a block of this DAG are asked first for further blocks.
     root: Cid,
     reach: Reach,
+    reader: Reader,
     memory: ReaderMemory,
     /// Number of bytes that came from outside of the cluster.
     outside_bytes: Arc<AtomicU64>,
 }
 
 impl NodeBlocks {
-    pub(super) fn new(inner: Arc<Inner>, root: Cid, reach: Reach, memory: ReaderMemory) -> NodeBlocks {
-        NodeBlocks { inner, root, reach, memory, outside_bytes: Arc::default() }
+    pub(super) fn new(inner: Arc<Inner>, root: Cid, reach: Reach, reader: Reader, memory: ReaderMemory) -> NodeBlocks {
+        NodeBlocks { inner, root, reach, reader, memory, outside_bytes: Arc::default() }
     }
 
     /// Counts a block towards the memory limit of the reader.
@@ -57,14 +59,14 @@ impl NodeBlocks {
     }
 
     async fn fetch(&self, cid: Cid) -> Result<Verified> {
-        let want = Want { cid, root: self.root };
+        let (want, peers) = (Want { cid, root: self.root }, self.inner.peers.for_reader(self.reader));
         let max_outside_bytes = match self.reach {
             Reach::Disk => return Err(NodeError::NoProviders(format!("block {cid}: not on this node's disk"))),
-            Reach::Cluster => return self.inner.peers.fetch(want, BLOCK_DEADLINE).await,
+            Reach::Cluster => return peers.fetch(want, BLOCK_DEADLINE).await,
             Reach::Everywhere { max_outside_bytes } => max_outside_bytes,
         };
         // Ask the peers only once. While one of them is down, retries would delay every block from outside the cluster.
-        if let Ok(block) = self.inner.peers.fetch_once(want, BLOCK_DEADLINE).await {
+        if let Ok(block) = peers.fetch_once(want, BLOCK_DEADLINE).await {
             return Ok(block);
         }
         if self.outside_bytes.load(Ordering::Relaxed) >= max_outside_bytes {
@@ -86,9 +88,12 @@ impl BlockSource for NodeBlocks {
         if !recent.is_empty() {
             return Ok(recent.into_iter().map(|block| self.hold(block)).collect());
         }
-        let found = self.inner.store.get_run(cids.clone()).await.map_err(NodeError::from)?;
+        let found: Vec<Verified> =
+            self.inner.read_run(&cids, self.reader).await?.into_iter().map_while(|block| block).collect();
         if !found.is_empty() {
-            self.inner.recent.add(&found);
+            if self.reader == Reader::Stranger {
+                self.inner.recent.add(&found);
+            }
             return Ok(found.into_iter().map(|block| self.hold(block)).collect());
         }
         let mut fetches = stream::iter(cids).map(|cid| self.fetch(cid)).buffered(PARALLEL_FETCHES);
@@ -126,7 +131,7 @@ pub async fn resolve_path(inner: &Arc<Inner>, path: &str) -> Result<Cid> {
     let root = parse_cid(root).map_err(|error| NodeError::Refused(format!("resolve {shown}: {error}")))?;
     let segments: Vec<String> = segments.map(str::to_owned).collect();
     let reach = Reach::Everywhere { max_outside_bytes: u64::MAX };
-    let blocks = NodeBlocks::new(inner.clone(), root, reach, ReaderMemory::default());
+    let blocks = NodeBlocks::new(inner.clone(), root, reach, Reader::Member, ReaderMemory::default());
     let resolved = match resolve(&blocks, root, &segments).await {
         Ok(resolved) => resolved,
         Err(error @ ReadError::NoSuchLink { .. }) => return Err(NodeError::NotFound(error.to_string())),

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{self, BoxStream, StreamExt as _};
+use ipfs_blockstore::store::Reader;
 use ipfs_network::FetchError;
 use ipfs_network::exchange::{BlockExchange, Want};
 use ipfs_unixfs::{Verified, check_hash_known};
+use pinfold_base::Cid;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{NodeError, Result};
@@ -26,11 +29,23 @@ enum IfBusy {
 
 /// All sources of a node, queried in order.
 #[derive(Clone)]
-pub struct Sources(Vec<Arc<dyn BlockExchange>>);
+pub struct Sources {
+    exchanges: Vec<Arc<dyn BlockExchange>>,
+    reader: Reader,
+}
 
 impl Sources {
     pub fn new(exchanges: Vec<Arc<dyn BlockExchange>>) -> Sources {
-        Sources(exchanges)
+        Sources { exchanges, reader: Reader::Member }
+    }
+
+    pub fn for_reader(&self, reader: Reader) -> Sources {
+        Sources { reader, ..self.clone() }
+    }
+
+    /// Streams those of the blocks that the first source can send together.
+    pub fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+        self.exchanges.first().map_or_else(|| stream::empty().boxed(), |first| first.fetch_many(root, cids))
     }
 
     /// Fetches a block from any source. Fails with `NoProviders` if no source returns the block in time.
@@ -75,8 +90,12 @@ impl Sources {
 
     async fn ask_all(&self, want: Want) -> Answer {
         let (mut reason, mut all_answered, mut is_busy) = (Vec::new(), true, false);
-        for exchange in &self.0 {
-            match exchange.fetch(want).await {
+        for exchange in &self.exchanges {
+            let fetching = match self.reader {
+                Reader::Member => exchange.fetch(want),
+                Reader::Stranger => exchange.fetch_for_stranger(want),
+            };
+            match fetching.await {
                 Ok(Some(block)) => return Answer::Found(block),
                 Ok(None) => reason.push(format!("{}: not found", exchange.name())),
                 Err(FetchError::NoProviders(text)) => reason.push(text),

@@ -160,6 +160,8 @@ pub enum GcEvent {
 pub struct RepoStat {
     pub size_bytes: u64,
     pub storage_max_bytes: u64,
+    /// The part of `size_bytes` that goes by itself when its space is needed.
+    pub reclaimable_bytes: u64,
     /// Number of blocks; `None` if counting them takes too long, as in Kubo.
     pub blocks: Option<u64>,
     /// The file system that contains the blocks; `None` if unknown.
@@ -167,6 +169,17 @@ pub struct RepoStat {
 }
 
 impl RepoStat {
+    /// The state after everything that is reclaimable has gone.
+    pub fn after_reclaiming(self) -> RepoStat {
+        let disk =
+            self.disk.map(|disk| Disk { free_bytes: disk.free_bytes.saturating_add(self.reclaimable_bytes), ..disk });
+        RepoStat {
+            size_bytes: self.size_bytes.saturating_sub(self.reclaimable_bytes),
+            reclaimable_bytes: 0,
+            disk,
+            ..self
+        }
+    }
     /// Space for new blocks. Both the node's own limit and the file system can restrict it.
     pub fn free_bytes(&self) -> u64 {
         let allowed = self.storage_max_bytes.saturating_sub(self.size_bytes);

@@ -37,6 +37,8 @@ pub struct Status {
     pub last_run: Option<LastRun>,
     /// `None` if the worker waits for an event or a request.
     pub next_run: Option<Instant>,
+    /// Whether an operator waits for a new run. `None` if they cannot ask for one.
+    pub is_requested: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub struct LastRun {
     pub ended: Instant,
     pub duration: Duration,
     pub items: u64,
+    /// Number of items that were found damaged.
+    pub damaged: u64,
     pub error: Option<String>,
 }
 
@@ -53,6 +57,8 @@ pub enum Change {
     Pause(Duration),
     Resume,
     Throttle(u32),
+    /// Begin a new run now.
+    Start,
 }
 
 impl Status {
@@ -73,8 +79,23 @@ impl Worker {
         Worker::new(name, unit, None)
     }
 
+    /// Lets operators start runs. The task must wait with [`Worker::sleep_unless_requested`].
+    pub fn startable(self) -> Worker {
+        self.0.send_modify(|status| status.is_requested = Some(false));
+        self
+    }
+
     fn new(name: &'static str, unit: &'static str, throttle: Option<u32>) -> Worker {
-        let status = Status { name, unit, throttle, paused_until: None, running: None, last_run: None, next_run: None };
+        let status = Status {
+            name,
+            unit,
+            throttle,
+            paused_until: None,
+            running: None,
+            last_run: None,
+            next_run: None,
+            is_requested: None,
+        };
         Worker(Arc::new(watch::Sender::new(status)))
     }
 
@@ -87,8 +108,16 @@ impl Worker {
     }
 
     pub fn change(&self, change: Change) -> Result<()> {
-        let Status { name, throttle, .. } = self.status();
+        let status = self.status();
+        let Status { name, throttle, .. } = status;
         match change {
+            Change::Start if status.is_requested.is_none() => {
+                return Err(Error::rejected(format!("{name} cannot be started by hand")));
+            }
+            Change::Start if status.pause().is_some() => return Err(paused(name)),
+            Change::Start => {
+                self.0.send_modify(|status| (status.is_requested, status.next_run) = (Some(true), Some(Instant::now())))
+            }
             Change::Pause(duration) if duration.is_zero() || duration > MAX_PAUSE => {
                 return Err(Error::invalid("a pause must be longer than 0 and at most 168h"));
             }
@@ -119,6 +148,19 @@ impl Worker {
         sleep(time).await;
     }
 
+    /// Like [`Worker::sleep`]. Returns true as soon as an operator starts a run.
+    pub async fn sleep_unless_requested(&self, time: Duration) -> bool {
+        if !self.is_requested() {
+            self.expect_run_in(time);
+        }
+        let mut changes = self.0.subscribe();
+        tokio::time::timeout(time, changes.wait_for(|status| status.is_requested == Some(true))).await.is_ok()
+    }
+
+    pub fn is_requested(&self) -> bool {
+        self.0.borrow().is_requested == Some(true)
+    }
+
     /// Begins a run as soon as the worker is not paused.
     pub async fn begin(&self) -> Run {
         self.wait_while_paused().await;
@@ -129,7 +171,7 @@ impl Worker {
     pub fn try_begin(&self) -> Result<Run> {
         let name = self.name();
         if self.status().pause().is_some() {
-            return Err(Error::rejected(format!("{name} is paused; to continue, run `ctl workers resume {name}`")));
+            return Err(paused(name));
         }
         Ok(self.start())
     }
@@ -140,10 +182,13 @@ impl Worker {
     }
 
     fn start(&self) -> Run {
-        self.0.send_modify(|status| (status.running, status.next_run) = (Some(0), None));
+        self.0.send_modify(|status| {
+            (status.running, status.next_run) = (Some(0), None);
+            status.is_requested = status.is_requested.map(|_| false);
+        });
         let now = Instant::now();
         let error = Some("the run was interrupted".to_owned());
-        Run { worker: self.clone(), started: now, step_started: now, worked: Duration::ZERO, error }
+        Run { worker: self.clone(), started: now, step_started: now, worked: Duration::ZERO, error, damaged: 0 }
     }
 
     async fn wait_while_paused(&self) {
@@ -156,6 +201,10 @@ impl Worker {
     }
 }
 
+fn paused(name: &str) -> Error {
+    Error::rejected(format!("{name} is paused; to continue, run `ctl workers resume {name}`"))
+}
+
 /// One run of a worker. If it is dropped without [`Run::finish`], it counts as interrupted.
 #[derive(Debug)]
 pub struct Run {
@@ -166,6 +215,7 @@ pub struct Run {
     /// How long the run worked before that.
     worked: Duration,
     error: Option<String>,
+    damaged: u64,
 }
 
 impl Run {
@@ -175,6 +225,10 @@ impl Run {
             status.running = status.running.map(|before| before.saturating_add(items));
             false
         });
+    }
+
+    pub fn count_damaged(&mut self, items: u64) {
+        self.damaged += items;
     }
 
     /// Counts items, rests as long as the throttle demands, and waits while the worker is paused.
@@ -215,7 +269,7 @@ impl Drop for Run {
         let (ended, duration, error) = (Instant::now(), self.started.elapsed(), self.error.take());
         self.worker.0.send_modify(|status| {
             let items = status.running.take().unwrap_or(0);
-            status.last_run = Some(LastRun { ended, duration, items, error });
+            status.last_run = Some(LastRun { ended, duration, items, damaged: self.damaged, error });
         });
     }
 }

@@ -11,10 +11,15 @@ const MUCH_LARGER: u64 = 4;
 
 /// Checks the settings of one peer's IPFS node. `members` is the number of peers in the cluster.
 pub fn settings(name: &str, node: &NodeSettingsReply, members: u64) -> Vec<Finding> {
-    [garbage_collection(name, node), storage(name, node), connections(name, node, members)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        garbage_collection(name, node),
+        manual_collection(name, node),
+        storage(name, node),
+        connections(name, node, members),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn garbage_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
@@ -27,6 +32,13 @@ fn garbage_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
             "Start Kubo without --enable-gc, and run `ctl ipfs gc` when you need space.",
         )
     })
+}
+
+fn manual_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    node.collects_only_on_request.then(|| Finding::new(Severity::Advice, "manual-collection",
+format!("{name} frees space only when somebody runs `ctl ipfs gc`."),
+format!("The content of removed pins stays on its disk, and its IPFS gateway serves it. At present, that is {}.", size_text(node.garbage_bytes)),
+"Set ipfs.embedded.collect_automatically to true, and restart the peer. Removed content then goes after 7 days."))
 }
 
 fn storage(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
@@ -99,6 +111,8 @@ mod tests {
             connections: 20,
             max_connections: 96,
             blocks: 0,
+            collects_only_on_request: false,
+            garbage_bytes: 0,
         }
     }
 
@@ -113,6 +127,18 @@ mod tests {
         assert_eq!(kinds(&NodeSettingsReply { connections: 96, ..kubo() }), ["ipfs-connections"]);
         assert_eq!(kinds(&NodeSettingsReply { connections: 2, max_connections: 5, ..kubo() }), ["ipfs-connections"]);
         assert!(kinds(&NodeSettingsReply { max_connections: 0, ..kubo() }).is_empty());
+    }
+
+    #[test]
+    fn automatic_collection_is_suggested() {
+        let manual = NodeSettingsReply {
+            backend: "embedded".to_owned(),
+            collects_only_on_request: true,
+            garbage_bytes: 3 * GB,
+            ..kubo()
+        };
+        let found = settings("a", &manual, 3);
+        assert!(found[0].why.contains("3.0 GB") && found[0].action.contains("collect_automatically"), "{found:?}");
     }
 
     #[test]

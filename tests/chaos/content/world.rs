@@ -38,6 +38,8 @@ impl World {
             ("pin_tracker.stateless.last_retry_delay", json!("4s")),
             ("ipfs_connector.ipfshttp.connect_swarms_delay", json!("1s")),
             ("ipfs_connector.ipfshttp.pin_timeout", json!("5s")),
+            // Embedded nodes then collect garbage four times a second.
+            ("ipfs.embedded.retention", json!("1s")),
         ];
         let cluster = TestCluster::start_with(PEERS, ipfs, settings).await;
         let world = World { cluster, members: (0..usize::from(PEERS)).collect(), dead: None, drained: None };

@@ -1,15 +1,21 @@
 //! Simulates power failures of one peer and of a whole cluster under load. The disk loses all data that was not synced,
-//! but no acknowledged pin may be lost.
+//! but no acknowledged pin or content may be lost.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use pinfold_common::tls::ClusterSecret;
-use pinfold_tests::cluster::eventually;
+use ctl::local::cluster::Ipfs;
+use pinfold_common::ids::parse_cid;
+use pinfold_common::json::AddedJson;
+use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_test_http::Request;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::content;
 use pinfold_tests::loop_disk::LoopDisk;
 use pinfold_tests::needs::{self, Need};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use serde_json::json;
 
 use crate::cluster::{ChaosCluster, ClusterOptions};
 use crate::load::Load;
@@ -101,5 +107,62 @@ async fn a_power_cut_of_all_peers_loses_no_acknowledged_pin() {
         load.finish(&cluster, &mut report).await;
     }
     cluster.stop().await;
+    report.finish();
+}
+
+/// Small and large blocks are uploaded, unpinned and collected while the disk of the block store loses its power.
+// guarantees: D3, I12
+#[tokio::test(flavor = "multi_thread")]
+async fn power_cuts_lose_no_acknowledged_content() {
+    if !needs::are_met("power_cuts_lose_no_acknowledged_content", &NEEDS) {
+        return;
+    }
+    let mut report = Report::new("power cuts of the block store");
+    let folder = tempfile::Builder::new().prefix("pinfold-power-").tempdir().expect("a temporary folder");
+    let disk = LoopDisk::new(folder.path(), CLUSTER_DISK_MIB);
+    let settings =
+        vec![("ipfs.embedded.folder", json!(disk.folder.join("ipfs"))), ("ipfs.embedded.retention", json!("1s"))];
+    let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, settings).await;
+    let connector = cluster.peer(0).service(ServiceKind::Connector).unwrap();
+    let data = |number: u64| content::bytes(number, if number.is_multiple_of(3) { 300_000 } else { 2_000 });
+    let (kept, numbers) = (Mutex::new(Vec::new()), AtomicU64::new(0));
+    let mut random = StdRng::seed_from_u64(seed());
+    for round in 0..scope().choose(4, 40) {
+        let enough = kept.lock().unwrap().len() + random.random_range(10..40);
+        let writer = async |_| loop {
+            let number = numbers.fetch_add(1, Ordering::Relaxed);
+            let answer = cluster.rest(0).add("", "file", &data(number)).await;
+            if answer.status != 200 || !answer.trailer("X-Stream-Error").concat().is_empty() {
+                continue;
+            }
+            let cid = answer.lines::<AddedJson>().pop().unwrap().cid.unwrap();
+            if number.is_multiple_of(2) {
+                kept.lock().unwrap().push((number, parse_cid(&cid).unwrap()));
+            } else {
+                Request::new("DELETE", &format!("/pins/{cid}")).send(&cluster.peer(0).api).await.unwrap();
+            }
+        };
+        let cut = async {
+            eventually("acknowledged uploads", || async { (kept.lock().unwrap().len() >= enough).then_some(()) }).await;
+            disk.cut_power();
+            connector.kill().await;
+        };
+        tokio::select! {
+            () = cut => {}
+            _ = futures::future::join_all((0..WRITERS).map(writer)) => {}
+        }
+        disk.power_on();
+        report.fault("power cut");
+        connector.resume().await;
+        cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+        cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+        let kept = kept.lock().unwrap().clone();
+        for (number, cid) in kept {
+            let found = content::read_file(&mut cluster.blocks(0), &cid).await;
+            assert!(found.is_ok_and(|found| found == data(number)), "upload {number} after cut {round}");
+        }
+    }
+    cluster.peer(0).kill().await;
+    report.add_operations(kept.into_inner().unwrap().len(), 0);
     report.finish();
 }

@@ -225,14 +225,14 @@ async fn invalid_grpc_requests_are_refused_and_change_nothing() {
         let item = api::PinPathRequest { path: path.to_owned(), request: Some(request()), request_key: Vec::new() };
         let found = refusal(pins.pin_path(item).await, INVALID, "invalid_argument", "error parsing path: ");
         checks.record(&format!("pin the path {path:?}"), found);
-        let item = api::UnpinPathRequest { path: path.to_owned(), request_key: Vec::new() };
+        let item = api::UnpinPathRequest { path: path.to_owned(), request_key: Vec::new(), purge: false };
         let found = refusal(pins.unpin_path(item).await, INVALID, "invalid_argument", "error parsing path: ");
         checks.record(&format!("unpin the path {path:?}"), found);
     }
     for cid in [Vec::new(), vec![0x01, 0x55], vec![0xff; 200]] {
         let what = format!("a CID of {} bytes", cid.len());
         let named = "invalid_argument";
-        let unpin = api::UnpinRequest { cid: cid.clone(), request_key: Vec::new() };
+        let unpin = api::UnpinRequest { cid: cid.clone(), request_key: Vec::new(), purge: false };
         checks.record(&format!("unpin {what}"), refusal(pins.unpin(unpin).await, INVALID, named, "cid"));
         let get = api::GetRequest { cid: cid.clone(), consistent: true };
         checks.record(&format!("get {what}"), refusal(pins.get(get).await, INVALID, named, "cid"));
@@ -255,7 +255,7 @@ async fn invalid_grpc_requests_are_refused_and_change_nothing() {
     }
     let all = api::StatusAllRequest { cids: vec![request().cid; 1001], ..api::StatusAllRequest::default() };
     checks.record("status of 1,001 CIDs", refusal(pins.status_all(all).await, INVALID, "invalid_argument", "1000"));
-    let unpin = api::UnpinRequest { cid: request().cid, request_key: Vec::new() };
+    let unpin = api::UnpinRequest { cid: request().cid, request_key: Vec::new(), purge: false };
     let missing = refusal(pins.unpin(unpin).await, &[Code::NotFound], "not_found", "pin is not part of the pinset");
     checks.record("unpin a CID that is not pinned", missing);
     let get = api::GetRequest { cid: request().cid, consistent: true };

@@ -106,19 +106,19 @@ fn bad_requests() -> Vec<Row> {
         row(
             "257 blocks at once",
             "connector.v1.Blocks/Get",
-            connector::GetBlocks { root: Vec::new(), cids: vec![cid(); 257] },
+            connector::GetBlocks { for_stranger: false, root: Vec::new(), cids: vec![cid(); 257] },
             "257 CIDs given",
         ),
         row(
             "a block without a CID",
             "connector.v1.Blocks/Get",
-            connector::GetBlocks { root: Vec::new(), cids: vec![vec![]] },
+            connector::GetBlocks { for_stranger: false, root: Vec::new(), cids: vec![vec![]] },
             "cid",
         ),
         row(
             "the status of 1,001 CIDs",
             "connector.v1.Tracker/Status",
-            connector::TrackerStatusCall { cids: vec![cid(); 1001], min_index: 0 },
+            connector::TrackerStatusCall { cids: vec![cid(); 1001], min_index: 0, with_verified: false },
             "1001 CIDs given",
         ),
         row("the recovery of no CID", "connector.v1.Tracker/Recover", connector::RecoverCall { cid: vec![] }, "cid"),

@@ -2,6 +2,8 @@
 
 mod damage;
 mod moves;
+mod removals;
+mod scrubbing;
 mod uploads;
 mod users;
 mod workers;

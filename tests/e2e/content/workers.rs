@@ -38,7 +38,7 @@ async fn the_workers_of_all_peers_are_listed_paused_and_throttled() {
     cluster.ctl_prints(0, &["workers", "throttle", "collection", "20%"]).await;
     cluster.ctl_prints(0, &["ipfs", "gc", "--local"]).await;
     let collection = worker_when(&cluster, "collection", |worker| worker["state"] == "idle").await;
-    assert_eq!((&collection["throttle_percent"], &collection["last_run"]["items"]), (&json!(20), &json!(4)));
+    assert_eq!((&collection["throttle_percent"], &collection["last_run"]["items"]), (&json!(20), &json!(0)));
     assert!(cluster.ctl_prints(1, &["workers", "--local"]).await.contains("paused"));
 
     for (arguments, message) in [

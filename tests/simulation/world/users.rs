@@ -167,7 +167,7 @@ impl World {
             cid,
             expected_revision: existing.revision,
             request_key: request_key.clone(),
-            object: 0,
+            ..Default::default()
         };
         let unpins = cids.into_iter().map(unpin).collect();
         self.send(self.command(Kind::UnpinMany(storage::UnpinMany { unpins })));

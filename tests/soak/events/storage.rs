@@ -95,7 +95,7 @@ async fn add(world: &World<'_>, member: &Member, length: usize) -> Result<api::D
 }
 
 async fn unpin(client: Client, cid: Vec<u8>) -> Outcome {
-    let request = api::UnpinRequest { cid, request_key: Vec::new() };
+    let request = api::UnpinRequest { cid, request_key: Vec::new(), purge: false };
     match client.pins().unpin(request).await.map_err(Failure::from) {
         // An earlier attempt has removed the pin, but its answer was lost.
         Err(Failure::Api(error)) if error.code == Code::NotFound => Ok(()),

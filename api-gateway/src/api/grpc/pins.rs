@@ -46,9 +46,19 @@ impl PinsApi {
         Ok(pinned(self.0.pin(user, request, request_key).await?))
     }
 
-    async fn remove(&self, user: &User, cid: Cid, request_key: Vec<u8>) -> Result<Response<api::PinnedItem>, Status> {
+    async fn remove(
+        &self,
+        user: &User,
+        cid: Cid,
+        request_key: Vec<u8>,
+        purge: bool,
+    ) -> Result<Response<api::PinnedItem>, Status> {
         check_key(&request_key)?;
-        Ok(pinned(self.0.unpin(user, &cid, request_key).await?))
+        Ok(pinned(if purge {
+            self.0.purge(user, &cid, request_key).await?
+        } else {
+            self.0.unpin(user, &cid, request_key).await?
+        }))
     }
 }
 
@@ -123,14 +133,22 @@ impl pins_server::Pins for PinsApi {
 
     async fn unpin(&self, request: Request<api::UnpinRequest>) -> Result<Response<api::PinnedItem>, Status> {
         let user = user_of(&request)?;
-        let api::UnpinRequest { cid, request_key } = request.into_inner();
-        self.remove(&user, cid_from_bytes(&cid)?, request_key).await
+        let api::UnpinRequest { cid, request_key, purge } = request.into_inner();
+        self.remove(&user, cid_from_bytes(&cid)?, request_key, purge).await
     }
 
     async fn unpin_path(&self, request: Request<api::UnpinPathRequest>) -> Result<Response<api::PinnedItem>, Status> {
         let user = user_of(&request)?;
-        let api::UnpinPathRequest { path, request_key } = request.into_inner();
-        self.remove(&user, self.0.resolve(&user, &path).await?, request_key).await
+        let api::UnpinPathRequest { path, request_key, purge } = request.into_inner();
+        self.remove(&user, self.0.resolve(&user, &path).await?, request_key, purge).await
+    }
+
+    async fn removed(&self, request: Request<api::RemovedRequest>) -> Result<Response<api::RemovedReply>, Status> {
+        Ok(Response::new(self.0.removed(&user_of(&request)?, &request.get_ref().after).await?))
+    }
+
+    async fn restore(&self, request: Request<api::RestoreRequest>) -> Result<Response<api::PinnedItem>, Status> {
+        Ok(pinned(self.0.restore(&user_of(&request)?, &cid_from_bytes(&request.get_ref().cid)?).await?))
     }
 
     async fn get(&self, request: Request<api::GetRequest>) -> Result<Response<api::PinnedItem>, Status> {

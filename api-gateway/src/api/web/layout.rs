@@ -50,7 +50,8 @@ pub struct Content {
 
 /// Messages about completed actions. After an action, the browser is redirected to a page whose address names the
 /// message. Reloading that page does not repeat the action.
-const NOTICES: [(&str, &str); 20] = [
+const NOTICES: [(&str, &str); 21] = [
+    ("restored", "The pin is back. The peers now check their copies."),
     ("added", "Added. The content is stored and pinned."),
     ("pinned", "Pinned. The peers now fetch the content."),
     ("changed", "Changed."),

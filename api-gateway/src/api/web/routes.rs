@@ -17,6 +17,7 @@ pub enum Page<'a> {
     },
     /// Changes all pins that match a search. First shows what would change.
     ChangeMany,
+    Removed,
     Add,
     Peers,
     Peer {
@@ -44,6 +45,7 @@ pub enum Action<'a> {
     ChangePin { cid: &'a str },
     RetryPin { cid: &'a str },
     Unpin { cid: &'a str },
+    Restore { cid: &'a str },
     ChangeMany,
     DrainPeer { peer: &'a str },
     KeepPeer { peer: &'a str },
@@ -67,6 +69,7 @@ pub fn page(path: &str) -> Option<Page<'_>> {
         [""] => Page::Overview,
         ["pins"] => Page::Pins,
         ["pins", "change"] => Page::ChangeMany,
+        ["pins", "removed"] => Page::Removed,
         ["pins", cid] => Page::Pin { cid },
         ["pins", cid, "remove"] => Page::Unpin { cid },
         ["add"] => Page::Add,
@@ -92,6 +95,7 @@ pub fn action(path: &str) -> Option<Action<'_>> {
         ["pins", cid, "change"] => Action::ChangePin { cid },
         ["pins", cid, "retry"] => Action::RetryPin { cid },
         ["pins", cid, "remove"] => Action::Unpin { cid },
+        ["pins", cid, "restore"] => Action::Restore { cid },
         ["peers", "invite"] => Action::Invite,
         ["peers", "rebalance"] => Action::Rebalance,
         ["peers", peer, "drain"] => Action::DrainPeer { peer },

@@ -74,7 +74,8 @@ async fn ask(
 ) -> Result<Option<BoxStream<'static, Result<FoundBlock>>>> {
     let (peer_id, name) = (peer.peer_id, peer.name.clone());
     let root = root.map(|root| root.to_bytes()).unwrap_or_default();
-    let request = stream::iter([GetBlocks { cids: cids.iter().map(Cid::to_bytes).collect(), root }]);
+    let request =
+        stream::iter([GetBlocks { cids: cids.iter().map(Cid::to_bytes).collect(), root, for_stranger: false }]);
     let asked = async {
         let mut replies = call(WHAT, BLOCK_DEADLINE, client.get(request)).await?;
         let first = next(&mut replies, cids[0]).await?;

@@ -74,7 +74,7 @@ async fn infos(
     if peer.state == PeerState::Away {
         return None;
     }
-    let request = TrackerStatusCall { cids: held.into_iter().cloned().collect(), min_index };
+    let request = TrackerStatusCall { cids: held.into_iter().cloned().collect(), min_index, with_verified: false };
     let mut tracker = cluster.tracker(peer);
     let status = tracker.status(request);
     let reply = cluster.silent_peers.ask(&peer.peer_id, patience, "read the status of pins", status).await;

@@ -89,6 +89,7 @@ pub fn tracker_entry(peer: &PeerId, info: &types::PinInfo, directory: &Directory
         blocks: info.blocks,
         bytes: info.bytes,
         last_block: info.last_block,
+        verified: info.verified,
         ..status_entry(peer, status, Timestamp::now(), directory)
     }
 }

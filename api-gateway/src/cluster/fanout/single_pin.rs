@@ -38,17 +38,18 @@ pub async fn status_one(cluster: &Cluster, cid: &Cid, scope: Scope, asked: Asked
     let pin = cluster.get(cid.to_bytes(), Consistency::Local).await?.pin;
     match scope {
         Scope::Local => {
-            let status = read_status(cluster.own_tracker(), cid, cluster.min_index());
+            let status = read_status(cluster.own_tracker(), cid, cluster.min_index(), asked);
             local(cluster, cid, pin, status).await
         }
         Scope::AllPeers => match pin {
             Some(pin) => {
                 let revision = pin.revision;
-                merge(cluster, pin, asked, |peer| read_status(cluster.tracker(peer), cid, revision)).await
+                merge(cluster, pin, asked, |peer| read_status(cluster.tracker(peer), cid, revision, asked)).await
             }
             None => {
                 let index = cluster.min_index();
-                Ok(merge_removed(cluster, cid, asked, |peer| read_status(cluster.tracker(peer), cid, index)).await)
+                Ok(merge_removed(cluster, cid, asked, |peer| read_status(cluster.tracker(peer), cid, index, asked))
+                    .await)
             }
         },
     }
@@ -70,16 +71,20 @@ pub async fn recover_one(cluster: &Cluster, cid: &Cid, scope: Scope) -> Result<a
     }
 }
 
-/// Adds the progress of running downloads to the status entries of a pin. Only the peers themselves know this progress.
+/// Adds the progress of running downloads, and when complete copies were verified, to the status entries of a pin. Only
+/// the peers themselves know this.
 pub async fn add_progress(cluster: &Cluster, cid: &Cid, entries: &mut [api::PeerStatus]) {
     let view = cluster.view();
-    let pinning = TrackerStatus::Pinning.to_proto() as i32;
-    let asked = entries.iter_mut().filter(|entry| entry.status == pinning).map(|entry| {
+    let statuses = [TrackerStatus::Pinning, TrackerStatus::Pinned].map(|status| status.to_proto() as i32);
+    let asked = entries.iter_mut().filter(|entry| statuses.contains(&entry.status)).map(|entry| {
         let peer = view.peerset.peers.iter().find(|peer| peer.peer_id.to_bytes() == entry.peer);
         async move {
             let Some(peer) = peer else { return };
-            if let Ok(Ok(info)) = timeout(PROGRESS_DEADLINE, read_status(cluster.tracker(peer), cid, 0)).await {
+            if let Ok(Ok(info)) =
+                timeout(PROGRESS_DEADLINE, read_status(cluster.tracker(peer), cid, 0, Asked::Everyone)).await
+            {
                 (entry.blocks, entry.bytes, entry.last_block) = (info.blocks, info.bytes, info.last_block);
+                entry.verified = info.verified;
             }
         }
     });
@@ -161,8 +166,13 @@ where
     Ok(item_of_pin(&pin, peers.collect()))
 }
 
-async fn read_status(mut tracker: TrackerClient<Channel>, cid: &Cid, min_index: u64) -> Result<types::PinInfo> {
-    let request = TrackerStatusCall { cids: vec![cid.to_bytes()], min_index };
+async fn read_status(
+    mut tracker: TrackerClient<Channel>,
+    cid: &Cid,
+    min_index: u64,
+    asked: Asked,
+) -> Result<types::PinInfo> {
+    let request = TrackerStatusCall { cids: vec![cid.to_bytes()], min_index, with_verified: asked == Asked::Everyone };
     let reply = call("read the pin status", PEER_DEADLINE, tracker.status(traced(request))).await?;
     reply.infos.into_iter().next().ok_or_else(missing_status)
 }

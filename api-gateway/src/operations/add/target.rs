@@ -98,7 +98,7 @@ impl Target for Cluster {
     async fn status(&self, peer: PeerId, cid: &Cid, min_index: u64) -> Result<PinInfo> {
         const WHAT: &str = "read the status of the pin";
         let member = self.member(&peer).map_err(|error| error.context(WHAT))?;
-        let request = TrackerStatusCall { cids: vec![cid.to_bytes()], min_index };
+        let request = TrackerStatusCall { cids: vec![cid.to_bytes()], min_index, with_verified: false };
         let infos = call(WHAT, PEER_DEADLINE, self.tracker(&member).status(traced(request))).await?.infos;
         infos.into_iter().next().ok_or_else(|| Error::internal(format!("{WHAT}: the reply is empty")))
     }

@@ -387,9 +387,13 @@ pub const KEYS: &[Key] = keys! {
     "ipfs.allow_private_providers", Bool, "false", Hidden;
     /// Folder in which the node stores its blocks, relative to the peer's folder.
     "ipfs.embedded.folder", Text, "\"ipfs\"", Hidden;
-    /// Maximum size of all blocks in bytes. If 0, the blocks may grow by 90 % of the disk space that is free when the
-    /// peer starts.
+    /// Maximum size of all blocks. If 0, the node may use 90 % of the disk space that other files leave.
     "ipfs.embedded.storage_max_bytes", Size, "0", Hidden;
+    /// Delete the content of removed pins after `retention`, or earlier when space is short. Until then, the IPFS gateway
+    /// does not serve it. `ctl init` and `ctl up` turn this on. Otherwise, only `ctl ipfs gc` frees space.
+    "ipfs.embedded.collect_automatically", Bool, "false", Shown;
+    /// Time for which a removal can be undone, and for which content without a pin is kept.
+    "ipfs.embedded.retention", Duration, "\"168h0m0s\"", Hidden;
     /// Trustless gateways from which the node fetches content that no peer and no provider has.
     "ipfs.embedded.gateways", Texts, "[]", Shown;
     /// Number of blocks of a pin that are fetched at the same time.

@@ -46,7 +46,7 @@ fn command_of(wish: &Wish, view: &View, index: u64) -> Command {
             cid: vec![cid],
             expected_revision: revision(cid, is_current),
             request_key,
-            object: 0,
+            ..Default::default()
         }),
         Wish::Away(peer) => Kind::PeerAway(storage::PeerAway { peer_id: peer_id(peer), node_id: peer.into() }),
         Wish::Back(peer) => Kind::PeerBack(storage::PeerBack { peer_id: peer_id(peer), node_id: peer.into() }),

@@ -27,6 +27,7 @@ mod object_tables;
 mod objects;
 mod ops;
 mod read;
+mod removals;
 mod rows;
 mod scratch_copy;
 mod session_key;

@@ -19,7 +19,23 @@ use crate::store::error::{Error, Result};
 use crate::store::record::{LogId, Membership};
 use crate::store::sqlite::{BatchStatement, MAX_ROWS, field};
 
-pub const VERSION: i64 = 4;
+pub const VERSION: i64 = 5;
+
+macro_rules! create_removals {
+    () => {
+        "
+    CREATE TABLE removals (
+        id INTEGER PRIMARY KEY,
+        cid BLOB NOT NULL UNIQUE,
+        at_seconds INTEGER NOT NULL,
+        purged_index INTEGER,
+        v BLOB NOT NULL,
+        sum INTEGER
+    );
+    CREATE INDEX removals_purged ON removals (purged_index) WHERE purged_index IS NOT NULL;
+    "
+    };
+}
 /// The tables.
 ///
 /// - `pins` is ordered by row ID, and has a separate index by CID. CIDs are random, so ordering the table by CID would
@@ -27,6 +43,7 @@ pub const VERSION: i64 = 4;
 /// - `allocations` finds the pins of a peer, including those of which the peer is a former holder. `holders` maps each
 ///   peer to a short number.
 /// - [`super::objects`] describes `pin_objects` and its indexes.
+/// - [`super::removals`] describes `removals`.
 /// - Each row has a checksum of its contents. `pins_sum` is the sum of the checksums of all pins, so that missing rows
 ///   are detected.
 pub const TABLES: &str = concat!(
@@ -74,9 +91,8 @@ pub const TABLES: &str = concat!(
     CREATE TABLE accounts (id INTEGER PRIMARY KEY CHECK (id = 1), v BLOB NOT NULL, sum INTEGER);
     ",
     create_pin_objects!(),
-    "
-    PRAGMA user_version = 4;
-"
+    create_removals!(),
+    "PRAGMA user_version = 5;"
 );
 /// Migrates from format 1 to 2, which adds checksums. An existing row gets its checksum when it is next written.
 const MIGRATE_FROM_1: &str = "
@@ -104,6 +120,8 @@ const MIGRATE_FROM_3: &str = concat!(
     PRAGMA user_version = 4;
 "
 );
+/// Migrates from format 4 to 5, which remembers removed pins.
+const MIGRATE_FROM_4: &str = concat!(create_removals!(), "PRAGMA user_version = 5;");
 pub const SCHEMA: Schema = Schema {
     version: VERSION,
     version_query: IN_HEADER,
@@ -112,6 +130,7 @@ pub const SCHEMA: Schema = Schema {
         Step { from: 1, statements: MIGRATE_FROM_1 },
         Step { from: 2, statements: MIGRATE_FROM_2 },
         Step { from: 3, statements: MIGRATE_FROM_3 },
+        Step { from: 4, statements: MIGRATE_FROM_4 },
     ],
 };
 

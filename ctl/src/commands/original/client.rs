@@ -175,8 +175,12 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
             let cid = cids(given)?.into_iter().next().map(CidArg);
             // As in `ipfs-cluster-ctl`, an unknown type selects all pins.
             let filter = given.text("filter").filter(|text| PinType::parse_filter(text).is_ok()).unwrap_or("all");
-            let arguments =
-                pin::ls::PinLs { cid, filter: filter.to_owned(), conditions: pin::conditions::Conditions::default() };
+            let arguments = pin::ls::PinLs {
+                removed: false,
+                cid,
+                filter: filter.to_owned(),
+                conditions: pin::conditions::Conditions::default(),
+            };
             pin::ls::run(&connect().await?, encoding, arguments).await
         }
         Action::Status => {

@@ -72,7 +72,7 @@ pub async fn submit(client: &Client, encoding: Encoding, given: &Given, request:
 }
 
 pub async fn remove(client: &Client, encoding: Encoding, given: &Given) -> Outcome {
-    let item = pin::rm::submit(client, given.argument(0)).await?;
+    let item = pin::rm::submit(client, given.argument(0), false).await?;
     let requested = result(given);
     // If the content stays pinned for other users, no peer unpins it, and waiting would never end.
     let result = PinResult { wait: requested.wait && !pin::is_kept(&item), ..requested };

@@ -107,6 +107,10 @@ struct PeerExplanation {
     blocks: u64,
     bytes: u64,
     last_block: Option<String>,
+    /// Every block has been hashed since then.
+    verified: Option<String>,
+    #[serde(skip)]
+    verified_at: Option<Timestamp>,
     next_try: Option<String>,
     #[serde(skip)]
     last_block_at: Option<Timestamp>,
@@ -204,6 +208,8 @@ impl PeerExplanation {
             blocks: peer.blocks,
             bytes: peer.bytes,
             last_block: last_block_at.map(|time| time.to_string()),
+            verified: peer.verified.map(|time| Timestamp::from(time).to_string()),
+            verified_at: peer.verified.map(Timestamp::from),
             next_try: next_try_at.map(|time| time.to_string()),
             last_block_at,
             next_try_at,
@@ -220,6 +226,9 @@ impl PeerExplanation {
             let last =
                 self.last_block_at.map(|at| format!("; the last one arrived {}", ago(at, now))).unwrap_or_default();
             let _ = writeln!(text, "  {}{bytes}{last}", count(self.blocks, "block"));
+        }
+        if let Some(at) = self.verified_at.filter(|_| self.status == TrackerStatus::Pinned.name()) {
+            let _ = writeln!(text, "  Every block was verified {} or later.", ago(at, now));
         }
         if self.attempts > 0 {
             let next = match self.next_try_at {

@@ -22,11 +22,17 @@ pub struct PinLs {
     /// Types of pins to list: all, pin, meta-pin, clusterdag-pin, shard-pin
     #[arg(long, default_value = "all")]
     pub filter: String,
+    /// List the pins that were removed or have expired in the last 30 days, the newest first
+    #[arg(long, conflicts_with_all = ["cid", "filter", "Conditions"])]
+    pub removed: bool,
     #[command(flatten)]
     pub conditions: Conditions,
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outcome {
+    if arguments.removed {
+        return super::removed::list(client, encoding).await;
+    }
     if let Some(cid) = arguments.cid {
         let request = api::GetRequest { cid: cid.0.to_bytes(), consistent: false };
         let pin = client.pins().get(request).await?.into_inner().pin;

@@ -8,6 +8,7 @@ mod list_file;
 pub mod ls;
 pub mod options;
 mod outside;
+pub mod removed;
 pub mod rm;
 pub mod set;
 pub mod update;
@@ -61,6 +62,11 @@ pub enum PinCommand {
     Add(PinAdd),
     /// Unpin a CID, a path, or all pins that match --filter
     Rm(PinRm),
+    /// Bring back a pin that was removed or has expired, with its name and options.
+    ///
+    /// This works for as long as a peer or the IPFS network has the content. `ctl pin ls --removed` lists the pins. To undo
+    /// a mistaken `ctl pin rm --filter`, use the same --filter, and --since.
+    Restore(removed::PinRestore),
     /// Change the options of all pins that match --filter.
     ///
     /// For example, `ctl pin set --filter name=backup-* --replication 3` changes the number of copies of these pins,
@@ -90,7 +96,7 @@ impl PinCommand {
     /// The CID of the pin that the command needs.
     pub fn existing_pin(&self) -> Option<Cid> {
         match self {
-            PinCommand::Add(_) | PinCommand::Set(_) => None,
+            PinCommand::Add(_) | PinCommand::Set(_) | PinCommand::Restore(_) => None,
             PinCommand::Rm(rm) => to_cid(rm.target.as_deref()?).ok(),
             PinCommand::Update(update) => Some(update.existing.0),
             PinCommand::Ls(ls) => ls.cid.as_ref().map(|cid| cid.0),

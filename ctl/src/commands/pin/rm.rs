@@ -29,13 +29,16 @@ pub struct PinRm {
     /// With --filter: unpin without asking for confirmation
     #[arg(short, long, requires = "filter")]
     pub force: bool,
+    /// Delete the content at once, so that the pin cannot be restored. Also works for a pin that is removed already
+    #[arg(long)]
+    pub purge: bool,
     #[command(flatten)]
     pub result: PinResult,
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outcome {
     let Some(target) = &arguments.target else { return remove_matching(client, encoding, &arguments).await };
-    let item = submit(client, target).await?;
+    let item = submit(client, target, arguments.purge).await?;
     if is_kept(&item) {
         output::note("the content stays pinned for other users");
         return Ok(());
@@ -44,11 +47,11 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outco
 }
 
 /// Unpins a CID or a path.
-pub async fn submit(client: &Client, target: &str) -> Outcome<api::PinnedItem> {
+pub async fn submit(client: &Client, target: &str, purge: bool) -> Outcome<api::PinnedItem> {
     let request_key = request_key();
     let item = match parse_target(target)? {
-        Content::Cid(cid) => client.pins().unpin(api::UnpinRequest { cid: cid.to_bytes(), request_key }).await?,
-        Content::Path(path) => client.pins().unpin_path(api::UnpinPathRequest { path, request_key }).await?,
+        Content::Cid(cid) => client.pins().unpin(api::UnpinRequest { cid: cid.to_bytes(), request_key, purge }).await?,
+        Content::Path(path) => client.pins().unpin_path(api::UnpinPathRequest { path, request_key, purge }).await?,
     };
     Ok(item.into_inner())
 }
@@ -58,7 +61,7 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     if arguments.dry_run {
         let mut bulk = Bulk::new(client, encoding, Run::Dry, "removed");
         while let Some(pins) = selection.next().await? {
-            bulk.unpin(pins).await?;
+            bulk.unpin(pins, arguments.purge).await?;
         }
         return bulk.finish(Ok(()));
     }
@@ -67,21 +70,22 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     while let Some(pins) = selection.next().await? {
         pins.iter().try_for_each(|pin| selected.add(&pin.cid))?;
     }
-    let question = format!("{} will be removed. Continue? [y/n]:", output::count(selected.count(), "pin"));
+    let fate = if arguments.purge { " for good" } else { "" };
+    let question = format!("{} will be removed{fate}. Continue? [y/n]:", output::count(selected.count(), "pin"));
     let answer = confirm(Confirm::of(arguments.force), &question, &mut std::io::stdin().lock());
     if answer.map_err(|error| Failure::local("unpinning", error))? == Answer::No {
         return Ok(());
     }
     let mut bulk = Bulk::new(client, encoding, Run::Real, "removed");
-    let work = remove_all(selected, &mut bulk).await;
+    let work = remove_all(selected, arguments.purge, &mut bulk).await;
     bulk.finish(work)
 }
 
-async fn remove_all(selected: CidFile, bulk: &mut Bulk<'_>) -> Outcome {
+async fn remove_all(selected: CidFile, purge: bool, bulk: &mut Bulk<'_>) -> Outcome {
     let mut batches = selected.read()?;
     while let Some(cids) = batches.next_batch()? {
         let pins = cids.into_iter().map(|cid| types::Pin { cid, ..types::Pin::default() });
-        bulk.unpin(pins.collect()).await?;
+        bulk.unpin(pins.collect(), purge).await?;
     }
     Ok(())
 }

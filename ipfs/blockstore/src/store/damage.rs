@@ -1,150 +1,135 @@
-//! Records blocks that are damaged on disk or whose files have vanished, so that they are replaced.
+//! Records which blocks are damaged or have vanished. Their data stays until an intact copy replaces it: it may be the
+//! only copy, and the disk may be able to read it again. Their links stay too, and keep the blocks below them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
+use pinfold_base::ids::cid_from_bytes;
 use tokio::sync::Notify;
 
 use super::Store;
 use crate::Result;
-use crate::files::Damage;
+use crate::graph::{Node, hex_list};
 use crate::key::Key;
 
+/// Maximum number of damaged blocks on a working disk. If there are more, the whole disk may be failing.
+const MAX_DAMAGED: u64 = 100;
+const MAX_LISTED_PINS: usize = 100_000;
 /// Number of rows that are compared with the files at a time.
-const ROWS_AT_ONCE: u32 = 500;
-
-/// A part of the index that has been compared with the files.
-pub struct Searched {
-    pub last: Key,
-    pub blocks: u64,
-    pub missing: u64,
-}
+const ROWS_AT_ONCE: i64 = 2000;
 
 impl Store {
-    /// Moves the file of a damaged block to a separate folder, so that an intact copy can be stored, and requests a
-    /// replacement.
-    pub(super) async fn quarantine(&self, cid: &Cid, damage: Damage) -> Result<()> {
-        metrics::counter!("pinfold_blocks_damaged_total").increment(1);
-        let (key, reason) = (Key::of(cid), damage.reason.clone());
-        // Prevents an upload from replacing the block at the same time.
-        let _no_access = self.shared.removal_lock.write().await;
-        let damaged = key.clone();
-        let moving = self.blocking("move a damaged block aside", move |files| files.quarantine(&damaged, &damage));
-        if moving.await.inspect_err(|_| self.report_lasting_damage())? {
-            tracing::error!(%cid, reason, "a block on disk is damaged or unreadable; fetching it again");
-            self.request_replacement(vec![key]).await?;
+    /// `blocks` contains the reason for each block.
+    pub(super) async fn mark_damaged(&self, blocks: Vec<(Key, String)>) -> Result<()> {
+        let Some((first, reason)) = blocks.first() else { return Ok(()) };
+        let work = async {
+            let mut writing = self.shared.begin().await?;
+            let update = "UPDATE blocks SET damaged = 1
+                WHERE hash IN (SELECT unhex(value) FROM json_each(?)) AND size IS NOT NULL AND NOT damaged RETURNING holds";
+            let hashes = hex_list(blocks.iter().map(|(key, _)| key.as_bytes()));
+            let holds: Vec<i64> = sqlx::query_scalar(update).bind(hashes).fetch_all(&mut *writing).await?;
+            self.shared.commit(writing).await?;
+            Ok(holds.into_iter().filter(|holds| *holds > 0).count() as u64)
+        };
+        let needed = self.shared.run("record damage", work).await?;
+        if needed > 0 {
+            tracing::error!(
+                blocks = needed,
+                first = first.name(),
+                reason,
+                "blocks on disk are damaged or unreadable; fetching them again"
+            );
+            self.report_damage(needed);
         }
         Ok(())
     }
 
-    async fn request_replacement(&self, keys: Vec<Key>) -> Result<()> {
-        self.index().lost(keys).await?;
+    pub(super) fn report_damage(&self, blocks: u64) {
+        metrics::counter!("pinfold_blocks_damaged_total").increment(blocks);
         self.shared.found_damage.notify_one();
-        // So many blocks are replaced only slowly.
-        if self.has_much_damage() {
-            self.report_lasting_damage();
-        }
-        Ok(())
     }
 
-    /// Returns those of the blocks that have no file.
-    pub async fn absent(&self, keys: Vec<Key>) -> Result<Vec<Key>> {
-        self.blocking("look up blocks", move |files| {
-            let mut absent = Vec::new();
-            for key in keys {
-                if files.size(&key)?.is_none() {
-                    absent.push(key);
-                }
-            }
-            Ok(absent)
-        })
-        .await
-    }
-
-    /// Handles a block that has no file. If the index knows the block, its file has vanished.
-    pub async fn note_absent(&self, cid: &Cid) {
-        let key = Key::of(cid);
-        let noted =
-            async { if self.index().knows(&key).await? { self.record_missing(vec![key]).await } else { Ok(0) } };
-        if let Err(error) = noted.await {
-            tracing::error!(%cid, %error, "cannot record that a block is missing");
-        }
-    }
-
-    /// Compares the whole index with the files, and requests replacements for the blocks without a file. Returns their
-    /// number.
-    pub async fn find_missing(&self) -> Result<u64> {
-        let (mut after, mut missing) = (None, 0);
-        while let Some(part) = self.find_missing_after(after.as_ref()).await? {
-            missing += part.missing;
-            after = Some(part.last);
-        }
-        Ok(missing)
-    }
-
-    /// Does a small part of [`find_missing`](Store::find_missing). Returns `None` if no block follows the key `after`.
-    pub async fn find_missing_after(&self, after: Option<&Key>) -> Result<Option<Searched>> {
-        let rows = self.index().blocks_after(after, ROWS_AT_ONCE).await?;
-        let Some(last) = rows.last().map(|row| row.key.clone()) else { return Ok(None) };
-        let blocks = rows.len() as u64;
-        let absent = self.absent(rows.into_iter().map(|row| row.key).collect()).await?;
-        let missing = if absent.is_empty() { 0 } else { self.record_missing(absent).await? };
-        Ok(Some(Searched { last, blocks, missing }))
-    }
-
-    /// Removes the rows of blocks whose files are missing, and requests replacements. Skips blocks that have been stored
-    /// or removed in the meantime, and returns the number of the others.
-    async fn record_missing(&self, candidates: Vec<Key>) -> Result<u64> {
-        let _no_access = self.shared.removal_lock.write().await;
-        let mut keys = Vec::new();
-        for key in self.absent(candidates).await? {
-            if self.index().knows(&key).await? {
-                keys.push(key);
-            }
-        }
-        let Some(first) = keys.first() else { return Ok(0) };
-        let count = keys.len() as u64;
-        metrics::counter!("pinfold_blocks_damaged_total").increment(count);
-        tracing::error!(blocks = count, first = first.name(), "blocks are in the index, but have no files");
-        let missing = keys.clone();
-        let recording = self.blocking("record missing blocks", move |files| files.record_missing(&missing));
-        recording.await.inspect_err(|_| self.report_lasting_damage())?;
-        self.request_replacement(keys).await?;
-        Ok(count)
-    }
-
-    /// Signals that a block was found to be damaged or missing.
+    /// Signals that a needed block was found to be damaged or missing.
     pub fn found_damage(&self) -> Arc<Notify> {
         self.shared.found_damage.clone()
     }
 
-    /// Signals that a damaged or missing block cannot be replaced at once.
-    pub fn report_lasting_damage(&self) {
-        self.shared.lasting_damage.notify_one();
-    }
-
-    /// Waits for [`report_lasting_damage`](Store::report_lasting_damage).
-    pub async fn lasting_damage(&self) {
-        self.shared.lasting_damage.notified().await;
-    }
-
-    /// Returns at most `limit` damaged and missing blocks that follow the key `after`, ordered by key.
-    pub async fn damaged_after(&self, after: Option<Key>, limit: usize) -> Result<Vec<Key>> {
-        self.blocking("list damaged blocks", move |files| files.damaged_after(after.as_ref(), limit)).await
+    /// Whether damage was found that could not be recorded, for example on a full disk.
+    pub fn has_unrecorded_damage(&self) -> bool {
+        self.shared.has_unrecorded_damage.load(Ordering::Relaxed)
     }
 
     /// Whether so many blocks are damaged that the whole disk may be failing.
     pub fn has_much_damage(&self) -> bool {
-        self.shared.files.has_much_damage()
+        self.shared.totals.lock().damaged > MAX_DAMAGED
     }
 
-    /// Reads a damaged block again. It is intact if the disk had only a temporary problem.
-    pub async fn read_damaged(&self, cid: Cid) -> Result<Option<Verified>> {
-        self.blocking("read a damaged block", move |files| Ok(files.read_damaged(&cid))).await
+    /// Describes a problem that operators should know of, although blocks can still be stored.
+    pub fn warning(&self) -> Option<String> {
+        if self.has_much_damage() {
+            return Some(format!(
+                "more than {MAX_DAMAGED} blocks are damaged or cannot be read; check the disk; these blocks are read from \
+                 other peers, and replaced slowly"
+            ));
+        }
+        self.adoption().filter(|adoption| adoption.is_rebuild).map(|_| {
+            "the index of the blocks was lost or damaged, and is being rebuilt; check the disk; blocks that cannot be \
+             saved come from other peers"
+                .to_owned()
+        })
     }
 
-    pub async fn forget_damaged(&self, key: Key) -> Result<()> {
-        self.blocking("delete a damaged block", move |files| files.forget_damaged(&key)).await
+    /// Returns at most `limit` needed blocks that are damaged, with their positions. They follow the position `after`.
+    pub async fn damaged_after(&self, after: i64, limit: u32) -> Result<Vec<(i64, Cid)>> {
+        let query = "SELECT b.id, max(n.id), hash FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7
+            WHERE damaged AND b.id > ? AND n.needed GROUP BY b.id ORDER BY b.id LIMIT +?";
+        let query = sqlx::query_as(query).bind(after).bind(limit).fetch_all(&self.shared.database.readers);
+        let rows: Vec<(i64, i64, Vec<u8>)> = self.shared.run("list damaged blocks", query).await?;
+        Ok(rows.into_iter().filter_map(|(block, node, hash)| Some((block, Node::cid(node, hash)?))).collect())
+    }
+
+    /// Returns the finished pins that need a damaged block. This reads no content. Returns `None` if there are too many,
+    /// or if some damage has not been recorded.
+    pub async fn damaged_pins(&self) -> Result<Option<Vec<Cid>>> {
+        if self.shared.has_unrecorded_damage.swap(false, Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let query = "WITH RECURSIVE above (id) AS (
+                SELECT n.id FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7 WHERE damaged AND needed
+                UNION SELECT parent FROM above CROSS JOIN links ON child = above.id)
+            SELECT cid FROM above CROSS JOIN pins ON pins.id = -above.id WHERE mode > 0 LIMIT +?";
+        let query = sqlx::query_scalar(query).bind(MAX_LISTED_PINS as i64).fetch_all(&self.shared.database.readers);
+        let cids: Vec<Vec<u8>> = self.shared.run("list damaged pins", query).await?;
+        Ok((cids.len() < MAX_LISTED_PINS).then(|| cids.iter().filter_map(|cid| cid_from_bytes(cid).ok()).collect()))
+    }
+
+    /// Looks for vanished files among some of the blocks that follow the position `after`. Returns the position to
+    /// continue from and the number of files, or `None` at the end.
+    pub async fn find_missing_after(&self, after: i64) -> Result<Option<(i64, u64)>> {
+        let work = async {
+            let readers = &self.shared.database.readers;
+            let next = sqlx::query_scalar("SELECT min(id) FROM blocks WHERE id > ?").bind(after);
+            let Some(first): Option<i64> = next.fetch_one(readers).await? else { return Ok(None) };
+            let query = "SELECT hash FROM blocks WHERE id BETWEEN ? AND ? AND size IS NOT NULL AND small IS NULL AND NOT damaged";
+            let hashes: Vec<Vec<u8>> =
+                sqlx::query_scalar(query).bind(first).bind(first + ROWS_AT_ONCE).fetch_all(readers).await?;
+            self.shared
+                .blocking(move |files| {
+                    let (count, mut missing) = (hashes.len() as u64, Vec::new());
+                    for key in hashes.into_iter().map(Key::from_bytes) {
+                        if files.size(&key)?.is_none() {
+                            missing.push((key, "its file has vanished".to_owned()));
+                        }
+                    }
+                    Ok(Some((first + ROWS_AT_ONCE, count, missing)))
+                })
+                .await
+        };
+        let Some((last, count, missing)) = self.shared.run("look for missing files", work).await? else {
+            return Ok(None);
+        };
+        self.mark_damaged(missing).await?;
+        Ok(Some((last, count)))
     }
 }

@@ -6,6 +6,7 @@ mod gateways;
 mod providers;
 
 use async_trait::async_trait;
+use futures::stream::{self, BoxStream, StreamExt as _};
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
 
@@ -31,4 +32,15 @@ pub trait BlockExchange: Send + Sync + 'static {
     /// `None`, but lists the queried nodes. After any other error, nodes that could not be queried may have the block.
     /// `Busy` means that such a node is worth waiting for.
     async fn fetch(&self, want: Want) -> Result<Option<Verified>>;
+
+    /// Like `fetch`, but for the public. A source may hold back what it keeps only so that a removal can be undone.
+    async fn fetch_for_stranger(&self, want: Want) -> Result<Option<Verified>> {
+        self.fetch(want).await
+    }
+
+    /// Streams many blocks of one DAG, if the source can do that faster than one by one. It may leave out any of them,
+    /// and ends at the first problem.
+    fn fetch_many(&self, _root: Cid, _cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+        stream::empty().boxed()
+    }
 }

@@ -52,6 +52,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
                 p.notice { (sentence(&error.message)) " This page will list the pins as soon as they are available." }
             }
         }
+        p.soft { a href={ (ROOT) "pins/removed" } { "Removed pins" } }
     };
     Ok(Content { title: heading, section: Section::Pins, pace: Pace::WithPins, markup })
 }

@@ -15,6 +15,7 @@ use pinfold_proto::types;
 
 use super::advice::advice;
 use super::copies::{label, status_of, wanted};
+use super::removed::{history, restore_button};
 use crate::api::web::Web;
 use crate::api::web::choices::{copies_field, expiry_field, name_field};
 use crate::api::web::controls::{Tone, button, tag, token};
@@ -36,6 +37,10 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let other_version = match other_version(&cid).filter(|_| entry.is_none()) {
         Some(other) => web.operations.get(&visitor.user, &other, Consistency::Local).await?.pin.map(|_| other),
         None => None,
+    };
+    let removal = match entry {
+        Some(_) => None,
+        None => web.operations.removal(&visitor.user, &cid).await?,
     };
     let options = entry.as_ref().and_then(|pin| pin.options.clone()).unwrap_or_default();
     let title = if options.name.is_empty() { short(&cid.to_string()) } else { options.name.clone() };
@@ -59,6 +64,9 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
                         a href={ (ROOT) "pins/" (other) } { (short(&other.to_string())) } "."
                     },
                     None => p.notice { "This content is not pinned." },
+                }
+                @if let Some(removal) = &removal {
+                    div.actions { span { (history(removal, now)) "." } (restore_button(visitor, &cid, removal)) }
                 }
                 @if !peers.is_empty() { (copies_card(&peers, &options, now)) }
                 @if visitor.may(Permission::Pin) {
@@ -163,6 +171,9 @@ fn copy(peer: &PeerStatus, now: Timestamp) -> Markup {
             strong title=(id) { @if peer.peername.is_empty() { (short(&id)) } @else { (peer.peername) } }
             " " (tag(tone, text))
             small { (time(peer.timestamp.map(Timestamp::from).unwrap_or_default(), now)) }
+            @if let Some(verified) = peer.verified.filter(|_| is_complete) {
+                p.soft { "Every block was verified " (time(verified.into(), now)) " or later." }
+            }
             @if !is_complete {
                 p { (explanation(status, peer.reason(), peer.next_try.is_some())) }
                 @if peer.blocks > 0 { (received(peer, now)) }
@@ -253,10 +264,10 @@ fn consequence_of_removal(pin: &types::Pin, visitor: &Visitor) -> &'static str {
         }
         (true, false) => "The peers keep their copies, because other users have pinned the content too.",
         (true, true) => {
-            "The peers remove their copies, even though other users have pinned the content too. If nobody else has \
-             the content, it cannot be restored."
+            "The peers remove their copies, even though other users have pinned the content too. You can restore the \
+             pin until they have deleted the content."
         }
-        (false, _) => "The peers remove their copies. If nobody else has the content, it cannot be restored.",
+        (false, _) => "The peers remove their copies. You can restore the pin until they have deleted the content.",
     }
 }
 

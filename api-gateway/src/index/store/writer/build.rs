@@ -2,8 +2,8 @@
 //!
 //! The pinset and the statuses arrive in the order of the CIDs, but the index is sorted by time. With millions of pins,
 //! each update would change thousands of pages all over the file. So the writer first collects all lists, and then
-//! writes each pin once, in the order of the file. Until the lists are complete, new changes are applied to them. Later
-//! changes wait until the index is complete.
+//! writes each pin once, in the order of the file. Until the lists are complete and have stopped changing quickly, new
+//! changes are applied to them. Later changes wait until the index is complete.
 //!
 //! After an interruption, the build starts again from the beginning.
 
@@ -15,10 +15,10 @@ use pinfold_common::workers::{Run, Worker};
 use tokio::time::timeout;
 
 use super::lists::{Entry, Lists};
-use super::patience::{Patience, time_to_wait};
+use super::patience::{Backlog, Patience, time_to_wait};
 use super::{CHUNK, MAX_UPDATES, Rows, WRITING, Writer, record_position};
 use crate::index::entry;
-use crate::index::store::{Failure, Positions, Request, Stage, decode, schema};
+use crate::index::store::{Contact, Failure, Positions, Request, Stage, Update, decode, schema};
 
 /// Interval between two checks whether all lists are complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -52,14 +52,19 @@ impl Writer {
     /// Receives updates until the lists are complete, or until waiting any longer is not worthwhile.
     async fn collect(&mut self, pace: &mut Pace) -> Result<Lists, Failure> {
         let mut lists = Lists::create().await?;
-        let mut patience = Patience::default();
+        let (mut patience, mut backlog) = (Patience::default(), Backlog::default());
         let mut group = Vec::with_capacity(MAX_UPDATES);
-        while !patience.is_over(self.time_to_wait(lists.received()), Instant::now()) {
+        while !patience.is_over(self.time_to_wait(lists.received(), &backlog), Instant::now()) {
             pace.wait().await;
             // Ignore a timeout: the group is then empty.
             let _ = timeout(POLL_INTERVAL, self.requests.recv_many(&mut group, MAX_UPDATES)).await;
             let pins: usize = group.iter().map(|request| request.update.pins()).sum();
             pace.record(pins / COLLECTED_PER_CHANGE);
+            let count = |is_counted: fn(&Update) -> bool| {
+                group.iter().filter(|request| is_counted(&request.update)).map(|request| request.update.pins()).sum()
+            };
+            let statuses = count(|update| matches!(update, Update::Statuses { .. } | Update::AllStatuses { .. }));
+            backlog.record(statuses, count(|update| matches!(update, Update::Pinset { .. })), Instant::now());
             let (mut positions, mut left) = (Positions::default(), Vec::new());
             let mut callers = Vec::with_capacity(group.len());
             for Request { update, done } in group.drain(..) {
@@ -77,10 +82,11 @@ impl Writer {
         Ok(lists)
     }
 
-    fn time_to_wait(&self, pins: u64) -> Option<Duration> {
+    fn time_to_wait(&self, pins: u64, backlog: &Backlog) -> Option<Duration> {
         let (progress, members) = (*self.shared.progress.borrow(), self.members());
         let contacts = self.shared.contacts.lock();
-        time_to_wait(pins, progress, members.iter().map(|peer| contacts.get(peer).copied()))
+        let changing = backlog.exists(members.len()).then_some(Some(Contact::Incomplete));
+        time_to_wait(pins, progress, members.iter().map(|peer| contacts.get(peer).copied()).chain(changing))
     }
 
     /// Writes all pins in the order of their IDs.

@@ -14,6 +14,13 @@ const MAX_SILENCE: Duration = Duration::from_secs(60);
 /// Maximum time to wait after the pinset has arrived.
 const MAX_WAIT: Duration = Duration::from_secs(15 * 60);
 
+/// Time over which the rate of changes is measured.
+const WINDOW: Duration = Duration::from_secs(3);
+/// Minimum number of statuses in a window that counts as a backlog. A finished index keeps up with fewer.
+const MANY_STATUSES: usize = 1_000;
+/// A change of the pinset causes fewer statuses than this on each peer.
+const STATUSES_PER_CHANGE: usize = 5;
+
 /// Returns how long the index may wait if nothing changes. `None` if it has not received the pinset yet. `peers` has an
 /// element for each member of the cluster; `None` means that the index has not tried to reach the member yet.
 pub fn time_to_wait(pins: u64, progress: Progress, peers: impl Iterator<Item = Option<Contact>>) -> Option<Duration> {
@@ -31,6 +38,32 @@ pub fn time_to_wait(pins: u64, progress: Progress, peers: impl Iterator<Item = O
     });
     let longest = times.max().unwrap_or(MAX_WAIT);
     Some(if progress.caught_up { longest } else { longest.max(MAX_SILENCE) })
+}
+
+/// Notices whether the peers are working quickly through a backlog, as they do after an import. In a finished index, each
+/// of these statuses would change several pages that it shares with no other one.
+#[derive(Default)]
+pub struct Backlog {
+    window_began: Option<Instant>,
+    /// Numbers of statuses and of changes of the pinset, in the current window and in the previous one.
+    windows: [(usize, usize); 2],
+}
+
+impl Backlog {
+    pub fn record(&mut self, statuses: usize, changes: usize, now: Instant) {
+        if now - *self.window_began.get_or_insert(now) >= WINDOW {
+            (self.window_began, self.windows) = (Some(now), [(0, 0), self.windows[0]]);
+        }
+        self.windows[0].0 += statuses;
+        self.windows[0].1 += changes;
+    }
+
+    /// Statuses that users cause do not count, because they may never end.
+    pub fn exists(&self, peers: usize) -> bool {
+        self.windows
+            .iter()
+            .any(|(statuses, changes)| *statuses >= MANY_STATUSES + changes * peers * STATUSES_PER_CHANGE)
+    }
 }
 
 /// Measures how long the index has waited.
@@ -99,5 +132,18 @@ mod tests {
             assert!(!patience.is_over(state, at(second)), "{second}");
         }
         assert!(patience.is_over(incomplete, at(end)), "the peer never sends its whole list");
+    }
+
+    #[test]
+    fn only_many_statuses_without_changes_of_the_pinset_are_a_backlog() {
+        let (start, mut backlog) = (Instant::now(), Backlog::default());
+        let mut after = |window: u32, statuses, changes| {
+            backlog.record(statuses, changes, start + WINDOW * window);
+            backlog.exists(3)
+        };
+        assert!(after(0, 30_000, 10));
+        assert!(after(1, 0, 0), "the window has just begun");
+        assert!(!after(2, 100, 0));
+        assert!(!after(3, 30_000, 5_000));
     }
 }

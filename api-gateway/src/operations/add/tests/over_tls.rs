@@ -119,6 +119,13 @@ impl Pins for Consensus {
         Err(Status::unimplemented("not in this test"))
     }
 
+    async fn removals(
+        &self,
+        _: Request<pinfold_proto::consensus::RemovalsCall>,
+    ) -> Result<Response<pinfold_proto::consensus::RemovalsReply>, tonic::Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
     async fn replication(&self, _: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {
         Err(Status::unimplemented("not in this test"))
     }

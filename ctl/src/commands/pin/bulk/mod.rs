@@ -29,7 +29,7 @@ pub use selection::Selection;
 /// Number of pins in one request. The request stays below the size limit even if all pins have the largest possible
 /// name and metadata.
 pub const BATCH_PINS: usize = 250;
-const PARALLEL_UNPINS: usize = 16;
+const PARALLEL_STEPS: usize = 16;
 /// How long a request is repeated while the cluster is unavailable, for example during the election of a leader.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,6 +46,13 @@ impl Run {
     pub fn of(is_dry: bool) -> Run {
         if is_dry { Run::Dry } else { Run::Real }
     }
+}
+
+/// A change that needs one request for each pin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Unpin { purge: bool },
+    Restore,
 }
 
 pub struct Bulk<'a> {
@@ -177,7 +184,16 @@ impl<'a> Bulk<'a> {
     }
 
     /// Unpins at once.
-    pub async fn unpin(&mut self, pins: Vec<types::Pin>) -> Outcome {
+    pub async fn unpin(&mut self, pins: Vec<types::Pin>, purge: bool) -> Outcome {
+        self.change_each(pins, Step::Unpin { purge }).await
+    }
+
+    /// Restores removed pins at once.
+    pub async fn restore(&mut self, pins: Vec<types::Pin>) -> Outcome {
+        self.change_each(pins, Step::Restore).await
+    }
+
+    async fn change_each(&mut self, pins: Vec<types::Pin>, step: Step) -> Outcome {
         if self.run == Run::Dry {
             let name = |pin: &types::Pin| pin.options.as_ref().map(|options| options.name.clone()).unwrap_or_default();
             return pins
@@ -188,20 +204,28 @@ impl<'a> Bulk<'a> {
         let client = self.client;
         let mut results = stream::iter(pins)
             .map(|pin| async move {
-                let request = api::UnpinRequest { cid: pin.cid.clone(), request_key: request_key() };
+                let request_key = request_key();
                 let send = || {
-                    let (mut pins, request) = (client.pins(), request.clone());
-                    async move { pins.unpin(request).await }
+                    let (mut pins, cid, request_key) = (client.pins(), pin.cid.clone(), request_key.clone());
+                    async move {
+                        match step {
+                            Step::Unpin { purge } => pins.unpin(api::UnpinRequest { cid, request_key, purge }).await,
+                            Step::Restore => pins.restore(api::RestoreRequest { cid }).await,
+                        }
+                    }
                 };
-                (pin, retrying(send).await)
+                let result = retrying(send).await;
+                (pin, result)
             })
-            .buffer_unordered(PARALLEL_UNPINS);
+            .buffer_unordered(PARALLEL_STEPS);
         while let Some((pin, result)) = results.next().await {
             match result {
-                Ok(reply) if is_kept(reply.get_ref()) => self.kept += 1,
-                Ok(_) => self.succeeded += 1,
+                Ok(reply) if step != Step::Restore && is_kept(reply.get_ref()) => self.kept += 1,
+                Ok(_) => self.accept(&pin.cid)?,
                 // The pin was already removed by somebody else.
-                Err(Failure::Api(error)) if error.code == Code::NotFound => self.succeeded += 1,
+                Err(Failure::Api(error)) if error.code == Code::NotFound && step != Step::Restore => {
+                    self.succeeded += 1
+                }
                 Err(Failure::Api(error)) => {
                     self.refuse(&ids::cid_from_bytes(&pin.cid)?.to_string(), &error.message)?;
                 }

@@ -1,0 +1,77 @@
+//! The pins that have been removed or have expired, and the way to bring them back.
+
+use maud::{Markup, html};
+use pinfold_common::ids::{cid_from_bytes, parse_cid};
+use pinfold_common::query::Query;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Cid, Result};
+use pinfold_proto::Permission;
+use pinfold_proto::types::Removal;
+
+use crate::api::web::Web;
+use crate::api::web::controls::button;
+use crate::api::web::layout::{Content, Pace, Section};
+use crate::api::web::respond::{Answer, redirect};
+use crate::api::web::routes::ROOT;
+use crate::api::web::text::{short, time};
+use crate::api::web::visitor::Visitor;
+
+pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Content> {
+    let page = web.operations.removed(&visitor.user, query.get("after")).await?;
+    let now = Timestamp::now();
+    let rows = page.removals.iter().filter_map(|removal| {
+        let pin = removal.pin.as_ref()?;
+        Some((
+            cid_from_bytes(&pin.cid).ok()?,
+            pin.options.as_ref().map_or("", |options| options.name.as_str()),
+            removal,
+        ))
+    });
+    let markup = html! {
+        h1 { "Removed pins" }
+        p.lead { "A pin can be restored for as long as a peer has its content: usually for 7 days." }
+        @if page.removals.is_empty() {
+            p.empty { "No pin has been removed in the last 30 days." }
+        } @else {
+            section.card {
+                table {
+                    thead { tr { th { "Pin" } th { "What happened" } th { "Action" } } }
+                    tbody {
+                        @for (cid, name, removal) in rows {
+                            tr {
+                                td { a href={ (ROOT) "pins/" (cid) } { @if name.is_empty() { (short(&cid.to_string())) } @else { (name) } } }
+                                td { (history(removal, now)) }
+                                td { (restore_button(visitor, &cid, removal)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+        @if !page.next.is_empty() { div.actions { a.button href={ (ROOT) "pins/removed?after=" (page.next) } { "Older" } } }
+    };
+    Ok(Content { title: "Removed pins".to_owned(), section: Section::Pins, pace: Pace::WithPins, markup })
+}
+
+/// Says who removed a pin, and when.
+pub fn history(removal: &Removal, now: Timestamp) -> Markup {
+    html! {
+        @if removal.purged { "Purged " } @else if removal.expired { "Expired " } @else { "Removed " }
+        (time(removal.time.map(Timestamp::from).unwrap_or_default(), now))
+        @if !removal.user.is_empty() { " by " strong { (removal.user) } }
+    }
+}
+
+pub fn restore_button(visitor: &Visitor, cid: &Cid, removal: &Removal) -> Markup {
+    html! {
+        @if !removal.purged && visitor.may(Permission::Pin) {
+            (button(visitor, &format!("{ROOT}pins/{cid}/restore"), "Restore", "", &[]))
+        }
+    }
+}
+
+pub async fn restore(web: &Web, visitor: &Visitor, text: &str) -> Result<Answer> {
+    let cid = parse_cid(text)?;
+    web.operations.restore(&visitor.user, &cid).await?;
+    Ok(redirect(&format!("{ROOT}pins/{cid}?done=restored")))
+}

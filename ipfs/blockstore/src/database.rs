@@ -1,0 +1,181 @@
+//! The database of the store. There is one connection for writing, so a transaction is also the lock under which the
+//! files of blocks appear and disappear.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pinfold_base::disk::Disk;
+use pinfold_base::files::sync_folder;
+use pinfold_base::shutdown::Shutdown;
+use pinfold_sqlite::{Durability, SchemaError};
+use sqlx::sqlite::SqliteAutoVacuum;
+use sqlx::{SqliteConnection, SqlitePool};
+
+use crate::error::is_full;
+use crate::files::present;
+use crate::schema::SCHEMA;
+use crate::{Result, StoreError};
+
+const FILE: &str = "store.db";
+/// The existence of this file makes the next start replace the database.
+const IS_DAMAGED: &str = "store.db.is-damaged";
+/// Beginning of the names of replaced databases.
+pub const DAMAGED_PREFIX: &str = "damaged-";
+/// A file that only takes up space. It is deleted when the disk is full, because removing blocks needs space too.
+const RESERVE: &str = "reserve";
+const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
+/// Pages are large, because the end of each one stays unused if the next small block does not fit.
+const PAGE_BYTES: u32 = 16 * 1024;
+const WRITER_CACHE_KIB: u32 = 32 * 1024;
+const READERS: u32 = 4;
+/// Maximum time to wait for a connection.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+pub struct Database {
+    folder: PathBuf,
+    pub writer: SqlitePool,
+    pub readers: SqlitePool,
+    shutdown: Shutdown,
+}
+
+impl Database {
+    /// Opens the database, or replaces it with an empty one if it is damaged. Writes nothing to an intact one, so that
+    /// this succeeds on a full disk.
+    pub async fn open(folder: &Path, shutdown: &Shutdown) -> Result<Database> {
+        if !folder.join(IS_DAMAGED).exists() {
+            let database = Database::new(folder, shutdown);
+            match database.prepare().await {
+                Err(SchemaError::Sqlite(error)) if is_damage(&error) => database.close().await,
+                prepared => return database.opened(prepared),
+            }
+        }
+        set_aside(folder).map_err(|error| StoreError::of_disk("embedded node: cannot replace the index", &error))?;
+        let database = Database::new(folder, shutdown);
+        let prepared = database.prepare().await;
+        database.opened(prepared)
+    }
+
+    fn new(folder: &Path, shutdown: &Shutdown) -> Database {
+        let path = folder.join(FILE);
+        let mut writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCommit)
+            .pragma("journal_size_limit", RESERVE_BYTES.to_string())
+            .pragma("temp_store", "memory");
+        // Setting these options writes to the file.
+        if !path.metadata().is_ok_and(|file| file.len() > 0) {
+            writing = writing.page_size(PAGE_BYTES).auto_vacuum(SqliteAutoVacuum::Full);
+        }
+        Database {
+            folder: folder.to_owned(),
+            writer: pinfold_sqlite::pool(writing, 1, PATIENCE),
+            readers: pinfold_sqlite::pool(pinfold_sqlite::reader(&path), READERS, PATIENCE),
+            shutdown: shutdown.clone(),
+        }
+    }
+
+    async fn prepare(&self) -> Result<(), SchemaError> {
+        let mut connection = self.writer.acquire().await?;
+        SCHEMA.prepare(&mut connection).await?;
+        sqlx::query("SELECT * FROM totals, meta").fetch_optional(&mut *connection).await?;
+        Ok(())
+    }
+
+    fn opened(self, prepared: Result<(), SchemaError>) -> Result<Database> {
+        match prepared {
+            Ok(()) => {
+                self.keep_reserve();
+                Ok(self)
+            }
+            Err(SchemaError::Sqlite(error)) => Err(self.failure("open the index", &error)),
+            Err(error @ (SchemaError::Newer { .. } | SchemaError::Unknown(_))) => Err(StoreError::Refused(format!(
+                "embedded node: ipfs/{FILE} {error}; install that version again, or replace the folder ipfs/ with a copy \
+                 from before the upgrade (`ctl backup` does not include it)"
+            ))),
+        }
+    }
+
+    /// Converts the error of some work.
+    pub async fn run<T>(&self, doing: &'static str, work: impl Future<Output = sqlx::Result<T>>) -> Result<T> {
+        work.await.map_err(|error| self.failure(doing, &error))
+    }
+
+    fn failure(&self, doing: &str, error: &sqlx::Error) -> StoreError {
+        let text = format!("embedded node: cannot {doing}");
+        match error {
+            sqlx::Error::Io(error) if is_full(error) => StoreError::of_disk(&text, error),
+            sqlx::Error::PoolClosed => StoreError::Closed("embedded node: the block store is closed".into()),
+            sqlx::Error::PoolTimedOut => StoreError::Timeout(format!("{text}: the store is too busy")),
+            // Add the operating system's text, so that the message for a full disk is always the same.
+            _ if code(error) == Some(libsqlite3_sys::SQLITE_FULL) => {
+                StoreError::DiskFull(format!("{text}: No space left on device: {error}"))
+            }
+            _ if is_damage(error) => self.report_damage(&format!("{text}: {error}")),
+            sqlx::Error::Io(error) => StoreError::of_disk(&text, error),
+            _ => StoreError::Other(format!("{text}: {error}")),
+        }
+    }
+
+    /// Stops the process, whose next start builds a new index.
+    pub fn report_damage(&self, what: &str) -> StoreError {
+        let message = format!("{what}; ipfs/{FILE} is damaged, and is rebuilt when the connector starts again");
+        if let Err(error) = File::create(self.folder.join(IS_DAMAGED)) {
+            tracing::error!(%error, "cannot mark the index of the embedded node as damaged");
+        }
+        self.shutdown.fail(pinfold_base::Error::internal(message.clone()));
+        StoreError::Closed(message)
+    }
+
+    /// Creates the reserve if the disk has room for it.
+    pub fn keep_reserve(&self) {
+        let path = self.folder.join(RESERVE);
+        if !path.exists() && Disk::of(&self.folder).is_ok_and(|disk| disk.free_bytes > 4 * RESERVE_BYTES) {
+            // The store works without it.
+            let flags = rustix::fs::FallocateFlags::empty();
+            let _ = File::create(path).map(|file| rustix::fs::fallocate(file, flags, 0, RESERVE_BYTES));
+        }
+    }
+
+    /// Returns whether there was a reserve.
+    pub fn use_reserve(&self) -> bool {
+        fs::remove_file(self.folder.join(RESERVE)).is_ok()
+    }
+
+    pub fn file_bytes(&self) -> u64 {
+        self.folder.join(FILE).metadata().map_or(0, |file| file.len())
+    }
+
+    pub async fn close(&self) {
+        self.readers.close().await;
+        self.writer.close().await;
+    }
+}
+
+fn code(error: &sqlx::Error) -> Option<i32> {
+    Some(error.as_database_error()?.code()?.parse::<i32>().ok()? & 0xff)
+}
+
+pub fn is_damage(error: &sqlx::Error) -> bool {
+    matches!(code(error), Some(libsqlite3_sys::SQLITE_CORRUPT | libsqlite3_sys::SQLITE_NOTADB))
+}
+
+/// Renames a damaged database, so that its small blocks can be saved.
+fn set_aside(folder: &Path) -> io::Result<()> {
+    let mut names = (0..).map(|number| format!("{DAMAGED_PREFIX}{number}.db"));
+    let name = names.find(|name| !folder.join(name).exists()).unwrap_or_default();
+    for suffix in ["-wal", ""] {
+        present(fs::rename(folder.join(format!("{FILE}{suffix}")), folder.join(format!("{name}{suffix}"))))?;
+    }
+    sync_folder(folder)?;
+    present(fs::remove_file(folder.join(IS_DAMAGED)))?;
+    sync_folder(folder)
+}
+
+/// Reads a value of the table `meta`. 0 if there is none.
+pub async fn setting(connection: &mut SqliteConnection, key: &str) -> sqlx::Result<i64> {
+    sqlx::query_scalar("SELECT ifnull((SELECT value FROM meta WHERE key = ?), 0)").bind(key).fetch_one(connection).await
+}
+
+pub async fn set(connection: &mut SqliteConnection, key: &str, value: i64) -> sqlx::Result<()> {
+    sqlx::query("INSERT OR REPLACE INTO meta VALUES (?, ?)").bind(key).bind(value).execute(connection).await.map(drop)
+}

@@ -1,0 +1,155 @@
+//! The links between blocks, and from pins and leases to blocks. All functions run in the caller's transaction.
+//!
+//! Lists are passed to SQLite as JSON, so that one prepared statement serves every length.
+
+use bytes::Bytes;
+use ipfs_unixfs::{codec, inline_data, is_leaf, stored_links};
+use pinfold_base::{Cid, PinMode};
+use serde_json::json;
+use sqlx::SqliteConnection;
+
+use crate::clock::now;
+use crate::key::Key;
+
+/// The codecs by their numbers in the IDs of nodes. `RAW` stands for all codecs without links, and the last one for all
+/// unknown codecs.
+const CODECS: [u64; 8] =
+    [codec::RAW, codec::DAG_PB, codec::DAG_CBOR, codec::DAG_JSON, codec::DAG_JOSE, codec::GIT_RAW, 0, 0];
+/// Approximate number of nodes that one transaction settles.
+const SETTLED_AT_ONCE: u64 = 32 * 1024;
+
+/// A block as one codec reads it. The same bytes have different links in different codecs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    pub key: Key,
+    pub codec: i64,
+}
+
+impl Node {
+    pub fn of(cid: &Cid) -> Node {
+        let known = CODECS[..CODECS.len() - 2].iter().position(|codec| *codec == cid.codec());
+        Node { key: Key::of(cid), codec: if is_leaf(cid) { 0 } else { known.unwrap_or(CODECS.len() - 1) as i64 } }
+    }
+
+    /// Returns a CID for the node with this ID and hash.
+    pub fn cid(id: i64, hash: Vec<u8>) -> Option<Cid> {
+        Some(Cid::new_v1(CODECS[(id % 8) as usize], *Key::from_bytes(hash).to_cid()?.hash()))
+    }
+
+    /// The nodes that a pin of this CID needs directly.
+    pub fn roots(cid: &Cid, mode: PinMode) -> Vec<Node> {
+        match (inline_data(cid), mode) {
+            (None, PinMode::Recursive) => vec![Node::of(cid)],
+            (None, PinMode::Direct) => vec![Node { key: Key::of(cid), codec: 0 }],
+            (Some(data), PinMode::Recursive) => Node::children(cid, &Bytes::copy_from_slice(data)).unwrap_or_default(),
+            (Some(_), PinMode::Direct) => Vec::new(),
+        }
+    }
+
+    /// Returns `None` if the links of the block cannot be read.
+    pub fn children(cid: &Cid, data: &Bytes) -> Option<Vec<Node>> {
+        Some(stored_links(cid, data).ok()?.iter().map(Node::of).collect())
+    }
+}
+
+/// Why a pin or a lease no longer holds its blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// Nobody will want the blocks back.
+    Unwanted,
+    /// They were stored without a pin.
+    Expired,
+    Unpinned,
+    Purged,
+}
+
+pub fn list(ids: &[i64]) -> String {
+    json!(ids).to_string()
+}
+
+/// A list for `unhex(value)`.
+pub fn hex_list<T: AsRef<[u8]>>(values: impl IntoIterator<Item = T>) -> String {
+    json!(values.into_iter().map(hex::encode).collect::<Vec<_>>()).to_string()
+}
+
+/// Runs a statement whose only parameter is a list. Returns the number of changed rows.
+pub async fn for_list(connection: &mut SqliteConnection, statement: &'static str, list: &str) -> sqlx::Result<u64> {
+    Ok(sqlx::query(statement).bind(list).execute(connection).await?.rows_affected())
+}
+
+/// Returns the IDs of blocks, and creates the rows that do not exist. The caller must store or link these blocks.
+pub async fn block_ids(connection: &mut SqliteConnection, hashes: &str) -> sqlx::Result<Vec<i64>> {
+    for_list(connection, "INSERT OR IGNORE INTO blocks (hash) SELECT unhex(value) FROM json_each(?)", hashes).await?;
+    let query = "SELECT json_group_array(b.id ORDER BY j.key) FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)";
+    let ids: String = sqlx::query_scalar(query).bind(hashes).fetch_one(connection).await?;
+    serde_json::from_str(&ids).map_err(|error| sqlx::Error::Decode(error.into()))
+}
+
+/// Like [`block_ids`], for nodes.
+pub async fn node_ids(connection: &mut SqliteConnection, nodes: &[&Node]) -> sqlx::Result<Vec<i64>> {
+    if nodes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let blocks = block_ids(connection, &hex_list(nodes.iter().map(|node| node.key.as_bytes()))).await?;
+    let ids: Vec<i64> = blocks.iter().zip(nodes).map(|(block, node)| block * 8 + node.codec).collect();
+    let create = "INSERT OR IGNORE INTO nodes (id, state, parsed)
+        SELECT value, b.size IS NOT NULL AND NOT b.damaged, value % 8 = 0 FROM json_each(?) CROSS JOIN blocks b ON b.id = value / 8";
+    for_list(connection, create, &list(&ids)).await?;
+    Ok(ids)
+}
+
+/// Adds links from parents, which are given by their IDs. Returns the IDs of the children.
+pub async fn link(connection: &mut SqliteConnection, links: &[(i64, &Node)]) -> sqlx::Result<Vec<i64>> {
+    let children = node_ids(connection, &links.iter().map(|(_, child)| *child).collect::<Vec<_>>()).await?;
+    let pairs: Vec<[i64; 2]> = links.iter().zip(&children).map(|((parent, _), child)| [*parent, *child]).collect();
+    if !pairs.is_empty() {
+        let insert = "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM json_each(?)";
+        for_list(connection, insert, &json!(pairs).to_string()).await?;
+    }
+    Ok(children)
+}
+
+/// Removes all links of pins or leases, which are given by their positive IDs.
+pub async fn release(connection: &mut SqliteConnection, holders: &[i64], why: Release) -> sqlx::Result<()> {
+    if holders.is_empty() {
+        return Ok(());
+    }
+    let holders = list(holders);
+    if why != Release::Unwanted {
+        let mark = "UPDATE blocks SET released_at = ?2, removed = max(removed, ?3)
+            WHERE id IN (SELECT child / 8 FROM json_each(?1) j CROSS JOIN links ON links.parent = -j.value)";
+        let time = if why == Release::Purged { -1 } else { now() };
+        sqlx::query(mark).bind(&holders).bind(time).bind(why != Release::Expired).execute(&mut *connection).await?;
+    }
+    for_list(connection, "DELETE FROM links WHERE parent IN (SELECT -value FROM json_each(?))", &holders)
+        .await
+        .map(drop)
+}
+
+/// Passes changes on through the DAGs: downwards which nodes are needed, and upwards which are whole. Returns false if
+/// some work remains for another transaction.
+///
+/// Nothing is released before everything has been acquired, so a block that passes from one holder to another is never
+/// garbage in between.
+pub async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
+    const STEPS: [&str; 3] = [
+        "UPDATE nodes SET needed = 1 WHERE id IN (SELECT id FROM nodes INDEXED BY to_acquire WHERE refs > 0 AND NOT needed LIMIT 4096)",
+        // Garbage must be hashed again before it can be part of a complete copy.
+        "UPDATE nodes SET needed = 0, state = iif(state = 2, 1, state)
+            WHERE id IN (SELECT id FROM nodes INDEXED BY to_release WHERE refs = 0 AND needed LIMIT 4096)",
+        "UPDATE nodes SET whole = (state = 2 AND lacks = 0)
+            WHERE id IN (SELECT id FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0) LIMIT 4096)",
+    ];
+    /// The cost of a statement, in nodes. It limits the time for a DAG that is one long chain.
+    const STATEMENT: u64 = 16;
+    let mut work = 0;
+    for step in STEPS {
+        while let changed @ 1.. = sqlx::query(step).execute(&mut *connection).await?.rows_affected() {
+            work += changed + STATEMENT;
+            if work > SETTLED_AT_ONCE {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}

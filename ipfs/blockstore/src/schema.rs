@@ -1,0 +1,117 @@
+//! The tables of the store. Triggers keep every count right within the statement that changes it, but pass a change on
+//! by only one link. The rows that have to pass it further are found through partial indexes: see `graph::settle`.
+
+use pinfold_sqlite::{IN_HEADER, Schema};
+
+/// The version also describes the files of the blocks. Format 1 had its index in another file: see `store::legacy`.
+pub const SCHEMA: Schema = Schema { version: 2, version_query: IN_HEADER, tables: TABLES, steps: &[] };
+
+const TABLES: &str = "
+CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
+
+CREATE TABLE totals (blocks, bytes, file_bytes, garbage_bytes, damaged);
+INSERT INTO totals VALUES (0, 0, 0, 0, 0);
+
+-- function: the code of the hash function, so that a row can be used even if all other tables are damaged
+CREATE TABLE small (id INTEGER PRIMARY KEY, function INTEGER NOT NULL, data BLOB NOT NULL);
+
+CREATE TABLE blocks (
+  id INTEGER PRIMARY KEY,
+  hash BLOB NOT NULL UNIQUE,
+  size INTEGER,                              -- NULL: only links to the block are known
+  small INTEGER,                             -- NULL: the data is in a file
+  damaged INTEGER NOT NULL DEFAULT 0,
+  checked_at INTEGER NOT NULL DEFAULT 0,     -- when it was last hashed
+  holds INTEGER NOT NULL DEFAULT 0,          -- how many of its nodes are needed
+  released_at INTEGER NOT NULL DEFAULT 0,    -- since when it is garbage; 0: nobody wants it back; -1: purged
+  removed INTEGER NOT NULL DEFAULT 0);       -- whether it became garbage because a pin was removed
+CREATE INDEX garbage ON blocks (released_at) WHERE holds = 0 AND size IS NOT NULL;
+CREATE INDEX damage ON blocks (id) WHERE damaged;
+
+-- A block as one codec reads it.
+CREATE TABLE nodes (
+  id INTEGER PRIMARY KEY,                    -- 8 * the ID of the block + the number of the codec
+  state INTEGER NOT NULL,                    -- 0: absent or damaged, 1: must be hashed, 2: intact, 3: invalid
+  parsed INTEGER NOT NULL,                   -- 0: its links are unknown, 1: they are known, 2: they are invalid
+  refs INTEGER NOT NULL DEFAULT 0,           -- links from pins, leases and needed nodes
+  needed INTEGER NOT NULL DEFAULT 0,         -- follows refs > 0
+  lacks INTEGER NOT NULL DEFAULT 0,          -- children that are not whole
+  whole INTEGER NOT NULL DEFAULT 0,          -- follows state = 2 AND lacks = 0
+  lease INTEGER);                            -- the last lease under which it arrived
+CREATE INDEX to_acquire ON nodes (id) WHERE refs > 0 AND NOT needed;
+CREATE INDEX to_release ON nodes (id) WHERE refs = 0 AND needed;
+CREATE INDEX to_judge ON nodes (id) WHERE whole != (state = 2 AND lacks = 0);
+CREATE INDEX to_read ON nodes (parsed) WHERE state = 1 AND needed;
+
+-- parent: a node, or the negated ID of a pin or a lease
+CREATE TABLE links (parent INTEGER, child INTEGER, PRIMARY KEY (parent, child)) WITHOUT ROWID;
+CREATE INDEX parents ON links (child);
+
+CREATE TABLE pins (
+  id INTEGER PRIMARY KEY,
+  cid BLOB NOT NULL UNIQUE,
+  mode INTEGER NOT NULL,                     -- of the finished pin; 0: none, 1: direct, 2: recursive
+  pinning INTEGER NOT NULL,                  -- of the unfinished pin
+  touched_at INTEGER NOT NULL,
+  verified_at INTEGER NOT NULL DEFAULT 0,    -- when all of its blocks were last hashed together
+  legacy INTEGER NOT NULL DEFAULT 0);        -- a pin of format 1. 2: without links, 1: not yet seen to be whole
+CREATE INDEX unfinished ON pins (touched_at) WHERE mode = 0;
+CREATE INDEX legacy ON pins (legacy) WHERE legacy > 0;
+
+CREATE TRIGGER block_changed AFTER UPDATE OF size, damaged ON blocks BEGIN
+  UPDATE nodes SET state = iif(new.size IS NULL OR new.damaged, 0, iif(new.checked_at, 1 + parsed, 1))
+    WHERE id BETWEEN new.id * 8 AND new.id * 8 + 7;
+END;
+CREATE TRIGGER block_counted AFTER UPDATE OF size, damaged, holds ON blocks BEGIN
+  UPDATE totals SET
+    blocks = blocks + (new.size IS NOT NULL) - (old.size IS NOT NULL),
+    bytes = bytes + ifnull(new.size, 0) - ifnull(old.size, 0),
+    file_bytes = file_bytes + ifnull(new.size, 0) * (new.small IS NULL) - ifnull(old.size, 0) * (old.small IS NULL),
+    garbage_bytes = garbage_bytes + ifnull(new.size, 0) * (new.holds = 0) - ifnull(old.size, 0) * (old.holds = 0),
+    damaged = damaged + new.damaged - old.damaged;
+END;
+CREATE TRIGGER block_unused AFTER UPDATE OF size, holds ON blocks WHEN new.size IS NULL AND new.holds = 0 BEGIN
+  DELETE FROM blocks WHERE id = new.id
+    AND NOT EXISTS (SELECT 1 FROM links WHERE child BETWEEN new.id * 8 AND new.id * 8 + 7);
+END;
+CREATE TRIGGER block_deleted AFTER DELETE ON blocks BEGIN
+  DELETE FROM nodes WHERE id BETWEEN old.id * 8 AND old.id * 8 + 7;
+  UPDATE totals SET damaged = damaged - old.damaged;
+END;
+
+CREATE TRIGGER link_added AFTER INSERT ON links BEGIN
+  UPDATE nodes SET refs = refs + 1
+    WHERE id = new.child AND (new.parent < 0 OR (SELECT needed FROM nodes WHERE id = new.parent));
+  UPDATE nodes SET lacks = lacks + 1 WHERE id = new.parent AND NOT (SELECT whole FROM nodes WHERE id = new.child);
+END;
+CREATE TRIGGER link_deleted AFTER DELETE ON links BEGIN
+  UPDATE nodes SET refs = refs - 1
+    WHERE id = old.child AND (old.parent < 0 OR (SELECT needed FROM nodes WHERE id = old.parent));
+  UPDATE nodes SET lacks = lacks - 1 WHERE id = old.parent AND NOT (SELECT whole FROM nodes WHERE id = old.child);
+  -- Lets block_unused look at the child.
+  UPDATE blocks SET holds = 0 WHERE id = old.child / 8 AND size IS NULL AND holds = 0;
+END;
+
+CREATE TRIGGER node_acquired AFTER UPDATE OF needed ON nodes WHEN new.needed BEGIN
+  UPDATE blocks SET holds = holds + 1, removed = 0, released_at = max(0, min(released_at, unixepoch()))
+    WHERE id = new.id / 8;
+END;
+CREATE TRIGGER node_released AFTER UPDATE OF needed ON nodes WHEN NOT new.needed BEGIN
+  UPDATE blocks SET holds = holds - 1 WHERE id = new.id / 8;
+END;
+CREATE TRIGGER children_counted AFTER UPDATE OF needed ON nodes
+WHEN EXISTS (SELECT 1 FROM links WHERE parent = new.id) BEGIN
+  UPDATE nodes SET refs = refs + iif(new.needed, 1, -1) WHERE id IN (SELECT child FROM links WHERE parent = new.id);
+  UPDATE blocks SET removed = max(blocks.removed, above.removed),
+      released_at = iif(above.released_at < 0, -1, max(blocks.released_at, above.released_at))
+    FROM (SELECT removed, released_at FROM blocks WHERE id = new.id / 8) AS above
+    WHERE NOT new.needed AND id IN (SELECT child / 8 FROM links WHERE parent = new.id);
+END;
+CREATE TRIGGER node_judged AFTER UPDATE OF whole ON nodes
+WHEN new.whole != old.whole AND EXISTS (SELECT 1 FROM links WHERE child = new.id AND parent > 0) BEGIN
+  UPDATE nodes SET lacks = lacks - new.whole + old.whole
+    WHERE id IN (SELECT parent FROM links WHERE child = new.id AND parent > 0);
+END;
+
+PRAGMA user_version = 2;
+";

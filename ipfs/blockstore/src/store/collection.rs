@@ -1,0 +1,139 @@
+//! Removes garbage, the oldest first. Each step decides within its own transaction, so nothing else has to wait for a
+//! whole collection.
+
+use std::sync::Arc;
+
+use pinfold_base::Cid;
+
+use super::{Shared, Store, to_the_end};
+use crate::clock::now;
+use crate::graph::{self, Node, for_list, list};
+use crate::key::Key;
+use crate::{Result, StoreError};
+
+/// Which garbage is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cutoff {
+    Purged,
+    /// What has been garbage for at least this many seconds, and what nobody wants back.
+    Age(u64),
+}
+
+impl Cutoff {
+    fn time(self) -> i64 {
+        match self {
+            Cutoff::Purged => -1,
+            Cutoff::Age(seconds) => now().saturating_sub_unsigned(seconds).max(0),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Collected {
+    pub removed: Vec<Key>,
+    /// A message for each file that could not be deleted.
+    pub failures: Vec<String>,
+}
+
+enum Step {
+    Done(Collected),
+    /// It is not known yet which blocks are needed.
+    Unsettled,
+    /// The links of this needed block are lost, so the blocks below it look like garbage.
+    Blocked(Option<Cid>),
+    /// The counts contradict the links.
+    Inconsistent,
+}
+
+impl Store {
+    /// Whether a collection would find something. This writes nothing.
+    pub async fn has_garbage(&self, cutoff: Cutoff) -> Result<bool> {
+        let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at <= ?)";
+        let query = sqlx::query_scalar(query).bind(cutoff.time());
+        self.shared.run("look for garbage", query.fetch_one(&self.shared.database.readers)).await
+    }
+
+    /// Removes up to `limit` blocks, and none after the first one with which `max_bytes` are reached. Removes nothing
+    /// only if there is no such garbage.
+    pub async fn collect(&self, cutoff: Cutoff, limit: u32, max_bytes: u64) -> Result<Collected> {
+        let refused =
+            |why: String| Err(StoreError::Refused(format!("embedded node: gc: removed nothing, because {why}")));
+        if self.adoption().is_some() {
+            return refused("the store is still being converted; see `ctl workers`".to_owned());
+        }
+        loop {
+            let shared = self.shared.clone();
+            let step = async move { shared.run("remove blocks", step(&shared, cutoff, limit, max_bytes)).await };
+            match to_the_end(step).await? {
+                Step::Done(collected) => return Ok(collected),
+                Step::Unsettled => while self.trace().await? > 0 {},
+                Step::Blocked(cid) => {
+                    let cid = cid.map(|cid| cid.to_string()).unwrap_or_default();
+                    return refused(format!(
+                        "a pin is incomplete: block {cid} is not on disk, and its links are unknown"
+                    ));
+                }
+                Step::Inconsistent => {
+                    return Err(self.shared.database.report_damage("a needed block counts as garbage"));
+                }
+            }
+        }
+    }
+
+    /// Frees some space for the index on a full disk. Returns false if that has been done before.
+    pub fn use_reserve(&self) -> bool {
+        self.shared.database.use_reserve()
+    }
+
+    pub fn renew_reserve(&self) {
+        self.shared.database.keep_reserve();
+    }
+}
+
+async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) -> sqlx::Result<Step> {
+    let mut writing = shared.begin().await?;
+    let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
+    if !graph::settle(&mut writing).await? || sqlx::query_scalar(unread).fetch_one(&mut *writing).await? {
+        return shared.commit(writing).await.map(|_| Step::Unsettled);
+    }
+    let lost = "SELECT n.id, b.hash FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7
+        WHERE damaged AND needed AND parsed = 0 LIMIT 1";
+    if let Some((id, hash)) = sqlx::query_as(lost).fetch_optional(&mut *writing).await? {
+        return Ok(Step::Blocked(Node::cid(id, hash)));
+    }
+    // SQLite has no checksums, so the counts alone must not decide.
+    let garbage = "SELECT id, hash, size, small IS NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
+            WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed))
+        FROM blocks b INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at <= ? ORDER BY released_at LIMIT +?";
+    let rows: Vec<(i64, Vec<u8>, u64, bool, bool)> =
+        sqlx::query_as(garbage).bind(cutoff.time()).bind(limit).fetch_all(&mut *writing).await?;
+    let (mut ids, mut removed, mut files, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    for (id, hash, size, is_file, is_linked) in rows {
+        if is_linked {
+            return Ok(Step::Inconsistent);
+        }
+        let key = Key::from_bytes(hash);
+        files.extend(is_file.then(|| key.clone()));
+        ids.push(id);
+        removed.push(key);
+        bytes += size;
+        if bytes >= max_bytes {
+            break;
+        }
+    }
+    // The files go first, because that makes room for the transaction. After a crash, their rows are garbage without
+    // data, which does no harm.
+    let failures = shared.blocking(move |store| store.remove(&files)).await?;
+    for statement in [
+        "DELETE FROM small WHERE id IN (SELECT b.small FROM json_each(?) j CROSS JOIN blocks b ON b.id = j.value)",
+        "DELETE FROM links WHERE parent IN (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
+        "UPDATE nodes SET parsed = (id % 8 = 0), lease = NULL WHERE id IN
+            (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
+        "UPDATE blocks SET size = NULL, small = NULL, damaged = 0, checked_at = 0, released_at = 0, removed = 0
+            WHERE id IN (SELECT value FROM json_each(?))",
+    ] {
+        for_list(&mut writing, statement, &list(&ids)).await?;
+    }
+    shared.commit(writing).await?;
+    Ok(Step::Done(Collected { removed, failures }))
+}

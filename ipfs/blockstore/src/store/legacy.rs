@@ -1,0 +1,159 @@
+//! Takes over a store of format 1, which had a file for every block, a journal for the small ones, and its pins in
+//! `index.db`. Only what cannot wait happens here; `adoption` does the rest in the background.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::car::CarReader;
+use pinfold_base::files::sync_folder;
+use pinfold_sqlite::Durability;
+use sqlx::{ConnectOptions as _, Connection as _, SqliteConnection};
+
+use super::put::Origin;
+use super::{Adoption, Shared, Store};
+use crate::Result;
+use crate::clock::now;
+use crate::database::{is_damage, set, setting};
+use crate::files::{BLOCKS, BlockFiles, present};
+use crate::key::Key;
+
+/// The file stays, with nothing but a format that makes older releases refuse the folder.
+const INDEX: &str = "index.db";
+const NOTICE: &str =
+    "CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL); INSERT INTO meta VALUES ('schema', 2)";
+/// Set in `meta` as soon as it has been decided whether the folder has blocks that the database does not know.
+const IS_SET_UP: &str = "is_set_up";
+/// After the loss of the index, nothing that is found may be removed for this many seconds. The pins are lost too, and
+/// their owner has to bring them back first.
+const REBUILD_HOLD: i64 = 7 * 24 * 3600;
+/// Number of blocks of a journal that are stored together.
+const GROUP_BLOCKS: usize = 256;
+
+/// Brings the pins of format 1 into the database, or notices that the database has been lost. Can be repeated after a
+/// crash at any point.
+pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
+    let work = async {
+        let folder = shared.options.folder.clone();
+        let mut connection = shared.database.writer.acquire().await?;
+        let format = format(&folder.join(INDEX)).await?;
+        let is_imported = format == Some(1) && import(&mut connection, &folder.join(INDEX)).await?;
+        if !is_imported && (format == Some(1) || setting(&mut connection, IS_SET_UP).await? == 0) {
+            if format.is_some() || fs::read_dir(folder.join(BLOCKS))?.next().is_some() {
+                tracing::error!(
+                    "the index of the embedded node is lost or damaged; rebuilding it from what is on the disk"
+                );
+                Adoption { released_at: now() + REBUILD_HOLD, is_rebuild: true, blocks: 0, bytes: 0 }
+                    .save(&mut connection)
+                    .await?;
+            }
+            set(&mut connection, IS_SET_UP, 1).await?;
+        }
+        if format != Some(2) {
+            let old = folder.clone();
+            shared.blocking(move |files| tidy(&old, files)).await?;
+            leave_notice(&folder).await?;
+        }
+        Ok(())
+    };
+    shared.run("convert the block store", work).await
+}
+
+/// Returns `None` if the file is absent or unusable.
+async fn format(path: &Path) -> sqlx::Result<Option<i64>> {
+    if !path.exists() {
+        return Ok(None);
+    }
+    let read = async {
+        let mut connection = pinfold_sqlite::options(path, 64).connect().await?;
+        let format =
+            sqlx::query_scalar("SELECT value FROM meta WHERE key = 'schema'").fetch_optional(&mut connection).await;
+        connection.close().await.and(format)
+    };
+    match read.await {
+        Err(error) if is_damage(&error) || error.to_string().contains("no such table") => Ok(None),
+        format => format,
+    }
+}
+
+/// Returns false if the old index is damaged.
+async fn import(connection: &mut SqliteConnection, path: &Path) -> sqlx::Result<bool> {
+    sqlx::query("ATTACH ? AS old").bind(path.to_string_lossy().into_owned()).execute(&mut *connection).await?;
+    let copy = async {
+        let mut writing = connection.begin().await?;
+        let pins = "INSERT INTO main.pins (cid, mode, pinning, touched_at, legacy) SELECT cid, mode, pinning, touched_at, 2 FROM old.pins
+            WHERE true ON CONFLICT DO NOTHING";
+        sqlx::query(pins).execute(&mut *writing).await?;
+        let totals = "SELECT max(value * (key = 'blocks')), max(value * (key = 'bytes')), max(value * (key = 'held_until')) FROM old.meta";
+        let (blocks, bytes, held_until): (u64, u64, i64) = sqlx::query_as(totals).fetch_one(&mut *writing).await?;
+        Adoption { released_at: now().max(held_until), is_rebuild: false, blocks, bytes }.save(&mut writing).await?;
+        set(&mut writing, IS_SET_UP, 1).await?;
+        writing.commit().await
+    };
+    let copied = copy.await;
+    sqlx::query("DETACH old").execute(connection).await?;
+    match copied {
+        Err(error) if is_damage(&error) => Ok(false),
+        copied => copied.map(|()| true),
+    }
+}
+
+/// Puts the files back that format 1 had moved aside as damaged: the disk may be able to read them again.
+fn tidy(folder: &Path, files: &BlockFiles) -> io::Result<()> {
+    let damaged = folder.join("damaged");
+    for entry in present(fs::read_dir(&damaged))?.into_iter().flatten() {
+        let entry = entry?;
+        let place = entry.file_name().to_str().and_then(Key::from_name).map(|key| files.path(&key));
+        if let Some(place) = place.filter(|place| !place.exists() && entry.metadata().is_ok_and(|file| file.len() > 0))
+        {
+            place.parent().map_or(Ok(()), fs::create_dir_all)?;
+            fs::rename(entry.path(), place)?;
+        }
+    }
+    present(fs::remove_dir_all(damaged))?;
+    present(fs::remove_file(folder.join("closed"))).map(drop)
+}
+
+async fn leave_notice(folder: &Path) -> sqlx::Result<()> {
+    let new = folder.join("index.new");
+    present(fs::remove_file(&new))?;
+    let options =
+        pinfold_sqlite::writer(&new, 64, Durability::AtCommit).journal_mode(sqlx::sqlite::SqliteJournalMode::Off);
+    let mut connection = options.connect().await?;
+    sqlx::raw_sql(NOTICE).execute(&mut connection).await?;
+    connection.close().await?;
+    present(fs::remove_file(folder.join(format!("{INDEX}-wal"))))?;
+    fs::rename(new, folder.join(INDEX))?;
+    Ok(sync_folder(folder)?)
+}
+
+impl Store {
+    /// Stores the blocks in the journals that a crash has left. Their files may be incomplete.
+    pub(super) async fn replay_journals(&self) -> Result<()> {
+        let folder = self.shared.options.folder.join("journal");
+        let entries =
+            async { Ok(present(fs::read_dir(&folder))?.into_iter().flatten().collect::<io::Result<Vec<_>>>()?) };
+        let origin = Origin::Adopted(self.adoption().map_or_else(now, |adoption| adoption.released_at));
+        for path in self.shared.run("list journals", entries).await?.iter().map(fs::DirEntry::path) {
+            let blocks = self.shared.run("read a journal", self.shared.blocking(|_| read_journal(path))).await?;
+            let mut queued = Vec::new();
+            for group in blocks.chunks(GROUP_BLOCKS) {
+                queued.push(self.enqueue_from(group.to_vec(), origin.clone()).await?);
+            }
+            for group in queued {
+                group.on_disk().await?;
+            }
+        }
+        self.shared.run("delete journals", async { Ok(present(fs::remove_dir_all(&folder)).map(drop)?) }).await
+    }
+}
+
+/// A journal is a CAR file of about 128 MiB at most. If its end is incomplete, those blocks were never acknowledged.
+fn read_journal(path: PathBuf) -> io::Result<Vec<Verified>> {
+    let mut reader = CarReader::default();
+    reader.feed(&fs::read(path)?);
+    let blocks = std::iter::from_fn(|| reader.next_block().ok().flatten());
+    Ok(blocks.map(|block| Verified::unchanged(block.cid, block.data)).collect())
+}

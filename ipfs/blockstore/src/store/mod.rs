@@ -1,0 +1,214 @@
+//! The block store. Each module below adds the methods of one job to [`Store`].
+
+mod adoption;
+mod collection;
+mod damage;
+mod leases;
+mod legacy;
+mod pins;
+mod put;
+mod read;
+mod scrub;
+mod space;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pinfold_base::shutdown::Shutdown;
+use pinfold_base::tasks::finite;
+use sqlx::{Sqlite, SqliteConnection, Transaction};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::task::spawn_blocking;
+use tokio_util::task::AbortOnDropHandle;
+
+pub use self::adoption::Adoption;
+pub use self::collection::{Collected, Cutoff};
+pub use self::leases::Lease;
+pub use self::pins::{Contents, PinRow};
+pub use self::put::Enqueued;
+pub use self::read::{Presence, Reader};
+pub use self::scrub::ScrubState;
+pub use self::space::Usage;
+use crate::database::Database;
+use crate::files::BlockFiles;
+use crate::{Result, StoreError, graph};
+
+/// Maximum number of requests of one kind that wait for their task.
+const QUEUED_REQUESTS: usize = 1024;
+/// Pause after settling has failed, for example because the disk is full.
+const SETTLE_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub folder: PathBuf,
+    /// Maximum total size of all blocks. `None` follows the size of the disk.
+    pub storage_max_bytes: Option<u64>,
+    /// Time for which a finished upload holds its blocks, unless it is pinned before.
+    pub lease_time: Duration,
+    /// Triggered if a task of the store panics, or if the index is damaged.
+    pub shutdown: Shutdown,
+}
+
+/// All clones refer to the same store.
+#[derive(Clone)]
+pub struct Store {
+    shared: Arc<Shared>,
+    groups: mpsc::Sender<put::Group>,
+    pin_changes: mpsc::Sender<pins::Change>,
+    lookups: mpsc::Sender<pins::Lookup>,
+    _settling: Arc<AbortOnDropHandle<()>>,
+}
+
+struct Shared {
+    options: Options,
+    database: Database,
+    files: BlockFiles,
+    totals: Mutex<space::Totals>,
+    room: space::Room,
+    leases: Arc<Mutex<leases::Table>>,
+    /// Limits the memory of the blocks that are queued or being written.
+    queue_space: Arc<Semaphore>,
+    /// Signals that a transaction has left changes that are not passed on yet.
+    unsettled: Notify,
+    found_damage: Arc<Notify>,
+    has_unrecorded_damage: AtomicBool,
+    adoption: Mutex<Option<Adoption>>,
+}
+
+type Writing = Transaction<'static, Sqlite>;
+
+impl Store {
+    /// Opens the store. The time that this takes does not depend on the number of blocks, even after a crash. If there
+    /// is an [`adoption`](Store::adoption), the caller must carry it out.
+    pub async fn open(options: Options) -> Result<Store> {
+        let folder = options.folder.clone();
+        let files = spawn_blocking(move || BlockFiles::open(&folder)).await.unwrap_or_else(|error| Err(error.into()));
+        let files = files.map_err(|error| StoreError::of_disk("embedded node: cannot open the block store", &error))?;
+        let database = Database::open(&options.folder, &options.shutdown).await?;
+        let shared = Arc::new(Shared {
+            options,
+            database,
+            files,
+            totals: Mutex::default(),
+            room: space::Room::default(),
+            leases: Arc::default(),
+            queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
+            unsettled: Notify::new(),
+            found_damage: Arc::default(),
+            has_unrecorded_damage: AtomicBool::new(false),
+            adoption: Mutex::new(None),
+        });
+        legacy::take_over(&shared).await?;
+        shared.run("read the index", shared.load()).await?;
+
+        // Alert rules see an increase only if the counter existed before.
+        metrics::counter!("pinfold_blocks_damaged_total").increment(0);
+        let shutdown = || shared.options.shutdown.clone();
+        let (groups, queue) = mpsc::channel(QUEUED_REQUESTS);
+        tokio::spawn(finite("the writer of blocks", put::write_all(shared.clone(), queue), shutdown()));
+        let (pin_changes, queue) = mpsc::channel(QUEUED_REQUESTS);
+        tokio::spawn(finite("the writer of pins", pins::write_all(shared.clone(), queue), shutdown()));
+        let (lookups, queue) = mpsc::channel(QUEUED_REQUESTS);
+        tokio::spawn(finite("the reader of pins", pins::look_up_all(shared.clone(), queue), shutdown()));
+        let settling = tokio::spawn(finite("the count of links", settle_always(shared.clone()), shutdown()));
+        let store =
+            Store { shared, groups, pin_changes, lookups, _settling: Arc::new(AbortOnDropHandle::new(settling)) };
+        store.replay_journals().await?;
+        Ok(store)
+    }
+
+    /// A folder for temporary files.
+    pub fn scratch(&self) -> &Path {
+        self.shared.files.scratch()
+    }
+
+    /// Waits until all changes so far have reached every block that they affect.
+    pub async fn settle(&self) -> Result<()> {
+        self.shared.settle().await
+    }
+
+    /// Waits for the running transaction, and closes the database. Later calls fail.
+    pub async fn close(&self) {
+        self.shared.queue_space.close();
+        self.shared.database.close().await;
+    }
+}
+
+impl Shared {
+    async fn load(&self) -> sqlx::Result<()> {
+        let mut connection = self.database.writer.acquire().await?;
+        self.load_leases(&mut connection).await?;
+        self.load_adoption(&mut connection).await?;
+        self.load_totals(&mut connection).await
+    }
+
+    async fn load_totals(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
+        let totals = space::Totals::read(connection).await?;
+        *self.totals.lock() = totals;
+        Ok(())
+    }
+
+    async fn run<T>(&self, doing: &'static str, work: impl Future<Output = sqlx::Result<T>>) -> Result<T> {
+        self.database.run(doing, work).await
+    }
+
+    async fn begin(&self) -> sqlx::Result<Writing> {
+        self.database.writer.begin().await
+    }
+
+    /// Returns once the changes are on disk. Returns whether they have been passed on completely.
+    async fn commit(&self, mut writing: Writing) -> sqlx::Result<bool> {
+        let is_settled = graph::settle(&mut writing).await?;
+        let totals = space::Totals::read(&mut writing).await?;
+        // The next transaction must find the new totals, and may begin as soon as this one has ended.
+        let before = std::mem::replace(&mut *self.totals.lock(), totals);
+        if !is_settled {
+            self.unsettled.notify_one();
+        }
+        writing.commit().await.inspect_err(|_| *self.totals.lock() = before)?;
+        Ok(is_settled)
+    }
+
+    async fn settle(&self) -> Result<()> {
+        while !self.run("count links", async { self.commit(self.begin().await?).await }).await? {}
+        Ok(())
+    }
+
+    async fn blocking<T, F>(self: &Arc<Self>, work: F) -> sqlx::Result<T>
+    where
+        T: Send + 'static,
+        F: FnOnce(&BlockFiles) -> io::Result<T> + Send + 'static,
+    {
+        let shared = self.clone();
+        Ok(spawn_blocking(move || work(&shared.files)).await.unwrap_or_else(|error| Err(error.into()))?)
+    }
+}
+
+/// Finishes what transactions have left, also those before a crash.
+async fn settle_always(shared: Arc<Shared>) {
+    loop {
+        match shared.settle().await {
+            Ok(()) => shared.unsettled.notified().await,
+            Err(StoreError::Closed(_)) => return,
+            Err(error) => {
+                tracing::warn!(%error, "cannot update the links between blocks; retrying");
+                tokio::time::sleep(SETTLE_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn closed() -> StoreError {
+    StoreError::Closed("embedded node: the block store is closed".into())
+}
+
+/// Runs work that changes files in its own task. If it were cancelled, its transaction would end before its thread.
+async fn to_the_end<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+    tokio::spawn(work).await.map_err(|error| StoreError::Other(format!("embedded node: {error}")))?
+}

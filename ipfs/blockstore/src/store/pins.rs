@@ -1,0 +1,280 @@
+//! The pins of the node. A pin holds its blocks from its first attempt on. Changes that arrive during a transaction
+//! share the next one, and look-ups share queries in the same way.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use pinfold_base::ids::cid_from_bytes;
+use pinfold_base::{Cid, PinMode};
+use serde_json::json;
+use sqlx::SqliteConnection;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{Shared, Store, closed};
+use crate::clock::now;
+use crate::graph::{self, Node, Release, for_list, hex_list, list};
+use crate::{PinState, Result, StoreError};
+
+/// Maximum number of requests in one transaction or query.
+const AT_ONCE: usize = 256;
+/// Maximum number of rows that are read for the status of a pin.
+const MAX_STATUS_ROWS: u32 = 50_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PinRow {
+    pub cid: Cid,
+    /// The mode of the finished pin.
+    pub pinned: Option<PinMode>,
+    /// The mode of the unfinished pin.
+    pub pinning: Option<PinMode>,
+}
+
+/// What the store has of a DAG. Each block counts once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// The blocks that count as intact, and their size.
+    pub blocks: u64,
+    pub bytes: u64,
+    /// The blocks that are absent, damaged or not hashed yet. Those below them may be unknown.
+    pub lacking: u64,
+    /// Unix time since which every block has been hashed; 0 if that is unknown.
+    pub verified_at: i64,
+}
+
+#[derive(Clone, Copy)]
+enum Step {
+    Started(PinMode),
+    Done(PinMode),
+    /// Started and done at once.
+    Pinned(PinMode),
+    Removed,
+}
+
+pub(super) struct Change {
+    cid: Cid,
+    step: Step,
+    /// Receives whether the pin exists afterwards.
+    answer: oneshot::Sender<Result<bool>>,
+}
+
+pub(super) type Lookup = (Cid, oneshot::Sender<Result<Option<PinRow>>>);
+type Columns = (i64, Vec<u8>, i64, i64);
+
+impl PinRow {
+    pub fn state(&self) -> PinState {
+        match self.pinned {
+            None => PinState::NotPinned,
+            Some(PinMode::Direct) => PinState::Direct,
+            Some(PinMode::Recursive) => PinState::Recursive,
+        }
+    }
+
+    pub(super) fn of((id, cid, mode, pinning): Columns) -> sqlx::Result<(i64, PinRow)> {
+        let cid = cid_from_bytes(&cid).map_err(|error| sqlx::Error::Decode(error.into()))?;
+        Ok((id, PinRow { cid, pinned: mode_of(mode), pinning: mode_of(pinning) }))
+    }
+
+    /// The nodes to which the pin has links.
+    pub(super) fn roots(&self) -> Vec<Node> {
+        wider(self.pinned, self.pinning).map(|mode| Node::roots(&self.cid, mode)).unwrap_or_default()
+    }
+}
+
+fn mode_of(number: i64) -> Option<PinMode> {
+    [PinMode::Direct, PinMode::Recursive].into_iter().find(|mode| number_of(Some(*mode)) == number)
+}
+
+fn number_of(mode: Option<PinMode>) -> i64 {
+    match mode {
+        None => 0,
+        Some(PinMode::Direct) => 1,
+        Some(PinMode::Recursive) => 2,
+    }
+}
+
+fn wider(one: Option<PinMode>, other: Option<PinMode>) -> Option<PinMode> {
+    std::cmp::max_by_key(one, other, |mode| number_of(*mode))
+}
+
+impl Step {
+    fn apply(self, cid: Cid, row: Option<PinRow>) -> Option<PinRow> {
+        let (pinned, pinning) = row.map_or((None, None), |row| (row.pinned, row.pinning));
+        match self {
+            Step::Started(mode) => Some(PinRow { cid, pinned, pinning: Some(mode) }),
+            // The blocks were not held all the time, because the pin has been removed or narrowed.
+            Step::Done(mode) if number_of(wider(pinned, pinning)) < number_of(Some(mode)) => row,
+            Step::Done(mode) | Step::Pinned(mode) => {
+                Some(PinRow { cid, pinned: wider(pinned, Some(mode)), pinning: None })
+            }
+            Step::Removed => None,
+        }
+    }
+}
+
+impl Store {
+    /// Records an unfinished pin.
+    pub async fn pin_started(&self, cid: &Cid, mode: PinMode) -> Result<()> {
+        self.change(cid, Step::Started(mode)).await.map(drop)
+    }
+
+    /// Marks a pin as finished. Returns false if the pin was removed in the meantime.
+    pub async fn pin_done(&self, cid: &Cid, mode: PinMode) -> Result<bool> {
+        self.change(cid, Step::Done(mode)).await
+    }
+
+    /// Records a finished pin that needs no blocks.
+    pub async fn pinned(&self, cid: &Cid, mode: PinMode) -> Result<()> {
+        self.change(cid, Step::Pinned(mode)).await.map(drop)
+    }
+
+    /// Removes a finished or unfinished pin. Succeeds even if the pin does not exist.
+    pub async fn pin_removed(&self, cid: &Cid) -> Result<()> {
+        match self.change(cid, Step::Removed).await {
+            Err(StoreError::DiskFull(_)) if self.use_reserve() => self.change(cid, Step::Removed).await,
+            removed => removed,
+        }
+        .map(drop)
+    }
+
+    async fn change(&self, cid: &Cid, step: Step) -> Result<bool> {
+        let (answer, answered) = oneshot::channel();
+        self.pin_changes.send(Change { cid: *cid, step, answer }).await.map_err(|_| closed())?;
+        answered.await.map_err(|_| closed())?
+    }
+
+    /// Records that all blocks of a pin have been hashed since this Unix time.
+    pub async fn pin_verified(&self, cid: &Cid, since: i64) -> Result<()> {
+        let update = sqlx::query("UPDATE pins SET verified_at = ? WHERE cid = ?").bind(since).bind(cid.to_bytes());
+        self.shared.run("write a pin", update.execute(&self.shared.database.writer)).await.map(drop)
+    }
+
+    pub async fn pin(&self, cid: &Cid) -> Result<Option<PinRow>> {
+        let (answer, answered) = oneshot::channel();
+        self.lookups.send((*cid, answer)).await.map_err(|_| closed())?;
+        answered.await.map_err(|_| closed())?
+    }
+
+    /// Returns at most `limit` pins that follow the CID `after`, ordered by the binary form of the CID.
+    pub async fn pins_after(&self, after: Option<&Cid>, limit: u32) -> Result<Vec<PinRow>> {
+        let query = sqlx::query_as("SELECT id, cid, mode, pinning FROM pins WHERE cid > ? ORDER BY cid LIMIT +?");
+        self.list_pins(query.bind(after.map(Cid::to_bytes).unwrap_or_default()).bind(limit)).await
+    }
+
+    /// Returns some pins that were never finished, and whose last attempt began before this Unix time.
+    pub async fn abandoned_pins(&self, before: i64) -> Result<Vec<PinRow>> {
+        let query = "SELECT id, cid, mode, pinning FROM pins INDEXED BY unfinished WHERE mode = 0 AND touched_at < ? LIMIT 10000";
+        self.list_pins(sqlx::query_as(query).bind(before)).await
+    }
+
+    async fn list_pins(
+        &self,
+        query: sqlx::query::QueryAs<'_, sqlx::Sqlite, Columns, sqlx::sqlite::SqliteArguments>,
+    ) -> Result<Vec<PinRow>> {
+        let work = async {
+            let rows = query.fetch_all(&self.shared.database.readers).await?;
+            rows.into_iter().map(|row| Ok(PinRow::of(row)?.1)).collect()
+        };
+        self.shared.run("list pins", work).await
+    }
+
+    /// Describes the DAG of a finished or unfinished pin. This reads no content, but one row for each block. Returns
+    /// `None` if that would be more than `max_rows`.
+    pub async fn contents(&self, pin: &Cid, max_rows: u32) -> Result<Option<Contents>> {
+        let query = "WITH RECURSIVE below (id) AS (
+                SELECT child FROM pins CROSS JOIN links ON parent = -pins.id WHERE cid = ?1
+                UNION SELECT child FROM below CROSS JOIN links ON parent = below.id LIMIT +?2),
+            found AS (SELECT id / 8 AS block, min(state = 2) AS intact, count(*) AS nodes FROM below CROSS JOIN nodes USING (id) GROUP BY 1)
+            SELECT ifnull(sum(nodes), 0), ifnull(sum(intact), 0), ifnull(sum(size * intact), 0), ifnull(sum(NOT intact), 0), ifnull(min(checked_at), 0)
+            FROM found CROSS JOIN blocks ON blocks.id = block";
+        let query = sqlx::query_as(query).bind(pin.to_bytes()).bind(max_rows).fetch_one(&self.shared.database.readers);
+        let (rows, blocks, bytes, lacking, verified_at): (u32, _, _, _, _) =
+            self.shared.run("describe a pin", query).await?;
+        Ok((rows < max_rows).then_some(Contents { blocks, bytes, lacking, verified_at }))
+    }
+
+    /// Returns a Unix time since which every block of a finished pin has been hashed, if one is known.
+    pub async fn verified_at(&self, pin: &Cid) -> Result<Option<i64>> {
+        let query = sqlx::query_scalar("SELECT verified_at FROM pins WHERE cid = ? AND mode > 0").bind(pin.to_bytes());
+        let Some(whole): Option<i64> =
+            self.shared.run("read a pin", query.fetch_optional(&self.shared.database.readers)).await?
+        else {
+            return Ok(None);
+        };
+        let oldest = match self.contents(pin, MAX_STATUS_ROWS).await? {
+            Some(contents) => contents.verified_at,
+            None => self.scrub_state().await?.verified_at,
+        };
+        Ok(Some(whole.max(oldest)).filter(|time| *time > 0))
+    }
+}
+
+async fn read(connection: &mut SqliteConnection, cids: Vec<Vec<u8>>) -> sqlx::Result<HashMap<Cid, (i64, PinRow)>> {
+    let query = "SELECT p.id, cid, mode, pinning FROM json_each(?) j CROSS JOIN pins p ON cid = unhex(j.value)";
+    let rows: Vec<Columns> = sqlx::query_as(query).bind(hex_list(cids)).fetch_all(connection).await?;
+    rows.into_iter().map(|row| PinRow::of(row).map(|(id, pin)| (pin.cid, (id, pin)))).collect()
+}
+
+pub(super) async fn look_up_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Lookup>) {
+    let mut lookups = Vec::with_capacity(AT_ONCE);
+    while queue.recv_many(&mut lookups, AT_ONCE).await > 0 {
+        let cids = lookups.iter().map(|(cid, _)| cid.to_bytes()).collect();
+        let found =
+            shared.run("read pins", async { read(&mut *shared.database.readers.acquire().await?, cids).await }).await;
+        for (cid, answer) in lookups.drain(..) {
+            // The caller may be gone.
+            let _ = answer.send(found.as_ref().map(|rows| rows.get(&cid).map(|(_, row)| *row)).map_err(Clone::clone));
+        }
+    }
+}
+
+pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Change>) {
+    let mut changes = Vec::with_capacity(AT_ONCE);
+    while queue.recv_many(&mut changes, AT_ONCE).await > 0 {
+        let outcome = shared.run("write pins", write(&shared, &changes)).await;
+        for (at, change) in changes.drain(..).enumerate() {
+            // The caller may be gone.
+            let _ = change.answer.send(outcome.as_ref().map(|exists| exists[at]).map_err(Clone::clone));
+        }
+    }
+}
+
+/// Returns for each change whether the pin covers its mode afterwards.
+async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
+    let mut writing = shared.begin().await?;
+    let before = read(&mut writing, changes.iter().map(|change| change.cid.to_bytes()).collect()).await?;
+    let (mut after, mut outcomes) = (HashMap::new(), Vec::new());
+    for Change { cid, step, .. } in changes {
+        let row = after.entry(*cid).or_insert_with(|| before.get(cid).map(|(_, row)| *row));
+        *row = step.apply(*cid, *row);
+        outcomes.push(row.is_some_and(|row| matches!(step, Step::Done(mode) if row.state().covers(*mode))));
+    }
+    let mut last: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM pins").fetch_one(&mut *writing).await?;
+    let (mut rows, mut links, mut removed, mut changed, mut ended) = (vec![], vec![], vec![], vec![], vec![]);
+    for (cid, row) in after {
+        let old = before.get(&cid);
+        let Some(row) = row else {
+            removed.extend(old.map(|(id, _)| *id));
+            continue;
+        };
+        last += i64::from(old.is_none());
+        let (id, roots) = (old.map_or(last, |(id, _)| *id), row.roots());
+        rows.push(json!([id, hex::encode(cid.to_bytes()), number_of(row.pinned), number_of(row.pinning)]));
+        changed.extend(old.is_some_and(|(_, old)| old.roots() != roots).then_some(id));
+        ended.extend((row.pinning.is_none() && !roots.is_empty()).then_some(id));
+        links.extend(roots.into_iter().map(|root| (-id, root)));
+    }
+    graph::release(&mut writing, &changed, Release::Unwanted).await?;
+    graph::link(&mut writing, &links.iter().map(|(id, root)| (*id, root)).collect::<Vec<_>>()).await?;
+    shared.hand_over(&mut writing, &[&ended[..], &removed].concat()).await?;
+    graph::release(&mut writing, &removed, Release::Unpinned).await?;
+    if !removed.is_empty() {
+        for_list(&mut writing, "DELETE FROM pins WHERE id IN (SELECT value FROM json_each(?))", &list(&removed))
+            .await?;
+    }
+    let upsert = "INSERT INTO pins (id, cid, mode, pinning, touched_at)
+        SELECT value ->> 0, unhex(value ->> 1), value ->> 2, value ->> 3, ?2 FROM json_each(?1) WHERE true
+        ON CONFLICT DO UPDATE SET mode = excluded.mode, pinning = excluded.pinning, touched_at = ?2";
+    sqlx::query(upsert).bind(json!(rows).to_string()).bind(now()).execute(&mut *writing).await?;
+    shared.commit(writing).await?;
+    Ok(outcomes)
+}

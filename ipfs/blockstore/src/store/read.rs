@@ -1,0 +1,128 @@
+//! Reads blocks. A block that the database does not contain is looked for among the files, even if it has no row. A
+//! store therefore serves its files before they have been adopted.
+
+use std::sync::atomic::Ordering;
+
+use ipfs_unixfs::Verified;
+use pinfold_base::Cid;
+use serde_json::json;
+
+use super::Store;
+use crate::Result;
+use crate::files::Found;
+use crate::graph::{Node, hex_list};
+use crate::key::Key;
+
+/// Limits on the blocks that are read together. The size is approximate.
+const RUN_BLOCKS: usize = 128;
+const RUN_BYTES: usize = 2 * 1024 * 1024;
+
+/// Who gets the blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    Member,
+    /// Does not get the blocks of removed pins.
+    Stranger,
+}
+
+/// What the index knows about a block and the DAG below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    Absent,
+    Damaged,
+    /// It has to be read and [confirmed](Store::confirm) before it counts.
+    Unchecked,
+    /// It counts, but something below it does not.
+    Intact,
+    /// Every block of the DAG has been hashed, and has been needed ever since.
+    Whole,
+}
+
+impl Store {
+    /// Reads a block. A damaged or unreadable block counts as missing, and is reported.
+    pub async fn get(&self, cid: &Cid) -> Result<Option<Verified>> {
+        Ok(self.get_run(std::slice::from_ref(cid), Reader::Member).await?.pop().flatten())
+    }
+
+    /// Like [`get`](Store::get), for the first blocks of a list. Returns at least one result, unless the list is empty.
+    pub async fn get_run(&self, cids: &[Cid], reader: Reader) -> Result<Vec<Option<Verified>>> {
+        let cids = cids[..cids.len().min(RUN_BLOCKS)].to_vec();
+        let query = "SELECT b.size IS NOT NULL, b.holds IS 0 AND b.removed, s.data
+            FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value) LEFT JOIN small s ON s.id = b.small";
+        let hashes = hex_list(cids.iter().map(|cid| cid.hash().to_bytes()));
+        let work = async {
+            let rows: Vec<(bool, bool, Option<Vec<u8>>)> =
+                sqlx::query_as(query).bind(hashes).fetch_all(&self.shared.database.readers).await?;
+            // All blocks are read on one blocking thread, because switching threads for each would be slower.
+            self.shared
+                .blocking(move |files| {
+                    let (mut run, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+                    for (cid, (is_stored, is_removed, data)) in cids.into_iter().zip(rows) {
+                        let found = match data {
+                            _ if is_removed && reader == Reader::Stranger => Found::Absent,
+                            Some(data) => Found::check(&cid, data.into()),
+                            None if bytes >= RUN_BYTES => break,
+                            None => match files.read(&cid, true) {
+                                Ok(Found::Absent) if is_stored => Found::Damaged("its data has vanished".to_owned()),
+                                // The next call begins with the block that has failed.
+                                Err(_) if !run.is_empty() => break,
+                                found => found?,
+                            },
+                        };
+                        bytes += if let Found::Intact(block) = &found { block.data().len() } else { 0 };
+                        run.push((cid, found));
+                    }
+                    Ok(run)
+                })
+                .await
+        };
+        let (mut blocks, mut damaged) = (Vec::new(), Vec::new());
+        for (cid, found) in self.shared.run("read blocks", work).await? {
+            blocks.push(match found {
+                Found::Intact(block) => Some(block),
+                Found::Absent => None,
+                Found::Damaged(reason) => {
+                    damaged.push((Key::of(&cid), reason));
+                    None
+                }
+            });
+        }
+        // Only log an error, because the reader can get the block from another source.
+        if let Err(error) = self.mark_damaged(damaged).await {
+            tracing::error!(%error, "cannot record that a block is damaged");
+            self.shared.has_unrecorded_damage.store(true, Ordering::Relaxed);
+            self.shared.found_damage.notify_one();
+        }
+        Ok(blocks)
+    }
+
+    /// Whether the data of a block exists, and is not known to be damaged. This does not hash it.
+    pub async fn contains(&self, cid: &Cid) -> Result<bool> {
+        let key = Key::of(cid);
+        let work = async {
+            let query = sqlx::query_as("SELECT damaged, small IS NOT NULL FROM blocks WHERE hash = ?")
+                .bind(key.as_bytes().to_vec());
+            match query.fetch_optional(&self.shared.database.readers).await? {
+                Some((true, _)) => Ok(false),
+                Some((false, true)) => Ok(true),
+                Some((false, false)) | None => self.shared.blocking(move |files| Ok(files.size(&key)?.is_some())).await,
+            }
+        };
+        self.shared.run("look up a block", work).await
+    }
+
+    /// Looks up nodes in the index, without reading them.
+    pub async fn presence(&self, cids: &[Cid]) -> Result<Vec<Presence>> {
+        let nodes = cids.iter().map(Node::of).map(|node| json!([hex::encode(node.key.as_bytes()), node.codec]));
+        let query = "SELECT json_group_array(CASE WHEN n.state = 2 THEN 2 + (n.whole AND n.lacks = 0 AND n.needed)
+                WHEN b.damaged THEN 4 ELSE b.size IS NOT NULL END ORDER BY j.key)
+            FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value ->> 0)
+            LEFT JOIN nodes n ON n.id = b.id * 8 + (j.value ->> 1)";
+        let query = sqlx::query_scalar(query).bind(json!(nodes.collect::<Vec<_>>()).to_string());
+        let found: String = self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await?;
+        // Files that are not adopted yet have no rows.
+        let unknown = if self.adoption().is_some() { Presence::Unchecked } else { Presence::Absent };
+        let all = [unknown, Presence::Unchecked, Presence::Intact, Presence::Whole, Presence::Damaged];
+        Ok(found.bytes().filter_map(|digit| all.get(usize::from(digit.checked_sub(b'0')?)).copied()).collect())
+    }
+}

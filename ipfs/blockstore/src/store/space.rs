@@ -1,0 +1,127 @@
+//! How much the store holds, and how much more fits.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use pinfold_base::disk::Disk;
+use sqlx::SqliteConnection;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::{Shared, Store, put};
+
+/// Without a configured limit, the store may use this percentage of the space that other files leave on its disk.
+const SHARE_OF_DISK: u64 = 90;
+/// Garbage has to go early if less than this percentage of the limit is free.
+const HEADROOM: u64 = 5;
+/// Maximum time for which new blocks wait until garbage has made room for them.
+const ROOM_DEADLINE: Duration = Duration::from_secs(20);
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Totals {
+    pub blocks: u64,
+    pub bytes: u64,
+    pub file_bytes: u64,
+    pub garbage_bytes: u64,
+    pub damaged: u64,
+}
+
+impl Totals {
+    pub async fn read(connection: &mut SqliteConnection) -> sqlx::Result<Totals> {
+        let query = sqlx::query_as("SELECT blocks, bytes, file_bytes, garbage_bytes, damaged FROM totals");
+        let (blocks, bytes, file_bytes, garbage_bytes, damaged) = query.fetch_one(connection).await?;
+        Ok(Totals { blocks, bytes, file_bytes, garbage_bytes, damaged })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Room {
+    /// Whether somebody removes garbage when [`Store::needs_room`] asks for it.
+    is_made: AtomicBool,
+    is_needed: Notify,
+    /// The space that waiting blocks need.
+    wanted_bytes: AtomicU64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    pub blocks: u64,
+    /// Total size of all blocks.
+    pub bytes: u64,
+    pub max_bytes: u64,
+    /// The part of `bytes` that no pin and no lease needs.
+    pub garbage_bytes: u64,
+    /// The garbage that goes by itself when its space is needed.
+    pub reclaimable_bytes: u64,
+    /// `None` if the file system cannot be queried.
+    pub disk: Option<Disk>,
+}
+
+impl Usage {
+    fn free_bytes(&self) -> u64 {
+        self.max_bytes.saturating_sub(self.bytes).min(self.disk.map_or(u64::MAX, |disk| disk.free_bytes))
+    }
+}
+
+impl Store {
+    pub fn usage(&self) -> Usage {
+        self.shared.usage()
+    }
+
+    /// Says whether the caller collects garbage when [`needs_room`](Store::needs_room) returns.
+    pub fn set_makes_room(&self, makes_room: bool) {
+        self.shared.room.is_made.store(makes_room, Ordering::Relaxed);
+    }
+
+    /// Waits until new blocks cause a [`shortage`](Store::shortage). Only one task may wait.
+    pub async fn needs_room(&self) {
+        self.shared.room.is_needed.notified().await;
+    }
+
+    /// The number of bytes that should be freed, even if that ends the retention of garbage early.
+    pub fn shortage(&self) -> u64 {
+        self.shared.shortage(&self.usage())
+    }
+}
+
+impl Shared {
+    /// This needs no blocking thread, because its system calls do not wait for the disk.
+    pub(super) fn usage(&self) -> Usage {
+        let (totals, adoption) = (*self.totals.lock(), *self.adoption.lock());
+        let (known_blocks, known_bytes) = adoption.map_or((0, 0), |adoption| (adoption.blocks, adoption.bytes));
+        let (blocks, bytes) = (totals.blocks.max(known_blocks), totals.bytes.max(known_bytes));
+        let disk = Disk::of(&self.options.folder).ok();
+        let max_bytes = self.options.storage_max_bytes.unwrap_or_else(|| {
+            let used = totals.file_bytes + self.database.file_bytes() + (bytes - totals.bytes);
+            let share = used.saturating_add(disk.map_or(0, |disk| disk.free_bytes)) / 100 * SHARE_OF_DISK;
+            // The limit is in bytes of content, so the space for the index does not count.
+            (share + bytes).saturating_sub(used)
+        });
+        let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes };
+        let reclaimable_bytes = if self.room.is_made.load(Ordering::Relaxed) { garbage_bytes } else { 0 };
+        Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
+    }
+
+    fn shortage(&self, usage: &Usage) -> u64 {
+        let size = usage.max_bytes.min(usage.bytes.saturating_add(usage.free_bytes()));
+        (size / 100 * HEADROOM).max(self.room.wanted_bytes.load(Ordering::Relaxed)).saturating_sub(usage.free_bytes())
+    }
+
+    /// Waits until the queued blocks fit, as long as garbage can make room for them.
+    pub(super) async fn wait_for_room(&self) {
+        let deadline = Instant::now() + ROOM_DEADLINE;
+        loop {
+            let (usage, queued) = (self.usage(), (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64);
+            let has_to_wait = usage.reclaimable_bytes > 0 && usage.free_bytes() < queued && Instant::now() < deadline;
+            self.room.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
+            if usage.reclaimable_bytes > 0 && self.shortage(&usage) > 0 {
+                self.room.is_needed.notify_one();
+            }
+            if !has_to_wait {
+                return;
+            }
+            sleep(ROOM_POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! What the store knows about DAGs, and when it lets them go.
+
+use super::*;
+use crate::store::{Presence, Reader};
+
+#[tokio::test]
+async fn a_dag_with_2_to_the_60_paths_costs_no_more_than_its_blocks() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let mut blocks = vec![leaf(0, 10), leaf(1, 10)];
+    for level in 0..60 {
+        blocks.splice(0..0, [0, 1].map(|side| parent(2 * level + side, &blocks[..2])));
+    }
+    blocks.remove(1);
+    pin(&store, &blocks).await;
+    let root = *blocks[0].cid();
+    assert_eq!(store.presence(&[root]).await.unwrap(), [Presence::Whole]);
+    let contents = store.contents(&root, u32::MAX).await.unwrap().unwrap();
+    assert_eq!((contents.blocks, contents.bytes, contents.lacking), (121, store.usage().bytes, 0));
+
+    damage(&store, &blocks[120], false).await;
+    assert_eq!(count_intact(&store, &blocks).await, 120);
+    assert_eq!(store.damaged_pins().await.unwrap().unwrap(), [root]);
+    assert_eq!(store.presence(&[root]).await.unwrap(), [Presence::Intact]);
+    store.pin_removed(&root).await.unwrap();
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 121);
+}
+
+/// A transaction passes a change on through only a part of a long chain.
+// guarantees: D3
+#[tokio::test]
+async fn a_long_chain_survives_a_crash_while_it_changes_its_pin() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let mut blocks = vec![leaf(0, 10)];
+    for number in 0..5000 {
+        blocks.push(parent(number, blocks.last()));
+    }
+    blocks.reverse();
+    store.enqueue(blocks.clone(), None).await.unwrap().on_disk().await.unwrap();
+    store.pin_started(blocks[0].cid(), PinMode::Recursive).await.unwrap();
+    let image = crash_image(&store).await;
+    let store = open(&image).await;
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 0);
+    store.pin_removed(blocks[0].cid()).await.unwrap();
+    store.pin_started(blocks[1].cid(), PinMode::Recursive).await.unwrap();
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
+    assert_eq!(store.usage().blocks, 5000);
+}
+
+#[tokio::test]
+async fn removed_content_waits_and_is_hidden_but_failed_uploads_and_purged_content_do_not_wait() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (removed, purged, unpinned, failed) = (tree(0, 2), tree(10, 3), tree(20, 4), tree(30, 5));
+    for blocks in [&removed, &purged] {
+        pin(&store, blocks).await;
+        store.pin_removed(blocks[0].cid()).await.unwrap();
+    }
+    let leases = [store.lease(), store.lease()];
+    for (blocks, lease) in [&unpinned, &failed].into_iter().zip(&leases) {
+        store.enqueue(blocks.clone(), Some(lease)).await.unwrap().on_disk().await.unwrap();
+    }
+    store.finish(&leases[0]);
+    drop(leases);
+    assert_eq!(collect(&store, Cutoff::Age(3600)).await, failed.len());
+    store.purge(&[*purged[0].cid()]).await.unwrap();
+    assert_eq!(collect(&store, Cutoff::Purged).await, purged.len());
+
+    let is_served =
+        async |block: &Verified| store.get_run(&[*block.cid()], Reader::Stranger).await.unwrap()[0].is_some();
+    assert!(!is_served(&removed[1]).await && !is_served(&removed[2]).await && is_served(&unpinned[1]).await);
+    assert_eq!(count_intact(&store, &removed).await, removed.len());
+    store.pin_started(removed[0].cid(), PinMode::Recursive).await.unwrap();
+    assert!(is_served(&removed[1]).await);
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, unpinned.len());
+}
+
+#[tokio::test]
+async fn the_oldest_garbage_goes_first() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (young, old) = (tree(0, 3), tree(10, 3));
+    pin(&store, &young).await;
+    pin(&store, &old).await;
+    store.pin_removed(old[0].cid()).await.unwrap();
+    // Times are in seconds.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    store.pin_removed(young[0].cid()).await.unwrap();
+    store.collect(Cutoff::Age(0), u32::MAX, store.usage().bytes / 2).await.unwrap();
+    assert_eq!((count_intact(&store, &young).await, count_intact(&store, &old).await), (4, 0));
+}
+
+// guarantees: K3
+#[tokio::test]
+async fn many_damaged_blocks_cause_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 101);
+    pin(&store, &blocks).await;
+    for block in &blocks[1..] {
+        assert_eq!(store.warning(), None);
+        damage(&store, block, false).await;
+        assert!(store.get(block.cid()).await.unwrap().is_none());
+    }
+    assert!(store.warning().unwrap().contains("check the disk"));
+    pin(&store, &blocks).await;
+    assert_eq!((store.warning(), count_intact(&store, &blocks).await), (None, blocks.len()));
+}
+
+/// SQLite has no checksums, so a flipped bit can change a count.
+#[tokio::test]
+async fn a_wrong_count_removes_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 3);
+    pin(&store, &blocks).await;
+    sqlx::query("UPDATE blocks SET holds = 0 WHERE id = 2").execute(&store.shared.database.writer).await.unwrap();
+    let error = store.collect(Cutoff::Age(0), 100, u64::MAX).await.unwrap_err();
+    assert!(error.to_string().contains("is damaged"), "{error}");
+    store.close().await;
+    let store = open(&folder).await;
+    adopt(&store).await;
+    assert_eq!(count_intact(&store, &blocks).await, blocks.len());
+}

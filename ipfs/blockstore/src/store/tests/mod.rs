@@ -1,0 +1,109 @@
+//! Tests of the whole store, and what they share.
+
+mod conversion;
+mod dags;
+mod model;
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use ipfs_unixfs::{HashFunction, Verified, codec};
+use pinfold_base::shutdown::Shutdown;
+use pinfold_base::worker::Worker;
+use pinfold_base::{Cid, PinMode};
+use tempfile::TempDir;
+
+use super::{Cutoff, Options, Store};
+use crate::MAX_SMALL_BYTES;
+use crate::key::Key;
+
+const LARGE: usize = MAX_SMALL_BYTES + 1;
+
+fn options(folder: &Path) -> Options {
+    Options {
+        folder: folder.to_owned(),
+        storage_max_bytes: Some(1 << 30),
+        lease_time: Duration::ZERO,
+        shutdown: Shutdown::new(),
+    }
+}
+
+async fn open(folder: &TempDir) -> Store {
+    Store::open(options(folder.path())).await.unwrap()
+}
+
+fn block(codec: u64, data: Vec<u8>) -> Verified {
+    Verified::unchanged(Cid::new_v1(codec, HashFunction::SHA2_256.digest(&data)), data.into())
+}
+
+fn leaf(number: u32, size: usize) -> Verified {
+    block(codec::RAW, number.to_be_bytes().into_iter().cycle().take(size).collect())
+}
+
+fn parent<'a>(number: u32, children: impl IntoIterator<Item = &'a Verified>) -> Verified {
+    let links: Vec<Cid> = children.into_iter().map(|child| *child.cid()).collect();
+    block(codec::DAG_CBOR, serde_ipld_dagcbor::to_vec(&(number, links)).unwrap())
+}
+
+/// A root, followed by its leaves. Every tenth leaf is large.
+fn tree(first: u32, leaves: u32) -> Vec<Verified> {
+    let leaves: Vec<_> = (0..leaves).map(|at| leaf(first + at, if at % 10 == 0 { LARGE } else { 1000 })).collect();
+    [vec![parent(first, &leaves)], leaves].concat()
+}
+
+/// Stores a DAG whose root is the first block, and pins it.
+async fn pin(store: &Store, blocks: &[Verified]) {
+    store.pin_started(blocks[0].cid(), PinMode::Recursive).await.unwrap();
+    store.enqueue(blocks.to_vec(), None).await.unwrap().on_disk().await.unwrap();
+    assert!(store.pin_done(blocks[0].cid(), PinMode::Recursive).await.unwrap());
+}
+
+async fn collect(store: &Store, cutoff: Cutoff) -> usize {
+    store.end_leases().await.unwrap();
+    store.collect(cutoff, u32::MAX, u64::MAX).await.unwrap().removed.len()
+}
+
+async fn count_intact(store: &Store, blocks: &[Verified]) -> usize {
+    let mut count = 0;
+    for block in blocks {
+        count += usize::from(store.get(block.cid()).await.unwrap().is_some_and(|found| found.data() == block.data()));
+    }
+    count
+}
+
+async fn adopt(store: &Store) {
+    store.adopt(&mut Worker::in_steps("conversion", "block").begin().await).await.unwrap();
+}
+
+/// Changes the data of a block behind the back of the store, or deletes it.
+async fn damage(store: &Store, block: &Verified, is_deleted: bool) {
+    let key = Key::of(block.cid());
+    let path = store.shared.files.path(&key);
+    let statement = match (block.data().len() > MAX_SMALL_BYTES, is_deleted) {
+        (true, true) => return drop(fs::remove_file(path)),
+        (true, false) => return fs::write(path, b"damaged").unwrap(),
+        (false, true) => "DELETE FROM small WHERE id = (SELECT small FROM blocks WHERE hash = ?)",
+        (false, false) => "UPDATE small SET data = x'00' WHERE id = (SELECT small FROM blocks WHERE hash = ?)",
+    };
+    sqlx::query(statement).bind(key.as_bytes()).execute(&store.shared.database.writer).await.unwrap();
+}
+
+/// Returns the folder as `kill -9` would leave it now.
+async fn crash_image(store: &Store) -> TempDir {
+    fn copy(from: &Path, to: &Path) {
+        for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+            let (name, target) = (entry.file_name(), to.join(entry.file_name()));
+            if entry.path().is_dir() {
+                fs::create_dir(&target).unwrap();
+                copy(&entry.path(), &target);
+            } else if name != "reserve" && name != "store.db-shm" {
+                // A conversion deletes files without a transaction.
+                crate::files::present(fs::copy(entry.path(), target)).unwrap();
+            }
+        }
+    }
+    let (image, _writing) = (tempfile::tempdir().unwrap(), store.shared.begin().await.unwrap());
+    copy(&store.shared.options.folder, image.path());
+    image
+}

@@ -1,0 +1,238 @@
+//! Completes the DAG of a pin. It skips what the store knows to be whole, hashes the other blocks on disk, and fetches
+//! the rest in streams. Its cost follows what is new, and its memory depends on neither the width nor the depth.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt as _};
+use futures::stream::{self, BoxStream, FuturesOrdered, SelectAll, StreamExt as _};
+use ipfs_blockstore::keyset::KeySet;
+use ipfs_blockstore::stack::CidStack;
+use ipfs_blockstore::store::{Presence, Reader};
+use ipfs_network::exchange::Want;
+use ipfs_unixfs::{Verified, check_codec_known, codec, stored_links};
+use pinfold_base::{Cid, PinMode};
+use tokio::time::{Instant, sleep_until};
+
+use super::Inner;
+use crate::{NodeError, PinProgress, Result};
+
+/// Number of blocks that are looked up and requested together.
+const BATCH_BLOCKS: usize = 1024;
+/// Number of batches that run at the same time, so that one begins while another one ends.
+const PARALLEL_BATCHES: usize = 2;
+/// Maximum number of streamed blocks that are handed to the store together.
+const GROUP_BLOCKS: usize = 256;
+/// Maximum size of the blocks whose links wait until the blocks are on disk.
+const WAITING_BYTES: usize = 32 * 1024 * 1024;
+/// Minimum interval between progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Blocks that a batch has found, by what the store knew about them.
+struct Group {
+    blocks: Vec<Verified>,
+    before: Presence,
+}
+
+type Groups<'a> = BoxStream<'a, Result<Group>>;
+
+pub struct Fill<'a> {
+    inner: &'a Inner,
+    root: Cid,
+    mode: PinMode,
+    seen: KeySet,
+    pending: CidStack,
+    progress: PinProgress,
+    /// Whether `progress` includes the blocks that were intact at the start.
+    is_resumed: bool,
+    report: &'a (dyn Fn(PinProgress) + Sync),
+    next_report: Instant,
+}
+
+impl<'a> Fill<'a> {
+    /// `earlier` is what earlier attempts have stored.
+    pub fn new(
+        inner: &'a Inner,
+        root: Cid,
+        mode: PinMode,
+        earlier: Option<PinProgress>,
+        report: &'a (dyn Fn(PinProgress) + Sync),
+    ) -> Fill<'a> {
+        let scratch = inner.store.scratch();
+        let (seen, pending) = (KeySet::new(scratch), CidStack::new(scratch));
+        let (progress, is_resumed) = (earlier.unwrap_or_default(), earlier.is_some());
+        Fill { inner, root, mode, seen, pending, progress, is_resumed, report, next_report: Instant::now() }
+    }
+
+    pub async fn run(mut self, roots: Vec<Cid>) -> Result<PinProgress> {
+        let outcome = self.fill(roots).await;
+        if outcome.is_err() && self.progress.blocks > 0 {
+            // The next attempt is scheduled by how far this one got.
+            (self.report)(self.progress);
+        }
+        outcome.map(|()| self.progress)
+    }
+
+    async fn fill(&mut self, roots: Vec<Cid>) -> Result<()> {
+        self.push(roots).await?;
+        let (inner, timeout) = (self.inner, self.inner.config.pin_timeout);
+        let mut batches: SelectAll<Groups<'a>> = SelectAll::new();
+        // Links are followed only when their block is on disk. From then on, the store keeps what they lead to.
+        let mut storing: FuturesOrdered<BoxFuture<'a, Result<Vec<Verified>>>> = FuturesOrdered::new();
+        let (mut waiting_bytes, mut stalled_at) = (0, Instant::now() + timeout);
+        loop {
+            while batches.len() < PARALLEL_BATCHES {
+                let cids = self.pop().await?;
+                if cids.is_empty() {
+                    break;
+                }
+                batches.push(stream::once(find(inner, self.root, self.mode, cids)).flatten().boxed());
+            }
+            if batches.is_empty() && storing.is_empty() {
+                return Ok(());
+            }
+            let running = batches.len();
+            tokio::select! {
+                biased;
+                Some(stored) = storing.next() => {
+                    for block in stored? {
+                        waiting_bytes -= block.data().len();
+                        self.push(stored_links(block.cid(), block.data())?).await?;
+                    }
+                }
+                group = next_or_end(&mut batches, running), if running > 0 && waiting_bytes < WAITING_BYTES => {
+                    if let Some(group) = group.transpose()? {
+                        let (stored, parents) = self.store(group).await?;
+                        waiting_bytes += parents.iter().map(|block| block.data().len()).sum::<usize>();
+                        storing.push_back(async move { stored.await.map(|()| parents) }.boxed());
+                    }
+                }
+                () = sleep_until(stalled_at) => {
+                    let PinProgress { blocks, bytes } = self.progress;
+                    return Err(NodeError::Stalled(format!("no progress for {timeout:?} after {blocks} blocks and {bytes} bytes")));
+                }
+            }
+            stalled_at = Instant::now() + timeout;
+        }
+    }
+
+    /// Hands blocks to the store. Returns when they will be on disk, and those that may have links.
+    async fn store(&mut self, Group { blocks, before }: Group) -> Result<(BoxFuture<'a, Result<()>>, Vec<Verified>)> {
+        if before != Presence::Intact || !self.is_resumed {
+            blocks.iter().for_each(|block| self.progress.add_block(block.data().len() as u64));
+        }
+        if Instant::now() >= self.next_report {
+            self.next_report = Instant::now() + PROGRESS_INTERVAL;
+            (self.report)(self.progress);
+        }
+        let has_links = |block: &&Verified| {
+            self.mode == PinMode::Recursive
+                && !stored_links(block.cid(), block.data()).is_ok_and(|links| links.is_empty())
+        };
+        let parents = blocks.iter().filter(has_links).cloned().collect();
+        let blocks =
+            blocks.into_iter().map(|block| Verified::unchanged(as_pinned(block.cid(), self.mode), block.into_data()));
+        let enqueued = match before {
+            Presence::Absent => self.inner.store.enqueue(blocks.collect(), None).await?,
+            Presence::Unchecked | Presence::Damaged => self.inner.store.confirm(blocks.collect()).await?,
+            Presence::Intact | Presence::Whole => return Ok((std::future::ready(Ok(())).boxed(), parents)),
+        };
+        Ok((async move { Ok(enqueued.on_disk().await?) }.boxed(), parents))
+    }
+
+    async fn push(&mut self, cids: Vec<Cid>) -> Result<()> {
+        // The first link is followed next, because a depth-first walk has fewer pending links.
+        for cid in cids.into_iter().rev() {
+            if self.mode == PinMode::Recursive {
+                check_codec_known(&cid)?;
+            }
+            if self.seen.insert(&Cid::new_v1(cid.codec(), *cid.hash()).to_bytes()).await? {
+                self.pending.push(cid).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn pop(&mut self) -> Result<Vec<Cid>> {
+        let mut cids = Vec::new();
+        while cids.len() < BATCH_BLOCKS
+            && let Some(cid) = self.pending.pop().await?
+        {
+            cids.push(cid);
+        }
+        Ok(cids)
+    }
+}
+
+/// Returns the next group, or `None` as soon as fewer than `running` batches are left.
+async fn next_or_end(batches: &mut SelectAll<Groups<'_>>, running: usize) -> Option<Result<Group>> {
+    std::future::poll_fn(|context| match batches.poll_next_unpin(context) {
+        std::task::Poll::Pending if batches.len() < running => std::task::Poll::Ready(None),
+        polled => polled,
+    })
+    .await
+}
+
+/// A direct pin needs only the data of its block.
+fn as_pinned(cid: &Cid, mode: PinMode) -> Cid {
+    if mode == PinMode::Direct { Cid::new_v1(codec::RAW, *cid.hash()) } else { *cid }
+}
+
+/// Returns all blocks of a batch, except those that are whole.
+async fn find(inner: &Inner, root: Cid, mode: PinMode, cids: Vec<Cid>) -> Groups<'_> {
+    let nodes: Vec<Cid> = cids.iter().map(|cid| as_pinned(cid, mode)).collect();
+    let presence = match inner.store.presence(&nodes).await {
+        Ok(presence) => presence,
+        Err(error) => return stream::iter([Err(error.into())]).boxed(),
+    };
+    let with = |wanted| {
+        cids.iter().zip(&presence).filter(|(_, found)| **found == wanted).map(|(cid, _)| *cid).collect::<Vec<_>>()
+    };
+    let [intact, unchecked] =
+        [Presence::Intact, Presence::Unchecked].map(|before| read(inner, root, with(before), before));
+    // The disk may be able to read a damaged block again, and nobody else may have it.
+    let damaged = read(inner, root, with(Presence::Damaged), Presence::Unchecked);
+    intact.chain(unchecked).chain(damaged).chain(fetch(inner, root, with(Presence::Absent))).boxed()
+}
+
+/// Reads blocks, and then fetches those that could not be read.
+fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_> {
+    let runs = stream::unfold(Some((cids, Vec::new())), move |state| async move {
+        let (mut cids, mut missing) = state?;
+        if cids.is_empty() {
+            return Some((fetch(inner, root, missing), None));
+        }
+        let run = match inner.store.get_run(&cids, Reader::Member).await {
+            Ok(run) => run,
+            Err(error) => return Some((stream::iter([Err(error.into())]).boxed(), None)),
+        };
+        missing.extend(cids.drain(..run.len()).zip(&run).filter(|(_, block)| block.is_none()).map(|(cid, _)| cid));
+        let blocks: Vec<Verified> = run.into_iter().flatten().collect();
+        let group = (!blocks.is_empty()).then_some(Ok(Group { blocks, before }));
+        Some((stream::iter(group).boxed(), Some((cids, missing))))
+    });
+    runs.flatten().boxed()
+}
+
+/// Asks for a stream of the blocks, and then for each one that it has left out.
+fn fetch(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Groups<'_> {
+    let streamed = if cids.len() > 1 { inner.sources.fetch_many(root, cids.clone()) } else { stream::empty().boxed() };
+    let start = Some((streamed.ready_chunks(GROUP_BLOCKS), cids, HashSet::new()));
+    let parts = stream::unfold(start, move |state| async move {
+        let (mut streamed, mut cids, mut received) = state?;
+        if let Some(blocks) = streamed.next().await {
+            received.extend(blocks.iter().map(|block| *block.cid()));
+            let group = Ok(Group { blocks, before: Presence::Absent });
+            return Some((stream::iter([group]).boxed(), Some((streamed, cids, received))));
+        }
+        cids.retain(|cid| !received.contains(cid));
+        let single = stream::iter(cids)
+            .map(move |cid| inner.sources.fetch_patiently(Want { cid, root }, inner.config.pin_timeout).boxed());
+        let single = single.buffer_unordered(inner.config.fetch_parallel.max(1));
+        Some((
+            single.map(|block| block.map(|block| Group { blocks: vec![block], before: Presence::Absent })).boxed(),
+            None,
+        ))
+    });
+    parts.flatten().boxed()
+}

@@ -1,0 +1,112 @@
+//! The regular work on the store: converting it, scrubbing it, and ending its leases. All of it continues after a restart.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use ipfs_blockstore::store::{ScrubState, Store};
+use ipfs_blockstore::{Result, now};
+use pinfold_base::worker::{Run, Worker};
+use tokio::time::{Instant, sleep};
+
+const DAY: i64 = 24 * 3600;
+/// Seconds between the beginnings of two passes. A pass may then take five days, and every block is still hashed once
+/// in 30 days.
+const SCRUB_INTERVAL: i64 = 25 * DAY;
+/// A regular pass rests this many times as long as it works. A disk that users keep busy therefore slows it down.
+const REST_FACTOR: u32 = 4;
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const LEASE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Converts a store of an earlier release, or rebuilds a lost index.
+pub async fn convert(store: Store, worker: Worker) {
+    while store.adoption().is_some() {
+        let mut run = worker.begin().await;
+        let adopted = store.adopt(&mut run).await;
+        run.finish(&adopted);
+        match adopted {
+            Ok(()) => tracing::info!("the index of the embedded node is complete"),
+            Err(error) => {
+                tracing::error!(%error, "cannot convert the block store; retrying");
+                worker.sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+pub async fn end_leases(store: Store) {
+    loop {
+        if let Err(error) = store.end_leases().await {
+            tracing::debug!(%error, "cannot end leases; retrying");
+        }
+        sleep(LEASE_INTERVAL).await;
+    }
+}
+
+/// Hashes all blocks regularly. `due_at` receives the Unix time at which the next or the running pass was due.
+pub async fn scrub(store: Store, worker: Worker, due_at: Arc<AtomicI64>) {
+    let mut is_requested = false;
+    loop {
+        if let Err(error) = scrub_once(&store, &worker, &due_at, is_requested).await {
+            tracing::error!(%error, "cannot scrub the blocks; retrying");
+            is_requested = worker.sleep_unless_requested(RETRY_INTERVAL).await;
+        } else {
+            is_requested = false;
+        }
+    }
+}
+
+async fn scrub_once(store: &Store, worker: &Worker, due_at: &AtomicI64, is_requested: bool) -> Result<()> {
+    let mut state = store.scrub_state().await?;
+    // The second condition holds if the clock has been set back.
+    if state.due_at == 0 || state.due_at > now() + SCRUB_INTERVAL {
+        // Peers that were set up together must not be slow on the same days.
+        state.due_at = now() + DAY + (RandomState::new().hash_one(()) % (SCRUB_INTERVAL - DAY) as u64) as i64;
+        store.save_scrub_state(state, 0).await?;
+    }
+    due_at.store(state.due_at, Ordering::Relaxed);
+    let wait = if state.began_at == 0 { u64::try_from(state.due_at - now()).unwrap_or(0) } else { 0 };
+    let is_requested = is_requested || worker.sleep_unless_requested(Duration::from_secs(wait)).await;
+    // A pass would miss the blocks that are not in the index yet.
+    while store.adoption().is_some() {
+        sleep(Duration::from_millis(200)).await;
+    }
+    let mut run = worker.begin().await;
+    if is_requested || state.began_at == 0 {
+        state = ScrubState { began_at: now(), position: 0, ..state };
+    }
+    let passed = pass(store, worker, state, is_requested, &mut run).await;
+    run.finish(&passed);
+    passed
+}
+
+/// Ends early if an operator asks for a new pass.
+async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: bool, run: &mut Run) -> Result<()> {
+    store.save_scrub_state(state, 0).await?;
+    let (mut saved, mut hashed_since) = (Instant::now(), now());
+    loop {
+        let began = Instant::now();
+        let Some((position, blocks, damaged)) = store.scrub_after(state.position).await? else { break };
+        state.position = position;
+        run.count_damaged(damaged);
+        if !is_urgent {
+            sleep(began.elapsed() * REST_FACTOR).await;
+        }
+        run.step(blocks).await;
+        if worker.is_requested() {
+            return Ok(());
+        }
+        if saved.elapsed() >= SAVE_INTERVAL {
+            store.save_scrub_state(state, hashed_since).await?;
+            (saved, hashed_since) = (Instant::now(), now());
+        }
+    }
+    store.save_scrub_state(state, hashed_since).await?;
+    // Files whose transaction a crash has interrupted would otherwise stay for ever.
+    store.adopt_files(run).await?;
+    let next =
+        ScrubState { due_at: state.began_at + SCRUB_INTERVAL, began_at: 0, position: 0, verified_at: state.began_at };
+    store.save_scrub_state(next, 0).await
+}

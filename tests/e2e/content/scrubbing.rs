@@ -1,0 +1,47 @@
+//! Tests that embedded nodes find damage that nobody reads, and survive the loss of their index.
+
+use pinfold_common::tls::ServiceKind;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::stored::{self, Damage};
+
+use super::{cat, summary_when, upload};
+use crate::pinning::settled;
+
+// guarantees: K3
+#[tokio::test(flavor = "multi_thread")]
+async fn scrubbing_finds_and_repairs_damage() {
+    let cluster = TestCluster::start(2).await;
+    let cid = upload(&cluster, 0, "", &[1, 2]).await;
+    settled(&cluster, 0, &cid, 2).await;
+    assert!(stored::damage(cluster.peer(1), 2, Damage::FlipBit));
+    let (code, _, errors) = cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
+    assert!(code == 2 && errors.contains("found 1 damaged block"), "{errors}");
+    eventually("the repair", || async { stored::has_all(cluster.peer(1), &[1, 2]).then_some(()) }).await;
+    cluster.ctl_prints(0, &["ipfs", "scrub", "--wait"]).await;
+    let explained = cluster.ctl_prints(0, &["pin", "explain", &cid]).await;
+    assert_eq!(explained.matches("Every block was verified").count(), 2, "{explained}");
+    assert!(cluster.rest(0).get(&format!("/ui/pins/{cid}")).await.text().contains("erified"));
+}
+
+// guarantees: I12
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_lost_its_index_gets_back_what_it_cannot_save() {
+    let cluster = TestCluster::start(2).await;
+    let cid = upload(&cluster, 0, "", &[1, 2]).await;
+    settled(&cluster, 0, &cid, 2).await;
+    let (peer, connector) = (cluster.peer(0), cluster.peer(0).service(ServiceKind::Connector).unwrap());
+    connector.stop().await;
+    std::fs::write(peer.folder.join("ipfs/store.db"), [7; 50_000]).unwrap();
+    connector.resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    assert!(std::fs::read_to_string(connector.log_file().unwrap()).unwrap().contains("lost or damaged"));
+    // The root was in the database, and the pieces are files.
+    let root = cid.parse().unwrap();
+    eventually("the root", || async { pinfold_tests::content::get_block(&mut cluster.blocks(0), &root).await.ok() })
+        .await;
+    settled(&cluster, 0, &cid, 2).await;
+    summary_when(&cluster, "two copies", |summary| summary.under_replicated + summary.damaged + summary.lost == 0)
+        .await;
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().kill().await;
+    assert_eq!(cat(&cluster, 0, &cid).await, Some(stored::file(&[1, 2])));
+}
