@@ -1,6 +1,7 @@
 //! Decides when the embedded node removes garbage without being asked: when it is old or in the way, and when a user has
 //! purged a pin.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -120,23 +121,27 @@ impl Reclaimer {
     /// A peer that was down when a pin was purged catches up after its start.
     async fn purge_regularly(&self) {
         let mut position = self.collector.tracker.store.position();
-        let mut done = 0;
+        let (mut done, mut leased) = (0, HashSet::new());
         loop {
             sleep(PURGE_INTERVAL).await;
             let index = *position.borrow_and_update();
             // The indexes begin again if the pinset is replaced.
             done = if index < done { 0 } else { done };
-            match self.purge(&mut done, index).await {
-                Ok(true) => drop(position.changed().await),
-                Ok(false) => {}
+            let work = async {
+                self.purge_unleased(&mut leased).await?;
+                self.purge(&mut done, index, &mut leased).await
+            };
+            match work.await {
+                Ok(true) if leased.is_empty() => drop(position.changed().await),
+                Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "cannot purge removed pins; retrying"),
             }
         }
     }
 
     /// Deletes the content of the pins that were purged after the log index `done` and up to `index`. Returns whether
-    /// nothing is left to do.
-    async fn purge(&self, done: &mut u64, index: u64) -> Result<bool> {
+    /// nothing is left to do. Adds those to `leased` that have to wait, because a new upload may need them.
+    async fn purge(&self, done: &mut u64, index: u64, leased: &mut HashSet<Cid>) -> Result<bool> {
         loop {
             let request = RemovalsCall { selection: Some(Selection::PurgedAfterIndex(*done)), min_index: index };
             let mut purged =
@@ -161,8 +166,36 @@ impl Reclaimer {
             if is_waiting {
                 return Ok(false);
             }
-            self.collect(Goal::Purge(roots)).await?;
+            let before = self.leased_roots();
+            self.collect(Goal::Purge(roots.clone())).await?;
+            leased.extend(roots.into_iter().filter(|root| before.contains(&root.to_bytes())));
             *done = last_index;
         }
+    }
+
+    /// Purges the roots whose leases have ended, and forgets those that have been pinned again.
+    async fn purge_unleased(&self, leased: &mut HashSet<Cid>) -> Result<()> {
+        if leased.is_empty() {
+            return Ok(());
+        }
+        let (current, mut roots) = (self.leased_roots(), Vec::new());
+        for root in leased.clone() {
+            if self.node.pin_state(&root).await? != PinState::NotPinned {
+                leased.remove(&root);
+            } else if !current.contains(&root.to_bytes()) {
+                roots.push(root);
+            }
+        }
+        if !roots.is_empty() {
+            self.collect(Goal::Purge(roots.clone())).await?;
+            for root in &roots {
+                leased.remove(root);
+            }
+        }
+        Ok(())
+    }
+
+    fn leased_roots(&self) -> HashSet<Vec<u8>> {
+        self.collector.leases.select(|_| true).iter().flat_map(|lease| lease.roots.iter().cloned()).collect()
     }
 }

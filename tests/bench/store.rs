@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Cluster;
-use ipfs_unixfs::car::writer;
-use ipfs_unixfs::codec;
+
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
 use pinfold_common::tls::ServiceKind;
@@ -24,6 +23,7 @@ use crate::rest::BenchError;
 const FILES_PER_UPLOAD: u64 = 100_000;
 const FILES_PER_FOLDER: u64 = 1_000;
 const MIB: usize = 1 << 20;
+const DAG_CBOR: u8 = 0x71;
 
 /// Two peers. Content is added to the first one, and copied to the second one.
 struct Pair(Cluster);
@@ -123,10 +123,8 @@ async fn small_files(
     let idle = pair.ctl(&["version"]).await?.1;
     report.figure("store.ctl", "`ctl version`, for comparison", idle * 1e3, "ms");
     report.figure("store.gc", "`ctl ipfs gc` with nothing to collect", pair.ctl(&["ipfs", "gc"]).await?.1 * 1e3, "ms");
-    let car = folder.join("version.car");
-    std::fs::write(&car, new_version(&root.parse()?))?;
-    let version = pair.ctl(&["add", "--format=car", "--wait", &car.to_string_lossy()]).await?.1;
-    report.figure("store.version", "adding a new root above the last upload, on both peers", version * 1e3, "ms");
+    let version = pair.pin_on_both(&new_root(&root.parse()?)?.to_string()).await?;
+    report.figure("store.version", "pinning a new root above the last upload, on both peers", version * 1e3, "ms");
     at_most(report, "peak memory of a connector in MB", pair.peak_megabytes(), 256.0);
 
     let peer = &pair.0.peers[0];
@@ -194,13 +192,10 @@ fn at_most(report: &mut Report, what: &str, value: f64, goal: f64) {
     report.goal(&format!("{what}, at most {goal}"), value <= goal, &format!("{value:.2}"));
 }
 
-/// A CAR file with one block: a DAG-CBOR link to `old`.
-fn new_version(old: &Cid) -> Vec<u8> {
+/// A CID that contains a DAG-CBOR link to `old`.
+fn new_root(old: &Cid) -> Result<Cid, BenchError> {
     let link = [vec![0xd8, 42, 0x58, old.encoded_len() as u8 + 1, 0], old.to_bytes()].concat();
-    let cid = Cid::new_v1(codec::DAG_CBOR, Code::Sha2_256.digest(&link));
-    let mut car = writer::header(&cid);
-    writer::begin_section(&cid, link.len(), &mut car);
-    [car, link].concat()
+    Ok(Cid::try_from([vec![1, DAG_CBOR, 0, link.len() as u8], link].concat())?)
 }
 
 /// Returns the total size.

@@ -79,9 +79,13 @@ async fn pin_and_unpin_all(items: u32, list: ListFault, latency: Duration) -> us
     })
     .await;
     for n in 0..foreign {
-        let state = sim.engine().pin_state(&item(n * STEP)).await.unwrap();
         let expected = if n % 2 == 0 { PinState::Recursive } else { PinState::Direct };
-        assert_eq!(state, expected, "{n} was pinned by someone else");
+        // Kubo needs two calls to make a pin direct.
+        eventually("the pin of someone else", async || {
+            let state = sim.engine().pin_state(&item(n * STEP)).await.unwrap();
+            if state == expected { Ok(()) } else { Err(format!("{n}: {state:?}")) }
+        })
+        .await;
     }
     connector.stop().await;
     look_ups

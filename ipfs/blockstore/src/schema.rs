@@ -13,7 +13,8 @@ CREATE TABLE totals (blocks, bytes, file_bytes, garbage_bytes, damaged);
 INSERT INTO totals VALUES (0, 0, 0, 0, 0);
 
 -- function: the code of the hash function, so that a row can be used even if all other tables are damaged
-CREATE TABLE small (id INTEGER PRIMARY KEY, function INTEGER NOT NULL, data BLOB NOT NULL);
+-- IDs are not used again, because a block may still name a row that the disk has lost.
+CREATE TABLE small (id INTEGER PRIMARY KEY AUTOINCREMENT, function INTEGER NOT NULL, data BLOB NOT NULL);
 
 CREATE TABLE blocks (
   id INTEGER PRIMARY KEY,

@@ -138,6 +138,9 @@ impl Store {
                 .await
         };
         let sizes: Vec<(Option<u64>, Key)> = self.shared.run("look up files", work).await?;
+        if sizes.is_empty() {
+            return Ok(0);
+        }
         let small = sizes.iter().filter(|(size, _)| size.is_some_and(|size| size <= MAX_SMALL_BYTES as u64));
         let mut intact = self.read_all(&small.filter_map(|(_, key)| key.to_cid()).collect::<Vec<_>>()).await?;
         // A truncated file may have been replaced in the meantime.

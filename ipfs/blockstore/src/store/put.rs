@@ -19,11 +19,11 @@ use crate::key::Key;
 use crate::{Result, StoreError};
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
-pub(super) const QUEUED_BYTES: usize = 32 * 1024 * 1024;
+pub(super) const QUEUED_BYTES: usize = 24 * 1024 * 1024;
 /// Approximate memory of a block without its data, and of a link.
 const ROW_BYTES: usize = 256;
 /// Approximate maximum size of one transaction.
-const BATCH_BYTES: usize = 16 * 1024 * 1024;
+const BATCH_BYTES: usize = 8 * 1024 * 1024;
 
 /// Where blocks come from.
 #[derive(Clone, Debug)]
@@ -215,7 +215,10 @@ async fn write_small<'a>(
     arrivals: &[(&'a Arrival, &Origin)],
     stored: &HashMap<Key, Stored>,
 ) -> sqlx::Result<HashMap<&'a Key, i64>> {
-    let mut last: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM small").fetch_one(&mut *connection).await?;
+    let mut last: i64 =
+        sqlx::query_scalar("SELECT max(ifnull(max(id), 0), ifnull((SELECT seq FROM sqlite_sequence), 0)) FROM small")
+            .fetch_one(&mut *connection)
+            .await?;
     let (mut ids, mut rows) = (HashMap::new(), Vec::new());
     for (arrival, _) in arrivals.iter().filter(|(arrival, _)| arrival.is_small()) {
         ids.entry(&arrival.node.key).or_insert_with(|| {

@@ -10,7 +10,7 @@ use crate::key::Key;
 
 /// Limits of one step. The size is approximate.
 const STEP_BLOCKS: u32 = 256;
-const STEP_BYTES: u64 = 4 * MAX_BLOCK_BYTES as u64;
+const STEP_BYTES: u64 = 32 * MAX_BLOCK_BYTES as u64;
 const KEYS: [&str; 4] = ["scrub_due", "scrub_began", "scrub_position", "scrub_verified"];
 
 /// The ID, the hash and the size of a block, and its data if it is small.

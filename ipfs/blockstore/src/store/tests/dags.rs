@@ -123,3 +123,15 @@ async fn a_wrong_count_removes_nothing() {
     adopt(&store).await;
     assert_eq!(count_intact(&store, &blocks).await, blocks.len());
 }
+
+#[tokio::test]
+async fn the_repair_of_a_lost_row_harms_no_other_block() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = [leaf(0, 10), leaf(1, 10)];
+    pin(&store, &blocks[..1]).await;
+    damage(&store, &blocks[0], true).await;
+    pin(&store, &blocks[1..]).await;
+    pin(&store, &blocks[..1]).await;
+    assert_eq!(count_intact(&store, &blocks).await, 2);
+}
