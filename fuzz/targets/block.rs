@@ -4,9 +4,9 @@
 #![no_main]
 
 use bytes::Bytes;
-use ipfs_unixfs::car::{links as links_of_upload, unixfs_size};
+use ipfs_unixfs::car::unixfs_size;
 use ipfs_unixfs::path::follow;
-use ipfs_unixfs::{Block, Entity, EntityKind, Verified, codec, convert, is_identity, links};
+use ipfs_unixfs::{Block, Entity, EntityKind, Verified, codec, convert, is_identity, links, stored_links};
 use libfuzzer_sys::fuzz_target;
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
@@ -24,11 +24,11 @@ fuzz_target!(|data: &[u8]| {
     let block = Block { cid, data: data.clone() };
     unixfs_size(&block);
     // Both functions must find the same number of links. This is not checked for blocks that link to identity CIDs,
-    // because `links_of_upload` replaces such a CID with the links of its inline block.
-    if let (Ok(direct), Ok(uploaded)) = (direct, links_of_upload(&block))
+    // because `stored_links` replaces such a CID with the links of its inline block.
+    if let (Ok(direct), Ok(stored)) = (direct, stored_links(&cid, &data))
         && !direct.iter().any(is_identity)
     {
-        assert_eq!(uploaded.len(), direct.len());
+        assert_eq!(stored.len(), direct.len());
     }
     if let Ok(EntityKind::File(node)) = Entity::decode(&cid, &data).map(|entity| entity.kind) {
         let size = node.size_bytes();
