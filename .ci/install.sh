@@ -49,7 +49,7 @@ ln -sf "$tools"/python/bin/{schemathesis,kubernetes-validate,ruff,mypy} "$tools/
 # mock-ipfs-pinning-service contains the description of the API, which the compliance checker would download.
 # No package needs its installation script, and some of these scripts download programs from other places.
 npm install --prefix "$tools/npm" --save-exact --ignore-scripts --no-audit --no-fund --loglevel=error \
-  kubo-rpc-client@7.1.0 axe-core@4.14.1 \
+  kubo-rpc-client@7.1.0 helia@7.1.15 axe-core@4.14.1 \
   @ipfs-shipyard/pinning-service-compliance@1.8.1 mock-ipfs-pinning-service@0.4.2 \
   eslint@10.17.0 @eslint/js@10.0.1 typescript-eslint@8.77.0 typescript@5.9.3 @types/node@22.20.8
 ln -sf "$NODE_PATH"/.bin/{pinning-service-compliance,eslint,tsc} "$tools/first/"

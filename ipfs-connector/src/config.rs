@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipfs_network::NetworkConfig;
 use ipfs_network::exchange::Gateways;
 use ipfs_network::routers::Routers;
 use ipfs_network::routers::{ALLOW_PRIVATE, PrivateProviders, ROUTERS};
@@ -20,9 +21,10 @@ use pinfold_common::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, Result};
 use pinfold_proto::WIRE_VERSION;
 
-use crate::gateway::GatewayConfig;
+use crate::gateway::{GatewayConfig, denylists};
 use crate::informer::{DiskMetric, Informer, ScheduledInformer};
 use crate::kubo::{KuboConfig, KuboNode};
+use crate::network;
 use crate::tracker::store::Policy;
 
 /// The IPFS node of this peer.
@@ -41,6 +43,8 @@ pub struct Config {
     pub backend: Backend,
     /// The IPFS gateway. `None` with Kubo, which has its own.
     pub gateway: Option<GatewayConfig>,
+    /// The files with content that strangers do not get, whether or not the gateway is on.
+    pub denylists: Vec<PathBuf>,
     /// Delegated routers to ask about content and IPNS names outside of the cluster. `None` prevents such look-ups.
     pub routers: Option<Routers>,
     pub tracker: TrackerConfig,
@@ -95,9 +99,10 @@ impl Config {
             tls: Tls::of_peer(file.folder(), WIRE_VERSION, &file.secret()?, identity, ServiceKind::Connector)?,
             folder: file.folder().to_owned(),
             peername: file.peername()?,
-            backend,
             gateway: GatewayConfig::from_file(file)?,
-            routers: routers(file)?,
+            routers: routers(file, &backend)?,
+            denylists: denylists(file)?,
+            backend,
             tracker: tracker(file)?,
             informers: informers(file)?,
             informer_trigger_interval: file.uint("ipfs_connector.ipfshttp.informer_trigger_interval")?,
@@ -121,9 +126,12 @@ impl Config {
                 check_writable(&embedded.folder.join("lock")).map_err(|error| error.context("ipfs.embedded.folder"))?;
             }
         }
-        let Some(gateway) = &self.gateway else { return Ok(Vec::new()) };
-        pinfold_http::check_files(&gateway.http)?;
-        ipfs_gateway::check_denylists(&gateway.options.denylists)
+        if let Some(gateway) = &self.gateway {
+            pinfold_http::check_files(&gateway.http)?;
+        } else if !matches!(&self.backend, Backend::Embedded(embedded) if embedded.network.is_some()) {
+            return Ok(Vec::new());
+        }
+        ipfs_gateway::check_denylists(&self.denylists)
     }
 
     /// Removes the IPFS gateway, so that this peer does not announce an address at which another program listens.
@@ -158,7 +166,9 @@ fn backend(file: &File) -> Result<Backend> {
             let parallel = positive(file, "ipfs.embedded.fetch_parallel")?;
             let storage_max_bytes = file.uint("ipfs.embedded.storage_max_bytes")?;
             let gateway = file.ipfs_gateway()?;
+            let folder = file.folder().join(folder);
             Ok(Backend::Embedded(EmbeddedConfig {
+                network: network::config::from_file(file, &folder)?,
                 storage_max_bytes: (storage_max_bytes > 0).then_some(storage_max_bytes),
                 gateways: file.strings("ipfs.embedded.gateways")?,
                 retention: file
@@ -168,7 +178,7 @@ fn backend(file: &File) -> Result<Backend> {
                 pin_timeout,
                 own_gateway: gateway.as_ref().map(|gateway| gateway.url.clone()),
                 own_addresses: gateway.map(|gateway| gateway.addresses).unwrap_or_default(),
-                ..EmbeddedConfig::new(file.folder().join(folder))
+                ..EmbeddedConfig::new(folder)
             }))
         }
         other => Err(Error::invalid(format!("{BACKEND}: {other:?} is neither kubo nor embedded"))),
@@ -176,9 +186,14 @@ fn backend(file: &File) -> Result<Backend> {
 }
 
 /// Returns `None` if the configuration names no routers.
-fn routers(file: &File) -> Result<Option<Routers>> {
+fn routers(file: &File, backend: &Backend) -> Result<Option<Routers>> {
     let private = if file.bool(ALLOW_PRIVATE)? { PrivateProviders::Use } else { PrivateProviders::Ignore };
-    Routers::new(&file.strings(ROUTERS)?, private)
+    let mut urls = file.strings(ROUTERS)?;
+    if let Backend::Embedded(EmbeddedConfig { network: Some(NetworkConfig { swarm_key: Some(_), .. }), .. }) = backend {
+        let public = File::defaults().strings(ROUTERS)?;
+        urls.retain(|url| !public.contains(url));
+    }
+    Routers::new(&urls, private)
 }
 
 fn tracker(file: &File) -> Result<TrackerConfig> {

@@ -61,6 +61,7 @@ impl State {
                 None => "the IPFS node has not been probed yet".to_owned(),
             },
             notice: self.notices().join("; "),
+            public: id.is_some_and(|id| id.is_public),
         }
     }
 

@@ -14,7 +14,9 @@ mod informer;
 pub mod kubo;
 mod leases;
 mod metric_help;
+mod network;
 pub mod node;
+mod providers;
 mod reclaim;
 mod swarm;
 pub mod take_over;
@@ -25,6 +27,7 @@ mod upload;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipfs_gateway::Denylist;
 use ipfs_node::{EmbeddedConfig, EmbeddedNode};
 use pinfold_common::channel::Channels;
 use pinfold_common::peerset::PeersHandle;
@@ -38,6 +41,7 @@ use tokio::task::JoinSet;
 
 use gateway::{GatewayPorts, Holders};
 use kubo::KuboNode;
+use network::Participant;
 use node::{IpfsNode, PeerExchange};
 use tracker::plan::item::Operation;
 use tracker::{follow, store};
@@ -73,18 +77,35 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
         Backend::Kubo(kubo) => {
             let node = KuboNode::with_peers(kubo, vec![others])
                 .map_err(|error| Error::from(error).context("ipfs_connector.ipfshttp.node_multiaddress"))?;
-            run_with(config, listeners, Arc::new(node), channels, peers, shutdown).await
+            run_with(config, listeners, Arc::new(node), None, channels, peers, shutdown).await
         }
         Backend::Embedded(embedded) => {
             let embedded = EmbeddedConfig { routers: config.routers.clone(), shutdown: shutdown.clone(), ..embedded };
-            let node = EmbeddedNode::open(embedded, vec![others]).await?;
+            let node = EmbeddedNode::open(embedded, vec![others.clone()]).await?;
             let mut serving: JoinSet<()> = JoinSet::new();
-            if let Some(ports) = gateway {
-                let holders = Holders::new(channels.clone(), peers.clone());
-                let gateway = ports.serve(node.clone(), config.routers.clone(), holders, shutdown.clone());
-                serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
-            }
-            let ran = run_with(config, listeners, Arc::new(node.clone()), channels, peers, shutdown.clone()).await;
+            let running = async {
+                let denylist = match gateway {
+                    Some(ports) => {
+                        let holders = Holders::new(channels.clone(), peers.clone());
+                        let (denylist, gateway) =
+                            ports.prepare(node.clone(), config.routers.clone(), holders, shutdown.clone()).await?;
+                        serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
+                        denylist
+                    }
+                    None if node.network().is_some() => Denylist::load(config.denylists.clone()).await?,
+                    None => Denylist::load(Vec::new()).await?,
+                };
+                serving.spawn(denylist.clone().watch(shutdown.clone()));
+                let participant = node.network().cloned().map(|network| Participant {
+                    node: node.clone(),
+                    network,
+                    others,
+                    denylist,
+                });
+                run_with(config, listeners, Arc::new(node.clone()), participant, channels, peers, shutdown.clone())
+                    .await
+            };
+            let ran = running.await;
             // If `run_with` has failed, the gateway is still running and must be stopped.
             shutdown.trigger();
             while serving.join_next().await.is_some() {}
@@ -99,6 +120,7 @@ async fn run_with(
     config: Config,
     listeners: Listeners,
     node: Arc<dyn IpfsNode>,
+    participant: Option<Participant>,
     channels: Channels,
     peers: PeersHandle,
     shutdown: Shutdown,
@@ -162,6 +184,9 @@ async fn run_with(
         interval: config.tracker.check_interval,
         caught_up: is_caught_up,
     };
+    let network = participant.map(|participant| {
+        participant.run(store.clone(), channels.clone(), config.monitor.clone(), peers.clone(), shutdown.clone())
+    });
     let publisher = informer::Publisher {
         own,
         channels: channels.clone(),
@@ -210,6 +235,9 @@ async fn run_with(
         let reclaimer =
             reclaim::Reclaimer { node, collector: collector.clone(), lineage_file: folder.join(reclaim::LINEAGE_FILE) };
         tasks.spawn(essential("automatic collection", reclaimer.run(stop()), stop()));
+    }
+    if let Some(network) = network {
+        tasks.spawn(essential("IPFS network", network, stop()));
     }
     let gc_watch = tracker::gc_mode::watch(node, health, stop());
     tasks.spawn(essential("GC watch", gc_watch, stop()));

@@ -99,7 +99,7 @@ impl SwarmConnect {
             return Err(Error::unavailable(node.error).into());
         }
         if addresses.is_empty() {
-            // Embedded nodes accept no libp2p connections. They exchange blocks through the connectors.
+            // An embedded node without libp2p exchanges blocks through its connector.
             return Ok(());
         }
         match tokio::time::timeout(self.deadline, self.node.swarm_connect(&addresses)).await {

@@ -98,6 +98,7 @@ pub fn truncate_ipfs(ipfs: IpfsId) -> IpfsId {
         agent: truncate(ipfs.agent, MAX_TEXT_BYTES),
         error: truncate(ipfs.error, MAX_TEXT_BYTES),
         notice: truncate(ipfs.notice, MAX_TEXT_BYTES),
+        public: ipfs.public,
     }
 }
 

@@ -22,7 +22,9 @@ use crate::outages::{self, LeaderLoss};
 use crate::report::Report;
 use crate::rest::{self, BenchError, fresh_cid};
 use crate::search::wait_for_index;
-use crate::{Arguments, Part, add, expiry, objects, pages, pin, proposals, read, small_files, store, users};
+use crate::{
+    Arguments, Part, add, bitswap, expiry, objects, pages, pin, proposals, read, small_files, store, sweep, users,
+};
 
 pub const TIMEOUT: Duration = Duration::from_secs(300);
 const BATCH_SIZE: u64 = 100;
@@ -35,6 +37,8 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
         | Part::PinKubo
         | Part::SmallFiles
         | Part::Store
+        | Part::Bitswap
+        | Part::Sweep
         | Part::Objects
         | Part::Read
         | Part::Proposals
@@ -81,6 +85,12 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
     }
     if arguments.wants(Part::Read) {
         read::run(report, arguments.read_mib).await?;
+    }
+    if arguments.wants(Part::Bitswap) {
+        bitswap::run(report, arguments.add_kubo_mib).await?;
+    }
+    if arguments.wants(Part::Sweep) {
+        sweep::run(report, arguments.keys).await?;
     }
     Ok(())
 }

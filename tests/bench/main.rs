@@ -2,8 +2,10 @@
 //! the disk are measured in the same run.
 
 mod add;
+mod bitswap;
 mod clusters;
 mod consensus;
+mod delay;
 mod disk;
 mod etcd;
 mod expiry;
@@ -26,6 +28,7 @@ mod sqlite;
 mod state;
 mod status;
 mod store;
+mod sweep;
 mod users;
 
 use clap::Parser;
@@ -63,6 +66,9 @@ struct Arguments {
     /// Number of small files in the benchmark of the block store
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     files: u64,
+    /// Number of keys to announce
+    #[arg(long, default_value_t = 100_000)]
+    keys: usize,
     /// Size in MiB of the file to read through the IPFS gateway
     #[arg(long, default_value_t = 1024)]
     read_mib: usize,
@@ -137,6 +143,10 @@ enum Part {
     Store,
     /// Reading through the IPFS gateways of an embedded node and of Kubo
     Read,
+    /// Fetching from Kubo and serving to it, compared with Kubo fetching from Kubo
+    Bitswap,
+    /// Announcing to DHT servers, and idle connections; needs Go
+    Sweep,
 }
 
 #[tokio::main]

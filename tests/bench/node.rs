@@ -95,6 +95,42 @@ impl Node {
         Ok(Added { cid, took, cpu })
     }
 
+    /// Runs `ipfs` against Kubo, or against the IPFS proxy of the first peer.
+    pub async fn call(&self, arguments: &[&str]) -> Result<String, BenchError> {
+        match self {
+            Node::Kubo { repository, .. } => ipfs(repository, arguments).await,
+            Node::Embedded(cluster) => {
+                let proxy = pinfold_tests::cluster::config(&cluster.peers[0])
+                    .multiaddrs("api.ipfsproxy.http_listen_multiaddress")?;
+                let api = format!("--api={}", proxy.first().ok_or("the peer has no IPFS proxy")?);
+                ipfs(&cluster.peers[0].folder, &[&[api.as_str()], arguments].concat()).await
+            }
+        }
+    }
+
+    /// The address at which other IPFS nodes can connect.
+    pub async fn swarm_address(&self) -> Result<String, BenchError> {
+        Ok(self.call(&["id", "--format", "<addrs>"]).await?.lines().next().unwrap_or_default().to_owned())
+    }
+
+    /// Ends when the node has all of the content.
+    pub async fn pin(&self, cid: &str) -> Result<String, BenchError> {
+        match self {
+            Node::Kubo { .. } => self.call(&["pin", "add", cid]).await,
+            Node::Embedded(cluster) => {
+                run(Command::new(cluster.options.programs.path("ctl")?).args([
+                    "--host",
+                    &cluster.peers[0].api,
+                    "pin",
+                    "add",
+                    "--wait",
+                    cid,
+                ]))
+                .await
+            }
+        }
+    }
+
     /// The gateway's address, as host:port.
     pub fn gateway(&self) -> Result<String, BenchError> {
         let url = match self {

@@ -16,13 +16,13 @@ use pinfold_tests::process::peak_bytes;
 use tokio::process::Command;
 
 use crate::clusters::{TIMEOUT, start_with};
-use crate::node::{self, Node, ipfs};
+use crate::node::{self, Node};
 use crate::report::Report;
 use crate::rest::BenchError;
 
 const FILES_PER_UPLOAD: u64 = 100_000;
 const FILES_PER_FOLDER: u64 = 1_000;
-const MIB: usize = 1 << 20;
+pub const MIB: usize = 1 << 20;
 const DAG_CBOR: u8 = 0x71;
 
 /// Two peers. Content is added to the first one, and copied to the second one.
@@ -64,7 +64,7 @@ impl Pair {
 }
 
 /// Returns the result and the seconds. What earlier work has left unwritten does not count.
-async fn timed<T>(work: impl Future<Output = Result<T, BenchError>>) -> Result<(T, f64), BenchError> {
+pub async fn timed<T>(work: impl Future<Output = Result<T, BenchError>>) -> Result<(T, f64), BenchError> {
     rustix::fs::sync();
     let started = Instant::now();
     Ok((work.await?, started.elapsed().as_secs_f64()))
@@ -179,13 +179,9 @@ async fn large_file(
 }
 
 async fn copy_with_bitswap(from: &Node, to: &Node, path: &Path) -> Result<f64, BenchError> {
-    let (Node::Kubo { repository: source, .. }, Node::Kubo { repository: target, .. }) = (from, to) else {
-        return Err("Bitswap needs Kubo".into());
-    };
     let cid = from.add(path).await?.cid;
-    let addresses = ipfs(source, &["id", "--format", "<addrs>"]).await?;
-    ipfs(target, &["swarm", "connect", addresses.lines().next().unwrap_or_default()]).await?;
-    Ok(timed(ipfs(target, &["pin", "add", &cid])).await?.1)
+    to.call(&["swarm", "connect", &from.swarm_address().await?]).await?;
+    Ok(timed(to.pin(&cid)).await?.1)
 }
 
 fn at_most(report: &mut Report, what: &str, value: f64, goal: f64) {
@@ -199,7 +195,7 @@ fn new_root(old: &Cid) -> Result<Cid, BenchError> {
 }
 
 /// Returns the total size.
-fn write_files(folder: &Path, numbers: std::ops::Range<u64>) -> std::io::Result<u64> {
+pub fn write_files(folder: &Path, numbers: std::ops::Range<u64>) -> std::io::Result<u64> {
     let mut total = 0;
     for number in numbers {
         let folder = folder.join((number / FILES_PER_FOLDER).to_string());

@@ -25,6 +25,7 @@ mod kubo;
 mod logs;
 mod metrics;
 mod migration;
+mod network;
 mod original_programs;
 mod peers;
 mod pinning;

@@ -7,6 +7,8 @@ pub mod cluster;
 pub mod consensus_peer;
 pub mod content;
 pub mod devtools;
+pub mod internet;
+pub mod kubo_node;
 pub mod loop_disk;
 pub mod machine;
 pub mod modules;

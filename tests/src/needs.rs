@@ -27,6 +27,10 @@ pub enum Need {
     Kubo,
     /// Node.js with the npm package `kubo-rpc-client`, installed globally or below `NODE_PATH`.
     KuboRpcClient,
+    /// Node.js 22 with the npm package `helia`, installed globally or below `NODE_PATH`.
+    Helia,
+    /// Permission to create namespaces with `unshare`.
+    Namespaces,
     /// The npm package `axe-core`, which checks the accessibility of web pages. It must be installed globally or below
     /// `NODE_PATH`.
     AxeCore,
@@ -68,6 +72,8 @@ impl Need {
             Need::Chromium => "chromium",
             Need::Kubo => "ipfs",
             Need::KuboRpcClient => "node with kubo-rpc-client",
+            Need::Helia => "node with helia",
+            Need::Namespaces => "permission to create namespaces",
             Need::AxeCore => "axe-core (npm)",
             Need::IpfsCluster => "ipfs-cluster-service",
             Need::IpfsClusterCtl => "ipfs-cluster-ctl",
@@ -105,6 +111,10 @@ impl Need {
                 ctl::local::on_path(self.name()).is_some() || Path::new("/usr/sbin").join(self.name()).is_file()
             }
             Need::KuboRpcClient => ctl::local::on_path("node").is_some() && kubo_rpc_client().is_some(),
+            Need::Helia => ctl::local::on_path("node").is_some() && npm_package("helia").is_some(),
+            Need::Namespaces => {
+                crate::internet::unshare().arg("true").output().is_ok_and(|output| output.status.success())
+            }
             Need::AxeCore => npm_package("axe-core").is_some(),
             Need::LoopDevice => Path::new("/dev/loop-control").exists(),
             Need::Tmpfs => {

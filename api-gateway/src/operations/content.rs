@@ -70,7 +70,7 @@ impl Operations {
         fanout::read_blocks(&self.cluster, cids, first_peer.unwrap_or(self.cluster.own), root).await
     }
 
-    /// Asks delegated routers who provides a CID outside of the cluster.
+    /// Asks delegated routers and the DHT who provides a CID.
     pub async fn find_providers(&self, user: &User, cid: &Cid) -> Result<Providers> {
         user.require(Permission::Read)?;
         let request = traced(FindProvidersCall { cid: cid.to_bytes() });

@@ -221,6 +221,7 @@ fn peer_health(view: &View, verdict: Verdict, held: &HashMap<Vec<u8>, u64>) -> a
         (State::Unspecified, false) => "unknown",
     };
     api::PeerHealth {
+        public: verdict.ipfs.is_some_and(|ipfs| ipfs.public),
         held_unpins: held.get(&verdict.peer_id).copied().unwrap_or(0),
         peer_id: verdict.peer_id,
         peername: verdict.peername,

@@ -1,4 +1,4 @@
-//! The repositories of the IPFS nodes, and the RPC API of this peer's Kubo node.
+//! The repositories of the IPFS nodes, the connections of this peer's node, and the RPC API of its Kubo node.
 
 use std::future::ready;
 use std::pin::Pin;
@@ -6,15 +6,16 @@ use std::task::{Context, Poll};
 
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use pinfold_common::channel::explain_call;
+use pinfold_common::channel::{call, explain_call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::forward_call::Part as CallPart;
 use pinfold_proto::connector::forward_reply::Part as ReplyPart;
-use pinfold_proto::connector::{ForwardCall, ForwardHead, ForwardReplyHead};
+use pinfold_proto::connector::{DialCall, ForwardCall, ForwardHead, ForwardReplyHead, SwarmCall, SwarmReply};
 
 use super::{Operations, Permission, audit};
 use crate::auth::User;
 use crate::cluster::fanout::{self, RepoStat};
+use crate::cluster::{READ_DEADLINE, RESOLVE_DEADLINE};
 
 /// The body of a forwarded request or response.
 pub type Data = BoxStream<'static, Result<bytes::Bytes>>;
@@ -24,6 +25,17 @@ impl Operations {
     pub async fn repo_stat(&self, user: &User) -> Result<RepoStat> {
         user.require(Permission::Read)?;
         fanout::repo_stat(&self.cluster).await
+    }
+
+    pub async fn swarm(&self, user: &User) -> Result<SwarmReply> {
+        user.require(Permission::Read)?;
+        call("list the connections", READ_DEADLINE, self.cluster.node().swarm(SwarmCall {})).await
+    }
+
+    /// Only administrators may make the node dial, because it accepts private addresses from them.
+    pub async fn dial(&self, user: &User, addresses: Vec<String>) -> Result<()> {
+        user.require(Permission::Admin)?;
+        call("connect", RESOLVE_DEADLINE, self.cluster.node().dial(DialCall { addresses })).await.map(drop)
     }
 
     /// Forwards a call to the RPC API of this peer's Kubo node, if the user has `permission`. ipfs-connector applies

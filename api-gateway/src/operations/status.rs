@@ -1,6 +1,7 @@
 //! Reads the status of pins on the peers' IPFS nodes, retries failed pins, and verifies copies.
 
 use futures::stream::BoxStream;
+use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::consensus::Consistency;
@@ -10,6 +11,12 @@ use crate::auth::User;
 use crate::cluster::fanout::{self, Asked, Listing, ListingRequest, Scope};
 
 impl Operations {
+    /// Returns the names of the peers that have announced a CID on the IPFS network, each with the last time.
+    pub async fn announcements(&self, user: &User, cid: &Cid) -> Result<Vec<(String, Timestamp)>> {
+        user.require(Permission::Read)?;
+        Ok(fanout::announcements(&self.cluster, cid).await)
+    }
+
     pub async fn status(&self, user: &User, cid: &Cid, scope: Scope, asked: Asked) -> Result<api::GlobalPinInfo> {
         user.require(Permission::Read)?;
         fanout::status_one(&self.cluster, cid, scope, asked).await

@@ -443,6 +443,14 @@ impl Node for Connector {
         Ok(Response::new(stream::iter(replies).boxed()))
     }
 
+    async fn swarm(&self, _: Request<connector::SwarmCall>) -> Answer<connector::SwarmReply> {
+        Ok(Response::new(connector::SwarmReply::default()))
+    }
+
+    async fn dial(&self, _: Request<connector::DialCall>) -> Answer<connector::DialReply> {
+        Ok(Response::new(connector::DialReply {}))
+    }
+
     async fn find_providers(&self, _: Request<connector::FindProvidersCall>) -> Answer<types::Providers> {
         Ok(Response::new(types::Providers::default()))
     }

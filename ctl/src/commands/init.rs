@@ -18,6 +18,7 @@ use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::local::LocalError;
 use crate::local::cluster::addresses;
+use crate::local::network::{self, Exposure, Network};
 use crate::local::peer::describe_addresses;
 use crate::local::ports::Ports;
 use crate::output;
@@ -58,6 +59,12 @@ pub struct Machine {
     /// Type of IPFS node: kubo or embedded
     #[arg(long, default_value = "kubo")]
     pub ipfs: String,
+    /// What the embedded node does on the IPFS network [default: fetch]
+    #[arg(long)]
+    pub network: Option<Network>,
+    /// Contact nobody outside of the cluster: use no libp2p, and no routers
+    #[arg(long, conflicts_with = "network")]
+    pub offline: bool,
     /// Offset added to all ports
     #[arg(long, default_value_t = 0)]
     pub port_offset: u16,
@@ -159,6 +166,9 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() });
     let peerstore = file.as_ref().unwrap_or(&File::defaults()).string("cluster.peerstore_file").map_err(failed)?;
     write_peerstore(&folder.join(peerstore), founders)?;
+    if let Some(network) = file.as_ref().ok().and_then(network::describe) {
+        output::note(format_args!("IPFS network: {network}"));
+    }
     match file.map_err(LocalError::from).and_then(|file| describe_addresses(&file)) {
         Ok(description) => output::note(description.trim_end()),
         Err(error) => output::note(format_args!("cannot determine yet how other peers reach this one: {error}")),
@@ -197,11 +207,34 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
         let peers: Outcome<Vec<String>> = founders.iter().map(|text| peer_id_of(text)).collect();
         keys.push(("consensus.raft.init_peerset", json!(peers?)));
     }
+    let explicit: Overrides = machine.set.iter().map(|text| setting(text)).collect::<Outcome<_>>()?;
+    let given: Overrides = keys.iter().cloned().chain(environment()).chain(explicit.clone()).collect();
+    keys.extend(network_defaults(machine, &given, ports.kubo_swarm)?);
     keys.extend(settings);
-    for text in &machine.set {
-        keys.push(setting(text)?);
+    keys.extend(machine.network.map(Network::setting));
+    if machine.offline {
+        keys.extend(network::offline());
     }
+    keys.extend(explicit);
     Ok(keys)
+}
+
+/// `given` has the other settings with which the peer will run. Later entries override earlier ones.
+fn network_defaults(machine: &Machine, given: &Overrides, usual_port: u16) -> Outcome<Overrides> {
+    let value = |key: &str| given.iter().rev().find(|(name, _)| *name == key).map(|(_, value)| value);
+    let is_embedded = value("ipfs.backend") == Some(&json!("embedded"));
+    if machine.network.is_some() && !is_embedded {
+        return Err(Failure::local("reading --network", "needs --ipfs embedded; Kubo has its own settings"));
+    }
+    // Whoever empties the list of routers wants no contact with the outside.
+    let is_offline =
+        machine.offline || value("ipfs.routers").is_some_and(|routers| *routers == json!([]) || *routers == json!(""));
+    let default = if is_offline && value("ipfs.embedded.bootstrap").is_none() { Network::Off } else { Network::Fetch };
+    let listens = is_embedded
+        && machine.network.unwrap_or(default) != Network::Off
+        && value("ipfs.embedded.listen_multiaddress").is_none();
+    let port = if listens { network::free_port(usual_port) } else { usual_port };
+    Ok(vec![default.setting(), network::listen(port, Exposure::AllInterfaces)])
 }
 
 /// The secret and the members of the cluster, and the settings that must be the same on all peers.
@@ -274,7 +307,8 @@ mod tests {
     fn the_identity_exists_before_the_configuration() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join(FILE_NAME)).unwrap();
-        let machine = Machine { ipfs: "embedded".to_owned(), port_offset: 0, set: Vec::new() };
+        let machine =
+            Machine { network: None, offline: false, ipfs: "embedded".to_owned(), port_offset: 0, set: Vec::new() };
         let origin = Origin::Secret(ClusterSecret::generate());
         let new = NewPeer { origin, machine: &machine, founders: &[], settings: Vec::new() };
         assert!(create(folder.path(), new).is_err());
@@ -286,7 +320,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let founders = ["/ip4/192.0.2.1/tcp/9096/p2p/12D3KooWRN8KRjpyg9rsW2w7StbBRGper65psTZm68cjud9KAkaW".to_owned()];
         let set = vec!["cluster.peerstore_file=known_peers".to_owned()];
-        let machine = Machine { ipfs: "embedded".to_owned(), port_offset: 0, set };
+        let machine = Machine { network: None, offline: false, ipfs: "embedded".to_owned(), port_offset: 0, set };
         let origin = Origin::Secret(ClusterSecret::generate());
         create(folder.path(), NewPeer { origin, machine: &machine, founders: &founders, settings: Vec::new() })
             .unwrap();

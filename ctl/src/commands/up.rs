@@ -16,6 +16,7 @@ use pinfold_proto::api;
 
 use crate::client::{Failure, Outcome};
 use crate::local::cluster::{Cluster, Ipfs, Options, PortPlan};
+use crate::local::network::{self, Network};
 use crate::local::peer::Peer;
 use crate::local::service::MessageHandler;
 use crate::local::{LocalError, Programs};
@@ -39,6 +40,9 @@ pub struct Up {
     /// Create peers that do not fetch content from the public IPFS network. Existing peers keep their settings
     #[arg(long)]
     pub offline: bool,
+    /// What the embedded nodes of new peers do on the IPFS network [default: fetch]
+    #[arg(long, conflicts_with = "offline")]
+    pub network: Option<Network>,
     /// Default number of copies of each pin [default: 2, or 1 for a single peer]
     #[arg(long, value_name = "N")]
     pub replication: Option<u16>,
@@ -54,7 +58,7 @@ pub async fn run(arguments: Up) -> Outcome {
     stop_on_signals(&shutdown).map_err(|error| Failure::local("watching signals", error))?;
     let started = Instant::now();
     let folder = std::path::absolute(&arguments.folder).map_err(|error| Failure::local("reading --folder", error))?;
-    let ipfs = Ipfs::parse(&arguments.ipfs, arguments.peers, arguments.offline).map_err(failed)?;
+    let ipfs = Ipfs::parse(&arguments.ipfs, arguments.peers, arguments.offline, arguments.network).map_err(failed)?;
     let programs = Programs::find();
     let options = Options {
         folder,
@@ -158,21 +162,13 @@ async fn description(cluster: &Cluster, programs: &Programs, took: Duration) -> 
 /// Describes the IPFS nodes. Existing peers keep their settings, so the options of this run may not apply to them.
 fn describe_ipfs(folder: &Path, options: &Ipfs) -> String {
     let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() });
-    let is_empty = |key: &str| file.as_ref().is_ok_and(|file| file.strings(key).is_ok_and(|list| list.is_empty()));
-    let is_embedded = file.as_ref().is_ok_and(|file| file.string("ipfs.backend").is_ok_and(|name| name == "embedded"));
-    let text = match options {
-        _ if is_embedded && !is_empty("ipfs.routers") => {
-            "embedded nodes; content that no peer has is fetched from the public network over HTTP\n      \
-             (to prevent this, use --offline in a new folder)"
+    match (file.ok().as_ref().and_then(network::describe), options) {
+        (Some(network), _) => format!("embedded nodes\nIPFS network: {network}"),
+        (None, Ipfs::StartKubo) => "one Kubo daemon per peer, with its repository in peer*/kubo".to_owned(),
+        (None, Ipfs::RunningKubo(_) | Ipfs::Embedded { .. } | Ipfs::EmbeddedOnline(_)) => {
+            "the Kubo daemons in the configuration".to_owned()
         }
-        _ if is_embedded && !is_empty("ipfs.embedded.gateways") => {
-            "embedded nodes; content that no peer has is fetched from the gateways in the configuration"
-        }
-        _ if is_embedded => "embedded nodes; content comes only from these peers (offline)",
-        Ipfs::StartKubo => "one Kubo daemon per peer, with its repository in peer*/kubo",
-        Ipfs::RunningKubo(_) | Ipfs::Embedded { .. } | Ipfs::EmbeddedOnline => "the Kubo daemons in the configuration",
-    };
-    text.to_owned()
+    }
 }
 
 /// Returns the URL of the files on the peer's IPFS gateway. Returns `None` if the peer has no gateway, or if the API

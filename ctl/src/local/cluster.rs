@@ -13,6 +13,7 @@ use pinfold_common::optional_port::{IPFS_GATEWAY, IPFS_PROXY, PINNING_API};
 use pinfold_common::tls::{ClusterSecret, ServiceKind};
 use serde_json::json;
 
+use super::network::{self, Exposure, Network};
 use super::peer::Peer;
 use super::ports::Ports;
 use super::service::{MessageHandler, Service};
@@ -26,9 +27,8 @@ const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub enum Ipfs {
     /// Nodes inside ipfs-connector. They fetch content from each other, and from these gateways if no peer has it.
     Embedded { gateways: Vec<String> },
-    /// Like `Embedded`, but the nodes have their default configuration, and also fetch content from the public IPFS
-    /// network.
-    EmbeddedOnline,
+    /// Like `Embedded`, but the nodes have the default routers, and take this part in the public IPFS network.
+    EmbeddedOnline(Network),
     /// One Kubo daemon per peer, started together with the cluster.
     StartKubo,
     /// Kubo daemons that already run, one per peer, as multiaddresses of their RPC APIs.
@@ -37,10 +37,13 @@ pub enum Ipfs {
 
 impl Ipfs {
     /// Parses `embedded`, `kubo`, or `kubo=<multiaddress or URL>,…`.
-    pub fn parse(text: &str, peers: u16, offline: bool) -> Result<Ipfs> {
+    pub fn parse(text: &str, peers: u16, offline: bool, network: Option<Network>) -> Result<Ipfs> {
+        if network.is_some() && text != "embedded" {
+            return Err(LocalError::new("--network is only for embedded nodes; Kubo has its own settings"));
+        }
         match text.split_once('=') {
             None if text == "embedded" && offline => Ok(Ipfs::Embedded { gateways: Vec::new() }),
-            None if text == "embedded" => Ok(Ipfs::EmbeddedOnline),
+            None if text == "embedded" => Ok(Ipfs::EmbeddedOnline(network.unwrap_or(Network::Fetch))),
             None if text == "kubo" => Ok(Ipfs::StartKubo),
             Some(("kubo", list)) => {
                 let addresses: Vec<String> = list.split(',').map(kubo_address).collect::<Result<_>>()?;
@@ -247,10 +250,15 @@ fn prepare(options: &Options, plan: &PortPlan, index: u16, folder: &Path, secret
     match &options.ipfs {
         Ipfs::Embedded { gateways } => {
             keys.push(("ipfs.backend", json!("embedded")));
-            keys.push(("ipfs.routers", json!([])));
+            keys.extend(network::offline());
+            keys.push(network::listen(ports.kubo_swarm, Exposure::Loopback));
             keys.push(("ipfs.embedded.gateways", json!(gateways)));
         }
-        Ipfs::EmbeddedOnline => keys.push(("ipfs.backend", json!("embedded"))),
+        Ipfs::EmbeddedOnline(choice) => {
+            let port = if *choice == Network::Off { ports.kubo_swarm } else { network::free_port(ports.kubo_swarm) };
+            let exposure = if *choice == Network::Public { Exposure::AllInterfaces } else { Exposure::Loopback };
+            keys.extend([("ipfs.backend", json!("embedded")), choice.setting(), network::listen(port, exposure)]);
+        }
         Ipfs::StartKubo => {
             let address = format!("/ip4/127.0.0.1/tcp/{}", ports.kubo_rpc);
             keys.push(("ipfs_connector.ipfshttp.node_multiaddress", json!(address)));
@@ -323,18 +331,18 @@ mod tests {
     #[test]
     fn the_ipfs_argument_needs_one_kubo_address_per_peer() {
         assert!(
-            matches!(Ipfs::parse("embedded", 3, true).unwrap(), Ipfs::Embedded { gateways } if gateways.is_empty())
+            matches!(Ipfs::parse("embedded", 3, true, None).unwrap(), Ipfs::Embedded { gateways } if gateways.is_empty())
         );
-        assert!(matches!(Ipfs::parse("embedded", 3, false).unwrap(), Ipfs::EmbeddedOnline));
-        assert!(matches!(Ipfs::parse("kubo", 3, false).unwrap(), Ipfs::StartKubo));
+        assert!(matches!(Ipfs::parse("embedded", 3, false, None).unwrap(), Ipfs::EmbeddedOnline(Network::Fetch)));
+        assert!(matches!(Ipfs::parse("kubo", 3, false, None).unwrap(), Ipfs::StartKubo));
         let Ipfs::RunningKubo(list) =
-            Ipfs::parse("kubo=/ip4/127.0.0.1/tcp/5001,http://127.0.0.1:5002/", 2, false).unwrap()
+            Ipfs::parse("kubo=/ip4/127.0.0.1/tcp/5001,http://127.0.0.1:5002/", 2, false, None).unwrap()
         else {
             panic!()
         };
         assert_eq!(list, ["/ip4/127.0.0.1/tcp/5001", "/ip4/127.0.0.1/tcp/5002"]);
-        assert!(Ipfs::parse("kubo=/ip4/127.0.0.1/tcp/5001", 2, false).is_err());
-        assert!(Ipfs::parse("nonsense", 2, false).is_err());
+        assert!(Ipfs::parse("kubo=/ip4/127.0.0.1/tcp/5001", 2, false, None).is_err());
+        assert!(Ipfs::parse("nonsense", 2, false, None).is_err());
     }
 
     #[test]

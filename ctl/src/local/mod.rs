@@ -3,6 +3,7 @@
 
 pub mod cluster;
 pub mod kubo;
+pub mod network;
 pub mod peer;
 pub mod ports;
 mod readiness;

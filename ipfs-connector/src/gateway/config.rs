@@ -1,6 +1,7 @@
 //! The configuration section `ipfs.gateway`.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use ipfs_gateway::{BY_DNS, Options};
 use ipfs_node::Reach;
@@ -42,19 +43,23 @@ impl GatewayConfig {
             "any" => Reach::Everywhere { max_outside_bytes: file.uint("ipfs.gateway.max_fetched_bytes")? },
             other => return Err(Error::invalid(format!("ipfs.gateway.content: {other:?} is neither pinned nor any"))),
         };
-        let denylists = file.strings("ipfs.gateway.denylists")?;
+
         let http = HttpConfig::read_only(file, SECTION)?;
         let options = Options {
             has_tls: http.tls.is_some(),
             headers: http.headers.clone(),
             subdomain_hosts,
-            denylists: denylists.into_iter().map(|path| file.folder().join(path)).collect(),
+            denylists: denylists(file)?,
             sites: sites(file)?,
             announced: gateway.announced,
         };
         let port = OptionalPort::of(file, IPFS_GATEWAY)?;
         Ok(Some(GatewayConfig { http, port, options, reach, addresses: gateway.addresses }))
     }
+}
+
+pub fn denylists(file: &File) -> Result<Vec<PathBuf>> {
+    Ok(file.strings("ipfs.gateway.denylists")?.into_iter().map(|path| file.folder().join(path)).collect())
 }
 
 fn sites(file: &File) -> Result<BTreeMap<String, String>> {

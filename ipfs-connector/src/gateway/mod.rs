@@ -5,7 +5,7 @@ mod holders;
 
 use async_trait::async_trait;
 use http::{Request, Response};
-use ipfs_gateway::{Gateway, Neighbour, PROBE, Search, Source};
+use ipfs_gateway::{Denylist, Gateway, Neighbour, PROBE, Search, Source};
 use ipfs_network::routers::Routers;
 use ipfs_node::{EmbeddedNode, Reach, Reader};
 use pinfold_common::memory::ReaderMemory;
@@ -14,7 +14,7 @@ use pinfold_common::{Cid, PeerId, Result};
 use pinfold_http::{Body, CloseConnection, Handler, bind, serve};
 use tokio::net::TcpListener;
 
-pub use config::GatewayConfig;
+pub use config::{GatewayConfig, denylists};
 pub use holders::Holders;
 
 /// The open ports of the gateway.
@@ -29,19 +29,18 @@ impl GatewayPorts {
         Ok(GatewayPorts { config, listeners })
     }
 
-    /// Serves requests until `shutdown`. `routers` are asked for the records of IPNS names.
-    pub async fn serve(
+    /// Returns the denylist of the gateway, and the task that serves requests until `shutdown`. `routers` are asked for
+    /// the records of IPNS names.
+    pub async fn prepare(
         self,
         node: EmbeddedNode,
         routers: Option<Routers>,
         holders: Holders,
         shutdown: Shutdown,
-    ) -> Result<()> {
+    ) -> Result<(Denylist, impl Future<Output = Result<()>>)> {
         let GatewayPorts { config, listeners } = self;
         let gateway = Gateway::new(config.options, ClusterNode { node, reach: config.reach, holders }, routers).await?;
-        let serving = serve(&config.http, listeners, Port(gateway.clone()), shutdown.clone());
-        let (served, ()) = tokio::join!(serving, gateway.watch_denylists(shutdown));
-        served
+        Ok((gateway.denylist(), async move { serve(&config.http, listeners, Port(gateway), shutdown).await }))
     }
 }
 

@@ -5,20 +5,33 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use ipfs_network::Network;
+use ipfs_network::swarm::Traffic;
+use pinfold_common::Error;
+use pinfold_common::address::parse_multiaddr;
 use pinfold_common::ids::{MAX_PATH_BYTES, cid_from_bytes, shorten};
 use pinfold_proto::connector::node_server::Node;
 use pinfold_proto::connector::{
-    FindProvidersCall, ForwardCall, ForwardReply, ForwardReplyHead, NodeStatusCall, NodeStatusReply, ResolveCall,
-    ResolveReply, forward_call, forward_reply,
+    DialCall, DialReply, FindProvidersCall, ForwardCall, ForwardReply, ForwardReplyHead, NodeStatusCall,
+    NodeStatusReply, ResolveCall, ResolveReply, SwarmCall, SwarmConnection, SwarmReply, forward_call, forward_reply,
 };
-use pinfold_proto::types::{KeyValue, Providers, RouterAnswer};
+use pinfold_proto::types::{KeyValue, Providers};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
 use crate::node::{ForwardedCall, NodeError};
+use crate::providers;
+
+const MAX_DIALED_ADDRESSES: usize = 32;
 
 pub(super) struct NodeService(pub Arc<Shared>);
+
+impl NodeService {
+    fn network(&self) -> Option<&Network> {
+        self.0.node.embedded()?.network()
+    }
+}
 
 #[tonic::async_trait]
 impl Node for NodeService {
@@ -48,15 +61,42 @@ impl Node for NodeService {
 
     async fn find_providers(&self, request: Request<FindProvidersCall>) -> Result<Response<Providers>, Status> {
         let cid = cid_from_bytes(&request.into_inner().cid)?;
-        let Some(routers) = &self.0.routers else { return Ok(Response::new(Providers::default())) };
-        let answers = routers.find(&cid).complete().await;
-        let routers = answers.routers.into_iter().map(|answer| RouterAnswer {
-            router: answer.router,
-            providers: answer.providers as u64,
-            over_http: answer.over_http as u64,
-            error: answer.problem.unwrap_or_default(),
+        Ok(Response::new(providers::find(self.0.routers.as_ref(), self.network(), &cid).await))
+    }
+
+    async fn swarm(&self, _: Request<SwarmCall>) -> Result<Response<SwarmReply>, Status> {
+        let Some(swarm) = self.network().map(Network::swarm) else { return Ok(Response::new(SwarmReply::default())) };
+        let connections = swarm.connections().into_iter().map(|connection| SwarmConnection {
+            peer: connection.peer.to_bytes(),
+            address: connection.address.to_string(),
+            incoming: connection.is_incoming,
         });
-        Ok(Response::new(Providers { routers: routers.collect() }))
+        let Traffic { received, sent } = &*swarm.traffic;
+        Ok(Response::new(SwarmReply {
+            connections: connections.collect(),
+            protocols: Network::PROTOCOLS.map(str::to_owned).to_vec(),
+            received_bytes: received.total(),
+            sent_bytes: sent.total(),
+            received_per_second: received.per_second(),
+            sent_per_second: sent.per_second(),
+        }))
+    }
+
+    async fn dial(&self, request: Request<DialCall>) -> Result<Response<DialReply>, Status> {
+        let texts = request.into_inner().addresses;
+        if !self.0.node.capabilities().dials_peers {
+            return Err(Error::rejected("the embedded node uses no libp2p; set ipfs.embedded.network to fetch").into());
+        }
+        if texts.len() > MAX_DIALED_ADDRESSES {
+            return Err(Error::invalid(format!(
+                "{} addresses given, at most {MAX_DIALED_ADDRESSES} allowed",
+                texts.len()
+            ))
+            .into());
+        }
+        let addresses: Vec<_> = texts.iter().map(|text| parse_multiaddr(text)).collect::<Result<_, _>>()?;
+        self.0.node.swarm_connect(&addresses).await.map_err(ConnectorError::from)?;
+        Ok(Response::new(DialReply {}))
     }
 
     async fn forward(&self, request: Request<Streaming<ForwardCall>>) -> Result<Response<Self::ForwardStream>, Status> {

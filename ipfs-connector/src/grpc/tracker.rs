@@ -67,6 +67,10 @@ impl Tracker for TrackerService {
             // The status is useful without this.
             let time = node.verified_at(&cid_from_bytes(&info.cid)?).await.ok().flatten();
             info.verified = time.map(|seconds| pinfold_proto::types::Time { seconds, nanos: 0 });
+            if let Some(announcer) = node.network().and_then(|network| network.announcer()) {
+                let time = announcer.announced_at(&cid_from_bytes(&info.cid)?).await.ok().flatten();
+                info.announced = time.map(|seconds| pinfold_proto::types::Time { seconds, nanos: 0 });
+            }
         }
         if infos.iter().map(|info| info.encoded_len()).sum::<usize>() > REPLY_BYTES {
             // Leave out the pin options, because callers that ask for many pins already know them.
@@ -149,6 +153,7 @@ impl Tracker for TrackerService {
             blocks: stat.blocks.unwrap_or(0),
             collects_only_on_request: node.embedded().is_some_and(|node| node.retention().is_none()),
             garbage_bytes: node.embedded().map_or(0, |node| node.garbage_bytes()),
+            network: node.embedded().and_then(|node| node.network()).map(crate::network::state),
         }))
     }
 

@@ -241,6 +241,7 @@ impl IpfsNode for KuboNode {
         let peer_id =
             parse_peer_id(&answer.id).map_err(|error| NodeError::Other(format!("ipfs response (id): {error}")))?;
         Ok(NodeId {
+            is_public: false,
             peer_id,
             addresses: answer.addresses.unwrap_or_default(),
             agent: answer.agent_version.unwrap_or_default(),

@@ -9,8 +9,8 @@ use pinfold_common::workers::Worker;
 use pinfold_common::{Cid, PeerId};
 
 use super::{
-    Blocks, Capabilities, Check, GcEvents, GcMode, IpfsNode, NodeId, PinAdd, PinEvents, PinList, PinState, PutReport,
-    Reader, RepoStat, Result, Roots, VerifyEvents,
+    Blocks, Capabilities, Check, GcEvents, GcMode, IpfsNode, NodeError, NodeId, PinAdd, PinEvents, PinList, PinState,
+    PutReport, Reader, RepoStat, Result, Roots, VerifyEvents,
 };
 
 #[async_trait]
@@ -20,7 +20,7 @@ impl IpfsNode for EmbeddedNode {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { dials_peers: false, answers_at_once: true }
+        Capabilities { dials_peers: self.network().is_some(), answers_at_once: true }
     }
 
     fn embedded(&self) -> Option<&EmbeddedNode> {
@@ -99,11 +99,21 @@ impl IpfsNode for EmbeddedNode {
         EmbeddedNode::resolve(self, path).await
     }
 
-    async fn swarm_connect(&self, _addresses: &[Multiaddr]) -> Result<()> {
-        Ok(())
+    async fn swarm_connect(&self, addresses: &[Multiaddr]) -> Result<()> {
+        match self.network() {
+            Some(network) if !network.connect(addresses).await => {
+                Err(NodeError::NotFound("the node cannot be reached over TCP at any of its addresses".to_owned()))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     async fn swarm_peers(&self) -> Result<Vec<PeerId>> {
-        Ok(Vec::new())
+        Ok(self
+            .network()
+            .iter()
+            .flat_map(|network| network.swarm().connections())
+            .map(|connection| connection.peer)
+            .collect())
     }
 }

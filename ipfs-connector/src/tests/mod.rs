@@ -125,6 +125,7 @@ impl TestPeer {
             backend: Backend::Embedded(EmbeddedConfig::new(self.folder.path().join("ipfs"))),
             gateway: None,
             routers: None,
+            denylists: Vec::new(),
             tracker: TrackerConfig {
                 concurrent_pins: self.concurrent_pins,
                 policy: Policy {
@@ -161,7 +162,7 @@ impl TestPeer {
         let peers = PeersHandle::fixed(View::default());
         let stop = Shutdown::new();
         let listeners = Listeners { grpc, metrics: None };
-        let running = tokio::spawn(run_with(config, listeners, node, channels.clone(), peers, stop.clone()));
+        let running = tokio::spawn(run_with(config, listeners, node, None, channels.clone(), peers, stop.clone()));
         let channel = channels.to(ServiceKind::Connector, &self.own(), &address);
         Connector { address, channel, stop, running }
     }

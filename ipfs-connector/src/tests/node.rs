@@ -118,7 +118,7 @@ impl IpfsNode for TestNode {
 
     async fn id(&self) -> Result<NodeId> {
         self.check()?;
-        Ok(NodeId { peer_id: self.id, addresses: Vec::new(), agent: "test".to_owned() })
+        Ok(NodeId { peer_id: self.id, addresses: Vec::new(), agent: "test".to_owned(), is_public: false })
     }
 
     fn warning(&self) -> Option<String> {

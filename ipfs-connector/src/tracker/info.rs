@@ -65,6 +65,7 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
         reason: item.reason as i32,
         attempt_count: item.attempts,
         verified: None,
+        announced: None,
         priority: item.priority && item.pending == Some(Operation::Pin),
         // If an operation is pending, this is the time of the last change; otherwise, it is the time at which the pin
         // was created.

@@ -363,7 +363,12 @@ mod tests {
         let queue = Queue { messages, running, hashed: Hashed::default(), wanted: WantedBlocks::default() };
         let health = Health::default();
         let identity = NodeIdentity { store: store.clone(), queue, health: health.clone() };
-        let node = || NodeId { peer_id: Identity::generate().peer_id, addresses: Vec::new(), agent: String::new() };
+        let node = || NodeId {
+            peer_id: Identity::generate().peer_id,
+            addresses: Vec::new(),
+            agent: String::new(),
+            is_public: false,
+        };
         identity.check(&node()).await.unwrap();
 
         let other = node();

@@ -38,13 +38,12 @@ use pinfold_base::Result;
 use pinfold_base::memory::MemoryLimit;
 use pinfold_base::shutdown::Shutdown;
 
-use self::denylist::Denylist;
 use self::names::Names;
 use self::reply::{Failure, Reply};
 
 pub use config::Options;
 pub use denylist::Rules as DenylistRules;
-pub use denylist::check_denylists;
+pub use denylist::{Denylist, check_denylists};
 pub use names::BY_DNS;
 pub use node::{Neighbour, Node, Search, Source};
 pub use redirects::find as find_redirect;
@@ -74,9 +73,9 @@ impl Gateway {
         Ok(Gateway(Arc::new(Shared { node, config, denylist, names, memory })))
     }
 
-    /// Reads the denylists again when they change, until `shutdown`.
-    pub async fn watch_denylists(&self, shutdown: Shutdown) {
-        self.0.denylist.clone().watch(shutdown).await;
+    /// The owner of the gateway has to [watch](Denylist::watch) the lists.
+    pub fn denylist(&self) -> Denylist {
+        self.0.denylist.clone()
     }
 
     /// Answers a request. The gateway triggers `disconnect` if the client reads too slowly while memory is short.

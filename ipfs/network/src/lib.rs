@@ -1,9 +1,23 @@
-//! Everything that the embedded IPFS node asks of the world outside: delegated routers, providers and gateways that
-//! speak HTTP, and the records of IPNS names.
+//! Everything that the embedded IPFS node has to do with the world outside. Over HTTP: delegated routers, providers,
+//! gateways and the records of IPNS names. Over libp2p: bitswap and the DHT, which [`Network`] runs.
+//! `docs/background/ipfs-network.md` explains the design.
 
+pub mod announce;
+pub mod bitswap;
+mod config;
+mod content;
+pub mod dht;
 mod error;
 pub mod exchange;
 pub mod ipns;
+mod network;
 pub mod routers;
+pub mod swarm;
+#[cfg(test)]
+mod tests;
+mod wire;
 
+pub use config::{Mode, NetworkConfig, Strategy, SwarmKey};
+pub use content::Content;
 pub use error::{FetchError, Result};
+pub use network::Network;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ipfs_network::NetworkConfig;
 use ipfs_network::routers::Routers;
 use multiaddr::Multiaddr;
 use pinfold_base::shutdown::Shutdown;
@@ -21,6 +22,8 @@ pub struct EmbeddedConfig {
     pub storage_max_bytes: Option<u64>,
     /// Delegated routers, which name providers for content that no peer has. `None` prevents such look-ups.
     pub routers: Option<Routers>,
+    /// `None` turns libp2p off.
+    pub network: Option<NetworkConfig>,
     /// URLs of trustless gateways, queried in this order after the other peers and the providers.
     pub gateways: Vec<String>,
     /// Number of blocks that one pin fetches in parallel; at least 1.
@@ -45,6 +48,7 @@ impl EmbeddedConfig {
             folder: folder.into(),
             storage_max_bytes: None,
             routers: None,
+            network: None,
             gateways: Vec::new(),
             fetch_parallel: FETCH_PARALLEL,
             pin_timeout: Duration::from_secs(120),

@@ -118,6 +118,7 @@ impl<'a> Fill<'a> {
 
     /// Hands blocks to the store. Returns when they will be on disk, and those that may have links.
     async fn store(&mut self, Group { blocks, before }: Group) -> Result<(BoxFuture<'a, Result<()>>, Vec<Verified>)> {
+        self.inner.set_busy();
         if before != Presence::Intact || !self.is_resumed {
             blocks.iter().for_each(|block| self.progress.add_block(block.data().len() as u64));
         }

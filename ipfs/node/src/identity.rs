@@ -6,7 +6,6 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use libp2p_identity::Keypair;
-use pinfold_base::PeerId;
 use pinfold_base::files::{PRIVATE, read_small, write_once};
 use serde::{Deserialize, Serialize};
 
@@ -20,8 +19,8 @@ struct Stored {
     private_key: String,
 }
 
-/// Returns the node's own peer ID, which is created at the first start.
-pub fn load_or_create(folder: &Path) -> io::Result<PeerId> {
+/// Returns the node's own key, which is created at the first start.
+pub fn load_or_create(folder: &Path) -> io::Result<Keypair> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join(FILE);
     if let Some(bytes) = read_small(&path, MAX_FILE_BYTES)? {
@@ -33,11 +32,11 @@ pub fn load_or_create(folder: &Path) -> io::Result<PeerId> {
     let id = key.public().to_peer_id();
     let private_key = STANDARD.encode(key.to_protobuf_encoding().map_err(io::Error::other)?);
     write_once(&path, &serde_json::to_vec_pretty(&Stored { id: id.to_string(), private_key })?, PRIVATE)?;
-    Ok(id)
+    Ok(key)
 }
 
-fn parse(bytes: &[u8]) -> Option<PeerId> {
+fn parse(bytes: &[u8]) -> Option<Keypair> {
     let stored: Stored = serde_json::from_slice(bytes).ok()?;
     let key = Keypair::from_protobuf_encoding(&STANDARD.decode(stored.private_key.trim()).ok()?).ok()?;
-    Some(key.public().to_peer_id()).filter(|id| id.to_string() == stored.id)
+    Some(key).filter(|key| key.public().to_peer_id().to_string() == stored.id)
 }

@@ -1,6 +1,5 @@
 //! A small IPFS node inside this process, for machines without Kubo. It keeps blocks in `ipfs-blockstore`,
-//! and fetches missing blocks from other peers, and then over HTTP from outside of the cluster. It does not use libp2p,
-//! so it reaches only the part of the public IPFS network that speaks HTTP.
+//! and fetches missing blocks from other peers, and then from outside of the cluster, over HTTP and bitswap.
 
 mod config;
 pub mod dag;
@@ -11,6 +10,7 @@ mod heal;
 mod identity;
 mod local;
 mod pin;
+mod race;
 mod reader;
 mod sources;
 mod task_stream;
@@ -26,6 +26,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use ipfs_network::swarm::identify::AGENT;
+use ipfs_network::{Mode, Network};
 
 use ipfs_blockstore::now;
 use ipfs_blockstore::recent::RecentBlocks;
@@ -44,6 +46,8 @@ use pinfold_base::{Cid, PeerId, PinMode};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
+
+use self::race::Race;
 
 pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
@@ -64,6 +68,7 @@ const GROUP_BLOCKS: usize = 256;
 const PINS_AT_ONCE: u32 = 1000;
 
 const IDENTITY_FOLDER: &str = "identity";
+const NETWORK_FOLDER: &str = "network";
 
 /// The embedded node. All clones refer to the same node.
 #[derive(Clone)]
@@ -77,7 +82,9 @@ struct Inner {
     recent: RecentBlocks,
     /// The other peers of the cluster.
     peers: Sources,
-    /// Sources outside of the cluster: first the providers that routers name, then the configured gateways.
+    network: Option<Network>,
+    /// Sources outside of the cluster: first the providers that routers name, then the configured gateways. Bitswap
+    /// races against them.
     outside: Sources,
     /// All sources: first the other peers, then those in `outside`.
     sources: Sources,
@@ -109,7 +116,7 @@ impl EmbeddedNode {
             NodeError::Other(format!("embedded node: cannot open {}: {error}", config.folder.display()))
         };
         let lock = lock_folder(&config.folder).map_err(|error| at(&error))?;
-        let peer_id = identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| at(&error))?;
+        let key = identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| at(&error))?;
         let store = Store::open(Options {
             folder: config.folder.clone(),
             storage_max_bytes: config.storage_max_bytes,
@@ -118,16 +125,29 @@ impl EmbeddedNode {
         })
         .await?;
         let mut outside: Vec<Arc<dyn BlockExchange>> = Vec::new();
-        if let Some(routers) = &config.routers {
-            outside.push(Arc::new(Providers::new(routers.clone())));
+        let providers = config.routers.clone().map(|routers| Arc::new(Providers::new(routers)));
+        if let Some(providers) = &providers {
+            outside.push(providers.clone());
         }
         if !config.gateways.is_empty() {
             outside.push(Arc::new(Gateways::new(&config.gateways)?));
         }
+        let network = match config.network.clone() {
+            Some(network) => Some(
+                Network::open(network, &key, &config.folder.join(NETWORK_FOLDER), providers)
+                    .await
+                    .map_err(|error| at(&error))?,
+            ),
+            None => None,
+        };
+        if let Some(network) = &network {
+            outside = vec![Arc::new(Race::new(outside, network.exchange()))];
+        }
         let all = exchanges.iter().chain(&outside).cloned().collect();
         let inner = Arc::new(Inner {
             config,
-            peer_id,
+            peer_id: key.public().to_peer_id(),
+            network,
             is_converted: store.adoption().is_some(),
             store: store.clone(),
             recent: RecentBlocks::default(),
@@ -167,6 +187,9 @@ impl EmbeddedNode {
     /// Shuts the node down. Later calls fail.
     pub async fn close(&self) {
         drop(self.0.upkeep.lock().take());
+        if let Some(network) = self.network() {
+            network.close().await;
+        }
         self.0.store.close().await;
     }
 }
@@ -178,6 +201,7 @@ fn verify(block: Block) -> Result<Verified> {
 impl Inner {
     /// Verifies and queues blocks. Blocks with an identity CID are not stored.
     async fn enqueue(&self, blocks: Vec<Result<Block>>, lease: &Arc<Lease>) -> Result<(PutReport, Enqueued)> {
+        self.set_busy();
         let verifying = spawn_blocking(move || blocks.into_iter().map(|block| verify(block?)).collect::<Result<_>>());
         let mut blocks: Vec<Verified> =
             verifying.await.map_err(|error| NodeError::Other(format!("embedded node: verify blocks: {error}")))??;
@@ -193,9 +217,17 @@ impl Inner {
         if stored == 0 {
             return Ok(cids.iter().map_while(Verified::inline).map(Some).collect());
         }
+        if reader == Reader::Member {
+            self.set_busy();
+        }
         // Without automatic collection, removed content is served until somebody collects it.
         let reader = if self.config.retention.is_some() { reader } else { Reader::Member };
         Ok(self.store.get_run(&cids[..stored], reader).await?)
+    }
+
+    /// Makes strangers on the IPFS network yield to the work of the cluster.
+    fn set_busy(&self) {
+        self.network.iter().for_each(Network::set_busy);
     }
 
     /// Counts a running pin request until the returned guard is dropped.
@@ -229,15 +261,27 @@ impl Drop for Running<'_> {
 /// Each method makes one attempt, and can be cancelled by dropping its future or stream.
 impl EmbeddedNode {
     pub fn node_id(&self) -> NodeId {
-        let agent = concat!("pinfold-embedded/", env!("CARGO_PKG_VERSION")).to_owned();
-        let peer_id = self.0.peer_id;
-        let own = self.0.config.own_addresses.iter().cloned();
+        let (peer_id, network) = (self.0.peer_id, self.network());
+        let own = network
+            .into_iter()
+            .flat_map(|network| network.swarm().addresses.all())
+            .chain(self.0.config.own_addresses.clone());
         let addresses = own.map(|address| address.with(Protocol::P2p(peer_id)).to_string()).collect();
-        NodeId { peer_id, addresses, agent }
+        let is_public = network.is_some_and(|network| network.config().mode == Mode::Public);
+        NodeId { peer_id, addresses, agent: AGENT.to_owned(), is_public }
+    }
+
+    /// `None` if libp2p is off. The owner of the node has to [run](Network::run) it.
+    pub fn network(&self) -> Option<&Network> {
+        self.0.network.as_ref()
     }
 
     pub fn warning(&self) -> Option<String> {
-        self.0.store.warning()
+        let port = self.network().and_then(|network| network.swarm().addresses.problem.as_ref());
+        let port = port.map(|problem| {
+            format!("other IPFS nodes cannot connect: {problem}; change ipfs.embedded.listen_multiaddress")
+        });
+        self.0.store.warning().or(port)
     }
 
     pub fn workers(&self) -> Vec<Worker> {
@@ -246,6 +290,7 @@ impl EmbeddedNode {
             .into_iter()
             .chain(is_converted.then_some(converting))
             .cloned()
+            .chain(self.network().into_iter().flat_map(Network::workers))
             .collect()
     }
 
@@ -288,7 +333,23 @@ impl EmbeddedNode {
         Ok(self.0.read_run(cids, reader).await?.into_iter().map(|block| block.map(Verified::into_data)).collect())
     }
 
+    /// The sizes of the blocks that [`read_public`](EmbeddedNode::read_public) returns.
+    pub async fn public_sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
+        Ok(self.0.store.public_sizes(cids).await?)
+    }
+
+    /// Reads the first blocks of a list for the IPFS network, which never gets those of removed pins.
+    pub async fn read_public(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
+        match cids.first().and_then(Verified::inline) {
+            Some(block) => Ok(vec![Some(block)]),
+            None => Ok(self.0.store.get_run(cids, Reader::Stranger).await?),
+        }
+    }
+
     pub fn pin_add(&self, request: PinAdd) -> PinEvents {
+        if let Some(network) = self.network() {
+            network.set_origins(&request.cid, &request.origins);
+        }
         let inner = self.0.clone();
         task_stream(move |events| async move { pin::add(&inner, request, events).await })
     }

@@ -1,5 +1,6 @@
 //! The sources from which a node fetches the blocks that it lacks, and how long it waits for them.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,9 +44,23 @@ impl Sources {
         Sources { reader, ..self.clone() }
     }
 
-    /// Streams those of the blocks that the first source can send together.
+    /// Streams those of the blocks that the sources can send together. Each gets what the earlier ones have left out.
     pub fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
-        self.exchanges.first().map_or_else(|| stream::empty().boxed(), |first| first.fetch_many(root, cids))
+        let start = (self.exchanges.clone().into_iter(), stream::empty().boxed(), cids, HashSet::new());
+        let blocks = stream::unfold(
+            start,
+            move |(mut exchanges, mut blocks, mut cids, mut received): (_, BoxStream<'static, Verified>, _, _)| async move {
+                loop {
+                    if let Some(block) = blocks.next().await {
+                        received.insert(*block.cid());
+                        return Some((block, (exchanges, blocks, cids, received)));
+                    }
+                    cids.retain(|cid| !received.contains(cid));
+                    blocks = exchanges.next().filter(|_| !cids.is_empty())?.fetch_many(root, cids.clone());
+                }
+            },
+        );
+        blocks.boxed()
     }
 
     /// Fetches a block from any source. Fails with `NoProviders` if no source returns the block in time.
@@ -88,7 +103,7 @@ impl Sources {
         Err(NodeError::NoProviders(format!("block {}: not on this node's disk; {reason}", want.cid)))
     }
 
-    async fn ask_all(&self, want: Want) -> Answer {
+    pub(crate) async fn ask_all(&self, want: Want) -> Answer {
         let (mut reason, mut all_answered, mut is_busy) = (Vec::new(), true, false);
         for exchange in &self.exchanges {
             let fetching = match self.reader {
@@ -116,7 +131,7 @@ impl Sources {
 }
 
 /// The combined result of all sources.
-enum Answer {
+pub(crate) enum Answer {
     Found(Verified),
     /// No source has the block, so an immediate retry is useless.
     NotFound(String),

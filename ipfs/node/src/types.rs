@@ -45,10 +45,12 @@ pub type GcEvents = BoxStream<'static, Result<GcEvent>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeId {
     pub peer_id: PeerId,
-    /// Multiaddresses, most of which end in `/p2p/<id>`. The embedded node has only those of its HTTP gateway.
+    /// Multiaddresses, most of which end in `/p2p/<id>`. Those of the embedded node include its HTTP gateway.
     pub addresses: Vec<String>,
     /// Name and version, such as `kubo/0.44.0/`.
     pub agent: String,
+    /// Whether this is an embedded node that serves and announces content to everybody.
+    pub is_public: bool,
 }
 
 /// A request to pin a CID.

@@ -103,6 +103,7 @@ mod tests {
 
     fn kubo() -> NodeSettingsReply {
         NodeSettingsReply {
+            network: None,
             backend: "kubo".to_owned(),
             gc_mode: GcMode::OnRequest.into(),
             repo_size_bytes: 10 * GB,

@@ -8,6 +8,7 @@ mod content;
 mod finding;
 mod ipfs;
 mod machine;
+mod network;
 mod own;
 mod peers;
 #[cfg(test)]
@@ -128,6 +129,9 @@ impl Doctor {
         }
         let members = peerset.peers.len() as u64;
         findings.extend(nodes.iter().flat_map(|(name, node)| ipfs::settings(name, node, members)));
+        findings.extend(
+            nodes.iter().filter_map(|(name, node)| Some(network::findings(name, node.network.as_ref()?))).flatten(),
+        );
         if let Some(backups) = backups {
             let interval = self.file.duration("backup.interval")?;
             findings.extend(machine::backups(&backups, interval, uptime, Timestamp::now().seconds));

@@ -32,6 +32,10 @@ pub enum Command {
     RepoStat,
     RepoVersion,
     Resolve,
+    RoutingFindprovs,
+    StatsBw,
+    SwarmConnect,
+    SwarmPeers,
     Version,
 }
 
@@ -72,7 +76,7 @@ const fn node(name: &'static str, command: Command) -> Entry {
     Entry { name, permission: Permission::Read, scope: Scope::Node, command }
 }
 
-pub static CALLS: [Entry; 26] = [
+pub static CALLS: [Entry; 30] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -98,11 +102,15 @@ pub static CALLS: [Entry; 26] = [
     node("refs", Command::Refs),
     node("repo/version", Command::RepoVersion),
     node("resolve", Command::Resolve),
+    node("routing/findprovs", Command::RoutingFindprovs),
+    node("stats/bw", Command::StatsBw),
+    Entry { permission: Permission::Admin, ..node("swarm/connect", Command::SwarmConnect) },
+    node("swarm/peers", Command::SwarmPeers),
     node("version", Command::Version),
 ];
 
 /// Read-only calls that the proxy forwards to Kubo. Embedded nodes do not support them.
-pub const KUBO_READS: [&str; 23] = [
+pub const KUBO_READS: [&str; 20] = [
     "bitswap/ledger",
     "bitswap/stat",
     "bitswap/wantlist",
@@ -117,15 +125,12 @@ pub const KUBO_READS: [&str; 23] = [
     "name/resolve",
     "refs/local",
     "routing/findpeer",
-    "routing/findprovs",
     "routing/get",
     "stats/bitswap",
-    "stats/bw",
     "stats/repo",
     "swarm/addrs",
     "swarm/addrs/listen",
     "swarm/addrs/local",
-    "swarm/peers",
 ];
 
 /// Calls that make Kubo dial an address that the client names. They could probe the ports of other machines, so only

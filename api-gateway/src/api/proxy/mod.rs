@@ -18,6 +18,7 @@ mod pins;
 mod refs;
 mod respond;
 mod stat;
+mod swarm;
 mod upload;
 
 #[cfg(test)]
@@ -201,6 +202,10 @@ impl Call<'_> {
             Command::RepoStat => self.repo_stat().await,
             Command::RepoVersion => Ok(self.repo_version()),
             Command::Resolve => self.resolve().await,
+            Command::RoutingFindprovs => self.routing_findprovs().await,
+            Command::StatsBw => self.stats_bw().await,
+            Command::SwarmConnect => self.swarm_connect().await,
+            Command::SwarmPeers => self.swarm_peers().await,
             Command::Version => Ok(self.version()),
         }
     }

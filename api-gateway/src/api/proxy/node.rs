@@ -109,7 +109,7 @@ impl Call<'_> {
             public_key: public_key(&peer),
             addresses: ipfs.addresses,
             agent_version: ipfs.agent,
-            protocols: Vec::new(),
+            protocols: self.operations.swarm(&self.user).await.unwrap_or_default().protocols,
         }))
     }
 

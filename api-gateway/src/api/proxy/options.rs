@@ -133,6 +133,16 @@ const fn of_command(command: Command) -> &'static [Definition] {
             "dht-record-count" | "dhtrc" Integer WithoutEffect, "dht-timeout" | "dhtt" Text WithoutEffect,
             "recursive" | "r" Bool WithoutEffect,
         ],
+        Command::RoutingFindprovs => options!["num-providers" | "n" Integer Obeyed, "verbose" | "v" Bool WithoutEffect],
+        Command::StatsBw => options![
+            "peer" | "p" Text Refused, "poll" Bool Refused, "proto" | "t" Text Refused,
+            "interval" | "i" Text WithoutEffect,
+        ],
+        Command::SwarmConnect => &[],
+        Command::SwarmPeers => options![
+            "direction" Bool Obeyed, "latency" Bool Obeyed, "verbose" | "v" Bool Obeyed,
+            "identify" Bool Refused, "streams" Bool Refused,
+        ],
         Command::Version => options![
             "all" Bool WithoutEffect, "commit" Bool WithoutEffect, "number" | "n" Bool WithoutEffect,
             "repo" Bool WithoutEffect,

@@ -22,6 +22,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let markup = html! {
         h1.headline { span class=(tone.mark()) {} span role="status" { (headline) } }
         p.lead { (picture.lead()) }
+        (publicity(&picture))
         (figures(&picture))
         div.columns {
             section.card aria-labelledby="peers" {
@@ -35,6 +36,19 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
         }
     };
     Ok(Content { title: headline, section: Section::Overview, pace: Pace::Always, markup })
+}
+
+fn publicity(picture: &Picture) -> Markup {
+    let peers = picture.summary().into_iter().flat_map(|summary| &summary.peers);
+    let public: Vec<&str> = peers.filter(|peer| peer.public).map(|peer| peer.peername.as_str()).collect();
+    html! {
+        @if !public.is_empty() {
+            p.notice id="public" {
+                strong { "This cluster is public." }
+                " Anybody can find and read the pins of all users on the IPFS network, through " (public.join(", ")) "."
+            }
+        }
+    }
 }
 
 fn figures(picture: &Picture) -> Markup {

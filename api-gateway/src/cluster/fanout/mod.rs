@@ -34,7 +34,7 @@ pub use log_levels::log_levels;
 pub use patience::{Patience, SilentPeers};
 pub use peers::{departures, describe_added, id, peers};
 pub use repo_stat::{RepoStat, repo_stat};
-pub use single_pin::{Asked, add_progress, recover_one, status_one};
+pub use single_pin::{Asked, add_progress, announcements, recover_one, status_one};
 pub use unfinished::{SharedUnfinished, unfinished};
 pub use verify::verify;
 
@@ -90,6 +90,7 @@ pub fn tracker_entry(peer: &PeerId, info: &types::PinInfo, directory: &Directory
         bytes: info.bytes,
         last_block: info.last_block,
         verified: info.verified,
+        announced: info.announced,
         ..status_entry(peer, status, Timestamp::now(), directory)
     }
 }

@@ -91,6 +91,19 @@ pub async fn add_progress(cluster: &Cluster, cid: &Cid, entries: &mut [api::Peer
     join_all(asked).await;
 }
 
+/// Returns the names of the public peers that have announced a CID, each with the last time.
+pub async fn announcements(cluster: &Cluster, cid: &Cid) -> Vec<(String, Timestamp)> {
+    let (view, directory) = (cluster.view(), cluster.directory().await);
+    let public =
+        view.peerset.peers.iter().filter(|peer| directory.get(&peer.peer_id).is_some_and(|known| known.ipfs.public));
+    let asked = public.map(|peer| async move {
+        let info =
+            timeout(PROGRESS_DEADLINE, read_status(cluster.tracker(peer), cid, 0, Asked::Everyone)).await.ok()?.ok()?;
+        Some((peer.name.clone(), info.announced?.into()))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
 /// Asks all peers about a CID that is not in the pinset, and merges their replies.
 async fn merge_removed<A>(
     cluster: &Cluster,

@@ -396,8 +396,38 @@ pub const KEYS: &[Key] = keys! {
     "ipfs.embedded.retention", Duration, "\"168h0m0s\"", Hidden;
     /// Trustless gateways from which the node fetches content that no peer and no provider has.
     "ipfs.embedded.gateways", Texts, "[]", Shown;
-    /// Number of blocks of a pin that are fetched at the same time.
+    /// Number of blocks of a pin that are fetched over HTTP at the same time.
     "ipfs.embedded.fetch_parallel", Uint, "24", Hidden;
+    /// `off` uses no libp2p. `fetch` gets content from the IPFS network, but serves only the nodes of this cluster.
+    /// `public` also serves and announces the pins of all users, which cannot be undone. `ctl init` and `ctl up` choose
+    /// `fetch`.
+    "ipfs.embedded.network", Text, "\"off\"", Shown;
+    /// TCP addresses on which the node accepts other IPFS nodes.
+    "ipfs.embedded.listen_multiaddress", Multiaddrs, "[\"/ip4/0.0.0.0/tcp/4001\",\"/ip6/::/tcp/4001\"]", Shown;
+    /// Addresses at which other IPFS nodes reach the node, such as `/dns4/a.example/tcp/4001`. If empty, the node uses
+    /// those of its machine, and that of a NAT which forwards the same port.
+    "ipfs.embedded.announce_multiaddress", Multiaddrs, "[]", Hidden;
+    /// The first contacts in the DHT. Each address ends in `/p2p/<peer ID>`.
+    "ipfs.embedded.bootstrap", Multiaddrs, "[\
+        \"/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN\",\
+        \"/dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa\",\
+        \"/dnsaddr/bootstrap.libp2p.io/p2p/QmbLHAnMoJPWSCR5Zhtx6BHJX9KiKNN6tpvbUcqanj75Nb\",\
+        \"/dnsaddr/bootstrap.libp2p.io/p2p/QmcZf59bWwK5XFi76CZX8cbJ4BhTzzA3gU1ZjYZcYW3dwt\",\
+        \"/ip4/104.131.131.82/tcp/4001/p2p/QmaCpDMGvV2BGHeYERUEnRQAwe3N8SzbUtfsmvsqQLuvuJ\"]", Hidden;
+    /// File with the key of a private swarm, relative to the peer's folder. If empty, a file `swarm.key` in the folder
+    /// of the peer or of the node is used. A private swarm uses neither the default routers nor the default bootstrap
+    /// nodes.
+    "ipfs.embedded.swarm_key_file", Text, "\"\"", Hidden;
+    /// What a public node announces: the `roots` of pins, also their `files` and directories, or all `blocks`.
+    "ipfs.embedded.announce", Text, "\"files\"", Hidden;
+    /// Dial the `origins` of pins even if they have private addresses, as in a home network.
+    "ipfs.embedded.allow_private_origins", Bool, "true", Hidden;
+    /// Maximum number of connections to other IPFS nodes; at least 64.
+    "ipfs.embedded.max_connections", Uint, "512", Hidden;
+    /// Bytes per second that all strangers together may read over bitswap. 0 means no limit.
+    "ipfs.embedded.upload_limit", Size, "0", Hidden;
+    /// The same limit while the node moves blocks for pins, uploads or repairs.
+    "ipfs.embedded.busy_upload_limit", Size, "10000000", Hidden;
 
     /// Listen addresses. An empty list turns the gateway off.
     "ipfs.gateway.http_listen_multiaddress", Multiaddrs, "\"/ip4/127.0.0.1/tcp/8080\"", Shown;
@@ -415,8 +445,8 @@ pub const KEYS: &[Key] = keys! {
     /// Websites with their own domains. Each domain has a content path such as `/ipfs/<cid>`, or `dnslink` to read the
     /// path from DNS.
     "ipfs.gateway.sites", Map, "{}", Hidden;
-    /// Denylists: files in the compact denylist format that list the content to block. Paths are relative to the peer's
-    /// folder.
+    /// Denylists: files in the compact denylist format that list the content to block, in the gateway and on the IPFS
+    /// network. Paths are relative to the peer's folder.
     "ipfs.gateway.denylists", Texts, "[]", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.

@@ -47,6 +47,11 @@ fn text(summary: &SummaryReply) -> Outcome<String> {
     }
     let healthy = summary.peers.iter().filter(|peer| problems(peer).is_empty()).count();
     line("Peers:", &format_args!("{}, {healthy} of them healthy", summary.peers.len()));
+    let public: Vec<String> =
+        summary.peers.iter().filter(|peer| peer.public).map(display_name).collect::<Outcome<_>>()?;
+    if !public.is_empty() {
+        line("Public:", &format_args!("anybody can read the pins of all users, through {}", public.join(", ")));
+    }
     line("Alerts firing:", &summary.firing.len());
     for peer in summary.peers.iter().filter(|peer| !problems(peer).is_empty()) {
         let _ = writeln!(text, "  > {}: {}", display_name(peer)?, problems(peer).join(", "));
@@ -93,6 +98,7 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
                 "ipfs_down": peer.ipfs_down,
                 "degraded": peer.degraded,
                 "held_unpins": peer.held_unpins,
+                "public": peer.public,
             }))
         })
         .collect::<Outcome<_>>()?;

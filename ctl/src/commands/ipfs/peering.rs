@@ -55,7 +55,7 @@ fn dialable(address: &str) -> Option<String> {
         _ => false,
     });
     let parts = address.iter().filter(|part| !matches!(part, Protocol::P2p(_)));
-    (!is_loopback).then(|| parts.collect::<Multiaddr>().to_string())
+    (!is_loopback && !is_http(&address)).then(|| parts.collect::<Multiaddr>().to_string())
 }
 
 #[cfg(test)]

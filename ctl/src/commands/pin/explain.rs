@@ -52,7 +52,17 @@ struct Explanation {
     peers: Vec<PeerExplanation>,
     /// Number of peers that have no copy of the pin and need none.
     remote_peers: usize,
+    announced: Vec<Announcement>,
     outside: Outside,
+}
+
+/// When a peer last announced the root in the DHT.
+#[derive(Debug, Serialize)]
+struct Announcement {
+    peername: String,
+    time: String,
+    #[serde(skip)]
+    at: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -111,6 +121,7 @@ struct PeerExplanation {
     verified: Option<String>,
     #[serde(skip)]
     verified_at: Option<Timestamp>,
+
     next_try: Option<String>,
     #[serde(skip)]
     last_block_at: Option<Timestamp>,
@@ -129,8 +140,13 @@ impl Explanation {
         }
         let pinned = info.peers.iter().filter(|peer| status(peer) == TrackerStatus::Pinned).count();
         let shortage = entry.map_or(Shortage::None, |pin| Shortage::of(pin, &info.peers));
+        let announced = info.peers.iter().filter_map(|peer| {
+            let at = Timestamp::from(peer.announced?);
+            Some(Announcement { peername: peer.peername.clone(), time: at.to_string(), at })
+        });
         Ok(Explanation {
             cid: cid.to_string(),
+            announced: announced.collect(),
             name: info.name.clone(),
             in_pinset: entry.is_some(),
             summary: summary(entry, pinned) + shortage.advice(),
@@ -154,6 +170,11 @@ impl Explanation {
             0 => Ok(()),
             peers => writeln!(text, "\n{} without this pin.", count(peers, "other peer")),
         };
+        let announced: Vec<String> =
+            self.announced.iter().map(|by| format!("{} {}", one_line(&by.peername), ago(by.at, now))).collect();
+        if !announced.is_empty() {
+            let _ = writeln!(text, "\nAnnounced on the IPFS network by {}.", announced.join(", "));
+        }
         text + &self.outside.text()
     }
 }
@@ -210,6 +231,7 @@ impl PeerExplanation {
             last_block: last_block_at.map(|time| time.to_string()),
             verified: peer.verified.map(|time| Timestamp::from(time).to_string()),
             verified_at: peer.verified.map(Timestamp::from),
+
             next_try: next_try_at.map(|time| time.to_string()),
             last_block_at,
             next_try_at,
@@ -230,6 +252,7 @@ impl PeerExplanation {
         if let Some(at) = self.verified_at.filter(|_| self.status == TrackerStatus::Pinned.name()) {
             let _ = writeln!(text, "  Every block was verified {} or later.", ago(at, now));
         }
+
         if self.attempts > 0 {
             let next = match self.next_try_at {
                 Some(at) => format!(", next attempt {}", until(at, now)),

@@ -1,4 +1,4 @@
-//! Asks the delegated routers in the peer's configuration whether other IPFS nodes can find content.
+//! Asks the peer's delegated routers and the DHT whether other IPFS nodes can find content.
 
 use std::fmt::Write as _;
 
@@ -53,6 +53,9 @@ impl Outside {
             let _ = match (router.providers, router.error.as_str()) {
                 (0, "") => writeln!(text, "  {} knows no provider", router.router),
                 (0, error) => writeln!(text, "  {}: {}", router.router, one_line(error)),
+                (providers, _) if router.router == "DHT" => {
+                    writeln!(text, "  DHT knows {}", count(providers, "provider"))
+                }
                 (providers, _) => {
                     let providers = count(providers, "provider");
                     writeln!(text, "  {} knows {providers}, {} over HTTP", router.router, router.over_http)
@@ -86,7 +89,7 @@ mod tests {
             over_http: 1,
             error: (*error).to_owned(),
         });
-        Outside::from(types::Providers { routers: routers.collect() }).text()
+        Outside::from(types::Providers { routers: routers.collect(), nodes: Vec::new() }).text()
     }
 
     #[test]

@@ -17,8 +17,8 @@ mod tests;
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use pinfold_common::shutdown::Shutdown;
@@ -215,6 +215,8 @@ struct Shared {
     node: Mutex<Option<Vec<u8>>>,
     counts: Counts,
     status_changes: StatusChanges,
+    /// Exists only if somebody follows it.
+    row_changes: OnceLock<StatusChanges>,
 }
 
 /// Number of rows per status. Counted when the database is opened, then updated by the writer.
@@ -250,6 +252,7 @@ impl Store {
             node: Mutex::new(opened.node),
             counts: opened.counts,
             status_changes: StatusChanges::default(),
+            row_changes: OnceLock::new(),
         });
         let statements = Arc::new(Statements::new());
         let (commands, queue) = mpsc::channel(COMMAND_QUEUE);
@@ -298,6 +301,11 @@ impl Store {
     /// The pins whose status has changed recently.
     pub fn status_changes(&self) -> &StatusChanges {
         &self.shared.status_changes
+    }
+
+    /// Like [`Store::status_changes`], but also with the pins of other peers. The list begins with the first call.
+    pub fn row_changes(&self) -> &StatusChanges {
+        self.shared.row_changes.get_or_init(StatusChanges::default)
     }
 
     pub fn rules(&self) -> Rules {

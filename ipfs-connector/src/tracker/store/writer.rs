@@ -50,6 +50,8 @@ struct Effects {
     node: Option<Vec<u8>>,
     /// CIDs whose status has changed.
     changed: Vec<Vec<u8>>,
+    /// CIDs of other peers whose rows have changed.
+    changed_elsewhere: Vec<Vec<u8>>,
     /// Whether an update has changed rows whose CIDs are not in `changed`.
     changed_many: bool,
 }
@@ -149,6 +151,9 @@ impl Writer {
         }
         if let Some(node) = effects.node {
             *self.shared.node.lock() = Some(node);
+        }
+        if let Some(changes) = self.shared.row_changes.get() {
+            changes.record(effects.changed_elsewhere.into_iter().chain(effects.changed.iter().cloned()));
         }
         match effects.changed_many {
             true => self.shared.status_changes.forget(),
@@ -372,6 +377,8 @@ impl Writer {
             self.effects.status_changed(row.before.as_ref().map(|item| item.status), kept.map(|item| item.status));
             if is_visible(row.before.as_ref()) || is_visible(kept) {
                 self.effects.changed.extend(row.now.as_ref().map(|item| item.cid.clone()));
+            } else {
+                self.effects.changed_elsewhere.extend(row.now.as_ref().map(|item| item.cid.clone()));
             }
             match (kept, &row.before) {
                 (Some(item), _) => upserts.push(item),

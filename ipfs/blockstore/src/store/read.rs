@@ -111,6 +111,31 @@ impl Store {
         self.shared.run("look up a block", work).await
     }
 
+    /// The sizes of the blocks that a stranger would get, without reading them.
+    pub async fn public_sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
+        let query = "SELECT b.size, ifnull(b.damaged OR b.holds = 0 AND b.removed, 0) FROM json_each(?) j
+            LEFT JOIN blocks b ON b.hash = unhex(j.value)";
+        let query = sqlx::query_as(query).bind(hex_list(cids.iter().map(|cid| cid.hash().to_bytes())));
+        let work = async {
+            let rows: Vec<(Option<u64>, bool)> = query.fetch_all(&self.shared.database.readers).await?;
+            if self.adoption().is_none() {
+                return Ok(rows.into_iter().map(|(size, is_hidden)| size.filter(|_| !is_hidden)).collect());
+            }
+            let keys: Vec<Key> = cids.iter().map(Key::of).collect();
+            self.shared
+                .blocking(move |files| {
+                    let size = |(key, (size, is_hidden)): (&Key, (Option<u64>, bool))| match size {
+                        _ if is_hidden => Ok(None),
+                        Some(size) => Ok(Some(size)),
+                        None => files.size(key),
+                    };
+                    keys.iter().zip(rows).map(size).collect()
+                })
+                .await
+        };
+        self.shared.run("look up blocks", work).await
+    }
+
     /// Looks up nodes in the index, without reading them.
     pub async fn presence(&self, cids: &[Cid]) -> Result<Vec<Presence>> {
         let nodes = cids.iter().map(Node::of).map(|node| json!([hex::encode(node.key.as_bytes()), node.codec]));

@@ -58,19 +58,23 @@ impl Denylist {
         }
     }
 
+    pub fn blocks(&self, cid: &Cid) -> bool {
+        self.rules.read().blocks_cid(cid)
+    }
+
     /// Refuses a blocked path below `root`, which is a CID or an IPNS name.
-    pub fn check_path(&self, namespace: Namespace, root: &str, path: &[BString]) -> Result<(), Failure> {
+    pub(crate) fn check_path(&self, namespace: Namespace, root: &str, path: &[BString]) -> Result<(), Failure> {
         let rules = self.rules.read().clone();
         refuse_if(rules.blocks_path(namespace, root, &bstr::join("/", path).to_str_lossy()))
     }
 
     /// Returns a source that refuses blocked blocks.
-    pub fn filter(&self, blocks: Source) -> AllowedBlocks {
+    pub(crate) fn filter(&self, blocks: Source) -> AllowedBlocks {
         AllowedBlocks { blocks, rules: self.rules.read().clone() }
     }
 
     /// Fails if one of the CIDs is blocked, even if the path itself is not.
-    pub fn check_cids(&self, cids: &[Cid]) -> Result<(), Failure> {
+    pub(crate) fn check_cids(&self, cids: &[Cid]) -> Result<(), Failure> {
         let rules = self.rules.read().clone();
         refuse_if(cids.iter().any(|cid| rules.blocks_cid(cid)))
     }

@@ -74,6 +74,11 @@ impl Providers {
         Providers { routers, endpoints: Mutex::default(), searches: Mutex::default() }
     }
 
+    /// The answers of the routers about a CID, which bitswap uses too.
+    pub(crate) fn look_up(&self, cid: &Cid) -> LookUp {
+        self.search(cid).look_up.clone()
+    }
+
     /// Starts a look-up, unless there is a recent one.
     fn search(&self, cid: &Cid) -> Arc<Search> {
         let mut searches = self.searches.lock();

@@ -12,12 +12,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use http::{StatusCode, header};
 use pinfold_base::error::root_cause;
-use pinfold_base::ids::shorten;
+use pinfold_base::ids::{parse_peer_id, shorten};
 use pinfold_base::{Cid, Error, Result, http_client};
 use reqwest::Client;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::swarm::{Contact, Trust};
 
 pub use provider::gateway_url;
 use provider::is_private;
@@ -37,8 +39,9 @@ const CUT_PROVIDERS: usize = 100;
 
 /// Maximum number of bytes that are read from one answer.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
-/// Maximum number of gateways that are taken from one answer.
+/// Maximum numbers of gateways and of libp2p nodes that are taken from one answer.
 const MAX_GATEWAYS: usize = 16;
+const MAX_NODES: usize = 10;
 /// Maximum number of look-ups that run at the same time. Further look-ups wait.
 const PARALLEL_LOOK_UPS: usize = 16;
 /// Accepted formats of an answer. NDJSON is preferred, because routers can send each provider as soon as they find it.
@@ -82,6 +85,8 @@ pub struct Answer {
     pub ignored: usize,
     /// URLs of the providers' gateways.
     pub gateways: Vec<Url>,
+    /// The first providers that may speak bitswap. Their addresses have not been checked against the configuration.
+    pub nodes: Vec<Contact>,
     /// Why the router sent no answer or an incomplete one.
     pub problem: Option<String>,
 }
@@ -93,10 +98,11 @@ pub struct Answers {
     pub is_complete: bool,
 }
 
-/// A running look-up. Dropping it cancels the requests.
+/// A running look-up. Dropping its last clone cancels the requests.
+#[derive(Clone)]
 pub struct LookUp {
     answers: watch::Receiver<Answers>,
-    _asking: AbortOnDropHandle<()>,
+    _asking: Arc<AbortOnDropHandle<()>>,
 }
 
 impl Routers {
@@ -150,7 +156,7 @@ impl Routers {
             join_all(urls.map(|(at, url)| inner.ask(url, &cid, Progress { all: &progress, at }))).await;
             progress.send_modify(|answers| answers.is_complete = true);
         });
-        LookUp { answers, _asking: AbortOnDropHandle::new(asking) }
+        LookUp { answers, _asking: Arc::new(AbortOnDropHandle::new(asking)) }
     }
 }
 
@@ -181,6 +187,15 @@ impl Progress<'_> {
     /// Whether the router may know more providers than it has named.
     fn is_cut(&self) -> bool {
         self.all.borrow().routers.get(self.at).is_some_and(|answer| answer.providers >= CUT_PROVIDERS)
+    }
+
+    /// Routers often name a provider without addresses, which the DHT may know.
+    fn add_node(&self, id: Option<&str>, addresses: &[String]) {
+        let Some(peer) = id.and_then(|id| parse_peer_id(id).ok()) else { return };
+        let node = Contact::new(peer, addresses.iter().filter_map(|address| address.parse().ok()), Trust::AlsoPrivate);
+        if addresses.is_empty() || !node.addresses.is_empty() {
+            self.change(|answer| answer.nodes.extend((answer.nodes.len() < MAX_NODES).then_some(node)));
+        }
     }
 
     fn gateways(&self) -> usize {
@@ -239,6 +254,7 @@ impl Inner {
         while let Some(piece) = response.chunk().await.map_err(|error| root_cause(&error).to_string())? {
             for record in records.read(&piece) {
                 let urls = record.addresses.unwrap_or_default();
+                progress.add_node(record.id.as_deref(), &urls);
                 let urls: Vec<Url> = urls.iter().filter_map(|address| gateway_url(address)).collect();
                 self.add_provider(urls, filter, progress);
             }
@@ -289,7 +305,7 @@ impl LookUp {
 
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Answer { router, providers, over_http, ignored, gateways: _, problem } = self;
+        let Answer { router, providers, over_http, ignored, gateways: _, nodes: _, problem } = self;
         match (problem, providers, over_http) {
             (Some(problem), 0, _) => return write!(f, "{router}: {problem}"),
             (None, 0, _) => return write!(f, "{router} named no providers"),

@@ -18,6 +18,8 @@ pub enum Layout {
 /// A provider, with its multiaddresses in text form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Record {
+    #[serde(rename = "ID", default)]
+    pub id: Option<String>,
     #[serde(rename = "Addrs", default)]
     pub addresses: Option<Vec<String>>,
 }
@@ -81,7 +83,10 @@ mod tests {
     use super::*;
 
     fn record(addresses: &[&str]) -> Record {
-        Record { addresses: Some(addresses.iter().map(|address| (*address).to_owned()).collect()) }
+        Record {
+            id: Some("12D3".to_owned()),
+            addresses: Some(addresses.iter().map(|address| (*address).to_owned()).collect()),
+        }
     }
 
     #[test]

@@ -27,9 +27,10 @@ use crate::cluster::fanout::{Asked, Scope};
 
 pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let cid = parse_cid(text)?;
-    let (entry, peers, gateway) = tokio::join!(
+    let (entry, peers, announcements, gateway) = tokio::join!(
         web.operations.get(&visitor.user, &cid, Consistency::Local),
         peers(web, visitor, &cid),
+        web.operations.announcements(&visitor.user, &cid),
         web.observed.gateway(&web.operations, visitor)
     );
     let (entry, mut peers) = (entry?.pin, peers?);
@@ -49,6 +50,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let markup = html! {
         h1 { (title) }
         (address(&cid, entry.as_ref(), gateway.as_deref(), now))
+        (announced(&announcements?, now))
         @match &entry {
             Some(pin) => {
                 (situation(&wanted(Some(pin), &peers)))
@@ -119,6 +121,21 @@ fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Time
             @if let Some(link) = &link { a.button href=(link) { "Open" } }
             button type="button" data-copy=(link.unwrap_or_else(|| format!("ipfs://{cid}"))) hidden { "Copy link" }
             button type="button" data-copy=(cid.to_string()) hidden { "Copy CID" }
+        }
+    }
+}
+
+fn announced(announcements: &[(String, Timestamp)], now: Timestamp) -> Markup {
+    html! {
+        @if !announcements.is_empty() {
+            p.soft id="announced" {
+                "Announced on the IPFS network by "
+                @for (at, (name, when)) in announcements.iter().enumerate() {
+                    @if at > 0 { ", " }
+                    strong { (name) } " " (time(*when, now))
+                }
+                "."
+            }
         }
     }
 }

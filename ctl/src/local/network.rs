@@ -1,0 +1,92 @@
+//! The part that the embedded node of a new peer takes in the IPFS network.
+
+use std::net::{Ipv4Addr, TcpListener};
+
+use pinfold_common::config::{File, Overrides};
+use serde_json::json;
+
+use crate::output;
+
+pub const NETWORK: &str = "ipfs.embedded.network";
+
+/// Number of ports after the usual one that are tried. The next local peer has the one after them.
+const OTHER_PORTS: u16 = 9;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Network {
+    /// Use no libp2p. Content from outside comes only over HTTP
+    Off,
+    /// Fetch content from the IPFS network, and publish nothing
+    Fetch,
+    /// Also serve and announce the pins of all users. This cannot be undone
+    Public,
+}
+
+/// From where other IPFS nodes can connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exposure {
+    Loopback,
+    AllInterfaces,
+}
+
+impl Network {
+    pub fn setting(self) -> (&'static str, serde_json::Value) {
+        let name = match self {
+            Network::Off => "off",
+            Network::Fetch => "fetch",
+            Network::Public => "public",
+        };
+        (NETWORK, json!(name))
+    }
+}
+
+/// The settings of a peer that contacts nobody outside of its cluster.
+pub fn offline() -> Overrides {
+    vec![Network::Off.setting(), ("ipfs.routers", json!([])), ("ipfs.embedded.bootstrap", json!([]))]
+}
+
+pub fn listen(port: u16, exposure: Exposure) -> (&'static str, serde_json::Value) {
+    let hosts: &[&str] = match exposure {
+        Exposure::Loopback => &["ip4/127.0.0.1"],
+        Exposure::AllInterfaces => &["ip4/0.0.0.0", "ip6/::"],
+    };
+    ("ipfs.embedded.listen_multiaddress", hosts.iter().map(|host| format!("/{host}/tcp/{port}")).collect())
+}
+
+/// Returns the usual port, or a later one if a program such as Kubo has it.
+pub fn free_port(usual: u16) -> u16 {
+    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_ok();
+    let port = (usual..=usual.saturating_add(OTHER_PORTS)).find(is_free).unwrap_or(usual);
+    if port != usual {
+        output::note(format_args!("port {usual} is in use, perhaps by Kubo; the embedded IPFS node gets port {port}"));
+    }
+    port
+}
+
+/// Says in one line what an embedded node does on the IPFS network. `None` with Kubo.
+pub fn describe(file: &File) -> Option<String> {
+    file.string("ipfs.backend").ok().filter(|backend| backend == "embedded")?;
+    let has = |key: &str| file.strings(key).is_ok_and(|list| !list.is_empty());
+    let text = match file.string(NETWORK).ok()?.as_str() {
+        "public" => {
+            return Some("public (anybody can find and read the pins of all users; this cannot be undone)".to_owned());
+        }
+        "fetch" => "fetch (gets content from others, publishes nothing)",
+        _ if has("ipfs.routers") => "off (gets content from others only over HTTP)",
+        _ if has("ipfs.embedded.gateways") => "off (gets content from the gateways in the configuration)",
+        _ => return Some("off (content comes only from these peers: offline)".to_owned()),
+    };
+    Some(format!("{text}; to publish, set {NETWORK} to public"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_that_another_program_has_is_avoided() {
+        let other = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let usual = other.local_addr().unwrap().port();
+        assert!((usual + 1..=usual + OTHER_PORTS).contains(&free_port(usual)));
+    }
+}

@@ -1,0 +1,107 @@
+//! Decides which peers announce a pin. Each peer computes this by itself from the pinset and the peerset, so no decision
+//! is replicated. This module does no I/O.
+
+use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_proto::types;
+use prost::Message as _;
+
+use crate::tracker::plan::item::{Assignment, Item};
+
+/// Number of peers that announce a pin. The second one keeps it findable from the moment at which the first one dies.
+const ANNOUNCERS: usize = 2;
+
+/// The peers that can announce.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Candidates {
+    pub own: Vec<u8>,
+    /// The IDs of the other peers that are public, and neither away nor draining.
+    pub others: Vec<Vec<u8>>,
+}
+
+impl Candidates {
+    /// Whether this peer announces a pin. Holders come first. Other peers step in only if no holder can announce.
+    pub fn announces(&self, item: &Item) -> bool {
+        let holders = || {
+            let allocations = types::Pin::decode(item.pin.as_slice()).unwrap_or_default().allocations;
+            self.others.iter().filter(move |peer| allocations.is_empty() || allocations.contains(peer))
+        };
+        match item.assignment {
+            Assignment::Removed | Assignment::Meta => false,
+            // A damaged copy still has most of its blocks, and borrows the others.
+            Assignment::Local | Assignment::Leaving => {
+                (item.is_complete() || item.is_damaged()) && self.is_among_first(&item.cid, holders())
+            }
+            Assignment::Remote => holders().next().is_none() && self.is_among_first(&item.cid, self.others.iter()),
+        }
+    }
+
+    /// Rendezvous hashing: when a peer goes, only its own pins get another announcer.
+    fn is_among_first<'a>(&self, cid: &[u8], rivals: impl Iterator<Item = &'a Vec<u8>>) -> bool {
+        let rank = |peer: &[u8]| Code::Sha2_256.digest(&[peer, cid].concat());
+        let own = rank(&self.own);
+        rivals.filter(|rival| rank(rival) < own).nth(ANNOUNCERS - 1).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_common::pin::PinMode;
+    use pinfold_common::status::TrackerStatus;
+    use pinfold_proto::types::Reason;
+
+    use super::*;
+    use crate::tracker::plan::item::{Fetched, Ownership};
+
+    fn item(number: u16, holders: &[u8], assignment: Assignment, status: TrackerStatus) -> Item {
+        let pin = types::Pin { allocations: holders.iter().map(|peer| vec![*peer]).collect(), ..types::Pin::default() };
+        Item {
+            id: 0,
+            cid: number.to_be_bytes().to_vec(),
+            revision: 1,
+            assignment,
+            status,
+            pending: None,
+            ownership: Ownership::Claimed,
+            hold: None,
+            mode: PinMode::Recursive,
+            priority: false,
+            next_try_ms: None,
+            attempts: 0,
+            reason: Reason::None,
+            error: String::new(),
+            fetched: Fetched::default(),
+            changed_ms: 0,
+            pin: pin.encode_to_vec(),
+        }
+    }
+
+    fn announcers(number: u16, holders: &[u8], public: &[u8], status: TrackerStatus) -> Vec<u8> {
+        let announces = |own: &u8| {
+            let others = public.iter().filter(|peer| *peer != own).map(|peer| vec![*peer]).collect();
+            let assignment =
+                if holders.is_empty() || holders.contains(own) { Assignment::Local } else { Assignment::Remote };
+            Candidates { own: vec![*own], others }.announces(&item(number, holders, assignment, status))
+        };
+        public.iter().copied().filter(announces).collect()
+    }
+
+    #[test]
+    fn two_holders_announce_and_the_next_one_replaces_only_the_one_that_goes() {
+        let mut shares = [0; 5];
+        for number in 0..1000 {
+            let before = announcers(number, &[], &[0, 1, 2, 3, 4], TrackerStatus::Pinned);
+            let after = announcers(number, &[], &[1, 2, 3, 4], TrackerStatus::Pinned);
+            assert_eq!((before.len(), after.len()), (2, 2));
+            assert!(before.iter().all(|peer| *peer == 0 || after.contains(peer)));
+            before.iter().for_each(|peer| shares[usize::from(*peer)] += 1);
+        }
+        assert!(shares.iter().all(|share| (340..460).contains(share)), "{shares:?}");
+    }
+
+    #[test]
+    fn other_peers_announce_only_what_no_public_peer_holds() {
+        assert_eq!(announcers(1, &[0, 9], &[0, 1, 2], TrackerStatus::Pinned), [0]);
+        assert_eq!(announcers(1, &[8, 9], &[0, 1, 2], TrackerStatus::Pinned).len(), 2);
+        assert!(announcers(1, &[0, 1], &[0, 1, 2], TrackerStatus::PinQueued).is_empty());
+    }
+}

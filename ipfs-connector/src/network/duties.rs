@@ -1,0 +1,107 @@
+//! Tells the announcer which pins this peer announces. Changed rows of the tracker's table are passed on at once. The
+//! whole table is compared at the start, and whenever the peers that can announce have changed.
+
+use std::time::Duration;
+
+use ipfs_network::announce::Announcer;
+use pinfold_common::ids::cid_from_bytes;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::choice::Candidates;
+use super::members::Members;
+use crate::error::Result;
+use crate::tracker::PAGE;
+use crate::tracker::plan::item::Item;
+use crate::tracker::store::Store;
+
+/// Time for which changes are collected.
+const GATHER_TIME: Duration = Duration::from_millis(100);
+
+const ERROR_PAUSE: Duration = Duration::from_secs(10);
+
+/// How far a comparison is. Each list is read after a CID.
+enum Comparison {
+    Table(Vec<u8>),
+    Announced(Vec<u8>),
+    Done,
+}
+
+pub struct Duties {
+    pub store: Store,
+    pub announcer: Announcer,
+    pub members: watch::Receiver<Members>,
+}
+
+impl Duties {
+    pub async fn run(mut self) {
+        loop {
+            let Ok(candidates) = self
+                .members
+                .wait_for(|members| members.candidates.is_some())
+                .await
+                .map(|members| members.candidates.clone())
+            else {
+                return;
+            };
+            let (mut members, current) = (self.members.clone(), candidates.clone().unwrap_or_default());
+            tokio::select! {
+                () = async { drop(members.wait_for(|members| members.candidates != candidates).await) } => {}
+                Err(error) = self.follow(&current) => {
+                    tracing::warn!(%error, "cannot update the list of pins that this peer announces");
+                    sleep(ERROR_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Ends only with an error.
+    async fn follow(&self, candidates: &Candidates) -> Result<()> {
+        let changes = self.store.row_changes();
+        let mut latest = changes.latest();
+        let (mut seen, mut comparison) = (*latest.borrow(), Comparison::Table(Vec::new()));
+        // Whether changes were missed since the comparison began.
+        let mut has_gap = false;
+        loop {
+            match changes.since(seen, PAGE) {
+                Some((cids, next)) => {
+                    self.update(candidates, &cids).await?;
+                    seen = next;
+                }
+                None => (seen, has_gap) = (*latest.borrow(), true),
+            }
+            comparison = match comparison {
+                Comparison::Table(after) => {
+                    let items = self.store.page(&after, 0, PAGE).await?;
+                    self.set(candidates, items.iter().map(|item| (&item.cid, Some(item)))).await?;
+                    items.last().map_or(Comparison::Announced(Vec::new()), |last| Comparison::Table(last.cid.clone()))
+                }
+                Comparison::Announced(after) => {
+                    let mut cids = self.announcer.pins_after(&after, PAGE as u32).await?;
+                    self.update(candidates, &cids).await?;
+                    cids.pop().map_or(Comparison::Done, Comparison::Announced)
+                }
+                Comparison::Done if std::mem::take(&mut has_gap) => Comparison::Table(Vec::new()),
+                Comparison::Done => {
+                    if *latest.borrow_and_update() == seen {
+                        // This never fails, because the store owns the sender.
+                        let _ = latest.changed().await;
+                        sleep(GATHER_TIME).await;
+                    }
+                    Comparison::Done
+                }
+            };
+        }
+    }
+
+    async fn update(&self, candidates: &Candidates, cids: &[Vec<u8>]) -> Result<()> {
+        let items = self.store.get(cids).await?;
+        self.set(candidates, cids.iter().map(|cid| (cid, items.get(cid)))).await
+    }
+
+    async fn set(&self, candidates: &Candidates, rows: impl Iterator<Item = (&Vec<u8>, Option<&Item>)>) -> Result<()> {
+        let mode = |item: Option<&Item>| item.filter(|item| candidates.announces(item)).map(|item| item.mode);
+        let pins: Vec<_> = rows.filter_map(|(cid, item)| Some((cid_from_bytes(cid).ok()?, mode(item)))).collect();
+        Ok(self.announcer.set(&pins).await?)
+    }
+}

@@ -1,0 +1,88 @@
+//! Serves blocks that only other members have. They are asked only for blocks that are known to belong to a pin: its
+//! root, what this node announces, and the links of blocks that were borrowed before.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipfs_unixfs::{Verified, stored_links};
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
+use pinfold_base::{Cid, Result};
+use tokio::sync::Semaphore;
+
+use super::message::Hash;
+use crate::Content;
+use crate::announce::Announcer;
+use crate::exchange::Want;
+
+/// Number of links that are remembered, and for how long.
+const MAX_LINKS: u64 = 65_536;
+const LINK_TTL: Duration = Duration::from_secs(600);
+
+/// Time for which the members are not asked again for a block that none of them had.
+const MISS_TTL: Duration = Duration::from_secs(5);
+const MAX_MISSES: u64 = 4096;
+
+/// Number of blocks that are borrowed at the same time.
+const PARALLEL: usize = 16;
+
+pub struct Lending {
+    content: Arc<dyn Content>,
+    announcer: Option<Announcer>,
+    /// The root of the pin to which each link belongs.
+    links: Cache<Hash, Arc<Cid>>,
+    misses: Cache<Hash, ()>,
+    turns: Semaphore,
+}
+
+impl Lending {
+    pub fn new(content: Arc<dyn Content>, announcer: Option<Announcer>) -> Lending {
+        let links =
+            Cache::builder().max_capacity(MAX_LINKS).time_to_live(LINK_TTL).eviction_policy(EvictionPolicy::lru());
+        let misses =
+            Cache::builder().max_capacity(MAX_MISSES).time_to_live(MISS_TTL).eviction_policy(EvictionPolicy::lru());
+        Lending { content, announcer, links: links.build(), misses: misses.build(), turns: Semaphore::new(PARALLEL) }
+    }
+
+    /// Returns the root of a pin for each block that is worth asking the members for.
+    pub async fn roots(&self, cids: &[Cid]) -> Result<Vec<Option<Cid>>> {
+        if cids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let announced = match &self.announcer {
+            Some(announcer) => announcer.roots_of(cids).await,
+            None => vec![None; cids.len()],
+        };
+        // A block can be a pin of its own, even if the pin through which it is known has been removed.
+        let candidates: Vec<Cid> = cids
+            .iter()
+            .zip(announced)
+            .flat_map(|(cid, announced)| {
+                [*cid, self.links.get(cid.hash()).map_or(*cid, |root| *root), announced.unwrap_or(*cid)]
+            })
+            .collect();
+        let mut distinct = candidates.clone();
+        distinct.sort_unstable();
+        distinct.dedup();
+        let are_pinned = self.content.are_pinned(&distinct).await?;
+        let is_pinned = |root: &&Cid| distinct.binary_search(root).is_ok_and(|at| are_pinned[at]);
+        let root = |(cid, roots): (&Cid, &[Cid])| {
+            roots.iter().find(is_pinned).copied().filter(|_| !self.misses.contains_key(cid.hash()))
+        };
+        Ok(cids.iter().zip(candidates.chunks(3)).map(root).collect())
+    }
+
+    pub async fn borrow(&self, want: Want) -> Option<Verified> {
+        let _turn = self.turns.acquire().await;
+        let Some(block) = self.content.borrow(want).await else {
+            self.misses.insert(*want.cid.hash(), ());
+            return None;
+        };
+        let root = Arc::new(want.root);
+        // The first links are wanted first, so they should be the last to be forgotten.
+        for link in stored_links(block.cid(), block.data()).unwrap_or_default().iter().rev() {
+            self.links.insert(*link.hash(), root.clone());
+        }
+        Some(block)
+    }
+}

@@ -1,0 +1,94 @@
+//! Bitswap in both directions. To this node, each connected node is a `Supplier` that it asks for blocks, and a
+//! `Customer` that asks for them.
+
+mod budget;
+mod customer;
+mod fetch;
+mod lending;
+pub mod message;
+mod outbox;
+mod receive;
+mod search;
+mod serve;
+mod supplier;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use pinfold_base::PeerId;
+use tokio::sync::Semaphore;
+
+use self::customer::Customer;
+use self::outbox::Outbox;
+use self::receive::{NODE_BYTES, Rooms};
+use self::supplier::Supplier;
+use crate::swarm::{Connection, Stream, Swarm};
+
+pub(crate) use budget::Budget;
+pub(crate) use fetch::Fetcher;
+pub(crate) use search::Search;
+pub(crate) use serve::Server;
+
+/// Nodes of version 1.1 ignore what 1.2 has added, and send a block when asked whether they have it.
+pub(crate) const PROTOCOLS: [&str; 2] = ["/ipfs/bitswap/1.2.0", "/ipfs/bitswap/1.1.0"];
+
+pub(crate) struct Bitswap {
+    swarm: Arc<Swarm>,
+    links: Mutex<HashMap<PeerId, Arc<Link>>>,
+    rooms: Rooms,
+    /// Set before the first stream is handed to `receive`.
+    pub server: OnceLock<Server>,
+}
+
+/// Everything about one connected node.
+struct Link {
+    supplier: Supplier,
+    customer: Customer,
+    /// Limits the memory for its messages.
+    room: Arc<Semaphore>,
+}
+
+impl Bitswap {
+    pub fn new(swarm: Arc<Swarm>) -> Bitswap {
+        Bitswap { swarm, links: Mutex::default(), rooms: Rooms::default(), server: OnceLock::new() }
+    }
+
+    pub async fn receive(self: &Arc<Self>, connection: &Connection, stream: Stream) -> io::Result<()> {
+        self.rooms.receive(&self.link(connection.peer), connection, stream).await
+    }
+
+    /// The link ends when the node has no connection.
+    fn link(self: &Arc<Self>, peer: PeerId) -> Arc<Link> {
+        let create = || {
+            let link = Arc::new(Link {
+                supplier: Supplier::new(peer),
+                customer: Customer::default(),
+                room: Arc::new(Semaphore::new(NODE_BYTES)),
+            });
+            self.swarm.spawn(self.clone().run(link.clone()));
+            link
+        };
+        self.links.lock().entry(peer).or_insert_with(create).clone()
+    }
+
+    async fn run(self: Arc<Self>, link: Arc<Link>) {
+        let peer = link.supplier.peer;
+        let outbox = || Outbox::new(self.swarm.clone(), peer);
+        let serving = async {
+            link.customer.changed().await;
+            if let Some(server) = self.server.get() {
+                server.serve(peer, &link.customer, outbox()).await;
+            }
+            self.swarm.disconnect(&peer);
+        };
+        tokio::select! {
+            () = self.swarm.disconnected(&peer) => {}
+            () = link.supplier.send_changes(outbox()) => {}
+            () = serving => {}
+        }
+        self.links.lock().remove(&peer);
+        link.supplier.close();
+    }
+}

@@ -1,0 +1,210 @@
+//! What this node wants from one other node. All pins share one window, which keeps the open wants below the limit of
+//! the other node, and their expected size within bounds.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ipfs_unixfs::{Verified, check_bounds};
+use parking_lot::Mutex;
+use pinfold_base::{Cid, PeerId};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use super::message::{Hash, Kind, MAX_WANTS, Message, Wanted};
+use super::outbox::Outbox;
+use super::receive::Room;
+
+/// Expected size of the blocks that have been asked for, but not taken yet. At 100 ms, this allows 160 MB/s.
+const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+
+/// The least that a want takes of the window. Some places in the list of the other node stay free for wants whose
+/// cancellation is on its way.
+const MIN_SHARE: u32 = WINDOW_BYTES / (MAX_WANTS as u32 - 64);
+
+/// The expected size of blocks before the first has arrived.
+const USUAL_BLOCK_BYTES: u32 = 256 * 1024;
+
+/// Time without any progress after which a node is not expected to answer.
+const SILENCE: Duration = Duration::from_secs(10);
+
+/// Timeout for the answer to one want, even if others make progress.
+const BLOCK_DEADLINE: Duration = Duration::from_secs(300);
+const HAVE_DEADLINE: Duration = Duration::from_secs(4);
+
+pub enum Answer {
+    Block(Verified),
+    Has,
+    Lacks,
+    Silent,
+}
+
+/// The right to have one open want.
+pub type Turn = OwnedSemaphorePermit;
+
+pub struct Supplier {
+    pub peer: PeerId,
+    window: Arc<Semaphore>,
+    state: Mutex<State>,
+    has_changes: Notify,
+}
+
+struct State {
+    waiters: HashMap<Hash, Vec<Waiter>>,
+    /// Changes of the wants that have not been sent yet.
+    changes: HashMap<Hash, (Cid, Option<Wanted>)>,
+    last_id: u64,
+    block_bytes: u32,
+    progress_at: Instant,
+    /// When the last want for a block was made.
+    ordered_at: Option<Instant>,
+}
+
+struct Waiter {
+    id: u64,
+    cid: Cid,
+    kind: Kind,
+    /// A block keeps the room of its message until it is taken.
+    answer: oneshot::Sender<(Answer, Option<Arc<Room>>)>,
+}
+
+/// Withdraws a want when nobody waits for it any more.
+struct Waiting<'a> {
+    supplier: &'a Supplier,
+    cid: Cid,
+    id: u64,
+}
+
+impl Supplier {
+    pub fn new(peer: PeerId) -> Supplier {
+        let state = State {
+            waiters: HashMap::new(),
+            changes: HashMap::new(),
+            last_id: 0,
+            block_bytes: USUAL_BLOCK_BYTES,
+            progress_at: Instant::now(),
+            ordered_at: None,
+        };
+        Supplier {
+            peer,
+            window: Arc::new(Semaphore::new(WINDOW_BYTES as usize)),
+            state: Mutex::new(state),
+            has_changes: Notify::new(),
+        }
+    }
+
+    /// Waits for room in the window. Returns `None` if the node is gone.
+    pub async fn turn(&self, kind: Kind) -> Option<Turn> {
+        let share = if kind == Kind::Block { self.state.lock().block_bytes } else { 0 };
+        self.window.clone().acquire_many_owned(share.clamp(MIN_SHARE, WINDOW_BYTES)).await.ok()
+    }
+
+    pub async fn ask(&self, cid: Cid, kind: Kind, _turn: Turn) -> Answer {
+        let (answer, mut answered) = oneshot::channel();
+        let (_waiting, asked_at) = (self.register(cid, kind, answer), Instant::now());
+        let end = asked_at + if kind == Kind::Block { BLOCK_DEADLINE } else { HAVE_DEADLINE };
+        let deadline = || (self.state.lock().progress_at.max(asked_at) + SILENCE).min(end);
+        while !self.window.is_closed() {
+            match timeout_at(deadline(), &mut answered).await {
+                Ok(answer) => return answer.map_or(Answer::Silent, |(answer, _)| answer),
+                Err(_) if Instant::now() >= deadline() => break,
+                Err(_) => {}
+            }
+        }
+        answered.try_recv().map_or(Answer::Silent, |(answer, _)| answer)
+    }
+
+    fn register(&self, cid: Cid, kind: Kind, answer: oneshot::Sender<(Answer, Option<Arc<Room>>)>) -> Waiting<'_> {
+        let state = &mut *self.state.lock();
+        state.last_id += 1;
+        let waiters = state.waiters.entry(*cid.hash()).or_default();
+        if waiters.iter().all(|waiter| waiter.kind == Kind::Have) {
+            // Earlier wants are served first.
+            let priority = i32::MAX - i32::try_from(state.last_id % (1 << 30)).unwrap_or(0);
+            state.changes.insert(*cid.hash(), (cid, Some(Wanted { kind, priority, wants_refusal: true })));
+            self.has_changes.notify_one();
+        }
+        if kind == Kind::Block {
+            state.ordered_at = Some(Instant::now());
+        }
+        waiters.push(Waiter { id: state.last_id, cid, kind, answer });
+        Waiting { supplier: self, cid, id: state.last_id }
+    }
+
+    /// Whether the node has been asked for blocks lately.
+    pub fn is_delivering(&self) -> bool {
+        self.state.lock().ordered_at.is_some_and(|at| at.elapsed() < BLOCK_DEADLINE)
+    }
+
+    /// Records that a part of a large message has arrived.
+    pub fn progress(&self) {
+        self.state.lock().progress_at = Instant::now();
+    }
+
+    /// Hands the blocks and presences of a message to those who wait for them.
+    pub fn receive(&self, message: Message, room: Room) {
+        let room = Arc::new(room);
+        for payload in message.blocks {
+            if self.state.lock().waiters.is_empty() {
+                return;
+            }
+            let Some(hash) = payload.hash() else { continue };
+            // A small block must not keep the memory of a large message.
+            let data =
+                if 2 * payload.data.len() < room.bytes { Bytes::copy_from_slice(&payload.data) } else { payload.data };
+            let mut state = self.state.lock();
+            for waiter in state.waiters.remove(&hash).unwrap_or_default() {
+                let size = u32::try_from(data.len()).unwrap_or(WINDOW_BYTES);
+                state.block_bytes = size.max(state.block_bytes - state.block_bytes / 16);
+                state.progress_at = Instant::now();
+                let answer = match check_bounds(&waiter.cid, &data) {
+                    Ok(()) => Answer::Block(Verified::unchanged(waiter.cid, data.clone())),
+                    Err(_) => Answer::Lacks,
+                };
+                // The waiter may be gone.
+                let _ = waiter.answer.send((answer, Some(room.clone())));
+            }
+        }
+        let mut state = self.state.lock();
+        for (cid, has) in message.presences {
+            let Some(waiters) = state.waiters.get_mut(cid.hash()) else { continue };
+            for waiter in waiters.extract_if(.., |waiter| !has || waiter.kind == Kind::Have) {
+                let _ = waiter.answer.send((if has { Answer::Has } else { Answer::Lacks }, None));
+            }
+        }
+    }
+
+    /// Sends the changes of the wants for as long as the node is connected.
+    pub async fn send_changes(&self, mut outbox: Outbox) {
+        loop {
+            outbox.idle_until(self.has_changes.notified()).await;
+            let mut wants: Vec<_> = std::mem::take(&mut self.state.lock().changes).into_values().collect();
+            // Cancellations come first, because they make room in the list of the other node.
+            wants.sort_by_key(|(_, wanted)| wanted.map(|wanted| -wanted.priority));
+            if !wants.is_empty() && outbox.send(Message { wants, ..Message::default() }).await.is_err() {
+                self.state.lock().waiters.clear();
+            }
+        }
+    }
+
+    /// Ends all wants, because the node is gone.
+    pub fn close(&self) {
+        self.window.close();
+        self.state.lock().waiters.clear();
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let (mut state, hash) = (self.supplier.state.lock(), self.cid.hash());
+        // A node forgets a want when it sends the block, but keeps it after any other answer.
+        let Some(waiters) = state.waiters.get_mut(hash) else { return };
+        waiters.retain(|waiter| waiter.id != self.id);
+        if waiters.is_empty() {
+            state.waiters.remove(hash);
+            state.changes.insert(*hash, (self.cid, None));
+            self.supplier.has_changes.notify_one();
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Finds the servers that are closest to a key, or all servers of a region.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, timeout_at};
+
+use super::CLOSEST;
+use super::message::{FIND_NODE, Reply, Request};
+use super::position::{Position, Region, common_bits, position, position_of};
+use crate::swarm::Contact;
+
+/// Limits for one look-up.
+const PARALLEL_REQUESTS: usize = 10;
+const MAX_REQUESTS: usize = 200;
+const DEADLINE: Duration = Duration::from_secs(45);
+
+/// Limits for one region. With 16 bits, the DHT can have a million servers.
+const MAX_BITS: u32 = 16;
+const MAX_LOOK_UPS: usize = 32;
+
+/// The servers of a DHT.
+pub trait Servers: Sync {
+    /// The servers with which a look-up begins.
+    fn seeds(&self, target: Position) -> Vec<Contact>;
+
+    fn ask(&self, server: &Contact, request: &Request) -> impl Future<Output = Option<Reply>> + Send;
+
+    /// Reports a server that has not answered while others have.
+    fn forget(&self, server: &Contact);
+}
+
+/// The result of a look-up.
+pub struct Found {
+    pub target: Position,
+    /// The servers that have answered, the closest first.
+    pub servers: Vec<Contact>,
+    /// The look-up has met every server that has this many bits in common with the target.
+    pub complete_bits: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Named,
+    Asked,
+    Answered,
+    Failed,
+}
+
+/// Asks ever closer servers, until the closest ones have all answered.
+pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl FnMut(&mut Reply) + Send) -> Found {
+    let (target, end) = (position(&request.key), Instant::now() + DEADLINE);
+    let mut known: BTreeMap<Position, (Contact, State)> = BTreeMap::new();
+    let (mut named, mut running, mut requests) = (dht.seeds(target), FuturesUnordered::new(), 0);
+    loop {
+        for server in named.drain(..) {
+            let entry =
+                known.entry(position_of(&server.peer) ^ target).or_insert_with(|| (server.clone(), State::Named));
+            // Another server may know an address that works.
+            if entry.0.addresses.is_empty() && !server.addresses.is_empty() && entry.1 != State::Answered {
+                *entry = (server, State::Named);
+            }
+        }
+        let mut is_complete = true;
+        for (distance, (server, state)) in
+            known.iter_mut().filter(|(_, (_, state))| *state != State::Failed).take(CLOSEST)
+        {
+            if *state == State::Named && running.len() < PARALLEL_REQUESTS && requests < MAX_REQUESTS {
+                let (distance, server) = (*distance, server.clone());
+                running.push(async move { (distance, dht.ask(&server, request).await) });
+                (*state, requests) = (State::Asked, requests + 1);
+            }
+            is_complete &= *state == State::Answered;
+        }
+        let next = if is_complete { None } else { timeout_at(end, running.next()).await.ok().flatten() };
+        let Some((distance, reply)) = next else { break };
+        known
+            .entry(distance)
+            .and_modify(|(_, state)| *state = if reply.is_some() { State::Answered } else { State::Failed });
+        if let Some(mut reply) = reply {
+            on_reply(&mut reply);
+            named = reply.closer;
+        }
+    }
+    let with = |wanted| known.values().filter(move |(_, state)| *state == wanted).map(|(server, _)| server);
+    let servers: Vec<Contact> = with(State::Answered).cloned().collect();
+    if !servers.is_empty() {
+        with(State::Failed).for_each(|server| dht.forget(server));
+    }
+    // Servers that have failed count here, because they take places in the answers.
+    let complete_bits = known.keys().nth(CLOSEST - 1).map_or(0, |distance| common_bits(*distance, 0) + 1);
+    Found { target, servers, complete_bits }
+}
+
+impl Found {
+    /// The smallest region around the target that may have enough servers.
+    pub fn region(&self) -> Region {
+        Region::around(self.target, self.complete_bits.saturating_sub(1).min(MAX_BITS))
+    }
+
+    /// The parts of a region around the target that the look-up has not covered.
+    fn gaps(&self, region: Region) -> impl Iterator<Item = Region> + use<> {
+        let target = self.target;
+        (region.bits + 1..=self.complete_bits.min(MAX_BITS)).map(move |bits| Region::around(target, bits).sibling())
+    }
+}
+
+/// Continues a look-up until all servers are known that are among the closest to any key of the returned region.
+pub async fn explore(dht: &impl Servers, start: Found) -> (Region, Vec<Contact>) {
+    let mut region = start.region();
+    let mut gaps: Vec<Region> = start.gaps(region).collect();
+    let by_position = |servers: Vec<Contact>| servers.into_iter().map(|server| (position_of(&server.peer), server));
+    let mut servers: HashMap<Position, Contact> = by_position(start.servers).collect();
+    for _ in 0..MAX_LOOK_UPS {
+        let gap = match gaps.pop() {
+            Some(gap) => gap,
+            None if region.bits == 0 || servers.keys().filter(|at| region.range().contains(at)).count() >= CLOSEST => {
+                break;
+            }
+            None => {
+                let wider = Region::around(region.first, region.bits - 1);
+                std::mem::replace(&mut region, wider).sibling()
+            }
+        };
+        let found = look_up(dht, &Request::new(FIND_NODE, gap.key()), |_| {}).await;
+        gaps.extend(found.gaps(gap));
+        servers.extend(by_position(found.servers));
+    }
+    (region, servers.into_values().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_base::PeerId;
+
+    use super::*;
+    use crate::swarm::Trust;
+
+    /// Servers with routing tables as in Kademlia. Every fifth one is dead, but still in the tables.
+    struct Simulated(Vec<(Position, Contact)>);
+
+    impl Simulated {
+        fn new(count: u32) -> Simulated {
+            let peers = (0..count)
+                .map(|number| PeerId::from_bytes(&[[0, 4].as_slice(), &number.to_be_bytes()].concat()).unwrap());
+            let contact = |peer| Contact::new(peer, ["/ip4/11.0.0.1/tcp/1".parse().unwrap()], Trust::OnlyPublic);
+            Simulated(peers.map(|peer| (position_of(&peer), contact(peer))).collect())
+        }
+
+        fn is_alive(at: Position) -> bool {
+            !at.is_multiple_of(5)
+        }
+    }
+
+    fn closest<'a>(servers: impl Iterator<Item = &'a (Position, Contact)>, target: Position) -> Vec<Contact> {
+        let mut servers: Vec<_> = servers.collect();
+        servers.sort_by_key(|(at, _)| at ^ target);
+        servers.into_iter().take(CLOSEST).map(|(_, server)| server.clone()).collect()
+    }
+
+    impl Servers for Simulated {
+        fn seeds(&self, _: Position) -> Vec<Contact> {
+            self.0.iter().take(4).map(|(_, server)| server.clone()).collect()
+        }
+
+        async fn ask(&self, server: &Contact, request: &Request) -> Option<Reply> {
+            let (own, mut buckets) = (position_of(&server.peer), [0; 129]);
+            let table = self.0.iter().filter(|(at, _)| {
+                buckets[common_bits(own, *at) as usize] += 1;
+                *at != own && buckets[common_bits(own, *at) as usize] <= CLOSEST
+            });
+            Simulated::is_alive(own)
+                .then(|| Reply { closer: closest(table, position(&request.key)), ..Reply::default() })
+        }
+
+        fn forget(&self, _: &Contact) {}
+    }
+
+    #[tokio::test]
+    async fn a_sweep_finds_the_closest_live_servers_of_every_key() {
+        for count in [5, 21, 60, 1000] {
+            let dht = Simulated::new(count);
+            let mut keys: Vec<(Position, Vec<u8>)> =
+                (0..500_u32).map(|number| number.to_be_bytes().to_vec()).map(|key| (position(&key), key)).collect();
+            keys.sort();
+            let mut regions = 0;
+            while let Some((_, key)) = keys.first() {
+                let start = look_up(&dht, &Request::new(FIND_NODE, key.clone()), |_| {}).await;
+                let (region, servers) = explore(&dht, start).await;
+                let servers: Vec<_> = servers.into_iter().map(|server| (position_of(&server.peer), server)).collect();
+                for (key, _) in keys.extract_if(.., |(at, _)| region.range().contains(at)) {
+                    let alive = dht.0.iter().filter(|(at, _)| Simulated::is_alive(*at));
+                    assert_eq!(closest(servers.iter(), key), closest(alive, key), "{count} servers, {region:?}");
+                }
+                regions += 1;
+            }
+            assert!(regions <= 1 + count as usize / CLOSEST, "{regions} regions for {count} servers");
+        }
+    }
+}

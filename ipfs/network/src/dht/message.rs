@@ -1,0 +1,72 @@
+//! The messages of the DHT (<https://specs.ipfs.tech/routing/kad-dht/>). This module does no I/O.
+
+use bytes::Bytes;
+use multiaddr::Multiaddr;
+use pinfold_base::PeerId;
+use prost::Message as _;
+
+use super::CLOSEST;
+use crate::swarm::relay::Node;
+use crate::swarm::{Contact, Trust};
+use crate::wire::{Field, fields};
+
+pub const ADD_PROVIDER: i32 = 2;
+pub const GET_PROVIDERS: i32 = 3;
+pub const FIND_NODE: i32 = 4;
+
+/// Maximum size of the description of one node.
+const MAX_NODE_BYTES: usize = 8 * 1024;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Request {
+    #[prost(int32, tag = 1)]
+    pub kind: i32,
+    #[prost(bytes, tag = 2)]
+    pub key: Vec<u8>,
+    #[prost(message, optional, tag = 9)]
+    pub provider: Option<Node>,
+}
+
+impl Request {
+    pub fn new(kind: i32, key: Vec<u8>) -> Request {
+        Request { kind, key, provider: None }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Reply {
+    /// The kind of the request.
+    pub kind: i32,
+    /// The servers that are closest to the key, as far as the sender knows.
+    pub closer: Vec<Contact>,
+    pub providers: Vec<Contact>,
+}
+
+impl Reply {
+    /// Also takes the beginning of a message.
+    pub fn decode(bytes: Bytes, trust: Trust) -> Reply {
+        let mut reply = Reply::default();
+        for field in fields(bytes) {
+            let (list, node) = match field {
+                (1, Field::Number(kind)) => {
+                    reply.kind = i32::try_from(kind).unwrap_or_default();
+                    continue;
+                }
+                (8, Field::Bytes(node)) => (&mut reply.closer, node),
+                (9, Field::Bytes(node)) => (&mut reply.providers, node),
+                _ => continue,
+            };
+            // One more than the closest servers can be the node that was asked for.
+            if list.len() <= CLOSEST && node.len() <= MAX_NODE_BYTES {
+                list.extend(contact(node, trust));
+            }
+        }
+        reply
+    }
+}
+
+fn contact(bytes: Bytes, trust: Trust) -> Option<Contact> {
+    let node = Node::decode(bytes).ok()?;
+    let addresses = node.addresses.into_iter().filter_map(|address| Multiaddr::try_from(address).ok());
+    Some(Contact::new(PeerId::from_bytes(&node.id).ok()?, addresses, trust))
+}

@@ -1,0 +1,210 @@
+//! A client of the DHT. It looks up providers and nodes, and sends provider records. It stores nothing for others.
+
+mod look_up;
+pub mod message;
+mod position;
+mod table;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::AsyncWriteExt as _;
+use moka::sync::Cache;
+use multiaddr::Multiaddr;
+use parking_lot::Mutex;
+use pinfold_base::address::is_public;
+use pinfold_base::files::{PRIVATE, write_atomically};
+use pinfold_base::{Cid, PeerId, text};
+use prost::Message as _;
+use tokio::sync::Semaphore;
+
+use self::look_up::{Servers, look_up};
+use self::message::{ADD_PROVIDER, FIND_NODE, GET_PROVIDERS, Reply, Request};
+use self::table::Table;
+use crate::swarm::relay::Node;
+use crate::swarm::{Connection, Contact, Stream, Swarm, Trust, ip_of};
+use crate::wire::{self, within};
+use crate::{FetchError, NetworkConfig, Result};
+
+pub(crate) use look_up::{Found, explore};
+pub(crate) use position::{Position, Region, position, position_of};
+
+/// Number of servers that keep the records of a key.
+pub(crate) const CLOSEST: usize = 20;
+
+/// Kubo keeps a second DHT for the nodes with private addresses.
+const PUBLIC_PROTOCOLS: [&str; 1] = ["/ipfs/kad/1.0.0"];
+const PRIVATE_PROTOCOLS: [&str; 2] = ["/ipfs/lan/kad/1.0.0", "/ipfs/kad/1.0.0"];
+
+/// Maximum size of a reply, and how much of it is read. Only replies with very many providers are cut.
+const MAX_REPLY_BYTES: usize = 4 * 1024 * 1024;
+const READ_BYTES: usize = 128 * 1024;
+
+const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Timeout for sending a list of records to a server, and for the server to store them.
+const RECORDS_DEADLINE: Duration = Duration::from_secs(120);
+
+/// Time for which a server that could not be reached is not dialed again.
+const UNREACHABLE_TTL: Duration = Duration::from_secs(120);
+const MAX_UNREACHABLE: u64 = 4096;
+
+/// Number of look-ups for providers and nodes that run at the same time.
+const PARALLEL_LOOK_UPS: usize = 12;
+
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
+
+pub(crate) struct Dht {
+    swarm: Arc<Swarm>,
+    bootstrap: Vec<Contact>,
+    trust: Trust,
+    table: Mutex<Table>,
+    /// Has the addresses in `table`, one in each line.
+    file: PathBuf,
+    /// Nodes with the addresses at which they could not be reached.
+    unreachable: Cache<PeerId, Vec<Multiaddr>>,
+    look_ups: Semaphore,
+}
+
+impl Dht {
+    pub fn new(swarm: Arc<Swarm>, config: &NetworkConfig, file: PathBuf) -> Dht {
+        let (mut table, trust) = (Table::new(&swarm.own), config.trust_in_strangers);
+        // Without the file, the bootstrap nodes lead to the network.
+        let saved = text::read(&file, MAX_FILE_BYTES).ok().flatten().unwrap_or_default();
+        let saved: Vec<Multiaddr> = saved.lines().filter_map(|line| line.parse().ok()).collect();
+        Contact::group(&saved, trust).into_iter().for_each(|server| table.add(server));
+        Dht {
+            swarm,
+            bootstrap: Contact::group(&config.bootstrap, Trust::AlsoPrivate),
+            trust,
+            table: Mutex::new(table),
+            file,
+            unreachable: Cache::builder().max_capacity(MAX_UNREACHABLE).time_to_live(UNREACHABLE_TTL).build(),
+            look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
+        }
+    }
+
+    pub fn known_servers(&self) -> usize {
+        self.table.lock().size()
+    }
+
+    pub async fn save(&self) -> io::Result<()> {
+        let Some(addresses) = self.table.lock().take_changed() else { return Ok(()) };
+        let (file, text) =
+            (self.file.clone(), addresses.iter().map(|address| address.to_string() + "\n").collect::<String>());
+        tokio::task::spawn_blocking(move || write_atomically(&file, text.as_bytes(), PRIVATE)).await?
+    }
+
+    /// Finds the servers that are closest to a key.
+    pub async fn closest(&self, key: Vec<u8>) -> Result<Found> {
+        self.checked(look_up(self, &Request::new(FIND_NODE, key), |_| {}).await)
+    }
+
+    /// Reports providers as they are named, possibly more than once.
+    pub async fn find_providers(&self, cid: &Cid, mut report: impl FnMut(Contact) + Send) -> Result<()> {
+        let (_turn, request) = (self.look_ups.acquire().await, Request::new(GET_PROVIDERS, cid.hash().to_bytes()));
+        self.checked(look_up(self, &request, |reply| reply.providers.drain(..).for_each(&mut report)).await).map(drop)
+    }
+
+    /// Finds the addresses of a node. The look-up connects to the node if it can.
+    pub async fn find_node(&self, peer: PeerId) -> Option<Contact> {
+        let (_turn, mut addresses) = (self.look_ups.acquire().await, Vec::new());
+        let collect = |reply: &mut Reply| {
+            addresses
+                .extend(reply.closer.iter().filter(|node| node.peer == peer).flat_map(|node| node.addresses.clone()))
+        };
+        look_up(self, &Request::new(FIND_NODE, peer.to_bytes()), collect).await;
+        (!addresses.is_empty()).then(|| Contact::new(peer, addresses, self.trust))
+    }
+
+    /// Tells a server that this node provides the blocks with these multihashes.
+    pub async fn provide(&self, server: &Contact, keys: Vec<Vec<u8>>) -> io::Result<()> {
+        let connection = self.connect(server).await.ok_or(io::ErrorKind::NotConnected)?;
+        let (_hold, mut stream) = (connection.hold(), open(&connection).await?);
+        let addresses: Vec<Vec<u8>> =
+            self.swarm.addresses.seen_from(&connection).iter().map(Multiaddr::to_vec).collect();
+        if addresses.is_empty() {
+            return Err(io::ErrorKind::AddrNotAvailable.into());
+        }
+        let mut record = Request {
+            kind: ADD_PROVIDER,
+            key: Vec::new(),
+            provider: Some(Node { id: self.swarm.own.to_bytes(), addresses }),
+        };
+        within(RECORDS_DEADLINE, async {
+            for part in keys.chunks(128) {
+                let mut bytes = Vec::new();
+                for key in part {
+                    record.key.clone_from(key);
+                    record.encode_length_delimited(&mut bytes)?;
+                }
+                stream.write_all(&bytes).await?;
+            }
+            // Records get no answer. The answer to a later request shows that the server has read them.
+            wire::write(&mut stream, &Request::new(FIND_NODE, self.swarm.own.to_bytes())).await?;
+            while self.read(&mut stream).await?.kind != FIND_NODE {}
+            stream.close().await
+        })
+        .await
+    }
+
+    fn checked(&self, found: Found) -> Result<Found> {
+        match (found.servers.is_empty(), self.bootstrap.is_empty()) {
+            (false, _) => Ok(found),
+            (true, false) => Err(FetchError::Down("no server of the DHT has answered".to_owned())),
+            (true, true) => {
+                Err(FetchError::Down("the DHT is not used, because ipfs.embedded.bootstrap is empty".to_owned()))
+            }
+        }
+    }
+
+    async fn connect(&self, server: &Contact) -> Option<Arc<Connection>> {
+        if self.unreachable.get(&server.peer).is_some_and(|addresses| addresses == server.addresses) {
+            return self.swarm.connection(&server.peer);
+        }
+        self.swarm.connect(server).await
+    }
+
+    async fn read(&self, stream: &mut Stream) -> io::Result<Reply> {
+        let length = wire::read_length(stream, MAX_REPLY_BYTES).await?;
+        Ok(Reply::decode(wire::read_bytes(stream, length.min(READ_BYTES)).await?, self.trust))
+    }
+}
+
+async fn open(connection: &Connection) -> io::Result<Stream> {
+    connection
+        .open(if ip_of(&connection.address).is_some_and(is_public) { &PUBLIC_PROTOCOLS } else { &PRIVATE_PROTOCOLS })
+        .await
+}
+
+impl Servers for Dht {
+    fn seeds(&self, target: Position) -> Vec<Contact> {
+        [self.bootstrap.clone(), self.table.lock().closest(target)].concat()
+    }
+
+    async fn ask(&self, server: &Contact, request: &Request) -> Option<Reply> {
+        let connection = self.connect(server).await?;
+        let _hold = connection.hold();
+        let asking = within(REQUEST_DEADLINE, async {
+            let mut stream = open(&connection).await?;
+            wire::write(&mut stream, request).await?;
+            let reply = self.read(&mut stream).await?;
+            stream.close().await?;
+            Ok(reply)
+        });
+        let reply = asking.await.ok()?;
+        if !connection.is_incoming && !connection.is_relayed() {
+            self.table.lock().add(Contact::new(server.peer, [connection.address.clone()], self.trust));
+        }
+        Some(reply)
+    }
+
+    fn forget(&self, server: &Contact) {
+        self.table.lock().remove(&server.peer);
+        if !self.bootstrap.contains(server) && self.unreachable.get(&server.peer).as_ref() != Some(&server.addresses) {
+            self.unreachable.insert(server.peer, server.addresses.clone());
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Which addresses can be dialed, and which may be. This module does no I/O.
+
+use std::net::IpAddr;
+
+use multiaddr::{Multiaddr, Protocol};
+use pinfold_base::PeerId;
+use pinfold_base::address::{is_public, peer_of};
+
+/// Maximum number of addresses that are kept of one node.
+const MAX_ADDRESSES: usize = 12;
+
+/// Maximum size of an address in binary form.
+const MAX_ADDRESS_BYTES: usize = 512;
+
+/// Which addresses somebody may make this node dial. Link-local addresses are never among them, because cloud
+/// providers hand out credentials there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trust {
+    OnlyPublic,
+    /// Also those of private networks and of this machine.
+    AlsoPrivate,
+}
+
+impl Trust {
+    pub fn permits(self, ip: IpAddr) -> bool {
+        is_public(ip)
+            || self == Trust::AlsoPrivate
+                && match ip.to_canonical() {
+                    IpAddr::V4(ip) => {
+                        let is_carrier_nat = matches!(ip.octets(), [100, 64..=127, ..]);
+                        ip.is_private() || ip.is_loopback() || is_carrier_nat
+                    }
+                    IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
+                }
+    }
+}
+
+/// Where a TCP connection goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    Ip(IpAddr, u16),
+    Name(String, u16),
+    /// A name whose TXT records contain addresses.
+    Dnsaddr(String),
+}
+
+/// An address with transports that this node has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub target: Target,
+    /// The node at `target`, if it only passes the connection on.
+    pub relay: Option<PeerId>,
+}
+
+impl Route {
+    pub fn of(address: &Multiaddr) -> Option<Route> {
+        let parts: Vec<Protocol<'_>> = address.iter().collect();
+        let (target, rest) = match parts.as_slice() {
+            [Protocol::Ip4(ip), Protocol::Tcp(port), rest @ ..] => (Target::Ip((*ip).into(), *port), rest),
+            [Protocol::Ip6(ip), Protocol::Tcp(port), rest @ ..] => (Target::Ip((*ip).into(), *port), rest),
+            [Protocol::Dns(name) | Protocol::Dns4(name) | Protocol::Dns6(name), Protocol::Tcp(port), rest @ ..] => {
+                (Target::Name(name.to_string(), *port), rest)
+            }
+            [Protocol::Dnsaddr(name), rest @ ..] => (Target::Dnsaddr(name.to_string()), rest),
+            _ => return None,
+        };
+        let relay = match rest {
+            [] | [Protocol::P2p(_)] => None,
+            [Protocol::P2p(relay), Protocol::P2pCircuit]
+            | [Protocol::P2p(relay), Protocol::P2pCircuit, Protocol::P2p(_)] => Some(*relay),
+            _ => return None,
+        };
+        Some(Route { target, relay })
+    }
+}
+
+/// A node, with the addresses at which it may be dialed. Names are checked when they are resolved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contact {
+    pub peer: PeerId,
+    /// Direct addresses come first.
+    pub addresses: Vec<Multiaddr>,
+    pub trust: Trust,
+}
+
+impl Contact {
+    /// Leaves out the addresses that cannot or must not be dialed.
+    pub fn new(peer: PeerId, addresses: impl IntoIterator<Item = Multiaddr>, trust: Trust) -> Contact {
+        let (mut direct, mut relayed) = (Vec::new(), Vec::new());
+        for mut address in addresses.into_iter().filter(|address| address.len() <= MAX_ADDRESS_BYTES) {
+            let list = match Route::of(&address) {
+                None => continue,
+                Some(Route { target: Target::Ip(ip, _), .. }) if !trust.permits(ip) => continue,
+                Some(Route { relay: None, .. }) => &mut direct,
+                Some(Route { relay: Some(_), .. }) => &mut relayed,
+            };
+            if peer_of(&address).is_some() {
+                address.pop();
+            }
+            if list.len() < MAX_ADDRESSES && !list.contains(&address) {
+                list.push(address);
+            }
+        }
+        relayed.truncate(MAX_ADDRESSES / 3);
+        direct.truncate(MAX_ADDRESSES - relayed.len());
+        direct.append(&mut relayed);
+        Contact { peer, addresses: direct, trust }
+    }
+
+    /// Groups addresses by the peer ID at their end, and leaves out those without one.
+    pub fn group(addresses: &[Multiaddr], trust: Trust) -> Vec<Contact> {
+        let mut contacts: Vec<Contact> = Vec::new();
+        for peer in addresses.iter().filter_map(peer_of) {
+            if contacts.iter().all(|contact| contact.peer != peer) {
+                let own = addresses.iter().filter(|address| peer_of(address) == Some(peer));
+                contacts.push(Contact::new(peer, own.cloned(), trust));
+            }
+        }
+        contacts
+    }
+}
+
+/// The IP address with which an address begins.
+pub fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
+    match address.iter().next()? {
+        Protocol::Ip4(ip) => Some(ip.into()),
+        Protocol::Ip6(ip) => Some(ip.into()),
+        _ => None,
+    }
+}
+
+pub fn tcp_address(ip: IpAddr, port: u16) -> Multiaddr {
+    Multiaddr::from(ip.to_canonical()).with(Protocol::Tcp(port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_addresses_need_trust_and_link_local_ones_are_never_dialed() {
+        let permitted =
+            |ip: &str| [Trust::OnlyPublic, Trust::AlsoPrivate].map(|trust| trust.permits(ip.parse().unwrap()));
+        for ip in ["11.0.0.1", "2a00::1"] {
+            assert_eq!(permitted(ip), [true, true], "{ip}");
+        }
+        for ip in ["192.168.1.2", "10.0.0.1", "100.64.0.1", "127.0.0.1", "::1", "fd00::1", "::ffff:10.0.0.1"] {
+            assert_eq!(permitted(ip), [false, true], "{ip}");
+        }
+        for ip in ["169.254.1.1", "::ffff:169.254.1.1", "64:ff9b::a9fe:101", "fe80::1", "0.0.0.0", "::", "224.0.0.1"] {
+            assert_eq!(permitted(ip), [false, false], "{ip}");
+        }
+    }
+
+    #[test]
+    fn a_relay_is_kept_among_many_addresses_and_is_checked_too() {
+        let (peer, relay) = (PeerId::random(), PeerId::random());
+        let mut texts = vec![
+            format!("/ip4/10.0.0.1/tcp/4001/p2p/{relay}/p2p-circuit/p2p/{peer}"),
+            format!("/ip4/11.0.0.1/tcp/4001/p2p/{relay}/p2p-circuit/p2p/{peer}"),
+            format!("/ip4/11.0.0.2/udp/4001/quic-v1/p2p/{peer}"),
+            format!("/dns4/a.example/tcp/443/tls/http/p2p/{peer}"),
+            "/ip4/11.0.0.3/tcp/4001".to_owned(),
+        ];
+        texts.extend((0..20).map(|host| format!("/ip4/11.0.1.{host}/tcp/4001/p2p/{peer}")));
+        let addresses: Vec<Multiaddr> = texts.iter().map(|text| text.parse().unwrap()).collect();
+        let [contact] = &Contact::group(&addresses, Trust::OnlyPublic)[..] else { panic!("one node") };
+        assert_eq!(contact.addresses.len(), MAX_ADDRESSES);
+        assert_eq!(contact.addresses[0].to_string(), "/ip4/11.0.1.0/tcp/4001");
+        assert_eq!(contact.addresses[11].to_string(), format!("/ip4/11.0.0.1/tcp/4001/p2p/{relay}/p2p-circuit"));
+    }
+}

@@ -1,0 +1,150 @@
+//! One connection to another node, and the task that moves its data.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use multiaddr::{Multiaddr, Protocol};
+use multistream_select::{Negotiated, Version, dialer_select_proto, listener_select_proto};
+use pinfold_base::PeerId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::handshake::Muxer;
+use super::slots::{Hold, Slot};
+use crate::wire::within;
+
+/// Maximum number of streams that the other node may have open.
+const MAX_INCOMING_STREAMS: usize = 32;
+
+/// How long a connection rests when it has too many streams, before it resets the newest one. Kubo opens a stream for
+/// each message, and a burst of them ends as soon as they have been read.
+const STREAM_PATIENCE: Duration = Duration::from_millis(100);
+
+/// Timeout for opening a stream and agreeing on its protocol.
+const OPEN_DEADLINE: Duration = Duration::from_secs(10);
+
+pub type Stream = Negotiated<yamux::Stream>;
+
+type Opening = oneshot::Sender<yamux::Stream>;
+
+pub struct Connection {
+    pub peer: PeerId,
+    pub address: Multiaddr,
+    pub is_incoming: bool,
+    pub(super) slot: Slot,
+    openings: mpsc::Sender<Opening>,
+}
+
+/// A stream that the other node has opened.
+pub struct Incoming {
+    pub connection: Arc<Connection>,
+    stream: yamux::Stream,
+    turn: OwnedSemaphorePermit,
+}
+
+impl Incoming {
+    /// Agrees on one of the protocols. The stream counts towards the limit until the permit is dropped.
+    pub async fn accept(
+        self,
+        protocols: &'static [&'static str],
+    ) -> io::Result<(&'static str, Stream, OwnedSemaphorePermit)> {
+        let (protocol, stream) =
+            timeout(OPEN_DEADLINE, listener_select_proto(self.stream, protocols.to_vec())).await??;
+        Ok((protocol, stream, self.turn))
+    }
+}
+
+impl Connection {
+    /// Returns the connection, and the task that has to run for it.
+    pub(super) fn new(
+        (peer, muxer): (PeerId, Muxer),
+        address: Multiaddr,
+        is_incoming: bool,
+        slot: Slot,
+        streams: mpsc::Sender<Incoming>,
+    ) -> (Arc<Connection>, impl Future<Output = ()>) {
+        let (openings, requests) = mpsc::channel(1);
+        slot.touch();
+        let connection = Arc::new(Connection { peer, address, is_incoming, slot, openings });
+        (connection.clone(), async move {
+            if let Some(Err(error)) = connection.slot.end.race(connection.drive(muxer, requests, streams)).await {
+                tracing::debug!(%peer, %error, "lost a connection");
+            }
+            connection.close();
+        })
+    }
+
+    pub fn id(&self) -> u64 {
+        self.slot.id
+    }
+
+    pub fn is_relayed(&self) -> bool {
+        self.address.iter().any(|part| part == Protocol::P2pCircuit)
+    }
+
+    pub fn hold(&self) -> Hold {
+        self.slot.hold()
+    }
+
+    /// Records that the connection is in use.
+    pub fn touch(&self) {
+        self.slot.touch();
+    }
+
+    pub fn close(&self) {
+        self.slot.release();
+    }
+
+    pub async fn closed(&self) {
+        self.slot.end.triggered().await;
+    }
+
+    /// Opens a stream with the first of the protocols that the other node speaks.
+    pub async fn open(&self, protocols: &'static [&'static str]) -> io::Result<Stream> {
+        within(OPEN_DEADLINE, async {
+            let (opening, opened) = oneshot::channel();
+            self.openings.send(opening).await.map_err(|_| io::ErrorKind::NotConnected)?;
+            let stream = opened.await.map_err(|_| io::ErrorKind::NotConnected)?;
+            Ok(dialer_select_proto(stream, protocols.to_vec(), Version::V1).await?.1)
+        })
+        .await
+    }
+
+    async fn drive(
+        self: &Arc<Self>,
+        mut muxer: Muxer,
+        mut requests: mpsc::Receiver<Opening>,
+        streams: mpsc::Sender<Incoming>,
+    ) -> yamux::Result<()> {
+        let turns = Arc::new(Semaphore::new(MAX_INCOMING_STREAMS));
+        let mut waiting: Option<Opening> = None;
+        loop {
+            let next = poll_fn(|context| {
+                loop {
+                    if waiting.is_none()
+                        && let Poll::Ready(request) = requests.poll_recv(context)
+                    {
+                        waiting = request;
+                    }
+                    if waiting.is_some()
+                        && let Poll::Ready(stream) = muxer.poll_new_outbound(context)?
+                    {
+                        // The caller may be gone.
+                        drop(waiting.take().map(|opening| opening.send(stream)));
+                    } else {
+                        return muxer.poll_next_inbound(context);
+                    }
+                }
+            });
+            let Some(stream) = next.await.transpose()? else { return Ok(()) };
+            if let Ok(Ok(turn)) = timeout(STREAM_PATIENCE, turns.clone().acquire_owned()).await
+                && streams.send(Incoming { connection: self.clone(), stream, turn }).await.is_err()
+            {
+                return Ok(());
+            }
+        }
+    }
+}

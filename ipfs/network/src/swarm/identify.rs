@@ -1,0 +1,81 @@
+//! The protocols with which nodes introduce themselves, and check that a connection works.
+
+use std::io;
+use std::time::Duration;
+
+use futures::{AsyncReadExt as _, AsyncWriteExt as _};
+use multiaddr::Multiaddr;
+
+use super::{Connection, Stream, Swarm};
+use crate::wire::{self, invalid, within};
+
+pub const IDENTIFY: &str = "/ipfs/id/1.0.0";
+pub const PING: &str = "/ipfs/ping/1.0.0";
+
+pub const AGENT: &str = concat!("pinfold-embedded/", env!("CARGO_PKG_VERSION"));
+
+const MAX_MESSAGE_BYTES: usize = 8 * 1024;
+const MAX_ADDRESSES: usize = 32;
+const PING_BYTES: usize = 32;
+
+/// Timeout for a message, and for the next ping.
+const DEADLINE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Introduction {
+    #[prost(bytes, tag = 1)]
+    public_key: Vec<u8>,
+    #[prost(bytes, repeated, tag = 2)]
+    addresses: Vec<Vec<u8>>,
+    #[prost(string, repeated, tag = 3)]
+    protocols: Vec<String>,
+    /// The address of the receiver, as the sender sees it.
+    #[prost(bytes, tag = 4)]
+    observed: Vec<u8>,
+    #[prost(string, tag = 5)]
+    protocol_version: String,
+    #[prost(string, tag = 6)]
+    agent: String,
+}
+
+impl Introduction {
+    pub fn observed(self) -> io::Result<Multiaddr> {
+        Multiaddr::try_from(self.observed).map_err(invalid)
+    }
+}
+
+pub(crate) async fn introduce(
+    swarm: &Swarm,
+    connection: &Connection,
+    protocols: &[&str],
+    mut stream: Stream,
+) -> io::Result<()> {
+    let introduction = Introduction {
+        public_key: swarm.key.encode_protobuf(),
+        addresses: swarm.addresses.seen_from(connection).iter().take(MAX_ADDRESSES).map(Multiaddr::to_vec).collect(),
+        protocols: protocols.iter().map(|protocol| (*protocol).to_owned()).collect(),
+        observed: connection.address.to_vec(),
+        protocol_version: "ipfs/0.1.0".to_owned(),
+        agent: AGENT.to_owned(),
+    };
+    within(DEADLINE, wire::write(&mut stream, &introduction)).await?;
+    within(DEADLINE, stream.close()).await
+}
+
+/// Asks a node from which address this one seems to come.
+pub(super) async fn observed_address(connection: &Connection) -> io::Result<Multiaddr> {
+    let mut stream = connection.open(&[IDENTIFY]).await?;
+    within(DEADLINE, wire::read::<Introduction>(&mut stream, MAX_MESSAGE_BYTES)).await?.observed()
+}
+
+pub(crate) async fn answer_pings(mut stream: Stream) -> io::Result<()> {
+    let mut ping = [0; PING_BYTES];
+    loop {
+        within(DEADLINE, async {
+            stream.read_exact(&mut ping).await?;
+            stream.write_all(&ping).await?;
+            stream.flush().await
+        })
+        .await?;
+    }
+}

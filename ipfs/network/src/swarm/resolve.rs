@@ -1,0 +1,80 @@
+//! Resolves the names in addresses. The owner of a name can make it point anywhere, so each result is checked.
+
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+
+use hickory_resolver::TokioResolver;
+use hickory_resolver::proto::rr::RData;
+use multiaddr::Multiaddr;
+use pinfold_base::PeerId;
+use pinfold_base::address::peer_of;
+
+use super::address::{Route, Target, Trust};
+
+/// Limits for one address. The TXT records of a name can contain further names.
+const MAX_LOOK_UPS: usize = 8;
+const MAX_SOCKETS: usize = 4;
+
+#[derive(Default)]
+pub struct Resolver(OnceLock<Option<TokioResolver>>);
+
+impl Resolver {
+    /// Returns the permitted sockets at which `peer` is said to listen.
+    pub async fn sockets(&self, target: Target, peer: PeerId, trust: Trust) -> Vec<SocketAddr> {
+        let (mut targets, mut sockets) = (vec![target], Vec::new());
+        for _ in 0..MAX_LOOK_UPS {
+            match targets.pop() {
+                None => break,
+                Some(Target::Ip(ip, port)) => sockets.push(SocketAddr::new(ip, port)),
+                Some(Target::Name(name, port)) => {
+                    sockets.extend(tokio::net::lookup_host((name, port)).await.into_iter().flatten())
+                }
+                Some(Target::Dnsaddr(name)) => targets.extend(targets_in(&self.texts(&name).await, peer)),
+            }
+        }
+        sockets.into_iter().filter(|socket| trust.permits(socket.ip())).take(MAX_SOCKETS).collect()
+    }
+
+    async fn texts(&self, name: &str) -> Vec<String> {
+        let dns = self.0.get_or_init(|| TokioResolver::builder_tokio().and_then(|builder| builder.build()).ok());
+        let Some(dns) = dns else { return Vec::new() };
+        let Ok(found) = dns.txt_lookup(format!("_dnsaddr.{name}.")).await else { return Vec::new() };
+        let texts = found.answers().iter().filter_map(|record| match &record.data {
+            RData::TXT(text) => String::from_utf8(text.txt_data.concat()).ok(),
+            _ => None,
+        });
+        texts.collect()
+    }
+}
+
+fn targets_in(records: &[String], peer: PeerId) -> Vec<Target> {
+    let addresses = records.iter().filter_map(|record| record.strip_prefix("dnsaddr=")?.parse::<Multiaddr>().ok());
+    let routes = addresses.filter(|address| peer_of(address) == Some(peer)).filter_map(|address| Route::of(&address));
+    routes.filter(|route| route.relay.is_none()).map(|route| route.target).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn txt_records_lead_to_the_addresses_of_the_wanted_node() {
+        let (peer, other) = (PeerId::random(), PeerId::random());
+        let records = [
+            format!("dnsaddr=/dnsaddr/one.example/p2p/{peer}"),
+            format!("dnsaddr=/dns/two.example/tcp/4001/p2p/{peer}"),
+            format!("dnsaddr=/dns/two.example/udp/4001/quic-v1/p2p/{peer}"),
+            format!("dnsaddr=/dns/three.example/tcp/4001/p2p/{other}"),
+            "v=spf1".to_owned(),
+        ];
+        let expected = [Target::Dnsaddr("one.example".to_owned()), Target::Name("two.example".to_owned(), 4001)];
+        assert_eq!(targets_in(&records, peer), expected);
+    }
+
+    #[tokio::test]
+    async fn a_name_that_points_to_a_private_address_needs_trust() {
+        let (resolver, target) = (Resolver::default(), Target::Name("localhost".to_owned(), 4001));
+        assert!(resolver.sockets(target.clone(), PeerId::random(), Trust::OnlyPublic).await.is_empty());
+        assert!(!resolver.sockets(target, PeerId::random(), Trust::AlsoPrivate).await.is_empty());
+    }
+}

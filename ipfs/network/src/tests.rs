@@ -1,0 +1,246 @@
+//! Nodes that talk to each other on loopback, with their content in memory.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
+use ipfs_unixfs::{Verified, codec};
+use ipld_core::ipld::Ipld;
+use libp2p_identity::Keypair;
+use multiaddr::{Multiaddr, Protocol};
+use multihash::Multihash;
+use parking_lot::Mutex;
+use pinfold_base::{Cid, PeerId, Result};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::exchange::Want;
+use crate::swarm::Trust;
+use crate::{Content, Mode, Network, NetworkConfig, Strategy, bitswap};
+
+fn encoded(codec: u64, data: Vec<u8>) -> Verified {
+    let hash = Multihash::wrap(0x12, ring::digest::digest(&ring::digest::SHA256, &data).as_ref()).unwrap();
+    Verified::check(Cid::new_v1(codec, hash), Bytes::from(data)).unwrap()
+}
+
+pub fn block(number: u32, size: usize) -> Verified {
+    encoded(codec::RAW, number.to_le_bytes().repeat(size.div_ceil(4)))
+}
+
+fn parent(children: &[Verified]) -> Verified {
+    let links = Ipld::List(children.iter().map(|child| Ipld::Link(*child.cid())).collect());
+    encoded(codec::DAG_CBOR, serde_ipld_dagcbor::to_vec(&links).unwrap())
+}
+
+#[derive(Default)]
+struct Memory {
+    stored: Mutex<HashMap<Cid, Verified>>,
+    /// The blocks of other members.
+    elsewhere: Mutex<HashMap<Cid, Verified>>,
+    pinned: Mutex<HashSet<Cid>>,
+    denied: Mutex<HashSet<Cid>>,
+    members: Mutex<HashSet<PeerId>>,
+    loans: AtomicUsize,
+}
+
+#[async_trait]
+impl Content for Memory {
+    fn is_member(&self, node: &PeerId) -> bool {
+        self.members.lock().contains(node)
+    }
+
+    fn allows(&self, cid: &Cid) -> bool {
+        !self.denied.lock().contains(cid)
+    }
+
+    async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
+        Ok(self.read(cids).await?.iter().map(|block| Some(block.as_ref()?.data().len() as u64)).collect())
+    }
+
+    async fn read(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
+        Ok(cids.iter().map(|cid| self.stored.lock().get(cid).cloned()).collect())
+    }
+
+    async fn are_pinned(&self, cids: &[Cid]) -> Result<Vec<bool>> {
+        Ok(cids.iter().map(|cid| self.pinned.lock().contains(cid)).collect())
+    }
+
+    async fn borrow(&self, want: Want) -> Option<Verified> {
+        self.loans.fetch_add(1, Ordering::Relaxed);
+        self.elsewhere.lock().get(&want.cid).cloned()
+    }
+}
+
+fn by_cid(blocks: &[Verified]) -> HashMap<Cid, Verified> {
+    blocks.iter().map(|block| (*block.cid(), block.clone())).collect()
+}
+
+struct Node {
+    network: Network,
+    content: Arc<Memory>,
+    _running: AbortOnDropHandle<()>,
+    _folder: tempfile::TempDir,
+}
+
+impl Node {
+    async fn start(mode: Mode, blocks: &[Verified]) -> Node {
+        Node::start_with(blocks, &Keypair::generate_ed25519(), |config| config.mode = mode).await
+    }
+
+    async fn start_with(blocks: &[Verified], key: &Keypair, change: impl FnOnce(&mut NetworkConfig)) -> Node {
+        let mut config = NetworkConfig {
+            mode: Mode::Public,
+            listen: vec!["127.0.0.1:0".parse().unwrap()],
+            announced: Vec::new(),
+            bootstrap: Vec::new(),
+            swarm_key: None,
+            trust_in_strangers: Trust::OnlyPublic,
+            trust_in_origins: Trust::AlsoPrivate,
+            max_connections: 10,
+            upload_limit: None,
+            busy_upload_limit: None,
+            strategy: Strategy::Files,
+        };
+        change(&mut config);
+        let folder = tempfile::tempdir().unwrap();
+        let network = Network::open(config, key, folder.path(), None).await.unwrap();
+        let content = Arc::new(Memory { stored: Mutex::new(by_cid(blocks)), ..Memory::default() });
+        let (running, served) = (network.clone(), content.clone());
+        let running = AbortOnDropHandle::new(tokio::spawn(async move { running.run(served).await }));
+        Node { network, content, _running: running, _folder: folder }
+    }
+
+    fn address(&self) -> [Multiaddr; 1] {
+        [self.network.swarm().addresses.all().remove(0).with(Protocol::P2p(self.network.swarm().own))]
+    }
+
+    async fn connect(&self, other: &Node) -> bool {
+        self.network.connect(&other.address()).await
+    }
+
+    async fn gets(&self, block: &Verified, root: &Verified) -> bool {
+        let fetched = self.network.exchange().fetch(Want { cid: *block.cid(), root: *root.cid() }).await;
+        fetched.is_ok_and(|fetched| fetched.as_ref() == Some(block))
+    }
+
+    async fn gets_many(&self, blocks: &[Verified], root: &Verified) -> HashMap<Cid, Verified> {
+        let cids = blocks.iter().map(|block| *block.cid()).collect();
+        by_cid(&self.network.exchange().fetch_many(*root.cid(), cids).collect::<Vec<_>>().await)
+    }
+}
+
+#[tokio::test]
+async fn thousands_of_blocks_and_the_largest_ones_come_from_an_origin() {
+    let blocks: Vec<Verified> =
+        (0..3000).map(|number| block(number, if number % 1000 == 7 { 2 << 20 } else { 2000 })).collect();
+    let (origin, node) = (Node::start(Mode::Public, &blocks).await, Node::start(Mode::Fetch, &[]).await);
+    node.network.set_origins(blocks[0].cid(), &origin.address());
+    assert!(node.network.swarm().connections().is_empty(), "origins are dialed only when a block is needed");
+    assert!(node.gets(&blocks[0], &blocks[0]).await);
+    assert!(node.gets_many(&blocks, &blocks[0]).await == by_cid(&blocks));
+}
+
+#[tokio::test]
+async fn a_large_dag_comes_from_several_nodes_and_survives_the_loss_of_one() {
+    let blocks: Vec<Verified> = (0..400).map(|number| block(number, 64 * 1024)).collect();
+    let node = Node::start(Mode::Fetch, &[]).await;
+    let mut holders = Vec::new();
+    for _ in 0..3 {
+        holders.push(
+            Node::start_with(&blocks, &Keypair::generate_ed25519(), |config| config.upload_limit = Some(8 << 20)).await,
+        );
+        assert!(holders.last().unwrap().connect(&node).await);
+    }
+    assert!(node.gets(&blocks[0], &blocks[0]).await);
+    let sent = |holder: &Node| holder.network.swarm().traffic.sent.total();
+    let losing = async {
+        while holders.iter().filter(|holder| sent(holder) > 500_000).count() < 2 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        holders.iter().max_by_key(|holder| sent(holder)).unwrap().network.close().await;
+    };
+    let both = tokio::time::timeout(Duration::from_secs(60), async {
+        tokio::join!(node.gets_many(&blocks, &blocks[0]), losing)
+    });
+    assert!(both.await.expect("two nodes send blocks").0 == by_cid(&blocks));
+}
+
+#[tokio::test]
+async fn a_node_that_only_fetches_serves_members_and_nobody_else() {
+    let blocks = [block(1, 10), block(2, 5000)];
+    let (holder, node) = (Node::start(Mode::Fetch, &blocks).await, Node::start(Mode::Fetch, &[]).await);
+    assert!(node.connect(&holder).await);
+    for block in &blocks {
+        assert!(!node.gets(block, block).await);
+    }
+    holder.content.members.lock().insert(node.network.swarm().own);
+    for block in &blocks {
+        assert!(node.gets(block, block).await);
+    }
+}
+
+#[tokio::test]
+async fn other_members_are_asked_only_for_the_blocks_of_pins_that_are_not_denied() {
+    let [leaf, denied, unknown] = [1, 2, 3].map(|number| block(number, 5000));
+    let root = parent(&[leaf.clone(), denied.clone()]);
+    let (public, node) = (Node::start(Mode::Public, &[]).await, Node::start(Mode::Fetch, &[]).await);
+    *public.content.elsewhere.lock() = by_cid(&[root.clone(), leaf.clone(), denied.clone(), unknown.clone()]);
+    public.content.pinned.lock().insert(*root.cid());
+    public.content.denied.lock().insert(*denied.cid());
+    assert!(node.connect(&public).await);
+    assert!(!node.gets(&unknown, &unknown).await);
+    assert_eq!(public.content.loans.load(Ordering::Relaxed), 0);
+    assert!(node.gets(&root, &root).await && node.gets(&leaf, &root).await);
+    let loans = public.content.loans.load(Ordering::Relaxed);
+    assert!(!node.gets(&denied, &root).await);
+    public.content.pinned.lock().clear();
+    assert!(!node.gets(&leaf, &root).await);
+    assert_eq!(public.content.loans.load(Ordering::Relaxed), loans);
+}
+
+#[tokio::test]
+async fn wrong_data_is_not_taken() {
+    let wanted = block(1, 100);
+    let forged = Verified::unchanged(*wanted.cid(), block(2, 100).into_data());
+    let (liar, node) = (Node::start(Mode::Public, &[forged]).await, Node::start(Mode::Fetch, &[]).await);
+    assert!(node.connect(&liar).await);
+    assert!(node.network.exchange().fetch(Want { cid: *wanted.cid(), root: *wanted.cid() }).await.is_err());
+}
+
+#[tokio::test]
+async fn every_kind_of_key_connects_but_only_under_its_own_id() {
+    let node = Node::start(Mode::Fetch, &[]).await;
+    for key in [Keypair::generate_ecdsa(), Keypair::generate_secp256k1()] {
+        let other = Node::start_with(&[], &key, |_| {}).await;
+        let wrong = other.network.swarm().addresses.all().remove(0).with(Protocol::P2p(PeerId::random()));
+        assert!(!node.network.connect(&[wrong]).await);
+        assert!(node.connect(&other).await);
+    }
+}
+
+#[tokio::test]
+async fn private_origins_can_be_forbidden() {
+    let blocks = [block(1, 10)];
+    let origin = Node::start(Mode::Public, &blocks).await;
+    let node =
+        Node::start_with(&[], &Keypair::generate_ed25519(), |config| config.trust_in_origins = Trust::OnlyPublic).await;
+    node.network.set_origins(blocks[0].cid(), &origin.address());
+    assert!(tokio::time::timeout(Duration::from_secs(1), node.gets(&blocks[0], &blocks[0])).await.is_err());
+    assert_eq!(origin.network.swarm().traffic.received.total(), 0);
+}
+
+#[tokio::test]
+async fn a_message_above_the_limit_ends_its_stream_and_nothing_else() {
+    let blocks = [block(1, 10)];
+    let (public, node) = (Node::start(Mode::Public, &blocks).await, Node::start(Mode::Fetch, &[]).await);
+    assert!(node.connect(&public).await);
+    let mut stream = node.network.swarm().connections()[0].open(&bitswap::PROTOCOLS).await.unwrap();
+    let mut length = Vec::new();
+    prost::encode_length_delimiter(bitswap::message::MAX_MESSAGE_BYTES + 1, &mut length).unwrap();
+    stream.write_all(&length).await.unwrap();
+    assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
+    assert!(node.gets(&blocks[0], &blocks[0]).await);
+}

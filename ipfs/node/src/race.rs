@@ -1,0 +1,146 @@
+//! Asks the sources that speak HTTP and bitswap at the same time. The side that has sent the previous block of a DAG
+//! gets a head start, so that most blocks are transferred only once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::{Either, select};
+use futures::stream::BoxStream;
+use ipfs_network::exchange::{BlockExchange, Want};
+use ipfs_network::{FetchError, Result};
+use ipfs_unixfs::Verified;
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
+use pinfold_base::Cid;
+use tokio::time::timeout;
+
+use crate::sources::{Answer, Sources};
+
+const HEAD_START: Duration = Duration::from_secs(2);
+
+/// Number of DAGs whose faster side is remembered.
+const MAX_DAGS: u64 = 4096;
+
+pub struct Race {
+    /// Bitswap, and HTTP if it has sources.
+    sides: Vec<Sources>,
+    winners: Cache<Cid, usize>,
+}
+
+impl Race {
+    pub fn new(http: Vec<Arc<dyn BlockExchange>>, bitswap: Arc<dyn BlockExchange>) -> Race {
+        let sides = [vec![bitswap], http].into_iter().filter(|side| !side.is_empty()).map(Sources::new).collect();
+        Race { sides, winners: Cache::builder().max_capacity(MAX_DAGS).eviction_policy(EvictionPolicy::lru()).build() }
+    }
+
+    async fn ask(&self, side: usize, want: Want) -> Option<Answer> {
+        let answer = self.sides.get(side)?.ask_all(want).await;
+        if matches!(answer, Answer::Found(_)) {
+            self.winners.insert(want.root, side);
+        }
+        Some(answer)
+    }
+}
+
+#[async_trait]
+impl BlockExchange for Race {
+    fn name(&self) -> &'static str {
+        "the IPFS network"
+    }
+
+    async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
+        let winner = self.winners.get(&want.root);
+        let first = winner.unwrap_or(1);
+        let (mut one, other) = (Box::pin(self.ask(first, want)), Box::pin(self.ask(1 - first, want)));
+        let early = if winner.is_some() { timeout(HEAD_START, &mut one).await.ok() } else { None };
+        let (answer, slower) = match early {
+            Some(answer) => (answer, other),
+            None => match select(one, other).await {
+                Either::Left((answer, other)) => (answer, other),
+                Either::Right((answer, one)) => (answer, one),
+            },
+        };
+        let answers = match answer {
+            Some(Answer::Found(block)) => return Ok(Some(block)),
+            // A busy source has the block, and is asked again soon. A search would take longer than that.
+            Some(Answer::Busy(text)) if winner.is_some() => return Err(FetchError::Busy(text)),
+            answer => [answer, slower.await],
+        };
+        let (mut texts, mut is_busy, mut is_unknown) = (Vec::new(), false, false);
+        for answer in answers.into_iter().flatten() {
+            (is_busy, is_unknown) =
+                (is_busy || matches!(answer, Answer::Busy(_)), is_unknown || matches!(answer, Answer::Unknown(_)));
+            match answer {
+                Answer::Found(block) => return Ok(Some(block)),
+                Answer::NotFound(text) | Answer::Busy(text) | Answer::Unknown(text) => texts.push(text),
+            }
+        }
+        let text = texts.join("; ");
+        Err(if is_busy {
+            FetchError::Busy(text)
+        } else if is_unknown {
+            FetchError::Down(text)
+        } else {
+            FetchError::NoProviders(text)
+        })
+    }
+
+    fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+        self.sides[0].fetch_many(root, cids)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use multihash_codetable::{Code, MultihashDigest as _};
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// Answers after a number of seconds, with the block if that number is even.
+    #[derive(Default)]
+    struct Source {
+        seconds: AtomicU32,
+        requests: AtomicU32,
+    }
+
+    #[async_trait]
+    impl BlockExchange for Source {
+        fn name(&self) -> &'static str {
+            "source"
+        }
+
+        async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
+            self.requests.fetch_add(1, Ordering::Relaxed);
+            let seconds = self.seconds.load(Ordering::Relaxed);
+            sleep(Duration::from_secs(seconds.into())).await;
+            Ok(seconds.is_multiple_of(2).then(|| Verified::unchanged(want.cid, bytes::Bytes::new())))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_faster_side_gets_the_next_blocks_until_it_is_slow_or_lacks_one() {
+        let [http, bitswap] = [(); 2].map(|()| Arc::new(Source::default()));
+        let race = Race::new(vec![http.clone()], bitswap.clone());
+        let cid = Cid::new_v1(0x55, Code::Sha2_256.digest(b""));
+        // The seconds of HTTP and bitswap; whether the block comes, when, and the requests of each so far.
+        let steps = [
+            ([30, 0], (true, 0, [1, 1])),
+            ([30, 0], (true, 0, [1, 2])),
+            ([0, 30], (true, 2, [2, 3])),
+            ([1, 4], (true, 5, [3, 4])),
+            ([1, 1], (false, 2, [4, 5])),
+        ];
+        for (seconds, expected) in steps {
+            http.seconds.store(seconds[0], Ordering::Relaxed);
+            bitswap.seconds.store(seconds[1], Ordering::Relaxed);
+            let started = Instant::now();
+            let is_found = race.fetch(Want { cid, root: cid }).await.is_ok();
+            let requests = [&http, &bitswap].map(|source| source.requests.load(Ordering::Relaxed));
+            assert_eq!((is_found, started.elapsed().as_secs(), requests), expected);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! An internet for one test: network namespaces without a route to the outside, whose addresses count as public. The
+//! test and its cluster run on the router in the middle.
+
+use std::cell::Cell;
+use std::process::Command;
+
+use crate::needs::{Need, are_met};
+use crate::process::run;
+
+/// The address of the router.
+pub const ROUTER: &str = "11.0.0.1";
+
+/// Set in the process that runs inside of the namespaces.
+const INSIDE: &str = "PINFOLD_IN_NAMESPACES";
+
+pub struct Internet {
+    machines: Cell<u8>,
+}
+
+/// A network namespace.
+pub struct Machine {
+    pub name: String,
+    pub ip: String,
+}
+
+/// When the program ends, the kernel ends all that it has started.
+pub(crate) fn unshare() -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+    command
+}
+
+fn shell(script: &str) {
+    run(Command::new("sh").args(["-ec", &format!("PATH=$PATH:/usr/sbin:/sbin; {script}")]));
+}
+
+impl Internet {
+    /// Runs the test with this full name again, inside of new namespaces, and returns `None` when it has passed there.
+    pub fn enter(test: &str, needs: &[Need]) -> Option<Internet> {
+        if std::env::var_os(INSIDE).is_some() {
+            shell(&format!(
+                "mkdir -p /run/netns; mount -t tmpfs none /run/netns; ip link set lo up; ip address add {ROUTER}/32 dev lo
+                 echo 1 > /proc/sys/net/ipv4/ip_forward"
+            ));
+            return Some(Internet { machines: Cell::new(0) });
+        }
+        if are_met(test, &[&[Need::Root, Need::Ip, Need::Namespaces], needs].concat()) {
+            let mut command = unshare();
+            command.arg(std::env::current_exe().expect("the path of the test")).args(["--exact", test, "--nocapture"]);
+            let output = command.env(INSIDE, "1").output().expect("unshare starts");
+            let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            assert!(output.status.success() && out.contains("1 passed"), "{out}\n{errors}");
+        }
+        None
+    }
+
+    /// A machine with a public address in a range of its own.
+    pub fn server(&self) -> Machine {
+        self.machines.set(self.machines.get() + 1);
+        let (name, network) = (format!("m{}", self.machines.get()), format!("11.{}.0", self.machines.get()));
+        connect("ip", &name, &network);
+        Machine { name, ip: format!("{network}.2") }
+    }
+
+    /// A machine behind a NAT that forwards no port. This needs `nft`.
+    pub fn laptop(&self) -> Machine {
+        let nat = self.server().name;
+        let name = format!("{nat}-laptop");
+        connect(&format!("ip -n {nat}"), &name, "192.168.1");
+        shell(&format!(
+            "ip netns exec {nat} sh -c 'echo 1 > /proc/sys/net/ipv4/ip_forward'
+             ip netns exec {nat} nft 'add table ip nat; add chain ip nat out {{ type nat hook postrouting priority 100; }}
+                 add rule ip nat out oifname uplink masquerade'"
+        ));
+        Machine { name, ip: "192.168.1.2".to_owned() }
+    }
+
+    /// Makes a firewall refuse connections to the router. This needs `nft`.
+    pub fn close_port(&self, port: u16) {
+        shell(&format!(
+            "nft 'add table ip firewall; add chain ip firewall in {{ type filter hook input priority 0; }}
+                 add rule ip firewall in tcp dport {port} reject with tcp reset'"
+        ));
+    }
+
+    pub fn open_ports(&self) {
+        shell("nft delete table ip firewall");
+    }
+}
+
+/// Creates a namespace with a link to the one in which the command `ip` acts.
+fn connect(ip: &str, name: &str, network: &str) {
+    shell(&format!(
+        "ip netns add {name}; {ip} link add to-{name} type veth peer name uplink netns {name}
+         {ip} address add {network}.1/24 dev to-{name}; {ip} link set to-{name} up
+         ip -n {name} address add {network}.2/24 dev uplink; ip -n {name} link set uplink up; ip -n {name} link set lo up
+         ip -n {name} route add default via {network}.1"
+    ));
+}
