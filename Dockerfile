@@ -29,7 +29,7 @@ RUN useradd --uid 1000 --create-home pinfold \
 USER pinfold
 ENV IPFS_CLUSTER_PATH=/data
 VOLUME /data
-EXPOSE 8080 9094 9095 9096 9097 9098 9099
+EXPOSE 4001 8080 9094 9095 9096 9097 9098 9099
 STOPSIGNAL SIGTERM
 # Runs a whole peer: ctl supervises its four services. The configuration comes from environment variables, so an empty
 # volume is enough. docker-compose.yml runs each service in its own container instead.

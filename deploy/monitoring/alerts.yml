@@ -49,6 +49,14 @@ groups:
           summary: "{{ $labels.peer }} has not verified all of its blocks for more than 30 days"
           description: "See `ctl workers`. `ctl ipfs scrub` starts a pass at full speed."
 
+      - alert: PinfoldUnreachable
+        expr: pinfold_network_unreachable > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Other IPFS nodes cannot connect to the public peer {{ $labels.peer }}"
+          description: "`ctl doctor` says which port to open or forward."
+
       - alert: PinfoldPinsUnavailable
         expr: max(pinfold_consensus_pins_unavailable) > 0
         for: 1d

@@ -168,6 +168,7 @@ async fn a_large_dag_comes_from_several_nodes_and_survives_the_loss_of_one() {
     assert!(both.await.expect("two nodes send blocks").0 == by_cid(&blocks));
 }
 
+// guarantees: Q2
 #[tokio::test]
 async fn a_node_that_only_fetches_serves_members_and_nobody_else() {
     let blocks = [block(1, 10), block(2, 5000)];
@@ -182,6 +183,7 @@ async fn a_node_that_only_fetches_serves_members_and_nobody_else() {
     }
 }
 
+// guarantees: Q4
 #[tokio::test]
 async fn other_members_are_asked_only_for_the_blocks_of_pins_that_are_not_denied() {
     let [leaf, denied, unknown] = [1, 2, 3].map(|number| block(number, 5000));
@@ -201,6 +203,7 @@ async fn other_members_are_asked_only_for_the_blocks_of_pins_that_are_not_denied
     assert_eq!(public.content.loans.load(Ordering::Relaxed), loans);
 }
 
+// guarantees: Q6
 #[tokio::test]
 async fn wrong_data_is_not_taken() {
     let wanted = block(1, 100);

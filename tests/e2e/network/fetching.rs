@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{add, address, cluster, dht, eventually_has, proxy};
 
+// guarantees: Q1
 #[tokio::test(flavor = "multi_thread")]
 async fn laptops_behind_nat_hand_over_their_content() {
     let name = "network::fetching::laptops_behind_nat_hand_over_their_content";
@@ -44,6 +45,7 @@ async fn laptops_behind_nat_hand_over_their_content() {
     eventually_has(&cluster, 0, &cid, &data).await;
 }
 
+// guarantees: Q1, Q2
 #[tokio::test(flavor = "multi_thread")]
 async fn content_is_found_through_the_dht_and_nothing_is_given_back() {
     let name = "network::fetching::content_is_found_through_the_dht_and_nothing_is_given_back";

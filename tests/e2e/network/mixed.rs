@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{NETWORK, add, address, announcers, eventually_has, proxy, reconfigure};
 
+// guarantees: Q7
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_is_replaced_on_one_peer_and_copies_go_both_ways() {
     if !are_met("network::mixed::kubo_is_replaced_on_one_peer_and_copies_go_both_ways", &[Need::Kubo]) {
@@ -33,6 +34,7 @@ async fn kubo_is_replaced_on_one_peer_and_copies_go_both_ways() {
     );
 }
 
+// guarantees: Q4
 #[tokio::test(flavor = "multi_thread")]
 async fn one_public_peer_serves_the_whole_cluster_to_a_private_swarm() {
     if !are_met("network::mixed::one_public_peer_serves_the_whole_cluster_to_a_private_swarm", &[Need::Kubo]) {

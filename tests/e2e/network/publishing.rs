@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{add, address, announcers, cluster, dht};
 
+// guarantees: Q3
 #[tokio::test(flavor = "multi_thread")]
 async fn content_stays_findable_when_an_announcer_dies() {
     let name = "network::publishing::content_stays_findable_when_an_announcer_dies";
@@ -54,6 +55,7 @@ async fn content_stays_findable_when_an_announcer_dies() {
     .await;
 }
 
+// guarantees: Q3
 #[tokio::test(flavor = "multi_thread")]
 async fn helia_finds_and_fetches_a_file() {
     let Some(internet) =

@@ -177,6 +177,7 @@ mod tests {
         fn forget(&self, _: &Contact) {}
     }
 
+    // guarantees: Q5
     #[tokio::test]
     async fn a_sweep_finds_the_closest_live_servers_of_every_key() {
         for count in [5, 21, 60, 1000] {

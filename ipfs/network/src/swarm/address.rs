@@ -137,6 +137,7 @@ pub fn tcp_address(ip: IpAddr, port: u16) -> Multiaddr {
 mod tests {
     use super::*;
 
+    // guarantees: Q6
     #[test]
     fn private_addresses_need_trust_and_link_local_ones_are_never_dialed() {
         let permitted =

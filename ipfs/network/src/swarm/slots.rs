@@ -121,6 +121,7 @@ mod tests {
         slots.take(source.parse().ok(), &Shutdown::new())
     }
 
+    // guarantees: Q6
     #[test]
     fn a_flood_from_one_network_displaces_only_its_own_connections() {
         let slots = Slots::new(20);
