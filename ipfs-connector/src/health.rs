@@ -9,7 +9,7 @@ use pinfold_proto::types::IpfsId;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::node::{GcMode, NodeError, NodeId};
+use crate::node::{Audience, GcMode, NodeError, NodeId};
 
 /// Number of consecutive failed probes after which the node counts as down. A single probe can fail because the node is
 /// busy.
@@ -61,7 +61,8 @@ impl State {
                 None => "the IPFS node has not been probed yet".to_owned(),
             },
             notice: self.notices().join("; "),
-            public: id.is_some_and(|id| id.is_public),
+            public: id.is_some_and(|id| id.audience != Audience::Cluster),
+            cut_off: id.is_some_and(|id| id.audience == Audience::CutOff),
         }
     }
 

@@ -99,6 +99,7 @@ pub fn truncate_ipfs(ipfs: IpfsId) -> IpfsId {
         error: truncate(ipfs.error, MAX_TEXT_BYTES),
         notice: truncate(ipfs.notice, MAX_TEXT_BYTES),
         public: ipfs.public,
+        cut_off: ipfs.cut_off,
     }
 }
 

@@ -71,9 +71,10 @@ impl Operations {
     }
 
     /// Asks delegated routers and the DHT who provides a CID.
-    pub async fn find_providers(&self, user: &User, cid: &Cid) -> Result<Providers> {
+    /// If `discreet` is set, a node that is not public keeps the CIDs of pins away from the DHT.
+    pub async fn find_providers(&self, user: &User, cid: &Cid, discreet: bool) -> Result<Providers> {
         user.require(Permission::Read)?;
-        let request = traced(FindProvidersCall { cid: cid.to_bytes() });
+        let request = traced(FindProvidersCall { cid: cid.to_bytes(), discreet });
         call("find providers", RESOLVE_DEADLINE, self.cluster.node().find_providers(request)).await
     }
 

@@ -37,6 +37,11 @@ pub enum Action {
         /// Name of the worker, as shown by `ctl workers`
         name: String,
     },
+    /// Begin a new run of `announce` or `scrub` now
+    Start {
+        /// Name of the worker, as shown by `ctl workers`
+        name: String,
+    },
     /// Let a worker rest between its steps
     Throttle {
         /// Name of the worker, as shown by `ctl workers`
@@ -57,6 +62,7 @@ impl From<Action> for WorkerChange {
         let (name, change) = match action {
             Action::Pause { name, duration } => (name, Change::PauseSeconds(duration.as_secs_f64().ceil() as u64)),
             Action::Resume { name } => (name, Change::Resume(true)),
+            Action::Start { name } => (name, Change::Start(true)),
             Action::Throttle { name, percent } => (name, Change::ThrottlePercent(percent)),
         };
         WorkerChange { name, change: Some(change) }

@@ -2,12 +2,14 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 
+use pinfold_common::address::is_local;
 use pinfold_common::config::{File, Overrides};
 use serde_json::json;
 
 use crate::output;
 
-pub const NETWORK: &str = "ipfs.embedded.network";
+const NETWORK: &str = "ipfs.embedded.network";
+const LISTEN: &str = "ipfs.embedded.listen_multiaddress";
 
 /// Number of ports after the usual one that are tried. The next local peer has the one after them.
 const OTHER_PORTS: u16 = 9;
@@ -50,7 +52,7 @@ pub fn listen(port: u16, exposure: Exposure) -> (&'static str, serde_json::Value
         Exposure::Loopback => &["ip4/127.0.0.1"],
         Exposure::AllInterfaces => &["ip4/0.0.0.0", "ip6/::"],
     };
-    ("ipfs.embedded.listen_multiaddress", hosts.iter().map(|host| format!("/{host}/tcp/{port}")).collect())
+    (LISTEN, hosts.iter().map(|host| format!("/{host}/tcp/{port}")).collect())
 }
 
 /// Returns the usual port, or a later one if a program such as Kubo has it.
@@ -76,7 +78,13 @@ pub fn describe(file: &File) -> Option<String> {
         _ if has("ipfs.embedded.gateways") => "off (gets content from the gateways in the configuration)",
         _ => return Some("off (content comes only from these peers: offline)".to_owned()),
     };
-    Some(format!("{text}; to publish, set {NETWORK} to public"))
+    let is_loopback = file.multiaddrs(LISTEN).is_ok_and(|addresses| addresses.iter().all(is_local));
+    let how = if is_loopback {
+        "use --network public in a new folder".to_owned()
+    } else {
+        format!("set {NETWORK} to public")
+    };
+    Some(format!("{text}; to publish, {how}"))
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use ipfs_network::Network;
 use ipfs_network::swarm::Traffic;
+use ipfs_network::{Mode, Network};
 use pinfold_common::Error;
 use pinfold_common::address::parse_multiaddr;
 use pinfold_common::ids::{MAX_PATH_BYTES, cid_from_bytes, shorten};
@@ -60,8 +60,11 @@ impl Node for NodeService {
     }
 
     async fn find_providers(&self, request: Request<FindProvidersCall>) -> Result<Response<Providers>, Status> {
-        let cid = cid_from_bytes(&request.into_inner().cid)?;
-        Ok(Response::new(providers::find(self.0.routers.as_ref(), self.network(), &cid).await))
+        let FindProvidersCall { cid: key, discreet } = request.into_inner();
+        let cid = cid_from_bytes(&key)?;
+        let is_secret = discreet && !self.0.tracker.store.get(&[key]).await?.is_empty();
+        let network = self.network().filter(|network| !is_secret || network.config().mode == Mode::Public);
+        Ok(Response::new(providers::find(self.0.routers.as_ref(), network, &cid).await))
     }
 
     async fn swarm(&self, _: Request<SwarmCall>) -> Result<Response<SwarmReply>, Status> {

@@ -241,7 +241,7 @@ impl IpfsNode for KuboNode {
         let peer_id =
             parse_peer_id(&answer.id).map_err(|error| NodeError::Other(format!("ipfs response (id): {error}")))?;
         Ok(NodeId {
-            is_public: false,
+            audience: crate::node::Audience::Cluster,
             peer_id,
             addresses: answer.addresses.unwrap_or_default(),
             agent: answer.agent_version.unwrap_or_default(),

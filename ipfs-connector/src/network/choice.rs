@@ -14,12 +14,13 @@ const ANNOUNCERS: usize = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidates {
     pub own: Vec<u8>,
-    /// The IDs of the other peers that are public, and neither away nor draining.
+    /// The IDs of the other peers that are public, and neither cut off, away nor draining.
     pub others: Vec<Vec<u8>>,
 }
 
 impl Candidates {
-    /// Whether this peer announces a pin. Holders come first. Other peers step in only if no holder can announce.
+    /// Whether this peer announces a pin once it is complete somewhere. Peers that do not hold it step in only if no holder
+    /// can announce.
     pub fn announces(&self, item: &Item) -> bool {
         let holders = || {
             let allocations = types::Pin::decode(item.pin.as_slice()).unwrap_or_default().allocations;
@@ -27,10 +28,8 @@ impl Candidates {
         };
         match item.assignment {
             Assignment::Removed | Assignment::Meta => false,
-            // A damaged copy still has most of its blocks, and borrows the others.
-            Assignment::Local | Assignment::Leaving => {
-                (item.is_complete() || item.is_damaged()) && self.is_among_first(&item.cid, holders())
-            }
+            // A holder borrows the blocks that its own copy lacks.
+            Assignment::Local | Assignment::Leaving => self.is_among_first(&item.cid, holders()),
             Assignment::Remote => holders().next().is_none() && self.is_among_first(&item.cid, self.others.iter()),
         }
     }
@@ -52,14 +51,14 @@ mod tests {
     use super::*;
     use crate::tracker::plan::item::{Fetched, Ownership};
 
-    fn item(number: u16, holders: &[u8], assignment: Assignment, status: TrackerStatus) -> Item {
+    fn item(number: u16, holders: &[u8], assignment: Assignment) -> Item {
         let pin = types::Pin { allocations: holders.iter().map(|peer| vec![*peer]).collect(), ..types::Pin::default() };
         Item {
             id: 0,
             cid: number.to_be_bytes().to_vec(),
             revision: 1,
             assignment,
-            status,
+            status: TrackerStatus::Pinned,
             pending: None,
             ownership: Ownership::Claimed,
             hold: None,
@@ -75,12 +74,12 @@ mod tests {
         }
     }
 
-    fn announcers(number: u16, holders: &[u8], public: &[u8], status: TrackerStatus) -> Vec<u8> {
+    fn announcers(number: u16, holders: &[u8], public: &[u8]) -> Vec<u8> {
         let announces = |own: &u8| {
             let others = public.iter().filter(|peer| *peer != own).map(|peer| vec![*peer]).collect();
             let assignment =
                 if holders.is_empty() || holders.contains(own) { Assignment::Local } else { Assignment::Remote };
-            Candidates { own: vec![*own], others }.announces(&item(number, holders, assignment, status))
+            Candidates { own: vec![*own], others }.announces(&item(number, holders, assignment))
         };
         public.iter().copied().filter(announces).collect()
     }
@@ -89,8 +88,8 @@ mod tests {
     fn two_holders_announce_and_the_next_one_replaces_only_the_one_that_goes() {
         let mut shares = [0; 5];
         for number in 0..1000 {
-            let before = announcers(number, &[], &[0, 1, 2, 3, 4], TrackerStatus::Pinned);
-            let after = announcers(number, &[], &[1, 2, 3, 4], TrackerStatus::Pinned);
+            let before = announcers(number, &[], &[0, 1, 2, 3, 4]);
+            let after = announcers(number, &[], &[1, 2, 3, 4]);
             assert_eq!((before.len(), after.len()), (2, 2));
             assert!(before.iter().all(|peer| *peer == 0 || after.contains(peer)));
             before.iter().for_each(|peer| shares[usize::from(*peer)] += 1);
@@ -100,8 +99,7 @@ mod tests {
 
     #[test]
     fn other_peers_announce_only_what_no_public_peer_holds() {
-        assert_eq!(announcers(1, &[0, 9], &[0, 1, 2], TrackerStatus::Pinned), [0]);
-        assert_eq!(announcers(1, &[8, 9], &[0, 1, 2], TrackerStatus::Pinned).len(), 2);
-        assert!(announcers(1, &[0, 1], &[0, 1, 2], TrackerStatus::PinQueued).is_empty());
+        assert_eq!(announcers(1, &[0, 9], &[0, 1, 2]), [0]);
+        assert_eq!(announcers(1, &[8, 9], &[0, 1, 2]).len(), 2);
     }
 }

@@ -65,7 +65,7 @@ impl Duties {
         loop {
             match changes.since(seen, PAGE) {
                 Some((cids, next)) => {
-                    self.update(candidates, &cids).await?;
+                    self.update(candidates, &cids, true).await?;
                     seen = next;
                 }
                 None => (seen, has_gap) = (*latest.borrow(), true),
@@ -73,12 +73,12 @@ impl Duties {
             comparison = match comparison {
                 Comparison::Table(after) => {
                     let items = self.store.page(&after, 0, PAGE).await?;
-                    self.set(candidates, items.iter().map(|item| (&item.cid, Some(item)))).await?;
+                    self.set(candidates, items.iter().map(|item| (&item.cid, Some(item))), false).await?;
                     items.last().map_or(Comparison::Announced(Vec::new()), |last| Comparison::Table(last.cid.clone()))
                 }
                 Comparison::Announced(after) => {
                     let mut cids = self.announcer.pins_after(&after, PAGE as u32).await?;
-                    self.update(candidates, &cids).await?;
+                    self.update(candidates, &cids, false).await?;
                     cids.pop().map_or(Comparison::Done, Comparison::Announced)
                 }
                 Comparison::Done if std::mem::take(&mut has_gap) => Comparison::Table(Vec::new()),
@@ -94,14 +94,19 @@ impl Duties {
         }
     }
 
-    async fn update(&self, candidates: &Candidates, cids: &[Vec<u8>]) -> Result<()> {
+    async fn update(&self, candidates: &Candidates, cids: &[Vec<u8>], have_changed: bool) -> Result<()> {
         let items = self.store.get(cids).await?;
-        self.set(candidates, cids.iter().map(|cid| (cid, items.get(cid)))).await
+        self.set(candidates, cids.iter().map(|cid| (cid, items.get(cid))), have_changed).await
     }
 
-    async fn set(&self, candidates: &Candidates, rows: impl Iterator<Item = (&Vec<u8>, Option<&Item>)>) -> Result<()> {
+    async fn set(
+        &self,
+        candidates: &Candidates,
+        rows: impl Iterator<Item = (&Vec<u8>, Option<&Item>)>,
+        have_changed: bool,
+    ) -> Result<()> {
         let mode = |item: Option<&Item>| item.filter(|item| candidates.announces(item)).map(|item| item.mode);
         let pins: Vec<_> = rows.filter_map(|(cid, item)| Some((cid_from_bytes(cid).ok()?, mode(item)))).collect();
-        Ok(self.announcer.set(&pins).await?)
+        Ok(self.announcer.set(&pins, have_changed).await?)
     }
 }

@@ -32,7 +32,7 @@ pub struct Members {
 /// Keeps `members` up to date. `monitor` is the address of this peer's monitor.
 pub async fn follow(channels: Channels, monitor: String, peers: PeersHandle, members: watch::Sender<Members>) {
     let (own, started) = (channels.own(), Instant::now());
-    // The node of each member, and whether it is public. A monitor that has restarted does not know this for a while.
+    // The node of each member, and whether it can announce. A monitor that has restarted does not know this for a while.
     let mut known: HashMap<PeerId, (PeerId, bool)> = HashMap::new();
     loop {
         let mut client = MonitorClient::new(channels.to(ServiceKind::Monitor, &own, &monitor))
@@ -41,14 +41,17 @@ pub async fn follow(channels: Channels, monitor: String, peers: PeersHandle, mem
             call("read the IPFS nodes of the members", MONITOR_DEADLINE, client.verdicts(VerdictsCall {})).await;
         known.extend(reply.unwrap_or_default().verdicts.into_iter().filter_map(|verdict| {
             let ipfs = verdict.ipfs?;
-            Some((peer_from_bytes(&verdict.peer_id).ok()?, (peer_from_bytes(&ipfs.id).ok()?, ipfs.public)))
+            Some((
+                peer_from_bytes(&verdict.peer_id).ok()?,
+                (peer_from_bytes(&ipfs.id).ok()?, ipfs.public && !ipfs.cut_off),
+            ))
         }));
         let view = peers.current();
         known.retain(|peer, _| view.peerset.get(peer).is_some_and(|row| row.state != PeerState::Removed));
         let others = view.peerset.peers.iter().filter(|row| row.peer_id != own && row.state == PeerState::Healthy);
         let others: Vec<PeerId> = others.map(|row| row.peer_id).collect();
         let is_known = known.contains_key(&own) && others.iter().all(|peer| known.contains_key(peer));
-        let public = others.iter().filter(|peer| known.get(peer).is_some_and(|(_, is_public)| *is_public));
+        let public = others.iter().filter(|peer| known.get(peer).is_some_and(|(_, can)| *can));
         let candidates = Candidates { own: own.to_bytes(), others: public.map(|peer| peer.to_bytes()).collect() };
         members.send_if_modified(|members| {
             let is_ready = is_known || members.candidates.is_some() || started.elapsed() > START_PATIENCE;

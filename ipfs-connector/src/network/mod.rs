@@ -5,26 +5,36 @@ pub mod config;
 mod duties;
 mod members;
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::join_all;
 use ipfs_gateway::Denylist;
 use ipfs_network::exchange::{BlockExchange as _, Want};
 use ipfs_network::{Content, Mode, Network};
 use ipfs_node::EmbeddedNode;
 use ipfs_unixfs::{Verified, codec};
-use pinfold_common::channel::Channels;
-use pinfold_common::peerset::PeersHandle;
+use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::peerset::{PeerInfo, PeerState, PeersHandle};
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::status::TrackerStatus;
+use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::connector::NetworkState;
+use pinfold_proto::connector::tracker_client::TrackerClient;
+use pinfold_proto::connector::{NetworkState, TrackerStatusCall};
+use pinfold_proto::types;
+use prost::Message as _;
 use tokio::sync::watch;
 
 use self::duties::Duties;
 use self::members::Members;
 use crate::node::PeerExchange;
-use crate::tracker::plan::item::Assignment;
+use crate::tracker::plan::item::{Assignment, Item, PinsetEntry};
 use crate::tracker::store::Store;
+
+const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What the network needs besides the tracker's table.
 pub struct Participant {
@@ -48,7 +58,8 @@ impl Participant {
                 duties.run().await;
             }
         };
-        let content = Arc::new(ClusterContent { parts: self, store, members });
+        let content =
+            Arc::new(ClusterContent { parts: self, store, members, channels: channels.clone(), peers: peers.clone() });
         shutdown
             .race(async {
                 tokio::join!(network.run(content), announcing, members::follow(channels, monitor, peers, updates))
@@ -73,6 +84,39 @@ struct ClusterContent {
     parts: Participant,
     store: Store,
     members: watch::Receiver<Members>,
+    channels: Channels,
+    peers: PeersHandle,
+}
+
+impl ClusterContent {
+    async fn rows(&self, cids: &[Vec<u8>]) -> Result<HashMap<Vec<u8>, Item>> {
+        self.store.get(cids).await.map_err(|error| Error::internal(error.to_string()))
+    }
+
+    /// The CIDs of the pins of which a peer has a complete copy. Empty if it does not answer.
+    async fn complete_on(&self, peer: &PeerInfo, pins: &[Item]) -> Vec<Vec<u8>> {
+        let id = peer.peer_id.to_bytes();
+        let is_held = |item: &&Item| {
+            [Assignment::Local, Assignment::Leaving].contains(
+                &types::Pin::decode(item.pin.as_slice())
+                    .map_or(Assignment::Remote, |pin| PinsetEntry::of(&pin, &id).assignment),
+            )
+        };
+        let cids: Vec<Vec<u8>> = pins.iter().filter(is_held).map(|item| item.cid.clone()).collect();
+        if cids.is_empty() {
+            return cids;
+        }
+        let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
+        let mut tracker = TrackerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let request = TrackerStatusCall { cids, min_index: 0, with_verified: false };
+        let infos =
+            call("read the status of pins", STATUS_DEADLINE, tracker.status(request)).await.unwrap_or_default().infos;
+        infos
+            .into_iter()
+            .filter(|info| TrackerStatus::from_proto(info.status) == TrackerStatus::Pinned)
+            .map(|info| info.cid)
+            .collect()
+    }
 }
 
 #[async_trait]
@@ -82,11 +126,13 @@ impl Content for ClusterContent {
     }
 
     fn allows(&self, cid: &Cid) -> bool {
-        !spellings(cid).any(|cid| self.parts.denylist.blocks(&cid))
+        // The hashes in older denylists include the codec, which a stranger can choose freely.
+        let documents = [codec::DAG_CBOR, codec::DAG_JSON].map(|codec| Cid::new_v1(codec, *cid.hash()));
+        !spellings(cid).chain(documents).any(|cid| self.parts.denylist.blocks(&cid))
     }
 
     async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
-        Ok(self.parts.node.public_sizes(cids).await?)
+        Ok(self.parts.node.needed(cids).await?.into_iter().map(|(_, size)| size).collect())
     }
 
     async fn read(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
@@ -95,9 +141,21 @@ impl Content for ClusterContent {
 
     async fn are_pinned(&self, cids: &[Cid]) -> Result<Vec<bool>> {
         let keys: Vec<Vec<u8>> = cids.iter().flat_map(spellings).map(|cid| cid.to_bytes()).collect();
-        let items = self.store.get(&keys).await.map_err(|error| Error::internal(error.to_string()))?;
+        let (items, needed) = (self.rows(&keys).await?, self.parts.node.needed(cids).await?);
         let is_pin = |cid: Cid| items.get(&cid.to_bytes()).is_some_and(|item| item.assignment != Assignment::Removed);
-        Ok(cids.iter().map(|cid| spellings(cid).any(is_pin)).collect())
+        Ok(cids.iter().zip(needed).map(|(cid, (is_needed, _))| is_needed || spellings(cid).any(is_pin)).collect())
+    }
+
+    async fn are_complete(&self, pins: &[Cid]) -> Result<Vec<bool>> {
+        let keys: Vec<Vec<u8>> = pins.iter().map(Cid::to_bytes).collect();
+        let (complete, open): (Vec<Item>, Vec<Item>) =
+            self.rows(&keys).await?.into_values().partition(Item::is_complete);
+        let (view, own) = (self.peers.current(), self.channels.own());
+        let others = view.peerset.peers.iter().filter(|peer| peer.peer_id != own && peer.state != PeerState::Away);
+        let answers = join_all(others.map(|peer| self.complete_on(peer, &open))).await;
+        let complete: HashSet<Vec<u8>> =
+            complete.into_iter().map(|item| item.cid).chain(answers.into_iter().flatten()).collect();
+        Ok(keys.iter().map(|key| complete.contains(key)).collect())
     }
 
     async fn borrow(&self, want: Want) -> Option<Verified> {

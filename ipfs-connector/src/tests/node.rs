@@ -118,7 +118,12 @@ impl IpfsNode for TestNode {
 
     async fn id(&self) -> Result<NodeId> {
         self.check()?;
-        Ok(NodeId { peer_id: self.id, addresses: Vec::new(), agent: "test".to_owned(), is_public: false })
+        Ok(NodeId {
+            peer_id: self.id,
+            addresses: Vec::new(),
+            agent: "test".to_owned(),
+            audience: crate::node::Audience::Cluster,
+        })
     }
 
     fn warning(&self) -> Option<String> {

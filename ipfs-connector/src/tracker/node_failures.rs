@@ -50,7 +50,8 @@ mod tests {
         store.follow(vec![Change::Put(PinsetEntry::of(&pin, OWN))], None, Source::Log).await.unwrap();
         let (health, changes) = (Health::default(), store.status_changes());
         let peer_id = Identity::generate().peer_id;
-        let node = NodeId { peer_id, addresses: Vec::new(), agent: String::new(), is_public: false };
+        let node =
+            NodeId { peer_id, addresses: Vec::new(), agent: String::new(), audience: crate::node::Audience::Cluster };
         let test = async {
             for answer in [Err(NodeError::Down("refused".to_owned())), Ok(node)] {
                 let before = *changes.latest().borrow();

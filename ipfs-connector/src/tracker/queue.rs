@@ -367,7 +367,7 @@ mod tests {
             peer_id: Identity::generate().peer_id,
             addresses: Vec::new(),
             agent: String::new(),
-            is_public: false,
+            audience: crate::node::Audience::Cluster,
         };
         identity.check(&node()).await.unwrap();
 

@@ -15,14 +15,18 @@ pub trait Content: Send + Sync + 'static {
     /// Whether strangers may get a block.
     fn allows(&self, cid: &Cid) -> bool;
 
-    /// The sizes of the blocks that are on the node's disk. This does not read them.
+    /// The sizes of the blocks that are on the node's disk, and that a pin or an upload needs. This does not read them.
     async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>>;
 
     /// Reads the first blocks of a list from the disk. Returns at least one result, unless the list is empty.
     async fn read(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>>;
 
-    /// Which of the CIDs are the roots of pins, on whichever member. This asks no other member.
+    /// Which of the CIDs are the roots of pins on whichever member, or belong to a pin of this node. This asks no other
+    /// member.
     async fn are_pinned(&self, cids: &[Cid]) -> Result<Vec<bool>>;
+
+    /// Which of at most 1,000 pins have a complete copy on some member.
+    async fn are_complete(&self, pins: &[Cid]) -> Result<Vec<bool>>;
 
     /// Gets a block of a pin from another member, without storing it.
     async fn borrow(&self, want: Want) -> Option<Verified>;

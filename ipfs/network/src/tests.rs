@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -44,6 +44,8 @@ struct Memory {
     denied: Mutex<HashSet<Cid>>,
     members: Mutex<HashSet<PeerId>>,
     loans: AtomicUsize,
+    /// Whether reads never end.
+    stalls: AtomicBool,
 }
 
 #[async_trait]
@@ -57,15 +59,22 @@ impl Content for Memory {
     }
 
     async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
-        Ok(self.read(cids).await?.iter().map(|block| Some(block.as_ref()?.data().len() as u64)).collect())
+        Ok(cids.iter().map(|cid| Some(self.stored.lock().get(cid)?.data().len() as u64)).collect())
     }
 
     async fn read(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
+        if self.stalls.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
         Ok(cids.iter().map(|cid| self.stored.lock().get(cid).cloned()).collect())
     }
 
     async fn are_pinned(&self, cids: &[Cid]) -> Result<Vec<bool>> {
         Ok(cids.iter().map(|cid| self.pinned.lock().contains(cid)).collect())
+    }
+
+    async fn are_complete(&self, pins: &[Cid]) -> Result<Vec<bool>> {
+        self.are_pinned(pins).await
     }
 
     async fn borrow(&self, want: Want) -> Option<Verified> {
@@ -246,4 +255,33 @@ async fn a_message_above_the_limit_ends_its_stream_and_nothing_else() {
     stream.write_all(&length).await.unwrap();
     assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
     assert!(node.gets(&blocks[0], &blocks[0]).await);
+}
+
+/// The node that is asked first says that it has everything, and then sends useless data for ever.
+// guarantees: Q6
+#[tokio::test]
+async fn a_node_that_promises_blocks_and_stalls_does_not_hold_up_a_pin() {
+    let blocks = [block(1, 5000)];
+    let (staller, node) = (Node::start(Mode::Fetch, &[]).await, Node::start(Mode::Fetch, &[]).await);
+    let origin = Node::start(Mode::Public, &blocks).await;
+    staller.content.members.lock().insert(node.network.swarm().own);
+    staller.content.stalls.store(true, Ordering::Relaxed);
+    *staller.content.stored.lock() = by_cid(&blocks);
+    assert!(staller.connect(&node).await);
+    let mut stream = staller.network.swarm().connections()[0].open(&bitswap::PROTOCOLS).await.unwrap();
+    let stalling = async {
+        let junk = bitswap::message::Message {
+            blocks: vec![bitswap::message::Payload::of(block(2, 200_000))],
+            ..Default::default()
+        };
+        for round in 0..100 {
+            stream.write_all(&junk.clone().encode()).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            assert!(round != 2 || origin.connect(&node).await);
+        }
+    };
+    tokio::select! {
+        has = node.gets(&blocks[0], &blocks[0]) => assert!(has),
+        () = stalling => panic!("the block has not come from the origin"),
+    }
 }

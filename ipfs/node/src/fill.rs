@@ -174,6 +174,14 @@ async fn next_or_end(batches: &mut SelectAll<Groups<'_>>, running: usize) -> Opt
     .await
 }
 
+/// Runs a query as a task of its own. A batch is not polled while the store has no room, and must not keep a connection
+/// that the collection needs to make room.
+async fn apart<T: Send + 'static>(
+    query: impl Future<Output = ipfs_blockstore::Result<T>> + Send + 'static,
+) -> Result<T> {
+    Ok(tokio::spawn(query).await.map_err(|error| NodeError::Other(error.to_string()))??)
+}
+
 /// A direct pin needs only the data of its block.
 fn as_pinned(cid: &Cid, mode: PinMode) -> Cid {
     if mode == PinMode::Direct { Cid::new_v1(codec::RAW, *cid.hash()) } else { *cid }
@@ -182,9 +190,10 @@ fn as_pinned(cid: &Cid, mode: PinMode) -> Cid {
 /// Returns all blocks of a batch, except those that are whole.
 async fn find(inner: &Inner, root: Cid, mode: PinMode, cids: Vec<Cid>) -> Groups<'_> {
     let nodes: Vec<Cid> = cids.iter().map(|cid| as_pinned(cid, mode)).collect();
-    let presence = match inner.store.presence(&nodes).await {
+    let store = inner.store.clone();
+    let presence = match apart(async move { store.presence(&nodes).await }).await {
         Ok(presence) => presence,
-        Err(error) => return stream::iter([Err(error.into())]).boxed(),
+        Err(error) => return stream::iter([Err(error)]).boxed(),
     };
     let with = |wanted| {
         cids.iter().zip(&presence).filter(|(_, found)| **found == wanted).map(|(cid, _)| *cid).collect::<Vec<_>>()
@@ -203,9 +212,10 @@ fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_
         if cids.is_empty() {
             return Some((fetch(inner, root, missing), None));
         }
-        let run = match inner.store.get_run(&cids, Reader::Member).await {
+        let (store, wanted) = (inner.store.clone(), cids.clone());
+        let run = match apart(async move { store.get_run(&wanted, Reader::Member).await }).await {
             Ok(run) => run,
-            Err(error) => return Some((stream::iter([Err(error.into())]).boxed(), None)),
+            Err(error) => return Some((stream::iter([Err(error)]).boxed(), None)),
         };
         missing.extend(cids.drain(..run.len()).zip(&run).filter(|(_, block)| block.is_none()).map(|(cid, _)| cid));
         let blocks: Vec<Verified> = run.into_iter().flatten().collect();

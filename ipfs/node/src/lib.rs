@@ -58,8 +58,8 @@ pub use reader::{NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
 pub use types::{
-    Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, MAX_ORIGINS_DIALED, MissingBlock, NodeId,
-    PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent, VerifyEvents,
+    Audience, Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, MAX_ORIGINS_DIALED, MissingBlock,
+    NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent, VerifyEvents,
 };
 
 /// Maximum number of blocks that an upload verifies and stores together.
@@ -267,8 +267,12 @@ impl EmbeddedNode {
             .flat_map(|network| network.swarm().addresses.all())
             .chain(self.0.config.own_addresses.clone());
         let addresses = own.map(|address| address.with(Protocol::P2p(peer_id)).to_string()).collect();
-        let is_public = network.is_some_and(|network| network.config().mode == Mode::Public);
-        NodeId { peer_id, addresses, agent: AGENT.to_owned(), is_public }
+        let audience = match network.filter(|network| network.config().mode == Mode::Public) {
+            None => Audience::Cluster,
+            Some(network) if network.swarm().addresses.is_cut_off() => Audience::CutOff,
+            Some(_) => Audience::Everybody,
+        };
+        NodeId { peer_id, addresses, agent: AGENT.to_owned(), audience }
     }
 
     /// `None` if libp2p is off. The owner of the node has to [run](Network::run) it.
@@ -333,9 +337,9 @@ impl EmbeddedNode {
         Ok(self.0.read_run(cids, reader).await?.into_iter().map(|block| block.map(Verified::into_data)).collect())
     }
 
-    /// The sizes of the blocks that [`read_public`](EmbeddedNode::read_public) returns.
-    pub async fn public_sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
-        Ok(self.0.store.public_sizes(cids).await?)
+    /// See [`Store::needed`].
+    pub async fn needed(&self, cids: &[Cid]) -> Result<Vec<(bool, Option<u64>)>> {
+        Ok(self.0.store.needed(cids).await?)
     }
 
     /// Reads the first blocks of a list for the IPFS network, which never gets those of removed pins.

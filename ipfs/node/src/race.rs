@@ -2,6 +2,7 @@
 //! gets a head start, so that most blocks are transferred only once.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,9 +14,9 @@ use ipfs_unixfs::Verified;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use pinfold_base::Cid;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::sources::{Answer, Sources};
+use crate::sources::{Answer, BUSY_PAUSE, Sources};
 
 const HEAD_START: Duration = Duration::from_secs(2);
 
@@ -34,12 +35,22 @@ impl Race {
         Race { sides, winners: Cache::builder().max_capacity(MAX_DAGS).eviction_policy(EvictionPolicy::lru()).build() }
     }
 
-    async fn ask(&self, side: usize, want: Want) -> Option<Answer> {
-        let answer = self.sides.get(side)?.ask_all(want).await;
-        if matches!(answer, Answer::Found(_)) {
-            self.winners.insert(want.root, side);
+    /// A busy side is asked again for as long as the other one searches.
+    async fn ask(&self, side: usize, want: Want, has_ended: &AtomicBool) -> Option<Answer> {
+        let mut answer = None;
+        while let Some(sources) = self.sides.get(side) {
+            match answer.insert(sources.ask_all(want).await) {
+                Answer::Found(_) => self.winners.insert(want.root, side),
+                Answer::Busy(_) if !has_ended.load(Ordering::Relaxed) => {
+                    sleep(BUSY_PAUSE).await;
+                    continue;
+                }
+                Answer::Busy(_) | Answer::NotFound(_) | Answer::Unknown(_) => {}
+            }
+            break;
         }
-        Some(answer)
+        has_ended.store(true, Ordering::Relaxed);
+        answer
     }
 }
 
@@ -51,8 +62,9 @@ impl BlockExchange for Race {
 
     async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
         let winner = self.winners.get(&want.root);
-        let first = winner.unwrap_or(1);
-        let (mut one, other) = (Box::pin(self.ask(first, want)), Box::pin(self.ask(1 - first, want)));
+        let (first, has_ended) = (winner.unwrap_or(1), AtomicBool::new(false));
+        let (mut one, other) =
+            (Box::pin(self.ask(first, want, &has_ended)), Box::pin(self.ask(1 - first, want, &has_ended)));
         let early = if winner.is_some() { timeout(HEAD_START, &mut one).await.ok() } else { None };
         let (answer, slower) = match early {
             Some(answer) => (answer, other),
@@ -63,8 +75,7 @@ impl BlockExchange for Race {
         };
         let answers = match answer {
             Some(Answer::Found(block)) => return Ok(Some(block)),
-            // A busy source has the block, and is asked again soon. A search would take longer than that.
-            Some(Answer::Busy(text)) if winner.is_some() => return Err(FetchError::Busy(text)),
+
             answer => [answer, slower.await],
         };
         let (mut texts, mut is_busy, mut is_unknown) = (Vec::new(), false, false);
@@ -93,10 +104,10 @@ impl BlockExchange for Race {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::sync::atomic::AtomicU32;
 
     use multihash_codetable::{Code, MultihashDigest as _};
-    use tokio::time::{Instant, sleep};
+    use tokio::time::Instant;
 
     use super::*;
 

@@ -18,7 +18,7 @@ use crate::{NodeError, Result};
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
 
 /// Pause before a pin asks again while a source is busy. A source that must not be asked yet answers by itself.
-const BUSY_PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(250);
 
 /// What to do if a source is busy.
 #[derive(Clone, Copy, PartialEq, Eq)]

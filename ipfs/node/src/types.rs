@@ -49,8 +49,17 @@ pub struct NodeId {
     pub addresses: Vec<String>,
     /// Name and version, such as `kubo/0.44.0/`.
     pub agent: String,
-    /// Whether this is an embedded node that serves and announces content to everybody.
-    pub is_public: bool,
+    pub audience: Audience,
+}
+
+/// Who can fetch from an embedded node over libp2p.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Audience {
+    #[default]
+    Cluster,
+    Everybody,
+    /// The node is public, but nobody can connect to it.
+    CutOff,
 }
 
 /// A request to pin a CID.

@@ -45,6 +45,23 @@ async fn content_stays_findable_when_an_announcer_dies() {
     .await;
     assert!(reader.try_run(&["cat", &file]).await.unwrap() == one);
 
+    let counts = async || {
+        cluster.ctl_json(before[0], &["workers", "--local"]).await["workers"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|worker| worker["name"] == "announce")
+            .unwrap()["last_run"]["items"]
+            .as_u64()
+    };
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &root]).await;
+    eventually("a run with only the remaining pin", || async {
+        cluster.ctl_prints(before[0], &["workers", "--local", "start", "announce"]).await;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        (counts().await == Some(1)).then_some(())
+    })
+    .await;
+
     let successor = (0..3).find(|peer| !before.contains(peer)).unwrap();
     cluster.peer(before[0]).kill().await;
     let reader = KuboNode::start(Some(internet.server()), &settings, None).await;

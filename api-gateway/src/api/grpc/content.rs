@@ -48,6 +48,6 @@ impl content_server::Content for ContentApi {
     ) -> Result<Response<types::Providers>, Status> {
         let user = user_of(&request)?;
         let cid = ids::cid_from_bytes(&request.into_inner().cid)?;
-        Ok(Response::new(self.0.find_providers(&user, &cid).await?))
+        Ok(Response::new(self.0.find_providers(&user, &cid, true).await?))
     }
 }

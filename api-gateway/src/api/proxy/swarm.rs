@@ -77,7 +77,7 @@ impl Call<'_> {
         if wanted == 0 {
             return Err(Error::invalid("number of providers must be greater than 0"));
         }
-        let found = self.operations.find_providers(&self.user, &parse_cid(self.argument()?)?).await?;
+        let found = self.operations.find_providers(&self.user, &parse_cid(self.argument()?)?, false).await?;
         if found.nodes.is_empty() && found.routers.iter().all(|router| !router.error.is_empty()) {
             let why = found.routers.first().map(|router| format!("{}: {}", router.router, router.error));
             return Err(Error::unavailable(

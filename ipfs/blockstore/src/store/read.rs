@@ -111,29 +111,13 @@ impl Store {
         self.shared.run("look up a block", work).await
     }
 
-    /// The sizes of the blocks that a stranger would get, without reading them.
-    pub async fn public_sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
-        let query = "SELECT b.size, ifnull(b.damaged OR b.holds = 0 AND b.removed, 0) FROM json_each(?) j
-            LEFT JOIN blocks b ON b.hash = unhex(j.value)";
+    /// Says for each block whether a pin or a lease needs it, and if so, its size unless it is absent or damaged. This
+    /// does not read the blocks.
+    pub async fn needed(&self, cids: &[Cid]) -> Result<Vec<(bool, Option<u64>)>> {
+        let query = "SELECT b.id IS NOT NULL, iif(b.damaged, NULL, b.size) FROM json_each(?) j
+            LEFT JOIN blocks b ON b.hash = unhex(j.value) AND b.holds > 0";
         let query = sqlx::query_as(query).bind(hex_list(cids.iter().map(|cid| cid.hash().to_bytes())));
-        let work = async {
-            let rows: Vec<(Option<u64>, bool)> = query.fetch_all(&self.shared.database.readers).await?;
-            if self.adoption().is_none() {
-                return Ok(rows.into_iter().map(|(size, is_hidden)| size.filter(|_| !is_hidden)).collect());
-            }
-            let keys: Vec<Key> = cids.iter().map(Key::of).collect();
-            self.shared
-                .blocking(move |files| {
-                    let size = |(key, (size, is_hidden)): (&Key, (Option<u64>, bool))| match size {
-                        _ if is_hidden => Ok(None),
-                        Some(size) => Ok(Some(size)),
-                        None => files.size(key),
-                    };
-                    keys.iter().zip(rows).map(size).collect()
-                })
-                .await
-        };
-        self.shared.run("look up blocks", work).await
+        self.shared.run("look up blocks", query.fetch_all(&self.shared.database.readers)).await
     }
 
     /// Looks up nodes in the index, without reading them.

@@ -1,9 +1,8 @@
-//! Finds the keys of pins: first the root, as soon as a member has its block, and then what is below it.
+//! Finds the keys of pins: first the root, as soon as a member has a complete copy, and then what is below it.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
-use futures::stream::{self, StreamExt as _};
 use ipfs_unixfs::{Entity, EntityKind, Verified, codec, is_identity, stored_links};
 use pinfold_base::worker::Run;
 use pinfold_base::{Cid, Error, Result};
@@ -15,7 +14,7 @@ use crate::exchange::Want;
 use crate::{Content, Strategy};
 
 /// Number of pins that are taken from the database together.
-const PINS_AT_ONCE: u32 = 2048;
+const PINS_AT_ONCE: u32 = 1000;
 
 /// Number of keys that are written together. Keys are spread evenly, so a transaction rewrites a page for each of them
 /// unless it is large.
@@ -42,24 +41,17 @@ impl Inner {
             let _ = timeout(RETRY_INTERVAL, self.has_new_pins.notified()).await;
             return Ok(());
         }
-        let sizes = content.sizes(&pins.iter().map(|pin| pin.cid).collect::<Vec<_>>()).await?;
-        let checks: Vec<_> = pins
-            .iter()
-            .zip(sizes)
-            .map(|(pin, size)| async move {
-                size.is_some()
-                    || is_identity(&pin.cid)
-                    || content.borrow(Want { cid: pin.cid, root: pin.cid }).await.is_some()
-            })
-            .collect();
-        let exist: Vec<bool> = stream::iter(checks).buffered(PARALLEL_LOANS).collect().await;
-        let (mut keys, mut stages) = (Vec::new(), Vec::new());
-        for (pin, exists) in pins.iter().zip(exist) {
-            keys.extend((exists && !is_identity(&pin.cid)).then_some((pin.id, pin.cid)));
-            let is_all = self.strategy == Strategy::Roots || pin.is_direct || pin.cid.codec() == codec::RAW;
-            stages.push((pin.id, exists.then_some(if is_all { Stage::All } else { Stage::Root })));
+        let complete = content.are_complete(&pins.iter().map(|pin| pin.cid).collect::<Vec<_>>()).await?;
+        for (lane, is_new) in [(Lane::Roots, true), (Lane::Sweep, false)] {
+            let (mut keys, mut stages) = (Vec::new(), Vec::new());
+            for (pin, is_complete) in pins.iter().zip(&complete).filter(|(pin, _)| pin.is_new == is_new) {
+                let is_ready = *is_complete && content.allows(&pin.cid);
+                keys.extend((is_ready && !is_identity(&pin.cid)).then_some((pin.id, pin.cid)));
+                let is_all = self.strategy == Strategy::Roots || pin.is_direct || pin.cid.codec() == codec::RAW;
+                stages.push((pin.id, is_ready.then_some(if is_all { Stage::All } else { Stage::Root })));
+            }
+            self.store.add(&keys, lane, &stages, now()).await.map_err(failed)?;
         }
-        self.store.add(&keys, Lane::Roots, &stages, now()).await.map_err(failed)?;
         self.has_new_keys.notify_one();
         self.has_new_roots.notify_one();
         Ok(())
@@ -96,7 +88,7 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    /// Returns false if a block is missing, because the pin is not complete yet or has been removed.
+    /// Returns false if a block is missing, because its holders are down or the pin has been removed.
     async fn walk(&mut self, pin: Pin) -> Result<bool> {
         let (mut pending, mut seen) = (vec![pin.cid], HashSet::new());
         while !pending.is_empty() {

@@ -71,9 +71,10 @@ impl Announcer {
         })))
     }
 
-    /// Announces pins from now on, and stops announcing those without a mode.
-    pub async fn set(&self, pins: &[(Cid, Option<PinMode>)]) -> Result<()> {
-        if !pins.is_empty() && self.0.store.set(pins).await.map_err(failed)? {
+    /// Announces pins as soon as they are complete, and stops announcing those without a mode. Pins that have just changed
+    /// go first.
+    pub async fn set(&self, pins: &[(Cid, Option<PinMode>)], have_changed: bool) -> Result<()> {
+        if !pins.is_empty() && self.0.store.set(pins, have_changed).await.map_err(failed)? {
             self.0.has_new_pins.notify_one();
         }
         Ok(())
@@ -141,6 +142,7 @@ impl Inner {
         for slot in (last + 1).clamp(current + 1 - SLOTS, current + i64::from(last == current))..=current {
             self.store.renew(self.region_of(slot), Some(slot), now()).await.map_err(failed)?;
         }
+        self.store.forget_removed().await.map_err(failed)?;
         self.has_new_keys.notify_one();
         sleep(until_next_slot()).await;
         Ok(())

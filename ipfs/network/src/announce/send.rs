@@ -17,8 +17,8 @@ use crate::Content;
 use crate::dht::{CLOSEST, Position, Region, explore, position_of};
 use crate::swarm::Contact;
 
-/// The key space has 2^3 slices, which are worked on at the same time.
-const SLICE_BITS: u32 = 3;
+/// For each lane, the key space has 2 to the power of this many slices, which are worked on at the same time.
+const LANES: [(Lane, u32); 2] = [(Lane::Roots, 4), (Lane::Sweep, 3)];
 
 /// Number of keys in a region from which exploring it is cheaper than a look-up for each key.
 const KEYS_TO_EXPLORE: u32 = 4;
@@ -27,7 +27,7 @@ const KEYS_TO_EXPLORE: u32 = 4;
 const PAGE_KEYS: u32 = 1024;
 const PAGES: usize = 8;
 
-/// Time after which a slice in which keys have failed is begun again during the same run.
+/// Time after which roots that have failed are tried again during the same run. Other keys wait for the next run.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 
 /// Interval at which a run looks for new keys in the slices that it has finished.
@@ -41,28 +41,27 @@ struct Step {
     failure: Option<Error>,
 }
 
-type Slice = (Lane, u32);
+type Slice = (Lane, Region);
+
+const NO_ADDRESS: &str = "this node has no public address; run `ctl doctor`";
 
 impl Inner {
-    /// Returns when no key is due any more, except for those that have failed.
+    /// Returns when no key is due any more, except for those that have failed, or when an operator starts a new run.
     pub(super) async fn send_all(self: &Arc<Self>, content: &Arc<dyn Content>, run: &mut Run) -> Result<()> {
-        let slices = || {
-            [Lane::Roots, Lane::Sweep]
-                .into_iter()
-                .flat_map(|lane| (0..1 << SLICE_BITS).map(move |number| (lane, number)))
-        };
+        let slices = LANES
+            .into_iter()
+            .flat_map(|(lane, bits)| (0..1 << bits).map(move |number| (lane, Region::numbered(number, bits))));
         // A slice may be begun again after this time. It is `None` while a step runs.
-        let mut free_at: HashMap<Slice, Option<Instant>> =
-            slices().map(|slice| (slice, Some(Instant::now()))).collect();
+        let mut free_at: HashMap<Slice, Option<Instant>> = slices.map(|slice| (slice, Some(Instant::now()))).collect();
         let (mut steps, mut outcome) = (JoinSet::new(), Ok(()));
         let start = |steps: &mut JoinSet<_>, slice: Slice, range: RangeInclusive<Position>, has_failed: bool| {
             let (inner, content) = (self.clone(), content.clone());
             steps.spawn(async move { (slice, has_failed, inner.step(&*content, slice.0, range).await) });
         };
-        loop {
+        while !self.sending.is_requested() {
             for (slice, free_at) in &mut free_at {
                 if free_at.take_if(|at| *at <= Instant::now()).is_some() {
-                    start(&mut steps, *slice, Region::numbered(slice.1, SLICE_BITS).range(), false);
+                    start(&mut steps, *slice, slice.1.range(), false);
                 }
             }
             let ended = tokio::select! {
@@ -71,7 +70,7 @@ impl Inner {
             };
             let Some(ended) = ended else { return outcome };
             let (slice, mut has_failed, step) = ended.map_err(|error| Error::internal(error.to_string()))?;
-            let end = *Region::numbered(slice.1, SLICE_BITS).range().end();
+            let end = *slice.1.range().end();
             if let Some(Step { announced, last, failure }) =
                 step.unwrap_or_else(|error| Some(Step { announced: 0, last: end, failure: Some(error) }))
             {
@@ -83,8 +82,11 @@ impl Inner {
                     continue;
                 }
             }
-            free_at.insert(slice, Some(Instant::now() + if has_failed { FAILURE_PAUSE } else { RESTART_INTERVAL }));
+            let pause =
+                if has_failed { (slice.0 == Lane::Roots).then_some(FAILURE_PAUSE) } else { Some(RESTART_INTERVAL) };
+            free_at.insert(slice, pause.map(|pause| Instant::now() + pause));
         }
+        outcome
     }
 
     /// Announces the first key in a range that is due, and those that share its region.
@@ -96,14 +98,22 @@ impl Inner {
             self.store.done(&[first], None).await.map_err(failed)?;
             return Ok(Some(step));
         }
+        if !self.dht.has_address() {
+            return Err(Error::unavailable(NO_ADDRESS));
+        }
         let found =
             self.dht.closest(first.hash().to_bytes()).await.map_err(|error| Error::unavailable(error.to_string()))?;
+        let unsound = || Some(Error::unavailable("too few servers of the DHT have answered"));
+        if !found.is_sound {
+            return Ok(Some(Step { last: *found.region().range().end(), failure: unsound(), ..step }));
+        }
         keys.retain(|key| found.region().range().contains(&position_of_block(key)));
         if keys.len() < KEYS_TO_EXPLORE as usize {
             self.send(content, &found.servers, vec![first], &mut step).await?;
             return Ok(Some(step));
         }
-        let (region, servers) = explore(&*self.dht, found).await;
+        let skipped = Step { announced: 0, last: *found.region().range().end(), failure: unsound() };
+        let Some((region, servers)) = explore(&*self.dht, found).await else { return Ok(Some(skipped)) };
         let (mut next, end) = (step.last, *region.range().end().min(range.end()));
         for _ in 0..PAGES {
             let keys = self.store.due(lane, next..=end, PAGE_KEYS).await.map_err(failed)?;
@@ -142,9 +152,7 @@ impl Inner {
         for sent in stream::iter(sending).buffer_unordered(CLOSEST).collect::<Vec<_>>().await {
             match sent {
                 Ok(share) => share.into_iter().for_each(|at| takers[at] += 1),
-                Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
-                    why = "this node has no public address; run `ctl doctor`"
-                }
+                Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => why = NO_ADDRESS,
                 Err(error) => tracing::debug!(%error, "a server has not taken provider records"),
             }
         }

@@ -23,6 +23,7 @@ CREATE TABLE pins (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
     cid BLOB NOT NULL UNIQUE,
     direct INTEGER NOT NULL,
+    new INTEGER NOT NULL,                      -- whether somebody may be waiting for the root
     stage INTEGER NOT NULL DEFAULT 0,
     failures INTEGER NOT NULL DEFAULT 0,
     retry_at INTEGER NOT NULL DEFAULT 0);
@@ -64,6 +65,7 @@ pub struct Pin {
     pub id: i64,
     pub cid: Cid,
     pub is_direct: bool,
+    pub is_new: bool,
 }
 
 #[derive(Clone)]
@@ -131,8 +133,9 @@ impl Store {
         self.writer.close().await;
     }
 
-    /// Adds pins, and removes those without a mode. Returns whether a pin is new.
-    pub async fn set(&self, pins: &[(Cid, Option<PinMode>)]) -> Result<bool> {
+    /// Adds pins, and removes those without a mode. New pins are listed before others. Returns whether a pin has to be
+    /// listed.
+    pub async fn set(&self, pins: &[(Cid, Option<PinMode>)], is_new: bool) -> Result<bool> {
         let rows = list(
             pins.iter().map(|(cid, mode)| (hex::encode(cid.to_bytes()), mode.map(|mode| mode == PinMode::Direct))),
         );
@@ -140,9 +143,10 @@ impl Store {
         let remove = "DELETE FROM pins WHERE id IN (SELECT p.id FROM json_each(?) j CROSS JOIN pins p
             ON cid = unhex(j.value ->> 0) WHERE direct IS NOT j.value ->> 1)";
         sqlx::query(remove).bind(&rows).execute(&mut *writing).await?;
-        let add = "INSERT OR IGNORE INTO pins (cid, direct) SELECT unhex(value ->> 0), value ->> 1 FROM json_each(?)
-            WHERE value ->> 1 IS NOT NULL AND NOT EXISTS (SELECT 1 FROM pins WHERE cid = unhex(value ->> 0))";
-        let added = sqlx::query(add).bind(&rows).execute(&mut *writing).await?.rows_affected();
+        let add = "INSERT INTO pins (cid, direct, new, retry_at) SELECT unhex(value ->> 0), value ->> 1, ?2, -?2 FROM json_each(?1)
+            WHERE value ->> 1 IS NOT NULL AND NOT EXISTS (SELECT 1 FROM pins WHERE cid = unhex(value ->> 0) AND (stage = 2 OR NOT ?2))
+            ON CONFLICT DO UPDATE SET retry_at = excluded.retry_at";
+        let added = sqlx::query(add).bind(&rows).bind(is_new).execute(&mut *writing).await?.rows_affected();
         writing.commit().await?;
         Ok(added > 0)
     }
@@ -157,10 +161,12 @@ impl Store {
 
     /// Returns pins in a stage whose next attempt is due.
     pub async fn unlisted(&self, stage: Stage, now: i64, limit: u32) -> Result<Vec<Pin>> {
-        let query = "SELECT id, cid, direct FROM pins WHERE stage < 2 AND stage = ? AND retry_at <= ? ORDER BY retry_at LIMIT +?";
-        let rows: Vec<(i64, Vec<u8>, bool)> =
+        let query = "SELECT id, cid, direct, new FROM pins WHERE stage < 2 AND stage = ? AND retry_at <= ? ORDER BY retry_at LIMIT +?";
+        let rows: Vec<(i64, Vec<u8>, bool, bool)> =
             sqlx::query_as(query).bind(stage as i64).bind(now).bind(limit).fetch_all(&self.reader).await?;
-        rows.into_iter().map(|(id, cid, is_direct)| Ok(Pin { id, cid: cid_of(&cid)?, is_direct })).collect()
+        rows.into_iter()
+            .map(|(id, cid, is_direct, is_new)| Ok(Pin { id, cid: cid_of(&cid)?, is_direct, is_new }))
+            .collect()
     }
 
     /// Adds keys with the IDs of their pins, and moves pins to new stages. A pin without a stage is tried again later.
@@ -185,7 +191,7 @@ impl Store {
         }
         let advance =
             "UPDATE pins SET stage = ifnull(j.value ->> 1, stage), failures = iif(j.value ->> 1, 0, failures + 1),
-                retry_at = iif(j.value ->> 1, 0, ?2 + (1 << min(failures, 12)))
+                retry_at = iif(j.value ->> 1, 0, ?2 + (1 << min(failures, 7)))
             FROM json_each(?1) j WHERE pins.id = j.value ->> 0";
         let rows = list(pins.iter().map(|(pin, stage)| (pin, stage.map(|stage| stage as i64))));
         sqlx::query(advance).bind(rows).bind(now).execute(&mut *writing).await?;
@@ -211,6 +217,12 @@ impl Store {
         sqlx::query(renew).bind(&first).bind(&last).bind(fresh_since).bind(now).execute(&mut *writing).await?;
         sqlx::query("UPDATE meta SET slot = ifnull(?, slot)").bind(slot).execute(&mut *writing).await?;
         writing.commit().await
+    }
+
+    /// Forgets the due keys of removed pins, which each search for due keys has to pass.
+    pub async fn forget_removed(&self) -> Result<()> {
+        let query = "DELETE FROM keys INDEXED BY due WHERE due > 0 AND NOT EXISTS (SELECT 1 FROM pins WHERE id = pin)";
+        sqlx::query(query).execute(&self.writer).await.map(drop)
     }
 
     pub async fn has_due(&self) -> Result<bool> {
@@ -258,7 +270,7 @@ mod tests {
     const ALL: Region = Region { first: 0, bits: 0 };
 
     async fn pin(store: &Store, root: Cid, keys: &[Cid]) {
-        assert!(store.set(&[(root, Some(PinMode::Recursive))]).await.unwrap());
+        assert!(store.set(&[(root, Some(PinMode::Recursive))], true).await.unwrap());
         let id = store.unlisted(Stage::Nothing, NOW, 1).await.unwrap()[0].id;
         let keys: Vec<_> = keys.iter().map(|key| (id, *key)).collect();
         store.add(&keys, Lane::Sweep, &[(id, Some(Stage::All))], NOW).await.unwrap();
@@ -281,7 +293,7 @@ mod tests {
         store.renew(ALL, Some(6), NOW + 60).await.unwrap();
         assert!(!store.has_due().await.unwrap());
 
-        assert!(!store.set(&[(old, None), (new, Some(PinMode::Recursive))]).await.unwrap());
+        assert!(!store.set(&[(old, None), (new, Some(PinMode::Recursive))], true).await.unwrap());
         assert_eq!(store.roots_of(&[old, shared]).await.unwrap(), [None, Some(new)]);
         store.renew(ALL, Some(7), NOW + 2 * FRESH_SECONDS).await.unwrap();
         store.close().await;

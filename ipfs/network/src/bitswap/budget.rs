@@ -12,12 +12,9 @@ pub struct Budget {
     /// In bytes per second.
     limit: Option<u64>,
     busy_limit: Option<u64>,
-    state: Mutex<State>,
-}
-
-struct State {
-    spent_until: Instant,
-    busy_until: Instant,
+    busy_until: Mutex<Instant>,
+    /// Those who wait for the lock have spent nothing, so giving up costs others no time.
+    spent_until: tokio::sync::Mutex<Instant>,
 }
 
 impl Budget {
@@ -25,28 +22,26 @@ impl Budget {
         Budget {
             limit,
             busy_limit,
-            state: Mutex::new(State { spent_until: Instant::now(), busy_until: Instant::now() }),
+            busy_until: Mutex::new(Instant::now()),
+            spent_until: tokio::sync::Mutex::new(Instant::now()),
         }
     }
 
     pub fn set_busy(&self) {
-        self.state.lock().busy_until = Instant::now() + BUSY_TIME;
+        *self.busy_until.lock() = Instant::now() + BUSY_TIME;
     }
 
     /// Waits until the earlier bytes have been paid for. Callers take turns.
     pub async fn spend(&self, bytes: u64) {
-        let start = {
-            let (mut state, now) = (self.state.lock(), Instant::now());
-            let busy_limit = self.busy_limit.filter(|_| now < state.busy_until);
-            let Some(limit) = self.limit.into_iter().chain(busy_limit).min() else { return };
-            let start = state.spent_until.max(now);
-            state.spent_until = start + Duration::from_secs_f64(bytes as f64 / limit.max(1) as f64);
-            if start == now {
-                return;
-            }
-            start
-        };
-        sleep_until(start).await;
+        let mut spent_until = self.spent_until.lock().await;
+        let start = Instant::now().max(*spent_until);
+        if start > Instant::now() {
+            sleep_until(start).await;
+        }
+        let busy_limit = self.busy_limit.filter(|_| start < *self.busy_until.lock());
+        if let Some(limit) = self.limit.into_iter().chain(busy_limit).min() {
+            *spent_until = start + Duration::from_secs_f64(bytes as f64 / limit.max(1) as f64);
+        }
     }
 }
 
@@ -67,5 +62,15 @@ mod tests {
             }
             assert_eq!(started.elapsed().as_secs(), seconds);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stranger_who_gives_up_spends_nothing() {
+        let (budget, started) = (Budget::new(Some(1000), None), Instant::now());
+        for _ in 0..100 {
+            futures::FutureExt::now_or_never(budget.spend(1000));
+        }
+        budget.spend(1).await;
+        assert_eq!(started.elapsed().as_secs(), 1);
     }
 }

@@ -17,7 +17,7 @@ use moka::sync::Cache;
 use parking_lot::Mutex;
 use pinfold_base::{Cid, PeerId};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::message::{Hash, Kind, MAX_WANTS};
 use super::supplier::{Answer, Turn};
@@ -47,6 +47,11 @@ const CONNECTIONS_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time for which a pin with origins waits. An origin behind NAT has to dial this node. The time is longer than
 /// a dial can take, so that it does not show whether a port is open.
 const ORIGIN_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Time after which another node is asked for the same block too: after a holder, and after a node that only says that
+/// it has the block.
+const HOLDER_HEAD_START: Duration = Duration::from_secs(15);
+const CANDIDATE_HEAD_START: Duration = Duration::from_secs(1);
 
 /// Timeout for finding the holders of a block.
 const CANVASS_DEADLINE: Duration = Duration::from_secs(60);
@@ -127,22 +132,36 @@ impl Inner {
         turns.filter_map(ready).next().await
     }
 
-    /// Asks one holder after the other, beginning with `next`.
+    /// Asks a node for a block, and keeps its connection meanwhile.
+    async fn order(&self, link: &Link, cid: Cid, turn: Turn) -> (PeerId, Answer) {
+        let peer = link.supplier.peer;
+        let _hold = self.bitswap.swarm.connection(&peer).map(|connection| connection.hold());
+        (peer, link.supplier.ask(cid, Kind::Block, turn).await)
+    }
+
+    /// Asks one holder after the other, beginning with `next`. A slow holder does not keep the next one waiting.
     async fn ask_holders(&self, dag: &Dag, cid: Cid, mut next: Option<(Arc<Link>, Turn)>) -> Option<Verified> {
-        let mut tried = Vec::new();
-        while let Some((link, turn)) = next {
-            let peer = link.supplier.peer;
-            let hold = self.bitswap.swarm.connection(&peer).map(|connection| connection.hold());
-            let answer = link.supplier.ask(cid, Kind::Block, turn).await;
-            drop(hold);
-            dag.record(peer, &answer);
-            if let Answer::Block(block) = answer {
-                return Some(block);
+        let (mut tried, mut orders) = (Vec::new(), FuturesUnordered::new());
+        loop {
+            if let Some((link, turn)) = next.take() {
+                tried.push(link.supplier.peer);
+                orders.push(async move { self.order(&link, cid, turn).await });
             }
-            tried.push(peer);
-            next = self.free_holder(dag, &tried).await;
+            tokio::select! {
+                biased;
+                ended = orders.next() => {
+                    let (peer, answer) = ended?;
+                    dag.record(peer, &answer);
+                    if let Answer::Block(block) = answer {
+                        return Some(block);
+                    }
+                }
+                another = sleep(HOLDER_HEAD_START).then(|()| self.free_holder(dag, &tried)) => next = another,
+            }
+            if orders.is_empty() && next.is_none() {
+                next = self.free_holder(dag, &tried).await;
+            }
         }
-        None
     }
 
     /// Asks all nodes that are or get connected whether they have a block, and sends those that do to `found`. Returns
@@ -231,18 +250,27 @@ impl BlockExchange for Fetcher {
         }
         let (found, mut holders) = mpsc::channel::<(Arc<Link>, Answer)>(MAX_HOLDERS);
         let fetching = async {
-            while let Some((link, mut answer)) = holders.recv().await {
-                if matches!(answer, Answer::Has)
-                    && let Some(turn) = link.supplier.turn(Kind::Block).await
-                {
-                    answer = link.supplier.ask(want.cid, Kind::Block, turn).await;
-                }
-                if let Answer::Block(block) = answer {
-                    dag.add(link.supplier.peer);
-                    return Some(block);
+            let (mut orders, mut next_start) = (FuturesUnordered::new(), Instant::now());
+            let order = async |link: Arc<Link>, answer| match answer {
+                Answer::Has => Some(inner.order(&link, want.cid, link.supplier.turn(Kind::Block).await?).await),
+                answer => Some((link.supplier.peer, answer)),
+            };
+            loop {
+                tokio::select! {
+                    Some(ended) = orders.next() => {
+                        if let Some((peer, Answer::Block(block))) = ended {
+                            dag.add(peer);
+                            return Some(block);
+                        }
+                        next_start = Instant::now();
+                    }
+                    Some((link, answer)) = async { sleep_until(next_start).await; holders.recv().await } => {
+                        orders.push(order(link, answer));
+                        next_start = Instant::now() + CANDIDATE_HEAD_START;
+                    }
+                    else => return None,
                 }
             }
-            None
         };
         let (mut fetching, mut canvass) = (std::pin::pin!(fetching), std::pin::pin!(inner.canvass(&dag, want, found)));
         tokio::select! {

@@ -18,6 +18,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use pinfold_base::PeerId;
+use pinfold_base::memory::{MemoryLimit, ReaderMemory};
+use pinfold_base::shutdown::Shutdown;
 use tokio::sync::Semaphore;
 
 use self::customer::Customer;
@@ -34,10 +36,14 @@ pub(crate) use serve::Server;
 /// Nodes of version 1.1 ignore what 1.2 has added, and send a block when asked whether they have it.
 pub(crate) const PROTOCOLS: [&str; 2] = ["/ipfs/bitswap/1.2.0", "/ipfs/bitswap/1.1.0"];
 
+/// Memory for blocks on their way out. If it is short, the slowest nodes are disconnected.
+const LEAVING_BYTES: usize = 64 * 1024 * 1024;
+
 pub(crate) struct Bitswap {
     swarm: Arc<Swarm>,
     links: Mutex<HashMap<PeerId, Arc<Link>>>,
     rooms: Rooms,
+    leaving: MemoryLimit,
     /// Set before the first stream is handed to `receive`.
     pub server: OnceLock<Server>,
 }
@@ -48,11 +54,22 @@ struct Link {
     customer: Customer,
     /// Limits the memory for its messages.
     room: Arc<Semaphore>,
+    /// Counts the memory for messages that are on their way from it, and to it.
+    arriving: ReaderMemory,
+    leaving: ReaderMemory,
+    /// Triggered if it keeps memory that others need.
+    too_slow: Shutdown,
 }
 
 impl Bitswap {
     pub fn new(swarm: Arc<Swarm>) -> Bitswap {
-        Bitswap { swarm, links: Mutex::default(), rooms: Rooms::default(), server: OnceLock::new() }
+        Bitswap {
+            swarm,
+            links: Mutex::default(),
+            rooms: Rooms::default(),
+            leaving: MemoryLimit::new(LEAVING_BYTES),
+            server: OnceLock::new(),
+        }
     }
 
     pub async fn receive(self: &Arc<Self>, connection: &Connection, stream: Stream) -> io::Result<()> {
@@ -62,10 +79,14 @@ impl Bitswap {
     /// The link ends when the node has no connection.
     fn link(self: &Arc<Self>, peer: PeerId) -> Arc<Link> {
         let create = || {
+            let too_slow = Shutdown::new();
             let link = Arc::new(Link {
                 supplier: Supplier::new(peer),
                 customer: Customer::default(),
                 room: Arc::new(Semaphore::new(NODE_BYTES)),
+                arriving: self.rooms.arriving.reader(too_slow.clone()),
+                leaving: self.leaving.reader(too_slow.clone()),
+                too_slow,
             });
             self.swarm.spawn(self.clone().run(link.clone()));
             link
@@ -75,18 +96,18 @@ impl Bitswap {
 
     async fn run(self: Arc<Self>, link: Arc<Link>) {
         let peer = link.supplier.peer;
-        let outbox = || Outbox::new(self.swarm.clone(), peer);
+        let outbox = || Outbox::new(self.swarm.clone(), peer, link.leaving.clone());
         let serving = async {
             link.customer.changed().await;
             if let Some(server) = self.server.get() {
-                server.serve(peer, &link.customer, outbox()).await;
+                server.serve(peer, &link.customer, outbox(), &link.leaving).await;
             }
-            self.swarm.disconnect(&peer);
         };
         tokio::select! {
             () = self.swarm.disconnected(&peer) => {}
             () = link.supplier.send_changes(outbox()) => {}
             () = serving => {}
+            () = link.too_slow.triggered() => self.swarm.disconnect(&peer),
         }
         self.links.lock().remove(&peer);
         link.supplier.close();

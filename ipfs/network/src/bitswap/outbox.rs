@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::AsyncWriteExt as _;
 use pinfold_base::PeerId;
+use pinfold_base::memory::ReaderMemory;
 use tokio::time::timeout;
 
 use super::PROTOCOLS;
@@ -23,17 +24,18 @@ const PIECE_DEADLINE: Duration = Duration::from_secs(30);
 pub struct Outbox {
     swarm: Arc<Swarm>,
     peer: PeerId,
+    memory: ReaderMemory,
     /// The open stream, and the ID of its connection.
     stream: Option<(Stream, u64)>,
 }
 
 impl Outbox {
-    pub fn new(swarm: Arc<Swarm>, peer: PeerId) -> Outbox {
-        Outbox { swarm, peer, stream: None }
+    pub fn new(swarm: Arc<Swarm>, peer: PeerId, memory: ReaderMemory) -> Outbox {
+        Outbox { swarm, peer, memory, stream: None }
     }
 
     pub async fn send(&mut self, message: Message) -> io::Result<()> {
-        let (bytes, was_open) = (message.encode(), self.stream.is_some());
+        let (bytes, was_open) = (self.memory.hold(message.encode().into()), self.stream.is_some());
         match self.write(&bytes).await {
             Err(error) if was_open && error.kind() != io::ErrorKind::TimedOut => self.write(&bytes).await,
             written => written,

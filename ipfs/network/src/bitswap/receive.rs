@@ -1,26 +1,27 @@
-//! Reads the messages of other nodes with limited memory. A message that holds blocks which this node has asked for
-//! waits for room. Any other message is skipped if there is none.
+//! Reads the messages of other nodes with limited memory. A message counts as it arrives, and if memory is short, the
+//! slowest sender is disconnected. Only the blocks that this node has asked for can make other messages wait.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::AsyncReadExt as _;
+use pinfold_base::memory::MemoryLimit;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
 
 use super::Link;
 use super::message::{MAX_MESSAGE_BYTES, Message};
 use crate::swarm::{Connection, Stream};
 use crate::wire::{read_length, within};
 
-/// Messages up to this size need no room, because the number of streams is limited.
-const FREE_BYTES: usize = 4 * 1024;
-
-/// Room for the messages of one node, of all nodes that deliver blocks, and of all others.
+/// Memory for the messages of one node.
 pub const NODE_BYTES: usize = 16 * 1024 * 1024;
-const SUPPLIERS_BYTES: usize = 48 * 1024 * 1024;
-const OTHERS_BYTES: usize = 8 * 1024 * 1024;
+
+/// Memory for the messages of all nodes that have not arrived completely.
+const ARRIVING_BYTES: usize = 64 * 1024 * 1024;
+
+/// Memory for the blocks that have arrived, and that their pins have not taken yet.
+const ARRIVED_BYTES: usize = 48 * 1024 * 1024;
 
 /// Maximum size of a message from a node that has not been asked for blocks. A full list of wants is smaller.
 const MAX_UNASKED_BYTES: usize = 256 * 1024;
@@ -32,61 +33,61 @@ const PIECE_DEADLINE: Duration = Duration::from_secs(30);
 /// Time after which a silent stream is closed. Kubo keeps one stream for all its wants.
 const IDLE_TIME: Duration = Duration::from_secs(600);
 
-/// The memory of one message.
+/// The memory of a message with blocks.
 pub struct Room {
     pub bytes: usize,
-    _permits: Option<[OwnedSemaphorePermit; 2]>,
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
 pub struct Rooms {
-    suppliers: Arc<Semaphore>,
-    others: Arc<Semaphore>,
+    pub arriving: MemoryLimit,
+    arrived: Arc<Semaphore>,
 }
 
 impl Default for Rooms {
     fn default() -> Rooms {
-        Rooms { suppliers: Arc::new(Semaphore::new(SUPPLIERS_BYTES)), others: Arc::new(Semaphore::new(OTHERS_BYTES)) }
+        Rooms { arriving: MemoryLimit::new(ARRIVING_BYTES), arrived: Arc::new(Semaphore::new(ARRIVED_BYTES)) }
     }
 }
 
-impl Rooms {
-    async fn take(&self, link: &Link, bytes: usize) -> Option<Room> {
-        let (own, count) = (link.room.clone(), u32::try_from(bytes).ok()?);
-        let permits = if bytes <= FREE_BYTES {
-            None
-        } else if link.supplier.is_delivering() {
-            Some([
-                own.acquire_many_owned(count).await.ok()?,
-                self.suppliers.clone().acquire_many_owned(count).await.ok()?,
-            ])
-        } else if bytes <= MAX_UNASKED_BYTES {
-            Some([own.try_acquire_many_owned(count).ok()?, self.others.clone().try_acquire_many_owned(count).ok()?])
-        } else {
-            return None;
-        };
-        Some(Room { bytes, _permits: permits })
-    }
+async fn take(room: &Arc<Semaphore>, bytes: usize) -> io::Result<OwnedSemaphorePermit> {
+    let count = u32::try_from(bytes).map_err(io::Error::other)?;
+    within(PIECE_DEADLINE, async { room.clone().acquire_many_owned(count).await.map_err(io::Error::other) }).await
+}
 
+impl Rooms {
     /// Reads a stream until it ends, which is an error too.
     pub(super) async fn receive(&self, link: &Link, connection: &Connection, mut stream: Stream) -> io::Result<()> {
         loop {
             let length = within(IDLE_TIME, read_length(&mut stream, MAX_MESSAGE_BYTES)).await?;
-            let Ok(Some(room)) = timeout(PIECE_DEADLINE, self.take(link, length)).await else {
+            if link.supplier.is_delivering() {
+                // While the disk is slower than the network, the data waits at the sender.
+                drop(take(&self.arrived, length).await?);
+            } else if length > MAX_UNASKED_BYTES {
                 within(PIECE_DEADLINE, futures::io::copy((&mut stream).take(length as u64), &mut futures::io::sink()))
                     .await?;
                 continue;
-            };
-            let mut bytes = vec![0; length];
-            for piece in bytes.chunks_mut(PIECE_BYTES) {
-                within(PIECE_DEADLINE, stream.read_exact(piece)).await?;
-                if piece.len() == PIECE_BYTES {
+            }
+            let (own, mut reservation) = (take(&link.room, length).await?, link.arriving.reservation());
+            let mut bytes = Vec::with_capacity(length);
+            for start in (0..length).step_by(PIECE_BYTES) {
+                bytes.resize(length.min(start + PIECE_BYTES), 0);
+                reservation.resize(bytes.len());
+                within(PIECE_DEADLINE, stream.read_exact(&mut bytes[start..])).await?;
+                if length > PIECE_BYTES {
                     link.supplier.progress();
                 }
             }
             connection.touch();
-            let mut message = Message::decode(bytes.into());
-            link.customer.change(std::mem::take(&mut message.wants), message.is_full);
-            link.supplier.receive(message, room);
+            let Message { wants, is_full, blocks, presences } = Message::decode(bytes.into());
+            link.customer.change(wants, is_full);
+            link.supplier.receive_presences(presences);
+            if !blocks.is_empty() && link.supplier.is_waited_for() {
+                link.supplier.receive_blocks(
+                    blocks,
+                    Room { bytes: length, _permits: [own, take(&self.arrived, length).await?] },
+                );
+            }
         }
     }
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use ipfs_unixfs::Verified;
-use pinfold_base::memory::{MemoryLimit, ReaderMemory};
-use pinfold_base::shutdown::Shutdown;
+use pinfold_base::memory::ReaderMemory;
 use pinfold_base::{Cid, PeerId, Result};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
@@ -37,9 +36,6 @@ const LOOK_UP_BYTES: u64 = 256;
 /// Number of strangers for whom the disk is read at the same time. The store has further readers for the cluster.
 const PARALLEL_READS: usize = 2;
 
-/// Memory for blocks on their way out. If it is short, the slowest nodes are disconnected.
-const MEMORY_BYTES: usize = 64 * 1024 * 1024;
-
 /// Interval at which the unmet wants of members are looked at again. A member often asks while this node is still
 /// fetching the same pin. Strangers have to repeat their wants.
 const UNMET_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,7 +46,6 @@ pub struct Server {
     lending: Lending,
     budget: Arc<Budget>,
     reads: Semaphore,
-    memory: MemoryLimit,
 }
 
 enum Found {
@@ -64,45 +59,33 @@ enum Found {
 impl Server {
     pub fn new(mode: Mode, content: Arc<dyn Content>, announcer: Option<Announcer>, budget: Arc<Budget>) -> Server {
         let lending = Lending::new(content.clone(), announcer);
-        Server {
-            mode,
-            content,
-            lending,
-            budget,
-            reads: Semaphore::new(PARALLEL_READS),
-            memory: MemoryLimit::new(MEMORY_BYTES),
-        }
+        Server { mode, content, lending, budget, reads: Semaphore::new(PARALLEL_READS) }
     }
 
-    /// Returns only if the node has to be disconnected, because it keeps memory that others need.
-    pub(super) async fn serve(&self, peer: PeerId, customer: &Customer, mut outbox: Outbox) {
-        let too_slow = Shutdown::new();
-        let memory = self.memory.reader(too_slow.clone());
+    /// Answers a node until the future is dropped.
+    pub(super) async fn serve(&self, peer: PeerId, customer: &Customer, mut outbox: Outbox, memory: &ReaderMemory) {
         let mut next_look = Instant::now() + UNMET_INTERVAL;
-        let serving = async {
-            loop {
-                if Instant::now() >= next_look {
-                    customer.look_again();
-                    next_look = Instant::now() + UNMET_INTERVAL;
-                }
-                let wants = customer.next(ROUND_WANTS);
-                if !wants.is_empty() {
-                    let messages = self.answer(self.content.is_member(&peer), customer, wants, &memory).await;
-                    for message in messages {
-                        if let Err(error) = outbox.send(message).await {
-                            tracing::debug!(%peer, %error, "cannot answer the wants of a node");
-                            customer.change(Vec::new(), true);
-                            break;
-                        }
-                    }
-                } else if customer.has_unmet() {
-                    outbox.idle_until(async { drop(timeout_at(next_look, customer.changed()).await) }).await;
-                } else {
-                    outbox.idle_until(customer.changed()).await;
-                }
+        loop {
+            if Instant::now() >= next_look {
+                customer.look_again();
+                next_look = Instant::now() + UNMET_INTERVAL;
             }
-        };
-        too_slow.race(serving).await;
+            let wants = customer.next(ROUND_WANTS);
+            if !wants.is_empty() {
+                let messages = self.answer(self.content.is_member(&peer), customer, wants, memory).await;
+                for message in messages {
+                    if let Err(error) = outbox.send(message).await {
+                        tracing::debug!(%peer, %error, "cannot answer the wants of a node");
+                        customer.change(Vec::new(), true);
+                        break;
+                    }
+                }
+            } else if customer.has_unmet() {
+                outbox.idle_until(async { drop(timeout_at(next_look, customer.changed()).await) }).await;
+            } else {
+                outbox.idle_until(customer.changed()).await;
+            }
+        }
     }
 
     async fn answer(

@@ -12,7 +12,7 @@ use pinfold_base::{Cid, PeerId};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::message::{Hash, Kind, MAX_WANTS, Message, Wanted};
+use super::message::{Hash, Kind, MAX_WANTS, Message, Payload, Wanted};
 use super::outbox::Outbox;
 use super::receive::Room;
 
@@ -26,12 +26,19 @@ const MIN_SHARE: u32 = WINDOW_BYTES / (MAX_WANTS as u32 - 64);
 /// The expected size of blocks before the first has arrived.
 const USUAL_BLOCK_BYTES: u32 = 256 * 1024;
 
-/// Time without any progress after which a node is not expected to answer.
-const SILENCE: Duration = Duration::from_secs(10);
+/// When a node is no longer expected to answer a want.
+struct Patience {
+    /// Time without any data of a large message.
+    silence: Duration,
+    /// Time without a wanted block, because anybody can send data.
+    drought: Duration,
+    total: Duration,
+}
 
-/// Timeout for the answer to one want, even if others make progress.
-const BLOCK_DEADLINE: Duration = Duration::from_secs(300);
-const HAVE_DEADLINE: Duration = Duration::from_secs(4);
+const FOR_BLOCK: Patience =
+    Patience { silence: Duration::from_secs(10), drought: Duration::from_secs(60), total: Duration::from_secs(300) };
+const FOR_HAVE: Patience =
+    Patience { silence: Duration::from_secs(4), drought: Duration::from_secs(10), total: Duration::from_secs(30) };
 
 pub enum Answer {
     Block(Verified),
@@ -57,6 +64,7 @@ struct State {
     last_id: u64,
     block_bytes: u32,
     progress_at: Instant,
+    delivered_at: Instant,
     /// When the last want for a block was made.
     ordered_at: Option<Instant>,
 }
@@ -84,6 +92,7 @@ impl Supplier {
             last_id: 0,
             block_bytes: USUAL_BLOCK_BYTES,
             progress_at: Instant::now(),
+            delivered_at: Instant::now(),
             ordered_at: None,
         };
         Supplier {
@@ -103,8 +112,11 @@ impl Supplier {
     pub async fn ask(&self, cid: Cid, kind: Kind, _turn: Turn) -> Answer {
         let (answer, mut answered) = oneshot::channel();
         let (_waiting, asked_at) = (self.register(cid, kind, answer), Instant::now());
-        let end = asked_at + if kind == Kind::Block { BLOCK_DEADLINE } else { HAVE_DEADLINE };
-        let deadline = || (self.state.lock().progress_at.max(asked_at) + SILENCE).min(end);
+        let Patience { silence, drought, total } = if kind == Kind::Block { FOR_BLOCK } else { FOR_HAVE };
+        let deadline = || {
+            let State { progress_at, delivered_at, .. } = *self.state.lock();
+            (progress_at.max(asked_at) + silence).min(delivered_at.max(asked_at) + drought).min(asked_at + total)
+        };
         while !self.window.is_closed() {
             match timeout_at(deadline(), &mut answered).await {
                 Ok(answer) => return answer.map_or(Answer::Silent, |(answer, _)| answer),
@@ -120,8 +132,9 @@ impl Supplier {
         state.last_id += 1;
         let waiters = state.waiters.entry(*cid.hash()).or_default();
         if waiters.iter().all(|waiter| waiter.kind == Kind::Have) {
-            // Earlier wants are served first.
-            let priority = i32::MAX - i32::try_from(state.last_id % (1 << 30)).unwrap_or(0);
+            // Earlier wants are served first, but questions do not wait behind blocks.
+            let place = if kind == Kind::Block { 1 + state.last_id % (1 << 30) } else { 0 };
+            let priority = i32::MAX - i32::try_from(place).unwrap_or(0);
             state.changes.insert(*cid.hash(), (cid, Some(Wanted { kind, priority, wants_refusal: true })));
             self.has_changes.notify_one();
         }
@@ -134,7 +147,7 @@ impl Supplier {
 
     /// Whether the node has been asked for blocks lately.
     pub fn is_delivering(&self) -> bool {
-        self.state.lock().ordered_at.is_some_and(|at| at.elapsed() < BLOCK_DEADLINE)
+        self.state.lock().ordered_at.is_some_and(|at| at.elapsed() < FOR_BLOCK.total)
     }
 
     /// Records that a part of a large message has arrived.
@@ -142,13 +155,14 @@ impl Supplier {
         self.state.lock().progress_at = Instant::now();
     }
 
-    /// Hands the blocks and presences of a message to those who wait for them.
-    pub fn receive(&self, message: Message, room: Room) {
+    pub fn is_waited_for(&self) -> bool {
+        !self.state.lock().waiters.is_empty()
+    }
+
+    /// Hands blocks to those who wait for them.
+    pub fn receive_blocks(&self, blocks: Vec<Payload>, room: Room) {
         let room = Arc::new(room);
-        for payload in message.blocks {
-            if self.state.lock().waiters.is_empty() {
-                return;
-            }
+        for payload in blocks {
             let Some(hash) = payload.hash() else { continue };
             // A small block must not keep the memory of a large message.
             let data =
@@ -157,7 +171,7 @@ impl Supplier {
             for waiter in state.waiters.remove(&hash).unwrap_or_default() {
                 let size = u32::try_from(data.len()).unwrap_or(WINDOW_BYTES);
                 state.block_bytes = size.max(state.block_bytes - state.block_bytes / 16);
-                state.progress_at = Instant::now();
+                (state.progress_at, state.delivered_at) = (Instant::now(), Instant::now());
                 let answer = match check_bounds(&waiter.cid, &data) {
                     Ok(()) => Answer::Block(Verified::unchanged(waiter.cid, data.clone())),
                     Err(_) => Answer::Lacks,
@@ -166,8 +180,11 @@ impl Supplier {
                 let _ = waiter.answer.send((answer, Some(room.clone())));
             }
         }
+    }
+
+    pub fn receive_presences(&self, presences: Vec<(Cid, bool)>) {
         let mut state = self.state.lock();
-        for (cid, has) in message.presences {
+        for (cid, has) in presences {
             let Some(waiters) = state.waiters.get_mut(cid.hash()) else { continue };
             for waiter in waiters.extract_if(.., |waiter| !has || waiter.kind == Kind::Have) {
                 let _ = waiter.answer.send((if has { Answer::Has } else { Answer::Lacks }, None));

@@ -38,6 +38,8 @@ pub struct Found {
     pub servers: Vec<Contact>,
     /// The look-up has met every server that has this many bits in common with the target.
     pub complete_bits: u32,
+    /// False if the look-up was cut short, or if so few servers have answered that the fault is probably here.
+    pub is_sound: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +55,7 @@ pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl F
     let (target, end) = (position(&request.key), Instant::now() + DEADLINE);
     let mut known: BTreeMap<Position, (Contact, State)> = BTreeMap::new();
     let (mut named, mut running, mut requests) = (dht.seeds(target), FuturesUnordered::new(), 0);
-    loop {
+    let is_complete = loop {
         for server in named.drain(..) {
             let entry =
                 known.entry(position_of(&server.peer) ^ target).or_insert_with(|| (server.clone(), State::Named));
@@ -74,7 +76,7 @@ pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl F
             is_complete &= *state == State::Answered;
         }
         let next = if is_complete { None } else { timeout_at(end, running.next()).await.ok().flatten() };
-        let Some((distance, reply)) = next else { break };
+        let Some((distance, reply)) = next else { break is_complete };
         known
             .entry(distance)
             .and_modify(|(_, state)| *state = if reply.is_some() { State::Answered } else { State::Failed });
@@ -82,15 +84,16 @@ pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl F
             on_reply(&mut reply);
             named = reply.closer;
         }
-    }
+    };
     let with = |wanted| known.values().filter(move |(_, state)| *state == wanted).map(|(server, _)| server);
     let servers: Vec<Contact> = with(State::Answered).cloned().collect();
-    if !servers.is_empty() {
+    let is_sound = is_complete && servers.len() >= if known.len() < CLOSEST { 1 } else { CLOSEST / 2 };
+    if is_sound {
         with(State::Failed).for_each(|server| dht.forget(server));
     }
     // Servers that have failed count here, because they take places in the answers.
     let complete_bits = known.keys().nth(CLOSEST - 1).map_or(0, |distance| common_bits(*distance, 0) + 1);
-    Found { target, servers, complete_bits }
+    Found { target, servers, complete_bits, is_sound }
 }
 
 impl Found {
@@ -107,7 +110,8 @@ impl Found {
 }
 
 /// Continues a look-up until all servers are known that are among the closest to any key of the returned region.
-pub async fn explore(dht: &impl Servers, start: Found) -> (Region, Vec<Contact>) {
+/// Returns `None` if a part of the region stays unknown.
+pub async fn explore(dht: &impl Servers, start: Found) -> Option<(Region, Vec<Contact>)> {
     let mut region = start.region();
     let mut gaps: Vec<Region> = start.gaps(region).collect();
     let by_position = |servers: Vec<Contact>| servers.into_iter().map(|server| (position_of(&server.peer), server));
@@ -116,7 +120,7 @@ pub async fn explore(dht: &impl Servers, start: Found) -> (Region, Vec<Contact>)
         let gap = match gaps.pop() {
             Some(gap) => gap,
             None if region.bits == 0 || servers.keys().filter(|at| region.range().contains(at)).count() >= CLOSEST => {
-                break;
+                return Some((region, servers.into_values().collect()));
             }
             None => {
                 let wider = Region::around(region.first, region.bits - 1);
@@ -124,10 +128,13 @@ pub async fn explore(dht: &impl Servers, start: Found) -> (Region, Vec<Contact>)
             }
         };
         let found = look_up(dht, &Request::new(FIND_NODE, gap.key()), |_| {}).await;
+        if !found.is_sound {
+            return None;
+        }
         gaps.extend(found.gaps(gap));
         servers.extend(by_position(found.servers));
     }
-    (region, servers.into_values().collect())
+    None
 }
 
 #[cfg(test)]
@@ -188,7 +195,7 @@ mod tests {
             let mut regions = 0;
             while let Some((_, key)) = keys.first() {
                 let start = look_up(&dht, &Request::new(FIND_NODE, key.clone()), |_| {}).await;
-                let (region, servers) = explore(&dht, start).await;
+                let (region, servers) = explore(&dht, start).await.unwrap();
                 let servers: Vec<_> = servers.into_iter().map(|server| (position_of(&server.peer), server)).collect();
                 for (key, _) in keys.extract_if(.., |(at, _)| region.range().contains(at)) {
                     let alive = dht.0.iter().filter(|(at, _)| Simulated::is_alive(*at));
@@ -198,5 +205,34 @@ mod tests {
             }
             assert!(regions <= 1 + count as usize / CLOSEST, "{regions} regions for {count} servers");
         }
+    }
+
+    /// Only the first server answers, as when the node has lost its network.
+    struct Broken(Simulated);
+
+    impl Servers for Broken {
+        fn seeds(&self, _: Position) -> Vec<Contact> {
+            self.0
+                .0
+                .iter()
+                .filter(|(at, _)| Simulated::is_alive(*at))
+                .take(1)
+                .map(|(_, server)| server.clone())
+                .collect()
+        }
+
+        async fn ask(&self, server: &Contact, request: &Request) -> Option<Reply> {
+            self.0.ask(server, request).await.filter(|_| self.seeds(0).contains(server))
+        }
+
+        fn forget(&self, _: &Contact) {
+            panic!("the servers are not at fault");
+        }
+    }
+
+    #[tokio::test]
+    async fn one_answer_from_a_large_dht_is_no_result() {
+        let found = look_up(&Broken(Simulated::new(1000)), &Request::new(FIND_NODE, vec![1]), |_| {}).await;
+        assert_eq!((found.servers.len(), found.is_sound), (1, false));
     }
 }

@@ -44,8 +44,8 @@ const READ_BYTES: usize = 128 * 1024;
 
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Timeout for sending a list of records to a server, and for the server to store them.
-const RECORDS_DEADLINE: Duration = Duration::from_secs(120);
+/// Additional time for each record that a server has to store.
+const RECORD_TIME: Duration = Duration::from_millis(100);
 
 /// Time for which a server that could not be reached is not dialed again.
 const UNREACHABLE_TTL: Duration = Duration::from_secs(120);
@@ -88,6 +88,13 @@ impl Dht {
 
     pub fn known_servers(&self) -> usize {
         self.table.lock().size()
+    }
+
+    /// Whether the node has an address that it could put into records.
+    pub fn has_address(&self) -> bool {
+        let addresses = &self.swarm.addresses;
+        let usable = if self.trust == Trust::OnlyPublic { addresses.public() } else { addresses.all() };
+        !usable.is_empty()
     }
 
     pub async fn save(&self) -> io::Result<()> {
@@ -133,7 +140,7 @@ impl Dht {
             key: Vec::new(),
             provider: Some(Node { id: self.swarm.own.to_bytes(), addresses }),
         };
-        within(RECORDS_DEADLINE, async {
+        within(REQUEST_DEADLINE + RECORD_TIME.mul_f64(keys.len() as f64), async {
             for part in keys.chunks(128) {
                 let mut bytes = Vec::new();
                 for key in part {

@@ -22,7 +22,7 @@ pub fn common_bits(one: Position, other: Position) -> u32 {
 }
 
 /// All positions that begin with the same bits. They are closer to each other than to any other position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Region {
     pub first: Position,
     pub bits: u32,

@@ -18,6 +18,10 @@ const MAX_MESSAGE_BYTES: usize = 8 * 1024;
 const MAX_ADDRESSES: usize = 32;
 const PING_BYTES: usize = 32;
 
+/// Limits for the answers on one stream. While an answer waits, further data piles up unread.
+const MAX_PINGS: usize = 1000;
+const ECHO_DEADLINE: Duration = Duration::from_secs(1);
+
 /// Timeout for a message, and for the next ping.
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -70,12 +74,10 @@ pub(super) async fn observed_address(connection: &Connection) -> io::Result<Mult
 
 pub(crate) async fn answer_pings(mut stream: Stream) -> io::Result<()> {
     let mut ping = [0; PING_BYTES];
-    loop {
-        within(DEADLINE, async {
-            stream.read_exact(&mut ping).await?;
-            stream.write_all(&ping).await?;
-            stream.flush().await
-        })
-        .await?;
+    for _ in 0..MAX_PINGS {
+        within(DEADLINE, stream.read_exact(&mut ping)).await?;
+        within(ECHO_DEADLINE, stream.write_all(&ping)).await?;
+        within(ECHO_DEADLINE, stream.flush()).await?;
     }
+    Ok(())
 }

@@ -98,6 +98,11 @@ impl Addresses {
         reached_at.or(missed_at).map(|_| reached_at > missed_at)
     }
 
+    /// Whether it is certain that strangers cannot connect.
+    pub fn is_cut_off(&self) -> bool {
+        self.listening.is_empty() || self.is_reachable() == Some(false)
+    }
+
     fn of_interfaces(&self) -> Vec<Multiaddr> {
         let mut cached = self.interfaces.lock();
         cached.take_if(|(at, _)| at.elapsed() > INTERFACES_TTL);

@@ -1,6 +1,6 @@
 //! Resolves the names in addresses. The owner of a name can make it point anywhere, so each result is checked.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::OnceLock;
 
 use hickory_resolver::TokioResolver;
@@ -8,6 +8,7 @@ use hickory_resolver::proto::rr::RData;
 use multiaddr::Multiaddr;
 use pinfold_base::PeerId;
 use pinfold_base::address::peer_of;
+use tokio::sync::Semaphore;
 
 use super::address::{Route, Target, Trust};
 
@@ -26,9 +27,7 @@ impl Resolver {
             match targets.pop() {
                 None => break,
                 Some(Target::Ip(ip, port)) => sockets.push(SocketAddr::new(ip, port)),
-                Some(Target::Name(name, port)) => {
-                    sockets.extend(tokio::net::lookup_host((name, port)).await.into_iter().flatten())
-                }
+                Some(Target::Name(name, port)) => sockets.extend(ask_system(name, port).await.unwrap_or_default()),
                 Some(Target::Dnsaddr(name)) => targets.extend(targets_in(&self.texts(&name).await, peer)),
             }
         }
@@ -45,6 +44,17 @@ impl Resolver {
         });
         texts.collect()
     }
+}
+
+/// The look-up keeps its thread even if the caller gives up, and the block store needs these threads too.
+async fn ask_system(name: String, port: u16) -> Option<Vec<SocketAddr>> {
+    static THREADS: Semaphore = Semaphore::const_new(16);
+    let turn = THREADS.acquire().await.ok()?;
+    let look_up = move || {
+        let _turn = turn;
+        Some((name, port).to_socket_addrs().ok()?.collect())
+    };
+    tokio::task::spawn_blocking(look_up).await.ok()?
 }
 
 fn targets_in(records: &[String], peer: PeerId) -> Vec<Target> {

@@ -18,6 +18,9 @@ const MAX_PER_ADDRESS: usize = 8;
 /// behind NAT dials only once to offer the content of a pin, which may wait in a queue.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
+/// Time for which a connection that this node has dialed is among the last to make room, so that it can be put to use.
+const FRESH_TIME: Duration = Duration::from_secs(3);
+
 #[derive(Clone)]
 pub struct Slots(Arc<Mutex<Table>>);
 
@@ -34,6 +37,12 @@ struct Entry {
     used_at: Option<Instant>,
     holds: usize,
     end: Shutdown,
+}
+
+impl Entry {
+    fn is_fresh_dial(&self) -> bool {
+        self.source.is_none() && self.used_at.is_some_and(|at| at.elapsed() < FRESH_TIME)
+    }
 }
 
 /// The right to have one connection.
@@ -62,7 +71,8 @@ impl Slots {
         if is_crowded || table.entries.len() >= table.max {
             let rivals =
                 table.entries.iter().filter(|(_, entry)| entry.holds == 0 && (!is_crowded || entry.source == source));
-            let (&least, _) = rivals.min_by_key(|(id, entry)| (entry.source.is_some(), entry.used_at, **id))?;
+            let (&least, _) = rivals
+                .min_by_key(|(id, entry)| (entry.is_fresh_dial(), entry.source.is_some(), entry.used_at, **id))?;
             table.entries.remove(&least)?.end.trigger();
         }
         table.last_id += 1;
@@ -139,6 +149,7 @@ mod tests {
         let mut holds = vec![held.hold()];
         laptop.touch();
         dialed.touch();
+        tokio::time::advance(FRESH_TIME).await;
         let mut newcomers = Vec::new();
         for displaced in [&dialed, &handshake, &laptop] {
             assert!(!displaced.end.is_triggered());
