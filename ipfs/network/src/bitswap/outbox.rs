@@ -43,12 +43,13 @@ impl Outbox {
     }
 
     /// Waits for an event, and closes the stream if that takes long.
-    pub async fn idle_until(&mut self, event: impl Future<Output = ()>) {
+    pub async fn idle_until<T>(&mut self, event: impl Future<Output = T>) -> T {
         let mut event = std::pin::pin!(event);
-        if timeout(IDLE_TIME, &mut event).await.is_err() {
-            self.close().await;
-            event.await;
+        if let Ok(outcome) = timeout(IDLE_TIME, &mut event).await {
+            return outcome;
         }
+        self.close().await;
+        event.await
     }
 
     async fn close(&mut self) {

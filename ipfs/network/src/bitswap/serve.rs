@@ -7,7 +7,7 @@ use futures::future::join_all;
 use ipfs_unixfs::Verified;
 use pinfold_base::memory::ReaderMemory;
 use pinfold_base::{Cid, PeerId, Result};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use super::Budget;
@@ -62,17 +62,29 @@ impl Server {
         Server { mode, content, lending, budget, reads: Semaphore::new(PARALLEL_READS) }
     }
 
-    /// Answers a node until the future is dropped.
+    /// Answers a node until the future is dropped. One round is read while the previous one is sent.
     pub(super) async fn serve(&self, peer: PeerId, customer: &Customer, mut outbox: Outbox, memory: &ReaderMemory) {
-        let mut next_look = Instant::now() + UNMET_INTERVAL;
-        loop {
-            if Instant::now() >= next_look {
-                customer.look_again();
-                next_look = Instant::now() + UNMET_INTERVAL;
+        let (answers, mut rounds) = mpsc::channel::<Vec<Message>>(1);
+        let reading = async {
+            let mut next_look = Instant::now() + UNMET_INTERVAL;
+            while let Ok(place) = answers.reserve().await {
+                if Instant::now() >= next_look {
+                    customer.look_again();
+                    next_look = Instant::now() + UNMET_INTERVAL;
+                }
+                let wants = customer.next(ROUND_WANTS);
+                if !wants.is_empty() {
+                    place.send(self.answer(self.content.is_member(&peer), customer, wants, memory).await);
+                } else if customer.has_unmet() {
+                    // Both a change and the end of the interval lead to a new look.
+                    let _ = timeout_at(next_look, customer.changed()).await;
+                } else {
+                    customer.changed().await;
+                }
             }
-            let wants = customer.next(ROUND_WANTS);
-            if !wants.is_empty() {
-                let messages = self.answer(self.content.is_member(&peer), customer, wants, memory).await;
+        };
+        let sending = async {
+            while let Some(messages) = outbox.idle_until(rounds.recv()).await {
                 for message in messages {
                     if let Err(error) = outbox.send(message).await {
                         tracing::debug!(%peer, %error, "cannot answer the wants of a node");
@@ -80,12 +92,9 @@ impl Server {
                         break;
                     }
                 }
-            } else if customer.has_unmet() {
-                outbox.idle_until(async { drop(timeout_at(next_look, customer.changed()).await) }).await;
-            } else {
-                outbox.idle_until(customer.changed()).await;
             }
-        }
+        };
+        tokio::join!(reading, sending);
     }
 
     async fn answer(
