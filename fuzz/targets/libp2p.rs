@@ -34,7 +34,8 @@ fuzz_target!(|data: &[u8]| {
         b'r' => drop(relay::Hop::decode(bytes)),
         b'n' => drop(reach::Message::decode(bytes)),
         b'a' => {
-            let addresses: Vec<_> = String::from_utf8_lossy(data).lines().filter_map(|line| line.parse().ok()).collect();
+            let addresses: Vec<_> =
+                String::from_utf8_lossy(data).lines().filter_map(|line| line.parse().ok()).collect();
             Contact::group(&addresses, Trust::OnlyPublic).iter().for_each(check);
         }
         _ => _ = String::from_utf8_lossy(data).parse::<SwarmKey>(),

@@ -33,7 +33,7 @@ use pinfold_common::channel::Channels;
 use pinfold_common::peerset::PeersHandle;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
-use pinfold_common::tasks::essential;
+use pinfold_common::tasks::{essential, finite};
 use pinfold_common::{Error, Result, files, server, telemetry};
 use pinfold_http::serve_metrics;
 use tokio::sync::watch;
@@ -95,7 +95,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                     None if node.network().is_some() => Denylist::load(config.denylists.clone()).await?,
                     None => Denylist::load(Vec::new()).await?,
                 };
-                serving.spawn(denylist.clone().watch(shutdown.clone()));
+                serving.spawn(finite("denylists", denylist.clone().watch(shutdown.clone()), shutdown.clone()));
                 let participant = node.network().cloned().map(|network| Participant {
                     node: node.clone(),
                     network,

@@ -12,7 +12,7 @@ const FOUNDATIONS: [(&str, &[&str]); 8] = [
     ("lib/sqlite", &[]),
     ("ipfs/unixfs", &["lib/base"]),
     ("ipfs/blockstore", &["lib/base", "lib/sqlite", "ipfs/unixfs"]),
-    ("ipfs/network", &["lib/base", "ipfs/unixfs"]),
+    ("ipfs/network", &["lib/base", "lib/sqlite", "ipfs/unixfs"]),
     ("ipfs/node", &["lib/base", "ipfs/unixfs", "ipfs/blockstore", "ipfs/network"]),
     ("ipfs/gateway", &["lib/base", "ipfs/unixfs", "ipfs/network"]),
 ];
@@ -24,7 +24,7 @@ fn product() -> impl Iterator<Item = &'static str> {
 }
 
 /// Modules that must contain only pure functions, even if their documentation does not say so.
-const PURE: [&str; 33] = [
+const PURE: [&str; 38] = [
     "api-gateway/src/certificates/failure",
     "api-gateway/src/certificates/schedule",
     "consensus-svc/src/pinset",
@@ -51,6 +51,11 @@ const PURE: [&str; 33] = [
     "ipfs/gateway/src/format",
     "ipfs/gateway/src/media_type",
     "ipfs/network/src/ipns",
+    "ipfs/network/src/bitswap/message",
+    "ipfs/network/src/dht/message",
+    "ipfs/network/src/dht/position",
+    "ipfs/network/src/dht/table",
+    "ipfs-connector/src/network/choice",
     "ipfs/gateway/src/pages",
     "ipfs/gateway/src/range",
     "ipfs/gateway/src/redirects",
@@ -196,6 +201,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "consensus-svc/src/store/",
                 "ipfs-connector/src/tracker/store",
                 "ipfs/blockstore/",
+                "ipfs/network/src/announce/store.rs",
                 "lib/sqlite/",
                 "api-gateway/src/index/store/",
             ],

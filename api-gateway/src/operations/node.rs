@@ -35,6 +35,7 @@ impl Operations {
     /// Only administrators may make the node dial, because it accepts private addresses from them.
     pub async fn dial(&self, user: &User, addresses: Vec<String>) -> Result<()> {
         user.require(Permission::Admin)?;
+        audit::started(user, "connect the IPFS node", &addresses.join(" "));
         call("connect", RESOLVE_DEADLINE, self.cluster.node().dial(DialCall { addresses })).await.map(drop)
     }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use libp2p_pnet::PreSharedKey;
 use multiaddr::Multiaddr;
 
-use crate::swarm::Trust;
+use crate::trust::Trust;
 
 /// What a node does for strangers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

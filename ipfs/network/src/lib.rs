@@ -15,6 +15,7 @@ pub mod routers;
 pub mod swarm;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod wire;
 
 pub use config::{Mode, NetworkConfig, Strategy, SwarmKey};

@@ -268,6 +268,8 @@ async fn a_node_that_promises_blocks_and_stalls_does_not_hold_up_a_pin() {
     staller.content.stalls.store(true, Ordering::Relaxed);
     *staller.content.stored.lock() = by_cid(&blocks);
     assert!(staller.connect(&node).await);
+    // A pin with origins waits for nodes that connect.
+    node.network.set_origins(blocks[0].cid(), &[Protocol::P2p(origin.network.swarm().own).into()]);
     let mut stream = staller.network.swarm().connections()[0].open(&bitswap::PROTOCOLS).await.unwrap();
     let stalling = async {
         let junk = bitswap::message::Message {

@@ -51,7 +51,7 @@ func position(key []byte) uint64 {
 // Put gets keys of the form /providers/<key>/<provider>.
 func (s store) Put(_ context.Context, name ds.Key, _ []byte) error {
 	key, err := base32.StdEncoding.WithPadding(base32.NoPadding).DecodeString(name.List()[1])
-	if err != nil {
+	if err != nil || len(key) == 1 {
 		return err
 	}
 	target, rank := position(key), 0
@@ -80,6 +80,15 @@ func (t *tally) count() (stored, complete int) {
 		}
 	}
 	return len(t.keys), complete
+}
+
+// flush makes the servers store the records that they hold back until they have 256. The store ignores the fillers.
+func flush(servers []*dht.IpfsDHT) {
+	for _, server := range servers {
+		for filler := range 256 {
+			_ = server.ProviderStore().AddProvider(context.Background(), []byte{byte(filler)}, peer.AddrInfo{ID: server.PeerID()})
+		}
+	}
 }
 
 func must[T any](value T, err error) T {
@@ -123,6 +132,7 @@ func main() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		address, isConnect := strings.CutPrefix(lines.Text(), "connect ")
 		if !isConnect {
+			flush(servers)
 			fmt.Println(records.count())
 			continue
 		}

@@ -23,9 +23,10 @@ const LANES: [(Lane, u32); 2] = [(Lane::Roots, 4), (Lane::Sweep, 3)];
 /// Number of keys in a region from which exploring it is cheaper than a look-up for each key.
 const KEYS_TO_EXPLORE: u32 = 4;
 
-/// Number of keys that are sent together, and how often that is done before the region is explored again.
-const PAGE_KEYS: u32 = 1024;
-const PAGES: usize = 8;
+/// Number of keys that are sent together, and how often that is done before the region is explored again. The buffers
+/// of each connection grow to the size of a page.
+const PAGE_KEYS: u32 = 256;
+const PAGES: usize = 32;
 
 /// Time after which roots that have failed are tried again during the same run. Other keys wait for the next run.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);

@@ -83,10 +83,7 @@ mod tests {
     use super::*;
 
     fn record(addresses: &[&str]) -> Record {
-        Record {
-            id: Some("12D3".to_owned()),
-            addresses: Some(addresses.iter().map(|address| (*address).to_owned()).collect()),
-        }
+        Record { id: None, addresses: Some(addresses.iter().map(|address| (*address).to_owned()).collect()) }
     }
 
     #[test]
@@ -96,7 +93,11 @@ mod tests {
         let invalid = r#"{"Addrs":[1]}"#;
         let document = format!(r#"{{"Providers":[{first}, {second},{invalid}]}}"#);
         let lines = format!("{first}\n{second}\n\n{invalid}\n");
-        let expected = [record(&["/ip4/1.2.3.4/tcp/80/http"]), Record::default(), Record::default()];
+        let expected = [
+            Record { id: Some("12D3".to_owned()), ..record(&["/ip4/1.2.3.4/tcp/80/http"]) },
+            Record::default(),
+            Record::default(),
+        ];
         for (layout, text) in [(Layout::Document, &document), (Layout::Lines, &lines)] {
             for size in [1, 2, 7, 50, text.len()] {
                 let mut records = Records::new(layout);

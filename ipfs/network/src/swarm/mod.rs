@@ -30,7 +30,8 @@ use self::slots::{Slot, Slots};
 use crate::NetworkConfig;
 use crate::wire::invalid;
 
-pub use address::{Contact, Route, Trust, ip_of};
+pub use crate::trust::Trust;
+pub use address::{Contact, Route, ip_of};
 pub use connection::{Connection, Incoming, Stream};
 pub use listen::Addresses;
 pub use slots::Hold;

@@ -10,7 +10,8 @@ use pinfold_base::PeerId;
 use pinfold_base::address::peer_of;
 use tokio::sync::Semaphore;
 
-use super::address::{Route, Target, Trust};
+use super::Trust;
+use super::address::{Route, Target};
 
 /// Limits for one address. The TXT records of a name can contain further names.
 const MAX_LOOK_UPS: usize = 8;
