@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, SqlitePool};
+use sqlx::{Connection as _, SqliteConnection};
 
 pub use schema::{IN_HEADER, Prepared, Schema, SchemaError, Step, version};
 
@@ -70,5 +71,39 @@ pub fn pool(options: SqliteConnectOptions, count: u32, patience: Duration) -> Sq
         .max_lifetime(None::<Duration>)
         // Connections to a local file do not break, so they need no test.
         .test_before_acquire(false)
+        .after_release(|connection, _| Box::pin(is_reusable(connection)))
         .connect_lazy_with(options)
+}
+
+/// After an error such as a full disk, SQLite ends the transaction by itself. The rollback of sqlx then fails, and sqlx
+/// takes all later transactions on this connection for nested ones, whose commits write nothing.
+async fn is_reusable(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
+    if connection.is_in_transaction() {
+        // Wait for the rollback of a transaction that was dropped.
+        connection.ping().await?;
+    }
+    Ok(!connection.is_in_transaction())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_commit_is_durable_after_sqlite_has_ended_a_transaction_by_itself() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("test.db");
+        let writer = pool(writer(&path, 64, Durability::AtCheckpoint), 1, Duration::from_secs(5));
+        sqlx::query("CREATE TABLE t (n INTEGER NOT NULL)").execute(&writer).await.unwrap();
+        for statement in
+            ["INSERT OR ROLLBACK INTO t VALUES (NULL)", "INSERT INTO t VALUES (NULL)", "INSERT INTO t VALUES (1)"]
+        {
+            let mut transaction = writer.begin().await.unwrap();
+            if sqlx::query(statement).execute(&mut *transaction).await.is_ok() {
+                transaction.commit().await.unwrap();
+            }
+        }
+        let reader = pool(reader(&path), 1, Duration::from_secs(5));
+        assert_eq!(sqlx::query_scalar::<_, i64>("SELECT count(*) FROM t").fetch_one(&reader).await.unwrap(), 1);
+    }
 }

@@ -174,7 +174,7 @@ async fn applications_for_kubo_work_with_embedded_nodes() {
     use_javascript(&cluster, "kubo_rpc_client_works_with_embedded_nodes").await;
     let folder = tempfile::tempdir().unwrap();
     let ipfs = CommandLine { api: address(&cluster, 0), folder: folder.path() };
-    ipfs.assert_fails(&["swarm", "peers"], "this peer has an embedded IPFS node").await;
+    ipfs.assert_fails(&["bitswap", "wantlist"], "this peer has an embedded IPFS node").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
