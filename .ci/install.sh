@@ -27,7 +27,8 @@ fi
 # The JavaScript clients need Node.js 22.
 has_node() { "$1" -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null; }
 mapfile -t missing < <(
-  missing_packages cargo-deny=cargo-deny cargo-nextest=cargo-nextest=0.9.132 kubectl=kubernetes-client ipfs=kubo
+  missing_packages cargo-deny=cargo-deny cargo-nextest=cargo-nextest=0.9.132 kubectl=kubernetes-client ipfs=kubo \
+    weed=seaweedfs
   has_node node || has_node "$tools/bin/node" || echo nodejs=22
 )
 if [ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null; then

@@ -34,6 +34,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".pinfold.connector.v1.ForwardReply.data")
         .bytes(".pinfold.api.v1.AddRequest.data")
         .bytes(".pinfold.api.v1.ReadBlocksReply.data")
+        .bytes(".pinfold.api.v1.RestoredBlock.data")
         .bytes(".pinfold.consensus.v1.AppendRequest.entries")
         .bytes(".pinfold.consensus.v1.ListReply.pins")
         .bytes(".pinfold.consensus.v1.SnapshotChunk.data")

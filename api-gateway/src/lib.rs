@@ -8,6 +8,8 @@
 
 mod api;
 mod auth;
+mod backup_schedule;
+mod backups;
 mod certificates;
 mod cluster;
 mod config;
@@ -99,6 +101,13 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
         let renewing = certificates::keep_valid(acme, shutdown.clone());
         tasks.spawn(essential("certificate renewal", renewing, shutdown.clone()));
     }
+    if let Some(schedule) = config.backups.clone() {
+        tasks.spawn(essential(
+            "content backups",
+            schedule.run(cluster.clone(), config.folder.clone(), shutdown.clone()),
+            shutdown.clone(),
+        ));
+    }
     let reporting = operations::report_readiness(cluster, shutdown.clone());
     tasks.spawn(finite("readiness report", reporting, shutdown.clone()));
     if let Some(listener) = listeners.metrics {
@@ -169,6 +178,7 @@ impl Apis {
         };
         let doctor = Doctor::new(config.file.clone(), Channels::new(config.tls.clone()));
         let operations = Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor);
+        let operations = operations.with_workers(config.backups.iter().map(|schedule| schedule.worker.clone()));
         let credentials = credentials_of(&config.rest);
         let pinning = config.pinning.as_ref().map(|(port, browsers)| {
             let access_control = access_control(&credentials_of(port), browsers);

@@ -47,7 +47,7 @@ impl Target for DiscardingTarget {
     async fn report_pinned(&self, _: PeerId, _: PinnedCall) -> Result<()> {
         Err(Error::internal("nothing is pinned here"))
     }
-    async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
+    async fn allocate(&self, _: &PinOptions, _: &[PeerId], _: u64) -> Result<Allocation> {
         let peers = vec![PeerId::random(), PeerId::random(), PeerId::random()];
         Ok(Allocation { peers, everywhere: false, replication_factor_min: 2 })
     }

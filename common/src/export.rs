@@ -8,14 +8,11 @@ use pinfold_proto::types::PinObject;
 use crate::factors::Factors;
 use crate::json::PinJson;
 use crate::json_objects::Objects;
-use crate::pin::{MAX_USER_BYTES, Pin, PinOptions, PinType, check_depth};
+use crate::pin::{MAX_NAME_BYTES, MAX_OWNERS, MAX_USER_BYTES, Pin, PinOptions, PinType, check_depth};
 use crate::{Error, Result};
 
 /// Maximum size of one JSON object in an export. A valid pin is much smaller.
 const MAX_OBJECT_BYTES: u64 = 1 << 20;
-
-/// Maximum number of owners of one pin. Pinfold itself stores fewer.
-const MAX_OWNERS: usize = 100;
 
 /// A JSON object of an export.
 pub enum Entry {
@@ -51,25 +48,7 @@ impl<R: Read> Pins<R> {
             pin.kind = PinType::Data;
             self.without_type += 1;
         }
-        let options = &mut pin.options;
-        let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, self.defaults)?;
-        (options.replication_factor_min, options.replication_factor_max) = (factors.min, factors.max);
-        check_depth(pin.kind, pin.max_depth)?;
-        if pin.owners.len() > MAX_OWNERS || pin.owners.iter().any(|owner| owner.len() > MAX_USER_BYTES) {
-            return Err(Error::invalid("owners: too many or too long"));
-        }
-        if pin.owner_options.len() > MAX_OWNERS {
-            return Err(Error::invalid("owner_options: too many"));
-        }
-        for entry in &mut pin.owner_options {
-            let (min, max) = (entry.replication_factor_min, entry.replication_factor_max);
-            let factors = Factors::new(min, max, self.defaults).map_err(|error| error.context("owner_options"))?;
-            (entry.replication_factor_min, entry.replication_factor_max) = (factors.min, factors.max);
-            check_depth(pin.kind, entry.max_depth).map_err(|error| error.context("owner_options"))?;
-        }
-        // Check the limits that apply to every stored pin.
-        PinOptions::try_from(pinfold_proto::types::PinOptions::from(pin.options.clone()))?;
-        Ok(pin)
+        check_saved(pin, self.defaults)
     }
 
     /// Returns the next pin or pin object.
@@ -93,6 +72,32 @@ impl<R: Read> Iterator for Pins<R> {
             }
         }
     }
+}
+
+/// Checks a pin from an export or a backup. Replication factors of 0 are replaced by `defaults`.
+pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
+    let options = &mut pin.options;
+    let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, defaults)?;
+    (options.replication_factor_min, options.replication_factor_max) = (factors.min, factors.max);
+    check_depth(pin.kind, pin.max_depth)?;
+    if pin.owners.len() > MAX_OWNERS + 1 || pin.owners.iter().any(|owner| owner.len() > MAX_USER_BYTES) {
+        return Err(Error::invalid("owners: too many or too long"));
+    }
+    if pin.file_name.len() > MAX_NAME_BYTES {
+        return Err(Error::invalid("file_name: too long"));
+    }
+    if pin.owner_options.len() > MAX_OWNERS + 2 {
+        return Err(Error::invalid("owner_options: too many"));
+    }
+    for entry in &mut pin.owner_options {
+        let (min, max) = (entry.replication_factor_min, entry.replication_factor_max);
+        let factors = Factors::new(min, max, defaults).map_err(|error| error.context("owner_options"))?;
+        (entry.replication_factor_min, entry.replication_factor_max) = (factors.min, factors.max);
+        check_depth(pin.kind, entry.max_depth).map_err(|error| error.context("owner_options"))?;
+    }
+    // Check the limits that apply to every stored pin.
+    PinOptions::try_from(pinfold_proto::types::PinOptions::from(pin.options.clone()))?;
+    Ok(pin)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! [`PinJson`] only parses pins. [`PinWriter`] and [`StatusWriter`] write pins and their status.
 
 mod owner_options;
+mod usage;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use pinfold_proto::{api, types};
 use serde::{Deserialize, Serialize};
 
 pub use owner_options::OwnerOptionsJson;
+pub use usage::{DiskJson, usage_json};
 pub use writer::{FoundPinWriter, PinSource, PinWriter, StatusWriter};
 
 use crate::alert::METRIC_PREFIX;
@@ -179,7 +181,6 @@ pub struct PinJson {
     pub timestamp: Timestamp,
     #[serde(default)]
     pub leaving: Vec<String>,
-    /// Only in state exports.
     #[serde(default)]
     pub owners: Vec<String>,
     /// Only in state exports.
@@ -188,6 +189,11 @@ pub struct PinJson {
     /// Only in state exports.
     #[serde(default)]
     pub stored: bool,
+    /// Absent while the size is unknown.
+    #[serde(default)]
+    pub size: Option<u64>,
+    #[serde(default)]
+    pub file_name: String,
     /// Only in state exports: the object contains a pin object of the Pinning Service API instead of a pin.
     #[serde(default)]
     pub pin_object: Option<PinObjectJson>,
@@ -232,6 +238,9 @@ impl PinJson {
             owners: self.owners.clone(),
             owner_options: self.owner_options.iter().map(OwnerOptionsJson::to_proto).collect::<Result<_>>()?,
             stored: self.stored,
+            size_bytes: self.size.unwrap_or(0),
+            measured: self.size.is_some(),
+            file_name: self.file_name.clone(),
         })
     }
 }
@@ -265,6 +274,11 @@ pub struct IdJson {
     /// Absent if the peer is not draining.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub departure: Option<DepartureJson>,
+    /// Absent if the space of the peer is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskJson>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
 }
 
 impl TryFrom<&api::PeerId> for IdJson {
@@ -286,6 +300,8 @@ impl TryFrom<&api::PeerId> for IdJson {
             ipfs: IpfsIdJson { id: optional_peer(&ipfs.id)?, addresses: list(&ipfs.addresses), error: ipfs.error },
             peername: peer.peername.clone(),
             departure: peer.departure.as_ref().map(DepartureJson::new),
+            disk: peer.disk.map(DiskJson::from),
+            witness: peer.witness,
         })
     }
 }

@@ -1,9 +1,10 @@
 //! Reads a text file of JSON objects, one object at a time. The objects may follow each other with any white space
 //! between them, or be the elements of an array.
 
-use std::cell::Cell;
 use std::io::{self, Read};
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use serde::de::DeserializeOwned;
 use serde_json::de::IoRead;
@@ -14,18 +15,18 @@ use crate::{Error, Result, text};
 /// Yields each object with the number of its last line. Errors contain the line number.
 pub struct Objects<R: Read, T> {
     objects: StreamDeserializer<'static, IoRead<Elements<R>>, T>,
-    position: Rc<Position>,
+    position: Arc<Position>,
 }
 
 #[derive(Default)]
 struct Position {
-    lines: Cell<u64>,
-    object_bytes: Cell<u64>,
+    lines: AtomicU64,
+    object_bytes: AtomicU64,
 }
 
 impl<R: Read, T: DeserializeOwned> Objects<R, T> {
     pub fn new(reader: R, max_object_bytes: u64) -> Objects<R, T> {
-        let position = Rc::<Position>::default();
+        let position = Arc::<Position>::default();
         let text = text::Reader::new(reader);
         let elements = Elements { text, position: position.clone(), max_object_bytes, syntax: Syntax::default() };
         Objects { objects: Deserializer::from_reader(elements).into_iter(), position }
@@ -36,9 +37,9 @@ impl<R: Read, T: DeserializeOwned> Iterator for Objects<R, T> {
     type Item = Result<(u64, T)>;
 
     fn next(&mut self) -> Option<Result<(u64, T)>> {
-        self.position.object_bytes.set(0);
+        self.position.object_bytes.store(0, Relaxed);
         let object = self.objects.next()?;
-        let line = self.position.lines.get() + 1;
+        let line = self.position.lines.load(Relaxed) + 1;
         Some(object.map(|object| (line, object)).map_err(|error| {
             let text = error.to_string();
             let text = text.split(" at line ").next().unwrap_or_default();
@@ -52,7 +53,7 @@ impl<R: Read, T: DeserializeOwned> Iterator for Objects<R, T> {
 /// Counts lines and bytes, and replaces the brackets and commas of an outer array with spaces.
 struct Elements<R> {
     text: text::Reader<R>,
-    position: Rc<Position>,
+    position: Arc<Position>,
     max_object_bytes: u64,
     syntax: Syntax,
 }
@@ -95,9 +96,8 @@ impl<R: Read> Read for Elements<R> {
             return if is_cut { Err(io::Error::other("the array does not end; is the file complete?")) } else { Ok(0) };
         }
         *first = self.syntax.follow(*first);
-        self.position.lines.set(self.position.lines.get() + u64::from(*first == b'\n'));
-        self.position.object_bytes.set(self.position.object_bytes.get() + 1);
-        if self.position.object_bytes.get() > self.max_object_bytes {
+        self.position.lines.fetch_add(u64::from(*first == b'\n'), Relaxed);
+        if self.position.object_bytes.fetch_add(1, Relaxed) >= self.max_object_bytes {
             return Err(io::Error::other(format!("an object of more than {} bytes", self.max_object_bytes)));
         }
         Ok(1)

@@ -6,6 +6,7 @@
 pub mod acme;
 pub mod alert;
 pub mod audience;
+pub mod backups;
 pub mod channel;
 pub mod config;
 pub mod confirmation;
@@ -34,6 +35,7 @@ pub mod runtime;
 pub mod secret;
 pub mod server;
 pub mod service;
+pub mod spread;
 pub mod status;
 pub mod systemd;
 pub mod telemetry;
@@ -46,6 +48,6 @@ pub mod workers;
 
 pub use pinfold_base::{Cid, Code, Error, PeerId, Result, VERSION};
 pub use pinfold_base::{
-    address, backoff, content_address, disk, error, files, http_client, ids, memory, pace, query, server_address,
-    shutdown, size, tasks, text, time,
+    address, backoff, byte_rate, content_address, disk, error, files, http_client, ids, memory, pace, query,
+    server_address, shutdown, size, tasks, text, time,
 };

@@ -53,6 +53,7 @@ pub struct PeerInfo {
     pub state: PeerState,
     pub voter: bool,
     pub joined_index: u64,
+    pub witness: bool,
 }
 
 /// The members of the cluster at one log index.
@@ -83,6 +84,11 @@ impl PeerInfo {
 }
 
 impl PeerSet {
+    /// The members that are not witnesses.
+    pub fn storing(&self) -> impl Iterator<Item = &PeerInfo> {
+        self.peers.iter().filter(|info| !info.witness)
+    }
+
     pub fn get(&self, peer: &PeerId) -> Option<&PeerInfo> {
         self.peers.iter().find(|info| info.peer_id == *peer)
     }
@@ -137,6 +143,7 @@ impl TryFrom<types::Peer> for PeerInfo {
             state: state.into(),
             voter: peer.voter,
             joined_index: peer.joined_index,
+            witness: peer.witness,
         })
     }
 }
@@ -154,6 +161,7 @@ impl From<PeerInfo> for types::Peer {
             state: types::peer::State::from(info.state).into(),
             voter: info.voter,
             joined_index: info.joined_index,
+            witness: info.witness,
             // Only consensus-svc needs the remaining fields, and it does not use this conversion.
             draining: info.state == PeerState::Draining,
             removing: false,
@@ -200,6 +208,8 @@ pub struct View {
     pub ready: bool,
     /// Human-readable reason, if not `ready`.
     pub not_ready_reason: String,
+    /// Limit for repairs and rebalancing. 0: none.
+    pub repair_bytes_per_second: u64,
 }
 
 impl TryFrom<WatchReply> for View {
@@ -212,6 +222,7 @@ impl TryFrom<WatchReply> for View {
             leader,
             ready: reply.ready,
             not_ready_reason: reply.not_ready_reason,
+            repair_bytes_per_second: reply.repair_bytes_per_second,
         })
     }
 }
@@ -238,7 +249,7 @@ impl PeersHandle {
                 PeerSet::default()
             }
         };
-        let view = View { peerset, leader: None, ready: false, not_ready_reason: NO_RESPONSE_YET.to_owned() };
+        let view = View { peerset, not_ready_reason: NO_RESPONSE_YET.to_owned(), ..View::default() };
         let handle = PeersHandle::fixed(view);
         let follower =
             Follower { channels, own, own_consensus, file, view: handle.0.clone(), shutdown: shutdown.clone() };
@@ -343,13 +354,13 @@ impl Follower {
 
     fn publish_not_ready(&self, error: &Error) {
         let view = View {
-            peerset: self.view.borrow().peerset.clone(),
             leader: None,
             ready: false,
             not_ready_reason: match error.code {
                 Code::Unavailable | Code::OutcomeUnknown => format!("consensus-svc does not respond: {error}"),
                 _ => error.to_string(),
             },
+            ..View::clone(&self.view.borrow())
         };
         self.publish(view);
     }

@@ -3,9 +3,12 @@
 use std::fmt::Display;
 
 use pinfold_proto::api;
+use pinfold_proto::types;
 use pinfold_proto::types::Reason;
 
+use crate::pin::known_size;
 use crate::size::number_text;
+use crate::size::size_text;
 use crate::status::TrackerStatus;
 
 /// Formats a number with its noun, such as "1 copy" or "1,204 copies".
@@ -67,6 +70,60 @@ pub fn needs_approval(peer: &api::PeerStatus) -> bool {
     };
     // An unpin without a scheduled or failed attempt is waiting for approval.
     is_unpin && !peer.error.is_empty() && peer.next_try.is_none() && peer.reason() == Reason::None
+}
+
+/// The size of a pin, or how much of it has arrived.
+pub fn pin_size(pin: &types::Pin) -> String {
+    match known_size(pin) {
+        Some(bytes) => size_text(bytes),
+        None if pin.size_bytes > 0 && !pin.stored => format!("≥ {}", size_text(pin.size_bytes)),
+        None => "unknown".to_owned(),
+    }
+}
+
+pub fn user_name(name: &str) -> &str {
+    if name.is_empty() { "(no user)" } else { name }
+}
+
+/// The first owners of a pin, and its requests to the Pinning Service API.
+pub fn owners(pin: &types::Pin) -> String {
+    const MAX_NAMED: usize = 3;
+    let mut parts: Vec<String> = pin.owners.iter().take(MAX_NAMED).map(|name| user_name(name).to_owned()).collect();
+    parts.extend(pin.owners.len().checked_sub(MAX_NAMED).filter(|more| *more > 0).map(|more| format!("{more} more")));
+    parts.extend((pin.objects > 0).then(|| count(pin.objects, "pin request")));
+    parts.join(", ")
+}
+
+/// Says how fast the pins grow, and when the cluster will be full.
+pub fn forecast(growth: Option<types::Growth>) -> String {
+    let Some(growth) = growth else { return "it is too early to say when the cluster will be full".to_owned() };
+    let span = |seconds: u64| match seconds {
+        0..7200 => count(seconds / 60, "minute"),
+        7200..172_800 => count(seconds / 3600, "hour"),
+        172_800..63_072_000 => count(seconds / 86_400, "day"),
+        _ => count(seconds / 31_536_000, "year"),
+    };
+    let (rate, observed) = (size_text(growth.bytes_per_day.unsigned_abs()), span(growth.observed_seconds));
+    match growth.full_in_seconds {
+        Some(seconds) => {
+            format!("at the rate of the last {observed}, {rate} per day, the cluster is full in {}", span(seconds))
+        }
+        None if growth.bytes_per_day > 0 => format!("in the last {observed}, the pins have grown by {rate} per day"),
+        None => format!("the pins have not grown in the last {observed}"),
+    }
+}
+
+/// Says what a rebalance changes on a peer.
+pub fn load_change(load: &types::PeerLoad) -> String {
+    let sends =
+        (load.gives > 0).then(|| format!("sends {}, {}", count(load.gives, "pin"), size_text(load.gives_bytes)));
+    let received = (load.share_bytes + load.gives_bytes).saturating_sub(load.bytes);
+    let receives = (load.takes > 0).then(|| format!("receives {}, {}", count(load.takes, "pin"), size_text(received)));
+    match (load.takes_part, sends.into_iter().chain(receives).collect::<Vec<_>>().join("; ")) {
+        (false, _) => "excluded: unavailable, draining, in maintenance, or its IPFS node is down".to_owned(),
+        (true, change) if change.is_empty() => "no change".to_owned(),
+        (true, change) => change,
+    }
 }
 
 #[cfg(test)]

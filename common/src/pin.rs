@@ -25,6 +25,8 @@ pub const MAX_USER_ALLOCATIONS: usize = 256;
 pub const MAX_REQUEST_KEY_BYTES: usize = 64;
 /// Maximum length of a user name that is stored with a pin.
 pub const MAX_USER_BYTES: usize = 64;
+/// Maximum number of owners that a pin lists by name. A cluster has fewer users.
+pub const MAX_OWNERS: usize = 2000;
 /// The end of the year 9999, as Unix time. The API cannot represent later times.
 const MAX_EXPIRY_SECONDS: i64 = 253_402_300_799;
 
@@ -156,6 +158,24 @@ pub struct Pin {
     pub owner_options: Vec<types::OwnerOptions>,
     /// Whether the cluster has ever had a complete copy.
     pub stored: bool,
+    /// The size of the content; see `types.v1.Pin`.
+    pub size_bytes: u64,
+    pub measured: bool,
+    /// Name of the uploaded file or folder.
+    pub file_name: String,
+}
+
+/// Returns the size of a pin's content, if it is known.
+pub fn known_size(pin: &types::Pin) -> Option<u64> {
+    /// The beginning of a CID that contains its data and has no links: version 1, raw, and the identity hash.
+    const INLINE: [u8; 3] = [1, 0x55, 0];
+    let has_no_blocks = pin.cid.starts_with(&INLINE) || pin.r#type() == types::PinType::Meta;
+    (pin.measured || has_no_blocks).then_some(pin.size_bytes)
+}
+
+/// The name by which people recognise a pin: its own, or else that of the uploaded file.
+pub fn label(pin: &types::Pin) -> &str {
+    pin.options.as_ref().map(|options| options.name.as_str()).filter(|name| !name.is_empty()).unwrap_or(&pin.file_name)
 }
 
 impl Pin {
@@ -189,6 +209,8 @@ pub struct PinRequest {
     /// Set if the request comes from the Pinning Service API.
     pub object: Option<types::ObjectRequest>,
     pub cause: Cause,
+    /// A pin from a backup, which is added with its owners unless the CID is pinned.
+    pub saved: Option<Box<types::Pin>>,
 }
 
 impl PinRequest {
@@ -206,6 +228,7 @@ impl PinRequest {
             requester: None,
             object: None,
             cause: Cause::default(),
+            saved: None,
         }
     }
 }
@@ -312,6 +335,10 @@ impl From<Pin> for types::Pin {
             owners: pin.owners,
             owner_options: pin.owner_options,
             stored: pin.stored,
+            size_bytes: pin.size_bytes,
+            measured: pin.measured,
+            file_name: pin.file_name,
+            metered: false,
             objects: 0,
         }
     }
@@ -334,6 +361,9 @@ impl TryFrom<types::Pin> for Pin {
             owners: pin.owners,
             owner_options: pin.owner_options,
             stored: pin.stored,
+            size_bytes: pin.size_bytes,
+            measured: pin.measured,
+            file_name: pin.file_name,
         })
     }
 }
@@ -352,6 +382,7 @@ impl From<PinRequest> for types::PinRequest {
             cause: request.cause.to_bytes(),
             object: request.object,
             upload: request.upload,
+            saved: request.saved.map(|pin| *pin),
         }
     }
 }
@@ -379,6 +410,7 @@ impl TryFrom<types::PinRequest> for PinRequest {
             cause: Cause::from_bytes(&request.cause),
             object: request.object,
             upload: request.upload,
+            saved: request.saved.map(Box::new),
         })
     }
 }
@@ -442,6 +474,7 @@ impl TryFrom<api::PinRequest> for PinRequest {
             cause: Vec::new(),
             object: None,
             upload: None,
+            saved: None,
         };
         whole.try_into()
     }

@@ -41,7 +41,7 @@ pub fn last_id_at(time: Timestamp) -> i64 {
 /// A line of a state export that contains a pin object.
 #[derive(Serialize)]
 pub struct PinObjectLine {
-    pin_object: PinObjectJson,
+    pub pin_object: PinObjectJson,
 }
 
 impl PinObjectLine {

@@ -59,6 +59,7 @@ pub fn is_refusal(code: Code) -> bool {
         | Code::OutcomeUnknown
         | Code::Exhausted
         | Code::StorageFull
+        | Code::OverQuota
         | Code::Internal => false,
     }
 }

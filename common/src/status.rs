@@ -124,6 +124,7 @@ pub const fn reason_name(reason: types::Reason) -> &'static str {
         types::Reason::QueueFull => "queue_full",
         types::Reason::Refused => "refused",
         types::Reason::Damaged => "damaged",
+        types::Reason::OverQuota => "over_quota",
     }
 }
 
@@ -165,6 +166,7 @@ pub fn explanation(status: TrackerStatus, reason: types::Reason, has_next_try: b
         types::Reason::QueueFull => " The pin queue has reached pin_tracker.stateless.max_pin_queue_size.",
         types::Reason::Refused => " The IPFS node rejected the request; retrying does not help.",
         types::Reason::Damaged => " Blocks of this copy are missing or damaged.",
+        types::Reason::OverQuota => " The content exceeds the quota of its user.",
     };
     format!("{state}{why}")
 }

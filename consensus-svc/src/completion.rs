@@ -1,6 +1,6 @@
-//! Acts on pins whose content has arrived, on the leader. It records that the cluster has had the content of a pin, so
-//! that a pin without copies can later be reported as lost. It also removes pins that were only waiting for their
-//! successors.
+//! Acts on pins whose content has arrived, on the leader. It records the size of a pin, and that the cluster has had its
+//! content, so that a pin without copies can later be reported as lost. It also removes pins that were only waiting for
+//! their successors.
 //!
 //! The leader reads the whole pinset in rounds, so a new leader needs nothing from the old one.
 
@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipfs_unixfs::{is_identity, is_leaf};
-use pinfold_common::pin::PinType;
+use pinfold_common::Result;
+use pinfold_common::pin::known_size;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::{Result, ids};
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
@@ -19,8 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::changes;
 use crate::cluster::{Cluster, unreadable};
-use crate::coordinator::{Draft, Requests};
+use crate::coordinator::Draft;
 use crate::holdings::{self, Proof};
+use crate::pinset::owners::Requests;
 use crate::pinset::{PeerTable, versions};
 use crate::repin::plan::{Holders, factors};
 
@@ -96,14 +96,45 @@ impl Round<'_> {
         Ok(())
     }
 
+    /// Asks one holder after the other for the size of its copy.
     async fn mark_stored(&mut self, pins: Vec<&types::Pin>) -> Result<()> {
-        let stored = self.with_copies(pins, |_| 1).await.into_iter();
-        let pins: Vec<_> =
-            stored.map(|pin| storage::Stored { cid: pin.cid.clone(), expected_revision: pin.revision }).collect();
+        self.has_work |= !pins.is_empty();
+        let mut found: Vec<Option<Option<u64>>> = vec![None; pins.len()];
+        for peer in self.peers.storing().map(|row| &row.peer_id) {
+            let open: Vec<usize> =
+                (0..pins.len()).filter(|at| found[*at].is_none() && is_holder(pins[*at], peer)).collect();
+            if open.is_empty() || !self.may_ask(peer) {
+                continue;
+            }
+            let about: Vec<&types::Pin> = open.iter().map(|at| pins[*at]).collect();
+            let Ok(sizes) = holdings::measure(self.cluster, self.peers, peer, &about).await else {
+                self.silent.insert(peer.clone());
+                continue;
+            };
+            // While one holder is measuring its copy, the others are not asked.
+            open.into_iter()
+                .zip(sizes)
+                .for_each(|(at, size)| found[at] = (size.pending || size.bytes.is_some()).then_some(size.bytes));
+        }
+        let mark = |(pin, found): (&types::Pin, Option<Option<u64>>)| {
+            let size = found.filter(|size| size.is_some() || !pin.stored)?;
+            Some(storage::Stored {
+                cid: pin.cid.clone(),
+                expected_revision: pin.revision,
+                size_bytes: size.unwrap_or(0),
+                measured: size.is_some(),
+                unfinished: false,
+            })
+        };
+        let pins: Vec<storage::Stored> = pins.into_iter().zip(found).filter_map(mark).collect();
         if !pins.is_empty() {
             self.cluster.propose(self.term, Kind::MarkStored(storage::MarkStored { pins })).await?;
         }
         Ok(())
+    }
+
+    fn may_ask(&self, peer: &Vec<u8>) -> bool {
+        !self.silent.contains(peer) && self.holders.state_of(peer).has_copies()
     }
 
     /// Removes the owners whose successors are complete.
@@ -141,12 +172,10 @@ impl Round<'_> {
     ) -> Vec<&'p types::Pin> {
         self.has_work |= !pins.is_empty();
         let mut missing: Vec<usize> = pins.iter().map(|pin| needed(pin)).collect();
-        for peer in self.peers.members().map(|row| &row.peer_id) {
-            let is_holder = |pin: &types::Pin| {
-                factors(pin).is_none() || pin.allocations.contains(peer) || pin.leaving.contains(peer)
-            };
-            let open: Vec<usize> = (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at])).collect();
-            if open.is_empty() || self.silent.contains(peer) || !self.holders.state_of(peer).has_copies() {
+        for peer in self.peers.storing().map(|row| &row.peer_id) {
+            let open: Vec<usize> =
+                (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at], peer)).collect();
+            if open.is_empty() || !self.may_ask(peer) {
                 continue;
             }
             let about: Vec<&types::Pin> = open.iter().map(|at| pins[*at]).collect();
@@ -160,11 +189,13 @@ impl Round<'_> {
     }
 }
 
-/// Meta pins have no content, and the content of an identity CID without links cannot be lost.
+fn is_holder(pin: &types::Pin, peer: &Vec<u8>) -> bool {
+    factors(pin).is_none() || pin.allocations.contains(peer) || pin.leaving.contains(peer)
+}
+
+/// Pins without blocks have a known size, and cannot be lost.
 fn needs_mark(pin: &types::Pin) -> bool {
-    !pin.stored
-        && PinType::from_proto(pin.r#type) != PinType::Meta
-        && ids::cid_from_bytes(&pin.cid).is_ok_and(|cid| !(is_identity(&cid) && is_leaf(&cid)))
+    if pin.measured { !pin.stored } else { known_size(pin).is_none() }
 }
 
 fn successors(pin: &types::Pin) -> impl Iterator<Item = &Vec<u8>> {

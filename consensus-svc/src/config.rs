@@ -89,6 +89,8 @@ pub struct Config {
     pub leave_on_shutdown: Option<Duration>,
     /// Refuse all writes.
     pub follower_mode: bool,
+    /// Whether this peer stores no content.
+    pub is_witness: bool,
     pub raft: RaftConfig,
     /// Maximum number of voters. Further members are learners.
     pub max_voters: usize,
@@ -106,6 +108,8 @@ pub struct RepinConfig {
     /// Time after which the copies on a stopped IPFS node no longer count. Zero: they always count.
     pub ipfs_down_after: Duration,
     pub pins_per_second: u32,
+    /// 0: no limit.
+    pub bytes_per_second: u64,
     /// Maximum number of unconfirmed pins on one peer. These are pins that were moved to the peer, but whose content
     /// the peer has not confirmed yet.
     pub max_unconfirmed_per_peer: u64,
@@ -175,6 +179,7 @@ impl Config {
                 false => None,
             },
             follower_mode: file.bool("cluster.follower_mode")?,
+            is_witness: file.bool("cluster.witness")?,
             raft: raft_config(file)?,
             repin: repin_config(file)?,
             backup: BackupConfig {
@@ -206,6 +211,7 @@ impl Config {
             multiaddresses: self.multiaddresses.clone(),
             version: VERSION.to_owned(),
             wire_version: self.wire_version.clone(),
+            witness: self.is_witness,
             ..types::Peer::default()
         }
     }
@@ -304,6 +310,7 @@ fn repin_config(file: &File) -> Result<RepinConfig> {
         contact_fresh: CONTACT_FRESH.min(2 * file.positive_duration("cluster.monitor_ping_interval")?),
         ipfs_down_after: file.duration("repin.ipfs_down_after")?,
         pins_per_second: pins_per_second.map_err(|_| Error::invalid(format!("{rate_key}: out of range")))?,
+        bytes_per_second: file.uint("repin.bytes_per_second")?,
         max_unconfirmed_per_peer: at_least_one(file, "repin.max_unconfirmed_per_peer")?,
         max_unconfirmed_bytes_per_peer: at_least_one(file, "repin.max_unconfirmed_bytes_per_peer")?,
         stop_fraction,

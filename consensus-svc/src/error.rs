@@ -68,6 +68,7 @@ impl Fatal for Error {
                 | Code::OutcomeUnknown
                 | Code::Exhausted
                 | Code::StorageFull
+                | Code::OverQuota
                 | Code::Internal => EXIT_FAILURE,
             },
             // A restart does not help, because it would find the same data.

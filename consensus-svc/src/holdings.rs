@@ -9,7 +9,8 @@ use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::holdings_reply::Answer;
-use pinfold_proto::connector::{Held, HoldingsCall, IncompleteCall, IncompleteReply, LacksCall};
+use pinfold_proto::connector::measure_reply::Size;
+use pinfold_proto::connector::{Held, HoldingsCall, IncompleteCall, IncompleteReply, LacksCall, MeasureCall};
 use pinfold_proto::types;
 use tonic::transport::Channel;
 
@@ -137,4 +138,16 @@ pub async fn ask(
     };
     check_count(reply.answers.len(), about.len())?;
     Ok(reply.answers().collect())
+}
+
+/// Asks a peer for the sizes of its copies. Returns one answer per pin, in order.
+pub async fn measure(cluster: &Cluster, peers: &PeerTable, peer: &[u8], about: &[&types::Pin]) -> Result<Vec<Size>> {
+    let mut client = client(cluster, peers, peer)?;
+    let items =
+        about.iter().map(|pin| Held { cid: pin.cid.clone(), revision: pin.revision, hashed_since: 0 }).collect();
+    let reply =
+        call("ask the connector for the sizes of its copies", ANSWER_DEADLINE, client.measure(MeasureCall { items }))
+            .await?;
+    check_count(reply.sizes.len(), about.len())?;
+    Ok(reply.sizes)
 }

@@ -30,6 +30,7 @@ pub mod raft;
 pub mod repair;
 pub mod repin;
 pub mod scrub;
+mod space;
 pub mod startup;
 pub mod state_folder;
 pub mod store;
@@ -296,6 +297,7 @@ async fn serve_member(
     let is_new = stores.log.status().last.is_none() && stores.log.vote().is_none();
     let founders =
         if is_new && member.node_id & pinset::JOINER_BIT == 0 { membership::founders(config)? } else { None };
+    membership::check_role(config, &stores.state.facts().peers, member.node_id, founders.is_some())?;
     let raft = Node::start(raft::Start {
         config: config.raft.clone(),
         cluster_id: member.cluster_id.clone(),
@@ -335,6 +337,7 @@ async fn serve_member(
         coordinator,
         membership: membership.clone(),
         repin: repin.clone(),
+        meter: Arc::default(),
         secret: secret.clone(),
         log_levels: LogLevels::default(),
         shutdown: end.clone(),
@@ -362,6 +365,7 @@ async fn serve_member(
     tasks.spawn(essential("contact reports", contacts::report(cluster.clone(), repin.clone(), stop()), stop()));
     tasks.spawn(essential("expiry", expiry::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("completion", completion::run(cluster.clone(), stop()), stop()));
+    tasks.spawn(essential("usage records", space::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));
     tasks.spawn(finite("administrator reset", accounts::carry_out_reset(cluster.clone(), stop()), stop()));

@@ -100,6 +100,13 @@ pub struct RestoreArgs {
 /// Runs a command on the state of the peer that `file` configures.
 pub async fn run(file: &File, command: StateCommand) -> Result<()> {
     let config = OfflineConfig::of(file)?;
+    if let StateCommand::Export(arguments) = &command
+        && let Some(backup) = arguments.from.as_deref().filter(|from| !from.join(crate::store::LOG_FILE).exists())
+    {
+        // Nothing changes a backup, so it can be read while the peer runs.
+        return export::run_on(backup, &config.folder.join(format!("raft.scratch.{}", std::process::id())), arguments)
+            .await;
+    }
     finish_replacement(&config.raft, &config.folder, config.backups_rotate)?;
     let folder = StateFolder::lock(&config.raft)?;
     match command {

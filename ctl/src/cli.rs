@@ -137,6 +137,10 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text).map_err(|error| error.message)
 }
 
+pub fn size(text: &str) -> Result<u64, String> {
+    pinfold_common::size::parse_size(text).map_err(|error| error.message)
+}
+
 pub fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),

@@ -25,7 +25,7 @@ use serde::Serialize;
 use crate::cli::Encoding;
 use crate::client::{Failure, Outcome};
 
-pub use lists::{List, Peers, Pins, Statuses};
+pub use lists::{List, Peers, Pins, Statuses, disk_cell, disk_text};
 pub use pinfold_common::phrases::{copies, count, needs_approval, relative_text};
 pub use pinfold_common::size::{number_text, size_text};
 pub use style::{Style, set_style, style};
@@ -149,6 +149,9 @@ fn peer_text(peer: &IdJson, record: &api::PeerId, style: Style) -> String {
     if !record.role.is_empty() {
         let _ = writeln!(text, "  > Role: {}", record.role);
     }
+    if record.disk.is_some() || record.witness {
+        let _ = writeln!(text, "  > Disk: {}", disk_text(record.disk, record.witness));
+    }
     text.push_str(&departure);
     let _ = writeln!(text, "  > Addresses:");
     for address in sorted(&peer.addresses) {
@@ -230,7 +233,12 @@ pub fn print_pin(encoding: Encoding, pin: types::Pin, source: PinSource<'_>) -> 
             PinWriter::default().append(&mut json, &pin, source)?;
             print_document(&json)
         }
-        Encoding::Text => print(&pin_text(&Pin::try_from(pin)?)),
+        Encoding::Text if is_original() => print(&pin_text(&Pin::try_from(pin)?)),
+        Encoding::Text => {
+            let (size, owners) = (pinfold_common::phrases::pin_size(&pin), pinfold_common::phrases::owners(&pin));
+            let owners = if owners.is_empty() { owners } else { format!(" | Owners: {owners}") };
+            print(&format!("{} | Size: {size}{owners}\n", pin_text(&Pin::try_from(pin)?).trim_end()))
+        }
     }
 }
 
@@ -346,6 +354,9 @@ mod tests {
             owners: Vec::new(),
             owner_options: Vec::new(),
             stored: false,
+            file_name: String::new(),
+            measured: false,
+            size_bytes: 0,
         };
         assert_eq!(
             pin_text(&pin),

@@ -12,6 +12,8 @@ tests:
       - {series: 'pinfold_consensus_pins_under_replicated{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_consensus_pins_unavailable{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_consensus_pins_damaged{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_consensus_pins_badly_spread{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_consensus_content_backup_overdue{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_intact_backups{peer="a"}', values: "0x5 1x1500"}
       - {series: 'pinfold_consensus_repin_stopped{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_monitor_peers{peer="a", state="away"}', values: "0x1500"}
@@ -72,6 +74,8 @@ tests:
     input_series:
       - {series: 'pinfold_consensus_pins_under_replicated{peer="a"}', values: "5x3000"}
       - {series: 'pinfold_monitor_peers{peer="a", state="away"}', values: "1x3000"}
+      - {series: 'pinfold_consensus_pins_badly_spread{peer="a"}', values: "4x3000"}
+      - {series: 'pinfold_consensus_content_backup_overdue{peer="a"}', values: "1x3000"}
       - {series: 'pinfold_ipfs_up{peer="b"}', values: "0x3000"}
       - {series: 'pinfold_connector_disk_full{peer="b"}', values: "1x3000"}
       - {series: 'pinfold_monitor_allocations_too_few_total{peer="a"}', values: "0+1x3000"}
@@ -89,11 +93,13 @@ tests:
         exp_samples:
           - {labels: '{alertname="PinfoldBackupOld"}', value: 1}
           - {labels: '{alertname="PinfoldCertificateExpires"}', value: 1}
+          - {labels: '{alertname="PinfoldContentBackupOld"}', value: 1}
           - {labels: '{alertname="PinfoldDiskFull"}', value: 1}
           - {labels: '{alertname="PinfoldIpfsDown"}', value: 1}
           - {labels: '{alertname="PinfoldLeaderChanges"}', value: 1}
           - {labels: '{alertname="PinfoldOpenFiles"}', value: 1}
           - {labels: '{alertname="PinfoldPeerAway"}', value: 1}
+          - {labels: '{alertname="PinfoldPinsBadlySpread"}', value: 1}
           - {labels: '{alertname="PinfoldPinsFail"}', value: 1}
           - {labels: '{alertname="PinfoldPinsUnderReplicated"}', value: 1}
           - {labels: '{alertname="PinfoldTooFewPeers"}', value: 1}

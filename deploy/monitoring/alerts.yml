@@ -148,6 +148,22 @@ groups:
           summary: "{{ $labels.peer }} has failed to pin {{ $value }} CIDs for a day"
           description: "`ctl status --filter error` lists them, and `ctl pin explain <cid>` says why."
 
+      - alert: PinfoldPinsBadlySpread
+        expr: max(pinfold_consensus_pins_badly_spread) > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} pins have several copies in one failure domain"
+          description: "`ctl rebalance --apply` spreads them."
+
+      - alert: PinfoldContentBackupOld
+        expr: max(pinfold_consensus_content_backup_overdue) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The last good backup of the content is too old"
+          description: "See `ctl workers` on the peer that has `backup.target`, or run `ctl backup push <target>`."
+
       - alert: PinfoldBackupOld
         expr: time() - pinfold_last_backup_timestamp_seconds > 2 * 86400 or pinfold_intact_backups == 0
         for: 1h

@@ -67,6 +67,8 @@ pub struct TrackerConfig {
     pub policy: Policy,
     pub check_interval: Duration,
     pub unpin_disable: bool,
+    /// Whether this peer stores no content.
+    pub is_witness: bool,
 }
 
 const BACKEND: &str = "ipfs.backend";
@@ -219,6 +221,7 @@ fn tracker(file: &File) -> Result<TrackerConfig> {
         },
         check_interval: file.positive_duration(RECOVER_INTERVAL)?,
         unpin_disable: file.bool("ipfs_connector.ipfshttp.unpin_disable")?,
+        is_witness: file.bool("cluster.witness")?,
     })
 }
 

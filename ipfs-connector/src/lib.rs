@@ -29,11 +29,13 @@ use std::time::Duration;
 
 use ipfs_gateway::Denylist;
 use ipfs_node::{EmbeddedConfig, EmbeddedNode};
+use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::channel::Channels;
 use pinfold_common::peerset::PeersHandle;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::tasks::{essential, finite};
+use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, Result, files, server, telemetry};
 use pinfold_http::serve_metrics;
 use tokio::sync::watch;
@@ -132,6 +134,7 @@ async fn run_with(
     let trigger = trigger::Trigger::every(config.informer_trigger_interval);
     let (caught_up, is_caught_up) = watch::channel(false);
     let causes = tracker::causes::Causes::default();
+    let repair_rate = ByteRate::default();
     let (queue, queue_task) = tracker::queue::create(tracker::queue::Dependencies {
         store: store.clone(),
         node: node.clone(),
@@ -141,6 +144,8 @@ async fn run_with(
         concurrent_pins: config.tracker.concurrent_pins,
         unpin_disable: config.tracker.unpin_disable,
         caught_up: is_caught_up.clone(),
+        consensus: channels.to(ServiceKind::Consensus, &own, &config.consensus),
+        repair_rate: repair_rate.clone(),
         shutdown: shutdown.clone(),
     });
     let (verifier, verifier_task) = tracker::verifier::create(store.clone(), queue.clone(), node.clone());
@@ -173,9 +178,11 @@ async fn run_with(
         causes,
         channels: channels.clone(),
         own,
+        is_witness: config.tracker.is_witness,
         consensus: config.consensus,
         caught_up,
     };
+    let rate_watch = follow::repair_rate(peers.subscribe(), repair_rate, shutdown.clone());
     let check = tracker::check::Check {
         store: store.clone(),
         queue: queue.clone(),
@@ -243,6 +250,7 @@ async fn run_with(
     tasks.spawn(essential("GC watch", gc_watch, stop()));
     tasks.spawn(essential("health probe", probe.run(stop()), stop()));
     tasks.spawn(essential("follower", follower.run(stop()), stop()));
+    tasks.spawn(essential("repair rate", rate_watch, stop()));
     tasks.spawn(essential("queue", queue_task.run(), stop()));
     tasks.spawn(essential("check", check.run(stop()), stop()));
     tasks.spawn(essential("verifier", verifier_task.run(stop()), stop()));

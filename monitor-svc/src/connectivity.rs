@@ -110,6 +110,7 @@ mod tests {
             state: PeerState::Healthy,
             voter: true,
             joined_index: 1,
+            witness: false,
         }
     }
 

@@ -37,12 +37,13 @@ pub struct Verdicts {
     pub mean_item_bytes: u64,
     /// Why no other member can connect to one of this peer's services. `None` if all services are reachable.
     pub unreachable: Option<String>,
+    pub sites: Vec<pinfold_proto::types::Site>,
 }
 
 impl From<Verdicts> for VerdictsReply {
     fn from(reply: Verdicts) -> VerdictsReply {
-        let Verdicts { verdicts, warming_up, mean_item_bytes, unreachable } = reply;
-        VerdictsReply { verdicts, warming_up, mean_item_bytes, unreachable: unreachable.unwrap_or_default() }
+        let Verdicts { verdicts, warming_up, mean_item_bytes, unreachable, sites } = reply;
+        VerdictsReply { verdicts, warming_up, mean_item_bytes, unreachable: unreachable.unwrap_or_default(), sites }
     }
 }
 
@@ -297,8 +298,8 @@ impl StateTask {
                 let warming_up = self.state.is_warming_up();
                 let mean_item_bytes = self.state.mean_item_bytes();
                 let unreachable = self.state.unreachable(now);
-                let verdicts = self.state.verdicts(now);
-                let _ = reply.send(Verdicts { verdicts, warming_up, mean_item_bytes, unreachable });
+                let (verdicts, sites) = (self.state.verdicts(now), self.state.sites(now));
+                let _ = reply.send(Verdicts { verdicts, warming_up, mean_item_bytes, unreachable, sites });
             }
             Command::Alerts(reply) => {
                 let _ = reply.send(self.state.alerts().newest_first().cloned().collect());

@@ -72,6 +72,7 @@ fn row(peer: &Peer, name: usize) -> PeerInfo {
         state: PeerState::Healthy,
         voter: true,
         joined_index: 1,
+        witness: false,
     }
 }
 

@@ -23,7 +23,8 @@ use crate::report::Report;
 use crate::rest::{self, BenchError, fresh_cid};
 use crate::search::wait_for_index;
 use crate::{
-    Arguments, Part, add, bitswap, expiry, objects, pages, pin, proposals, read, small_files, store, sweep, users,
+    Arguments, Part, add, backup, bitswap, expiry, objects, pages, pin, proposals, read, small_files, store, sweep,
+    users,
 };
 
 pub const TIMEOUT: Duration = Duration::from_secs(300);
@@ -39,6 +40,7 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
         | Part::Store
         | Part::Bitswap
         | Part::Sweep
+        | Part::Backup
         | Part::Objects
         | Part::Read
         | Part::Proposals
@@ -91,6 +93,9 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
     }
     if arguments.wants(Part::Sweep) {
         sweep::run(report, arguments.keys).await?;
+    }
+    if arguments.wants(Part::Backup) {
+        backup::run(report, arguments.files, arguments.add_kubo_mib).await?;
     }
     Ok(())
 }

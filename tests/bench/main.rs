@@ -2,6 +2,7 @@
 //! the disk are measured in the same run.
 
 mod add;
+mod backup;
 mod bitswap;
 mod clusters;
 mod consensus;
@@ -60,10 +61,10 @@ struct Arguments {
     /// Size in MiB of the file to add
     #[arg(long, default_value_t = 256)]
     add_mib: usize,
-    /// Size in MiB of the file to add and to copy in the comparisons with Kubo
+    /// Size in MiB of the file to add and to copy in the comparisons with Kubo and restic
     #[arg(long, default_value_t = 1024)]
     add_kubo_mib: usize,
-    /// Number of small files in the benchmark of the block store
+    /// Number of small files in the benchmarks of the block store and of backups
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     files: u64,
     /// Number of keys to announce
@@ -147,6 +148,8 @@ enum Part {
     Bitswap,
     /// Announcing to DHT servers, and idle connections; needs Go
     Sweep,
+    /// Backups with content and their restore, compared with restic
+    Backup,
 }
 
 #[tokio::main]

@@ -184,7 +184,7 @@ async fn copy_with_bitswap(from: &Node, to: &Node, path: &Path) -> Result<f64, B
     Ok(timed(to.pin(&cid)).await?.1)
 }
 
-fn at_most(report: &mut Report, what: &str, value: f64, goal: f64) {
+pub fn at_most(report: &mut Report, what: &str, value: f64, goal: f64) {
     report.goal(&format!("{what}, at most {goal}"), value <= goal, &format!("{value:.2}"));
 }
 

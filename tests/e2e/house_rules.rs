@@ -20,7 +20,7 @@ const FOUNDATIONS: [(&str, &[&str]); 8] = [
 /// The folders of all crates that are part of a program, except for `proto`.
 fn product() -> impl Iterator<Item = &'static str> {
     let foundations = FOUNDATIONS.into_iter().map(|(folder, _)| folder);
-    foundations.chain(["common", "lib/http", "lib/doctor", "ctl"]).chain(SERVICES)
+    foundations.chain(["common", "lib/http", "lib/doctor", "lib/backup", "ctl"]).chain(SERVICES)
 }
 
 /// Modules that must contain only pure functions, even if their documentation does not say so.
@@ -91,11 +91,12 @@ fn crates_depend_in_one_direction() {
         ("common", vec!["lib/base", "proto"]),
         ("lib/http", vec!["common"]),
         ("lib/doctor", vec!["proto", "common"]),
+        ("lib/backup", vec!["lib/sqlite", "ipfs/unixfs", "proto", "common"]),
         ("consensus-svc", with(&[])),
         ("monitor-svc", with(&[])),
         ("ipfs-connector", with(&["ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"])),
-        ("api-gateway", with(&[])),
-        ("ctl", with(&[])),
+        ("api-gateway", with(&["lib/backup"])),
+        ("ctl", with(&["lib/backup"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
         ("tests/http", vec![]),
         ("tests", with(&["ctl", "tests/http"])),
@@ -162,7 +163,7 @@ fn modules_of_the_gateway_depend_downwards() {
 fn operations_that_change_something_are_in_the_audit_log() {
     const RESTRICTED: [&str; 3] =
         ["require(Permission::Pin)?", "require(Permission::Admin)?", "require_admin_or_self("];
-    const READING: [&str; 2] = ["users", "tokens"];
+    const READING: [&str; 3] = ["users", "tokens", "usage"];
     let mut recorded = 0;
     for (file, text) in rust_files("api-gateway/src/operations").iter().filter(|(file, _)| !file.contains("tests")) {
         for function in code_of(file, text).split("fn ").skip(1) {
@@ -203,6 +204,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "ipfs/blockstore/",
                 "ipfs/network/src/announce/store.rs",
                 "lib/sqlite/",
+                "lib/backup/src/catalog.rs",
                 "api-gateway/src/index/store/",
             ],
         ),
@@ -212,6 +214,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "ipfs-connector/src/kubo/",
                 "ipfs/gateway/src/names.rs",
                 "lib/base/src/http_client.rs",
+                "lib/backup/",
                 "ipfs/network/",
                 "api-gateway/src/certificates/",
                 "common/src/config/",

@@ -19,6 +19,27 @@ fn ctl(folder: &Path) -> Command {
     command
 }
 
+/// A further peer that has joined with `ctl join`. Dropping it kills the peer.
+pub struct Joined {
+    _processes: ProcessTree,
+    _folder: tempfile::TempDir,
+    pub id: String,
+}
+
+/// Lets a new machine join, with these arguments of `ctl join`.
+pub async fn join(cluster: &TestCluster, arguments: &[&str]) -> Joined {
+    let command =
+        cluster.ctl_prints(0, &["--config", cluster.peer(0).folder.to_str().unwrap(), "peers", "invite"]).await;
+    let outer = tempfile::tempdir().unwrap();
+    let folder = outer.path().join("peer");
+    let mut join = ctl(&folder);
+    join.args(command.split_whitespace().skip(1)).arg("--offline").args(arguments).envs(free_addresses());
+    let processes = ProcessTree::spawn(&mut join);
+    wait_for_peers(cluster, cluster.len() + 1).await;
+    let id = pinfold_common::identity::Identity::load(&folder).unwrap().peer_id.to_string();
+    Joined { _processes: processes, _folder: outer, id }
+}
+
 fn configuration(folder: &Path) -> File {
     File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() }).unwrap()
 }

@@ -1,6 +1,7 @@
 //! End-to-end tests with real processes, disks and TLS connections.
 
 mod adding;
+mod backups;
 mod bad_inputs;
 mod browser;
 mod bulk;
@@ -37,6 +38,7 @@ mod rebalance;
 mod repin;
 mod restarts;
 mod searching;
+mod space;
 mod state;
 mod stuck_pins;
 mod traces;

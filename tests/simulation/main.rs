@@ -8,6 +8,7 @@
 
 mod flapping;
 mod observers;
+mod placement;
 mod random;
 mod starved;
 mod world;

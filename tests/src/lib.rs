@@ -18,6 +18,7 @@ pub mod process;
 pub mod raw;
 pub mod rest;
 pub mod router;
+pub mod s3_server;
 pub mod small_disk;
 pub mod sources;
 pub mod stored;

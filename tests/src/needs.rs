@@ -49,6 +49,8 @@ pub enum Need {
     Schemathesis,
     /// Let's Encrypt's test server, a certificate authority.
     Pebble,
+    /// SeaweedFS, a server with the API of S3.
+    Seaweed,
     /// libfaketime, a library that changes the time that a process sees.
     Faketime,
     /// Permission to have [`MANY_FILES`] files and connections open at the same time.
@@ -84,6 +86,7 @@ impl Need {
             Need::PinningCompliance => "pinning-service-compliance",
             Need::Schemathesis => "schemathesis",
             Need::Pebble => "pebble",
+            Need::Seaweed => "weed",
             Need::Faketime => "libfaketime",
             Need::ManyFiles => "permission to open 10,000 files",
         }
@@ -107,6 +110,7 @@ impl Need {
             | Need::GatewayConformance
             | Need::PinningCompliance
             | Need::Schemathesis
+            | Need::Seaweed
             | Need::Pebble => {
                 ctl::local::on_path(self.name()).is_some() || Path::new("/usr/sbin").join(self.name()).is_file()
             }

@@ -21,7 +21,14 @@ const THERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
 fn user(name: &str, role: Role, password: &str) -> types::User {
     let password_hash = password::hash(password).unwrap();
-    types::User { name: name.to_owned(), role: role.into(), password_hash, created: None }
+    types::User {
+        name: name.to_owned(),
+        role: role.into(),
+        password_hash,
+        created: None,
+        max_pins: None,
+        quota_bytes: None,
+    }
 }
 
 /// Ann is an administrator, and Bob may pin. Their passwords are their names.

@@ -28,6 +28,7 @@ use pinfold_proto::consensus::pin_objects_client::PinObjectsClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::repin_client::RepinClient;
 use pinfold_proto::consensus::secret_client::SecretClient;
+use pinfold_proto::consensus::space_client::SpaceClient;
 use pinfold_proto::consensus::state_client::StateClient;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::process::process_client::ProcessClient;
@@ -168,6 +169,10 @@ impl Cluster {
 
     pub fn repin(&self) -> RepinClient<Channel> {
         self.repin.clone()
+    }
+
+    pub fn space(&self) -> SpaceClient<Channel> {
+        SpaceClient::new(self.own_consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn secret(&self) -> SecretClient<Channel> {
@@ -340,4 +345,18 @@ pub fn found(reply: consensus::GetReply) -> Result<types::Pin> {
 pub fn pins_of(reply: consensus::ListReply) -> Result<Vec<types::Pin>> {
     let pins = reply.pins.into_iter().map(types::Pin::decode);
     pins.collect::<std::result::Result<_, _>>().map_err(|error| Error::internal(format!("list the pinset: {error}")))
+}
+
+/// Converts a part of an export from consensus-svc to the form of the public API.
+pub fn public_export(reply: consensus::ExportReply, cluster_id: &[u8]) -> pinfold_proto::api::ExportReply {
+    let consensus::ExportReply { pins, index, total, objects, total_objects, accounts } = reply;
+    pinfold_proto::api::ExportReply {
+        pins,
+        index,
+        total,
+        objects,
+        total_objects,
+        accounts,
+        cluster_id: cluster_id.to_vec(),
+    }
 }

@@ -1,13 +1,15 @@
 //! The conditions of a search. Pure functions.
 //!
 //! [`Query::matches`] decides whether a pin is a result. The database only finds candidates. It finds them by *terms*,
-//! which are hashes of metadata entries and statuses, and by three-letter parts of their names.
+//! which are hashes of metadata entries, owners and statuses, and by three-letter parts of their names.
 
 use std::collections::BTreeSet;
 
 use pinfold_common::pin::{MAX_NAME_BYTES, check_metadata};
+use pinfold_common::pin::{known_size, label};
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::{Error, Result};
+use pinfold_proto::api::search_request::Order;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::KeyValue;
@@ -46,6 +48,8 @@ pub enum NameMatch {
     Beginning(String),
     /// The name contains this text, ignoring case.
     Part(String),
+    /// Like `Part`, but a pin without a name matches by the name of its uploaded file.
+    Label(String),
 }
 
 impl NameMatch {
@@ -56,7 +60,8 @@ impl NameMatch {
     }
 
     fn text(&self) -> &str {
-        let (NameMatch::Whole(text) | NameMatch::Beginning(text) | NameMatch::Part(text)) = self;
+        let (NameMatch::Whole(text) | NameMatch::Beginning(text) | NameMatch::Part(text) | NameMatch::Label(text)) =
+            self;
         text
     }
 }
@@ -75,6 +80,11 @@ pub struct Query {
     /// Earliest and latest time at which a user last changed the pin, in Unix seconds.
     pub since: Option<i64>,
     pub until: Option<i64>,
+    pub owner: Option<String>,
+    /// Pins of unknown size match neither limit.
+    pub min_bytes: Option<u64>,
+    pub max_bytes: Option<u64>,
+    pub order: Order,
 }
 
 impl Query {
@@ -103,7 +113,12 @@ impl Query {
         is_listed
             && self.since.is_none_or(|since| changed_at >= since)
             && self.until.is_none_or(|until| changed_at <= until)
-            && self.names.iter().all(|wanted| wanted.matches(name(entry)))
+            && self.names.iter().all(|wanted| {
+                wanted.matches(if let NameMatch::Label(_) = wanted { label_of(entry) } else { name(entry) })
+            })
+            && self.owner.as_ref().is_none_or(|owner| owners(entry).contains(owner))
+            && self.min_bytes.is_none_or(|min| size(entry).is_some_and(|size| size >= min))
+            && self.max_bytes.is_none_or(|max| size(entry).is_some_and(|size| size <= max))
             && self.metadata.iter().all(|wanted| metadata(entry).contains(wanted))
             && self.matches_replicas(entry, unreachable)
             && self.cids.as_ref().is_none_or(|cids| entry.pin.as_ref().is_some_and(|pin| cids.contains(&pin.cid)))
@@ -129,6 +144,7 @@ impl Query {
     /// Returns groups of terms. Each matching pin has at least one term of each group.
     pub fn terms(&self, unreachable: &Peers) -> Vec<Vec<i64>> {
         let mut groups: Vec<Vec<i64>> = self.metadata.iter().map(|entry| vec![metadata_term(entry)]).collect();
+        groups.extend(self.owner.iter().map(|owner| vec![owner_term(owner)]));
         let wanted: Vec<TrackerStatus> = REPORTED.into_iter().filter(|status| self.statuses.matches(*status)).collect();
         match &self.peer {
             Some(peer) if unreachable.contains(peer) => groups.push(terms_of_peer(peer)),
@@ -151,7 +167,7 @@ impl NameMatch {
         match self {
             NameMatch::Whole(text) => name == text,
             NameMatch::Beginning(text) => name.starts_with(text.as_str()),
-            NameMatch::Part(text) => name.to_lowercase().contains(&text.to_lowercase()),
+            NameMatch::Part(text) | NameMatch::Label(text) => name.to_lowercase().contains(&text.to_lowercase()),
         }
     }
 
@@ -160,7 +176,7 @@ impl NameMatch {
         let text = match self {
             NameMatch::Whole(text) => format!("{START}{text}{END}"),
             NameMatch::Beginning(text) => format!("{START}{text}"),
-            NameMatch::Part(text) => text.clone(),
+            NameMatch::Part(text) | NameMatch::Label(text) => text.clone(),
         };
         let letters: Vec<char> = searchable(&text).chars().collect();
         let Some(last) = letters.len().checked_sub(PART) else { return Vec::new() };
@@ -173,7 +189,7 @@ impl NameMatch {
 
 /// Returns the text that the full-text index stores for the name of a pin. Empty if the pin has no name.
 pub fn indexed_name(entry: &IndexedPin) -> String {
-    match name(entry) {
+    match label_of(entry) {
         "" => String::new(),
         name => searchable(&format!("{START}{name}{END}")),
     }
@@ -190,7 +206,36 @@ pub fn terms_of(entry: &IndexedPin) -> BTreeSet<i64> {
         let status = status_of(replica);
         [status_term(status), peer_term(peer_of(replica), status)]
     });
-    metadata(entry).iter().map(metadata_term).chain(statuses).collect()
+    metadata(entry)
+        .iter()
+        .map(metadata_term)
+        .chain(statuses)
+        .chain(owners(entry).iter().map(|owner| owner_term(owner)))
+        .collect()
+}
+
+/// The values by which searches can sort: the size or -1, and the first owner.
+pub fn sort_keys(entry: &IndexedPin) -> (i64, String) {
+    (
+        size(entry).map_or(-1, |size| i64::try_from(size).unwrap_or(i64::MAX)),
+        owners(entry).first().cloned().unwrap_or_default(),
+    )
+}
+
+fn size(entry: &IndexedPin) -> Option<u64> {
+    entry.pin.as_ref().and_then(known_size)
+}
+
+fn owners(entry: &IndexedPin) -> &[String] {
+    entry.pin.as_ref().map_or(&[], |pin| &pin.owners)
+}
+
+fn label_of(entry: &IndexedPin) -> &str {
+    entry.pin.as_ref().map_or("", label)
+}
+
+fn owner_term(owner: &str) -> i64 {
+    term(&[b"owner", owner.as_bytes()])
 }
 
 /// All terms that a replica on this peer can have.

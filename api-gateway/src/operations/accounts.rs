@@ -30,7 +30,14 @@ impl Operations {
         user.require(Permission::Admin)?;
         let add = async {
             let password_hash = hash_password(password).await?;
-            let new = types::User { name: name.clone(), role, password_hash, created: None };
+            let new = types::User {
+                name: name.clone(),
+                role,
+                password_hash,
+                created: None,
+                max_pins: None,
+                quota_bytes: None,
+            };
             self.change_accounts(Change::AddUser(new)).await
         };
         let added = add.await;
@@ -52,6 +59,14 @@ impl Operations {
         let set = set.await;
         audit::record(user, "set password", &name, &set);
         set
+    }
+
+    pub async fn set_limits(&self, user: &User, limits: types::LimitsChange) -> Result<()> {
+        user.require(Permission::Admin)?;
+        let object = format!("{limits:?}");
+        let changed = self.change_accounts(Change::SetLimits(limits)).await;
+        audit::record(user, "set limits", &object, &changed);
+        changed
     }
 
     pub async fn remove_user(&self, user: &User, name: String) -> Result<()> {
@@ -100,7 +115,7 @@ impl Operations {
     }
 
     /// Commits a change, and waits until this gateway knows it.
-    async fn change_accounts(&self, change: Change) -> Result<()> {
+    pub(super) async fn change_accounts(&self, change: Change) -> Result<()> {
         let mut client = self.cluster.accounts();
         let changed = client.change(ChangeAccountsCall { change: Some(change) });
         let reply = call("change the users or tokens", WRITE_DEADLINE, changed).await?;

@@ -201,6 +201,8 @@ fn summarize(
         unavailable: counts.unavailable,
         damaged: counts.damaged,
         copying: counts.copying,
+        badly_spread: counts.badly_spread,
+        backups: counts.backups,
         lost_cids: counts.lost_cids.into_iter().take(MAX_LOST_CIDS).collect(),
         at_least: counts.partial,
         pins_error,

@@ -81,6 +81,7 @@ mod tests {
             state: *state,
             voter: *voter,
             joined_index: 1,
+            witness: false,
         };
         PeerSet { peers: peers.iter().map(info).collect(), ..PeerSet::default() }
     }

@@ -13,8 +13,8 @@ use pinfold_proto::api;
 use pinfold_proto::api::PeerLogLevels;
 use pinfold_proto::consensus::{CreateBackupCall, ExportCall, ExportReply, ListBackupsCall, LogLevelsCall};
 use pinfold_proto::types::{
-    Backup, MaintainCall, MaintainReply, RepinChangeCall, RepinStatusCall, RepinStatusReply, RotateSecretCall,
-    RotateSecretReply, UnsatisfiedCall, UnsatisfiedReply,
+    Backup, MaintainCall, MaintainReply, MoveCall, Pin, RepinChangeCall, RepinStatusCall, RepinStatusReply,
+    RotateSecretCall, RotateSecretReply, UnsatisfiedCall, UnsatisfiedReply,
 };
 
 use super::audit::{self, CidList, peer_name};
@@ -97,6 +97,14 @@ impl Operations {
         announced
     }
 
+    pub async fn move_pin(&self, user: &User, request: MoveCall) -> Result<Pin> {
+        user.require(Permission::Admin)?;
+        let cid = pinfold_common::ids::cid_from_bytes(&request.cid)?;
+        let moved = call("move the pin", WRITE_DEADLINE, self.cluster.repin().r#move(request)).await;
+        audit::record(user, "move pin", &cid, &moved);
+        moved.inspect(|pin| self.cluster.note_index(pin.revision))
+    }
+
     pub async fn unsatisfied(&self, user: &User, request: UnsatisfiedCall) -> Result<UnsatisfiedReply> {
         user.require(Permission::Read)?;
         call("list under-replicated pins", READ_DEADLINE, self.cluster.repin().unsatisfied(request)).await
@@ -105,7 +113,7 @@ impl Operations {
     /// Streams the pinset, and for administrators also the pin objects.
     pub async fn export(&self, user: &User, request: ExportCall) -> Result<BoxStream<'static, Result<ExportReply>>> {
         const WHAT: &str = "export the pinset";
-        user.require(Permission::Read)?;
+        user.require(if request.accounts { Permission::Admin } else { Permission::Read })?;
         let request = ExportCall { objects: user.require(Permission::Admin).is_ok(), ..request };
         let replies = call(WHAT, COPY_DEADLINE, self.cluster.streams().state().export(request)).await?;
         Ok(replies.map(|reply| reply.map_err(|status| explain_call(WHAT, status))).boxed())

@@ -13,13 +13,16 @@ mod objects;
 mod peers;
 mod pins;
 mod removals;
+mod restore;
 mod search;
 mod status;
+mod usage;
 mod wait;
 mod workers;
 
 use std::sync::Arc;
 
+use pinfold_common::workers::Worker;
 use pinfold_doctor::Doctor;
 use pinfold_proto::Permission;
 use pinfold_proto::types::KeyValue;
@@ -46,6 +49,8 @@ pub struct Operations {
     /// Settings that must be equal on all peers. New peers get them with their invitation.
     shared_settings: Arc<[KeyValue]>,
     doctor: Doctor,
+    /// The workers of this process.
+    workers: Vec<Worker>,
 }
 
 impl Operations {
@@ -56,6 +61,12 @@ impl Operations {
         shared_settings: Arc<[KeyValue]>,
         doctor: Doctor,
     ) -> Operations {
-        Operations { uploads: add::AddContext::new(cluster.clone()), cluster, index, accounts, shared_settings, doctor }
+        let (uploads, workers) = (add::AddContext::new(cluster.clone()), vec![index.worker.clone()]);
+        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers }
+    }
+
+    pub fn with_workers(mut self, workers: impl IntoIterator<Item = Worker>) -> Operations {
+        self.workers.extend(workers);
+        self
     }
 }

@@ -10,6 +10,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::api::pin_event::Kind;
+use pinfold_proto::api::search_request::Order;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 use tokio::sync::watch;
@@ -45,7 +46,7 @@ impl Operations {
         user.require(Permission::Read)?;
         query.check()?;
         let before = match page.after.as_str() {
-            "" => None,
+            text if text.is_empty() || query.order != Order::Newest => None,
             text => Some(text.parse().map_err(|_| invalid_after(text))?),
         };
         let limit = match page.limit {
@@ -56,13 +57,17 @@ impl Operations {
         let store = self.index.opened().await?;
         let (is_fresh, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
         let unreachable = store.unreachable();
-        let hits = store.search(query, &unreachable, before, limit as usize).await?;
-        let pins = hits.entries.into_iter().map(|entry| found_pin(entry, &unreachable, &directory));
-        Ok(api::SearchReply {
-            pins: pins.collect::<Result<_>>()?,
-            next: hits.next.map(|next| next.to_string()).unwrap_or_default(),
-            stale: !is_fresh,
-        })
+        let (entries, next) = match query.order {
+            Order::Newest => {
+                let hits = store.search(query, &unreachable, before, limit as usize).await?;
+                (hits.entries, hits.next.map(|next| next.to_string()))
+            }
+            Order::Largest | Order::Owner => {
+                store.search_sorted(query, &unreachable, &page.after, limit as usize).await?
+            }
+        };
+        let pins = entries.into_iter().map(|entry| found_pin(entry, &unreachable, &directory));
+        Ok(api::SearchReply { pins: pins.collect::<Result<_>>()?, next: next.unwrap_or_default(), stale: !is_fresh })
     }
 
     /// Returns a pin with its status on the peers, and with the progress of running downloads. `None` if no peer has a

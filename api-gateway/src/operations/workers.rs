@@ -52,7 +52,7 @@ impl Operations {
         });
         let mut lists: Vec<Result<_>> = join_all(asked).await;
         if peer.peer_id == self.cluster.own {
-            lists.push(change_and_list(std::slice::from_ref(&self.index.worker), change));
+            lists.push(change_and_list(&self.workers, change));
         }
         let error = lists.iter().find_map(|list| list.as_ref().err()).cloned();
         let mut workers: Vec<_> = lists.into_iter().flatten().flatten().collect();

@@ -32,6 +32,8 @@ async fn start() -> Gateway {
         role: role.into(),
         password_hash: password::hash(name).unwrap(),
         created: None,
+        max_pins: None,
+        quota_bytes: None,
     });
     gateway.accounts.0.send_modify(|accounts| {
         accounts.revision += 1;

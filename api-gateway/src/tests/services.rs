@@ -67,6 +67,9 @@ impl Pinset {
             owners: request.requester.into_iter().map(|requester| requester.user).collect(),
             owner_options: Vec::new(),
             stored: false,
+            file_name: String::new(),
+            measured: false,
+            size_bytes: 0,
         };
         contents.pins.insert(pin.cid.to_bytes(), pin.clone());
         (pin, contents.index)
@@ -548,7 +551,13 @@ impl FakeServices {
         let connector = infos[0].addresses.connector.clone();
         infos.sort_by_key(|info| info.peer_id.to_bytes());
         let peerset = PeerSet { peers: infos, ..PeerSet::default() };
-        peers.set(View { peerset, leader: Some(own.peer_id), ready: true, not_ready_reason: String::new() });
+        peers.set(View {
+            peerset,
+            leader: Some(own.peer_id),
+            ready: true,
+            not_ready_reason: String::new(),
+            repair_bytes_per_second: 0,
+        });
         FakeServices { secret, own, peers, accounts, consensus, monitor, connector }
     }
 
@@ -574,6 +583,7 @@ fn info(identity: &Identity, at: usize) -> PeerInfo {
         state: PeerState::Healthy,
         voter: true,
         joined_index: 1,
+        witness: false,
     }
 }
 

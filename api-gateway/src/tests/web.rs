@@ -105,6 +105,8 @@ async fn a_login_allows_what_the_role_of_the_user_allows() {
         role: role.into(),
         password_hash: password::hash(name).unwrap(),
         created: None,
+        max_pins: None,
+        quota_bytes: None,
     };
     let screen = ApiToken { id: "screen".to_owned(), secret: "secret".to_owned() };
     let screen_token = types::Token {

@@ -34,7 +34,7 @@ pub enum PinSource<'a> {
     Submitted { user_allocations: &'a [Vec<u8>] },
     /// The pin is part of a list of the pinset. Empty metadata is `null`, and empty origins are `[]`.
     State,
-    /// Like `State`, with the owners of the pin, for state exports.
+    /// Like `State`, with what each owner has asked for, for state exports.
     Export,
 }
 
@@ -147,12 +147,20 @@ impl PinWriter {
         into.extend_from_slice(b",\"timestamp\":\"");
         self.texts.append_time(into, pin.timestamp.unwrap_or_else(|| Timestamp::default().into()));
         into.push(b'"');
-        // The key `leaving` is an addition to IPFS Cluster's format.
+        // The remaining keys are additions to IPFS Cluster's format.
         if !pin.leaving.is_empty() {
             into.extend_from_slice(b",\"leaving\":");
             append_list(into, &pin.leaving, |into, peer| self.texts.append_peer(into, peer))?;
         }
-        if source == PinSource::Export && !pin.owners.is_empty() {
+        if pin.measured {
+            into.extend_from_slice(b",\"size\":");
+            into.extend_from_slice(pin.size_bytes.to_string().as_bytes());
+        }
+        if !pin.file_name.is_empty() {
+            into.extend_from_slice(b",\"file_name\":");
+            append_text(into, &pin.file_name);
+        }
+        if !pin.owners.is_empty() {
             into.extend_from_slice(b",\"owners\":");
             append_list(into, &pin.owners, |into, owner| {
                 append_text(into, owner);

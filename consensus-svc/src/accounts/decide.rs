@@ -42,6 +42,12 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
             }
         }
         Change::EndSession(session) => end_session(&mut accounts, session, now),
+        Change::SetLimits(limits) => {
+            let user = find_user(&mut accounts, &limits.name)?;
+            user.quota_bytes = limits.quota_bytes.or(user.quota_bytes.filter(|_| !limits.clear_quota));
+            user.max_pins = limits.max_pins.or(user.max_pins.filter(|_| !limits.clear_max_pins));
+        }
+        Change::Restore(saved) => restore(&mut accounts, saved, now)?,
     }
     accounts.users.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(accounts)
@@ -57,7 +63,12 @@ pub fn has_taken_effect(accounts: &Accounts, change: &Change) -> bool {
         Change::RemoveUser(name) => accounts.users.iter().all(|user| user.name != *name),
         Change::AddToken(new) => accounts.tokens.iter().any(|token| token.id == new.id),
         Change::RemoveToken(id) => accounts.tokens.iter().all(|token| token.id != *id),
-        Change::SetPassword(_) | Change::ResetAdmin(_) | Change::CreateSessionKey(_) | Change::EndSession(_) => false,
+        Change::Restore(saved) => accounts.users == saved.users,
+        Change::SetLimits(_)
+        | Change::SetPassword(_)
+        | Change::ResetAdmin(_)
+        | Change::CreateSessionKey(_)
+        | Change::EndSession(_) => false,
     }
 }
 
@@ -100,6 +111,17 @@ fn add_user(accounts: &mut Accounts, mut user: User) -> Result<()> {
     }
     accounts.users.push(user);
     Ok(())
+}
+
+fn restore(accounts: &mut Accounts, mut saved: Accounts, now: Timestamp) -> Result<()> {
+    if !accounts.users.is_empty() {
+        return Err(Error::rejected("the cluster has users already, so those of the backup are not restored"));
+    }
+    // The first user must be an administrator.
+    saved.users.sort_by_key(|user| user.role() != Role::Admin);
+    saved.users.into_iter().try_for_each(|user| add_user(accounts, user))?;
+    saved.tokens.retain(|token| token.expire_at_seconds == 0 || token.expire_at_seconds > now.seconds);
+    saved.tokens.into_iter().try_for_each(|token| add_token(accounts, token, now))
 }
 
 fn remove_user(accounts: &mut Accounts, name: &str) -> Result<()> {
@@ -155,9 +177,15 @@ fn end_session(accounts: &mut Accounts, session: EndedSession, now: Timestamp) {
 
 fn reset_admin(accounts: &mut Accounts, user: User, now: Timestamp) -> Result<()> {
     check_name(&user.name)?;
-    let created = find_user(accounts, &user.name).map_or(Some(now.into()), |existing| existing.created);
+    let before = find_user(accounts, &user.name)
+        .map_or(User { created: Some(now.into()), ..User::default() }, |existing| existing.clone());
     accounts.users.retain(|existing| existing.name != user.name);
-    accounts.users.push(User { role: Role::Admin.into(), created, ..user });
+    accounts.users.push(User {
+        name: user.name,
+        role: Role::Admin.into(),
+        password_hash: user.password_hash,
+        ..before
+    });
     Ok(())
 }
 
@@ -169,7 +197,14 @@ mod tests {
     const KEY: [u8; 32] = [7; 32];
 
     fn user(name: &str, role: Role) -> User {
-        User { name: name.to_owned(), role: role.into(), password_hash: "hash".to_owned(), created: None }
+        User {
+            name: name.to_owned(),
+            role: role.into(),
+            password_hash: "hash".to_owned(),
+            created: None,
+            max_pins: None,
+            quota_bytes: None,
+        }
     }
 
     fn token(owner: &str, role: Role) -> Token {

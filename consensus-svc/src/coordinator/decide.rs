@@ -17,13 +17,14 @@ use tokio::time::Instant;
 
 use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Proposal, Retries, finish, settle};
 use super::draft::Draft;
-use super::owners::Requests;
+use super::quotas::{self, Ledger};
 use super::rules::{self, RuleContext};
-use super::{Job, Work, owners, propose};
+use super::{Job, Work, propose};
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, unreadable};
+use crate::pinset::owners::{self, Requests};
 use crate::pinset::{self, versions};
-use crate::store::Facts;
+use crate::store::{Facts, ObjectUsers};
 
 /// Maximum total size of the pins in the answer to one job, so that the answer fits in a message.
 const MAX_ANSWER_BYTES: usize = 6 << 20;
@@ -40,11 +41,18 @@ pub(super) struct Decider {
     allocator: Arc<Allocator>,
     /// Whether nearly all pins of the last batch were new. If so, the next batch starts with [`ReadScope::AssumeNew`].
     expect_new_items: AtomicBool,
+    /// Batches with requests of users who have limits run one at a time, so that each sees the usage of the others.
+    quota_turn: tokio::sync::Mutex<()>,
 }
 
 impl Decider {
     pub fn new(cluster: Arc<Cluster>, allocator: Arc<Allocator>) -> Decider {
-        Decider { cluster, allocator, expect_new_items: AtomicBool::new(true) }
+        Decider {
+            cluster,
+            allocator,
+            expect_new_items: AtomicBool::new(true),
+            quota_turn: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Processes the jobs and answers them. Returns unfinished jobs, so that the next leader can process them. Retrying
@@ -86,11 +94,16 @@ impl Decider {
         items: Vec<Item>,
         attempt: usize,
     ) -> Result<Vec<Item>, (Error, Vec<Item>)> {
-        let now = Timestamp::now();
         let facts = self.cluster.state.facts();
+        let is_limited = |item: &Item| {
+            let requester = open[item.job].job.work.requester(item.offset);
+            requester.is_some_and(|requester| quotas::limited(&facts.accounts, &requester.user).is_some())
+        };
+        let quota_turn = if items.iter().any(is_limited) { Some(self.quota_turn.lock().await) } else { None };
+        let now = Timestamp::now();
         let read_index = self.cluster.state.applied_index();
         let count = items.len();
-        let assumes_new = attempt == 1 && self.expect_new_items.load(Ordering::Relaxed);
+        let assumes_new = attempt == 1 && quota_turn.is_none() && self.expect_new_items.load(Ordering::Relaxed);
         let scope = if assumes_new { ReadScope::AssumeNew } else { ReadScope::All };
         let cids = cids(open, &items, scope);
         let existing: HashMap<Vec<u8>, Arc<types::Pin>> = match self.cluster.state.get_many(&cids).await {
@@ -103,7 +116,17 @@ impl Decider {
             Ok(objects) => objects,
             Err(error) => return Err((unreadable(error), items)),
         };
-        let rows = Rows { pins: &existing, objects: &objects };
+        let object_users = match quota_turn {
+            Some(_) => match self.cluster.state.object_users(existing.values().map(Arc::as_ref).collect()).await {
+                Ok(users) => users,
+                Err(error) => return Err((unreadable(error), items)),
+            },
+            None => ObjectUsers::default(),
+        };
+        let rows = Rows { pins: &existing, objects: &objects, object_users: &object_users };
+        let tallies = if quota_turn.is_some() { self.cluster.state.tallies() } else { Arc::default() };
+        let storing = facts.peers.storing().count() as u64;
+        let mut ledger = Ledger { accounts: &facts.accounts, before: &tallies, storing, added: Default::default() };
         let mut to_read = Vec::new();
         // The results of operations that need no log entry.
         let mut results: Vec<(Item, Result<types::Pin>)> = Vec::new();
@@ -111,7 +134,8 @@ impl Decider {
         for item in items {
             let job = &open[item.job].job;
             let checked = check_key(&self.cluster, job, rows, now).await;
-            let proposal = checked.and_then(|()| propose_item(&self.cluster, job, item.offset, rows, &facts, now));
+            let proposal =
+                checked.and_then(|()| propose_item(&self.cluster, job, item.offset, rows, &facts, &mut ledger, now));
             match proposal {
                 Ok(Proposal::Put(draft)) => {
                     let job = &mut open[item.job];
@@ -255,7 +279,8 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
         match &open[item.job].job.work {
             Work::Pin(requests) => {
                 let request = &requests[item.offset];
-                let own = (scope == ReadScope::All).then(|| request.cid.to_bytes());
+                let is_restore = request.object.as_ref().is_some_and(|object| object.saved.is_some());
+                let own = (scope == ReadScope::All || is_restore).then(|| request.cid.to_bytes());
                 cids.extend(own.into_iter().chain(rules::other_cids(request)));
             }
             Work::Unpin { cid, .. } => cids.push(cid.clone()),
@@ -264,10 +289,13 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
     cids
 }
 
-/// IDs of the pin objects that these operations remove.
+/// IDs of the pin objects that these operations remove or restore.
 fn named_objects(open: &[OpenJob], items: &[Item]) -> Vec<i64> {
     let named = items.iter().map(|item| match &open[item.job].job.work {
-        Work::Pin(requests) => requests[item.offset].object.as_ref().map_or(0, |object| object.replaced_id),
+        Work::Pin(requests) => requests[item.offset]
+            .object
+            .as_ref()
+            .map_or(0, |object| object.saved.as_ref().map_or(object.replaced_id, |saved| saved.id)),
         Work::Unpin { object, .. } => *object,
     });
     named.filter(|id| *id != 0).collect()
@@ -278,6 +306,7 @@ fn named_objects(open: &[OpenJob], items: &[Item]) -> Vec<i64> {
 struct Rows<'a> {
     pins: &'a HashMap<Vec<u8>, Arc<types::Pin>>,
     objects: &'a HashMap<i64, types::PinObject>,
+    object_users: &'a ObjectUsers,
 }
 
 impl Rows<'_> {
@@ -296,6 +325,7 @@ fn propose_item(
     offset: usize,
     rows: Rows,
     facts: &Facts,
+    ledger: &mut Ledger,
     now: Timestamp,
 ) -> Result<Proposal> {
     if job.work.requester(offset).is_none() && !facts.accounts.users.is_empty() {
@@ -327,6 +357,17 @@ fn propose_item(
             let existing_pin = rows.pins.get(&request.cid.to_bytes()).cloned();
             let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
             let context = RuleContext { defaults: cluster.config.factors, now, peers: &facts.peers };
+            let saved_object = request.object.as_ref().and_then(|object| object.saved.as_ref());
+            let is_restore = saved_object.is_some() || request.saved.is_some();
+            if is_restore {
+                has_new_fields.clone()?;
+            }
+            if let Some(saved) = saved_object {
+                let pin = existing_pin.clone().ok_or_else(Error::not_in_pinset)?;
+                if rows.objects.get(&saved.id).is_some_and(|object| object.cid == saved.cid) {
+                    return put(Draft::new(pin.as_ref().clone(), Some(pin), &facts.peers));
+                }
+            }
             let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
             if let Some(object) = request.object.as_ref().filter(|object| object.replaced_id != 0) {
                 let cid = &object.replaced_cid;
@@ -339,6 +380,10 @@ fn propose_item(
                     object: object.replaced_id,
                     ..storage::Unpin::default()
                 });
+            }
+            if !is_restore {
+                let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
+                ledger.admit(owners::name_of(request.requester.as_ref()), &mut draft, object_users)?;
             }
             put(draft)
         }

@@ -6,8 +6,8 @@ use pinfold_common::factors::Factors;
 use pinfold_common::pin::PinMode;
 use pinfold_proto::{monitor, storage, types};
 
-use super::owners::Requests;
 use crate::pinset::PeerTable;
+use crate::pinset::owners::Requests;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
@@ -41,7 +41,7 @@ impl Draft {
     pub fn new(pin: types::Pin, existing: Option<Arc<types::Pin>>, peers: &PeerTable) -> Draft {
         let holders = match &existing {
             None => Vec::new(),
-            Some(existing) if is_everywhere(existing) => peers.members().map(|row| row.peer_id.clone()).collect(),
+            Some(existing) if is_everywhere(existing) => peers.storing().map(|row| row.peer_id.clone()).collect(),
             Some(existing) => existing.allocations.clone(),
         };
         let receivers = Vec::new();
@@ -140,13 +140,22 @@ impl Draft {
             // `apply` would reject these members.
             exclude: peers.members().map(|row| row.peer_id.clone()).filter(|peer| !peers.can_take(peer)).collect(),
             growth: growth as i32,
-            size_bytes: 0,
+            size_bytes: self.pin.size_bytes,
+            stocked: self
+                .existing
+                .iter()
+                .flat_map(|pin| &pin.leaving)
+                .chain(&self.holders)
+                .chain(&self.receivers)
+                .cloned()
+                .collect(),
         }
     }
 
     /// Removes the fields that members with an older release do not know. All owners then inherit the pin's options.
     pub fn without_new_fields(&mut self) {
-        self.pin.stored = false;
+        (self.pin.stored, self.pin.measured, self.pin.metered, self.pin.size_bytes) = (false, false, false, 0);
+        self.pin.file_name.clear();
         self.pin.owner_options.clear();
         self.predecessor = None;
     }

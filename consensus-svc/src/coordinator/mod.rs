@@ -7,8 +7,8 @@
 //! - `decide` processes a batch on the leader, and `propose` writes it to the log.
 //! - `forward` sends a batch from another peer to the leader.
 //! - `job` keeps the result of each operation.
-//! - [`rules`] has the rules for changing a pin, and `owners` those for pins that several users need. Functions in
-//!   `rules` and `owners` are pure.
+//! - [`rules`] has the rules for changing a pin.
+//! - [`quotas`] checks the limits of users.
 //! - `upload` chooses peers for uploads, and handles content that is uploaded again.
 
 mod batch;
@@ -16,15 +16,14 @@ mod decide;
 mod draft;
 mod forward;
 mod job;
-mod owners;
 mod pending;
 mod propose;
 mod queue;
+pub mod quotas;
 pub mod rules;
 mod upload;
 
 pub use draft::{Draft, is_everywhere};
-pub use owners::Requests;
 pub use upload::departing;
 
 use std::collections::HashSet;

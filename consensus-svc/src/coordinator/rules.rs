@@ -6,16 +6,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use pinfold_common::export::check_saved;
 use pinfold_common::factors::Factors;
 use pinfold_common::ids::peers_to_bytes;
-use pinfold_common::pin::{PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata};
+use pinfold_common::pin::{MAX_NAME_BYTES, Pin, PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::{self, OwnerOptions};
 
 use super::draft::{Draft, Holders, is_everywhere};
-use super::owners::{self, Requests};
 use crate::pinset::PeerTable;
+use crate::pinset::owners::{self, Requests};
 
 /// The context of a decision.
 #[derive(Clone, Copy)]
@@ -106,12 +107,19 @@ pub fn pin(
     source: Option<&types::Pin>,
     context: RuleContext,
 ) -> Result<Draft> {
+    if let Some(saved) = &asked.saved {
+        return restore(asked, saved, existing, context);
+    }
     if source_of(asked).is_some() {
         check_depth(asked.kind, asked.max_depth)?;
         return update(asked, existing, source.ok_or_else(Error::not_in_pinset)?, context);
     }
     let user = owners::name_of(asked.requester.as_ref());
-    let mut requests = existing.as_deref().map(Requests::of).unwrap_or_default();
+    // A restored pin that had only objects belongs to nobody until the first of them is back.
+    let takes_over = |pin: &&types::Pin| {
+        pin.owners.is_empty() && pin.objects == 0 && asked.object.as_ref().is_some_and(|object| object.without_owners)
+    };
+    let mut requests = existing.as_deref().filter(|pin| !takes_over(pin)).map(Requests::of).unwrap_or_default();
     let earlier = earlier_request(&requests, user, context.now).filter(|_| asked.object.is_none()).cloned();
     let request = &*with_kept_options(asked, existing.as_deref(), earlier.as_ref())?;
     check_depth(request.kind, request.max_depth)?;
@@ -121,7 +129,8 @@ pub fn pin(
     options.replication_factor_min = wanted.min;
     options.replication_factor_max = wanted.max;
     check_expiry(request, context.now)?;
-    let object = request.object.as_ref().map(|_| new_object(request, &options));
+    let object =
+        request.object.as_ref().map(|object| object.saved.clone().unwrap_or_else(|| new_object(request, &options)));
     let mut pin = types::Pin {
         cid: request.cid.to_bytes(),
         r#type: request.kind.to_proto() as i32,
@@ -149,8 +158,7 @@ pub fn pin(
         requests.set(own);
     }
     requests.apply_to(&mut pin);
-    pin.stored =
-        stays_stored(&pin, existing.as_deref()) || request.upload.as_ref().is_some_and(|upload| upload.complete);
+    describe_content(&mut pin, existing.as_deref(), request.upload.as_ref());
     let mut draft = Draft::new(pin, existing, context.peers);
     draft.object = object;
     draft.receivers = receivers(request, context.peers)?;
@@ -193,11 +201,52 @@ fn override_others(requests: &mut Requests, request: &PinRequest, own: &OwnerOpt
     }
 }
 
-/// Whether the cluster has had everything that the new pin needs. A direct pin had only the root block.
-fn stays_stored(new: &types::Pin, existing: Option<&types::Pin>) -> bool {
-    existing.is_some_and(|old| {
-        old.stored && (old.max_depth == new.max_depth || PinMode::of_depth(new.max_depth) == PinMode::Direct)
-    })
+/// Sets what is known about the content of a pin, from its earlier version and from an upload.
+fn describe_content(pin: &mut types::Pin, existing: Option<&types::Pin>, upload: Option<&types::Upload>) {
+    if let Some(old) = existing {
+        // A direct pin had only the root block.
+        let is_same = old.max_depth == pin.max_depth;
+        pin.stored = old.stored && (is_same || PinMode::of_depth(pin.max_depth) == PinMode::Direct);
+        (pin.size_bytes, pin.measured) = if is_same { (old.size_bytes, old.measured) } else { (0, false) };
+        pin.metered = old.metered;
+        pin.file_name.clone_from(&old.file_name);
+    }
+    let Some(upload) = upload else { return };
+    pin.stored |= upload.complete;
+    if !pin.measured {
+        pin.size_bytes = if upload.measured { upload.size_bytes } else { pin.size_bytes.max(upload.size_bytes) };
+        pin.measured = upload.measured;
+    }
+    if pin.file_name.is_empty() && upload.file_name.len() <= MAX_NAME_BYTES {
+        pin.file_name.clone_from(&upload.file_name);
+    }
+}
+
+/// Adds a pin from a backup, whose blocks have just been stored. A pin that exists keeps its options and its holders.
+fn restore(
+    request: &PinRequest,
+    saved: &types::Pin,
+    existing: Option<Arc<types::Pin>>,
+    context: RuleContext,
+) -> Result<Draft> {
+    let pin = match existing.as_deref() {
+        Some(existing) => types::Pin { revision: 0, ..existing.clone() },
+        None => {
+            let mut pin = types::Pin::from(check_saved(Pin::try_from(saved.clone())?, context.defaults)?);
+            (pin.cid, pin.revision) = (request.cid.to_bytes(), 0);
+            pin.owner_options.retain(|entry| !entry.for_objects);
+            pin
+        }
+    };
+
+    let mut draft = Draft::new(pin, existing, context.peers);
+    draft.receivers = receivers(request, context.peers)?;
+    if is_everywhere(&draft.pin) || draft.pin.r#type() == types::PinType::Meta {
+        draft.set_allocations(Vec::new());
+    } else {
+        draft.use_preset(draft.receivers.clone(), Holders::Stay, context.peers);
+    }
+    Ok(draft)
 }
 
 /// Returns the members that have received the blocks of an upload. Fails if all receivers have left the cluster.
@@ -281,7 +330,7 @@ fn update(
     keep_labels_of_others(&mut pin, request, existing.as_deref(), &requests);
     requests.set(own);
     requests.apply_to(&mut pin);
-    pin.stored = stays_stored(&pin, existing.as_deref());
+    describe_content(&mut pin, existing.as_deref(), None);
     let mut draft = Draft::new(pin, existing, context.peers);
     if is_everywhere(&draft.pin) {
         draft.set_allocations(Vec::new());

@@ -18,6 +18,10 @@ pub(super) async fn allocate(
     request: AllocateCall,
     origin: Origin,
 ) -> Result<AllocateReply> {
+    let facts = cluster.state.facts();
+    // A leader with an older release would refuse the size.
+    let knows_sizes = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();
+    let request = AllocateCall { size_bytes: if knows_sizes { request.size_bytes } else { 0 }, ..request };
     let attempt = |route, _| {
         let request = request.clone();
         async move {
@@ -38,10 +42,19 @@ async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall)
         replication_factor_min: chosen.min,
         replication_factor_max: chosen.max,
         priority: request.user_allocations,
+        size_bytes: request.size_bytes,
         growth: monitor::item::Growth::ForBlocks as i32,
         ..monitor::Item::default()
     };
-    let result = allocator.choose(vec![item]).await?.pop().and_then(|result| result.result);
+    let mut result = allocator.choose(vec![item.clone()]).await?.pop().and_then(|result| result.result);
+    // The upload may fit anyway, because repeated blocks are stored once.
+    if item.size_bytes > 0 && matches!(result, Some(monitor::result::Result::TooFew(_))) {
+        result = allocator
+            .choose(vec![monitor::Item { size_bytes: 0, ..item }])
+            .await?
+            .pop()
+            .and_then(|result| result.result);
+    }
     match result {
         Some(monitor::result::Result::Peers(peers)) if !peers.peers.is_empty() => Ok(AllocateReply {
             allocations: peers.peers,

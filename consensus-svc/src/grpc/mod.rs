@@ -12,6 +12,7 @@ mod pin_stream;
 mod pins;
 mod repin;
 mod secret;
+mod space;
 mod state;
 
 use std::sync::Arc;
@@ -32,6 +33,8 @@ use pinfold_proto::consensus::repin_forward_server::RepinForwardServer;
 use pinfold_proto::consensus::repin_server::RepinServer;
 use pinfold_proto::consensus::secret_forward_server::SecretForwardServer;
 use pinfold_proto::consensus::secret_server::SecretServer;
+use pinfold_proto::consensus::space_forward_server::SpaceForwardServer;
+use pinfold_proto::consensus::space_server::SpaceServer;
 use pinfold_proto::consensus::state_server::StateServer;
 use pinfold_proto::consensus::{PinManyReply, PinResult, pin_result};
 use tokio::sync::Semaphore;
@@ -43,6 +46,7 @@ use crate::log_levels::LogLevels;
 use crate::membership::{Membership, SecretRotation};
 use crate::raft;
 use crate::repin::Repin;
+use crate::space::meter::Meter;
 
 pub use joining::{Joining, joining_routes};
 
@@ -60,6 +64,7 @@ pub struct Services {
     pub coordinator: Coordinator,
     pub membership: Arc<Membership>,
     pub repin: Arc<Repin>,
+    pub meter: Arc<Meter>,
     pub secret: Arc<SecretRotation>,
     pub log_levels: LogLevels,
     pub workers: Vec<Worker>,
@@ -85,6 +90,8 @@ impl Services {
             .add_service(with_size_limits!(RepinForwardServer::new(self.clone())))
             .add_service(with_size_limits!(StateServer::new(self.clone())))
             .add_service(LogsServer::new(self.clone()))
+            .add_service(with_size_limits!(SpaceServer::new(self.clone())))
+            .add_service(with_size_limits!(SpaceForwardServer::new(self.clone())))
             .add_service(SecretServer::new(self.clone()))
             .add_service(process::service(&self.cluster.config.raft_folder, self.workers.clone()))
             .add_service(SecretForwardServer::new(self.clone()))

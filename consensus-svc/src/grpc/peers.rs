@@ -98,8 +98,10 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
     let mut log_levels = log_levels.subscribe();
     let mut last_sent: Option<WatchReply> = None;
     loop {
+        facts.mark_unchanged();
+        let repair_bytes_per_second = services.repin.bytes_per_second();
         let now = {
-            let facts = facts.borrow_and_update();
+            let facts = facts.borrow();
             leadership.borrow_and_update();
             rejection.borrow_and_update();
             let readiness = membership.readiness();
@@ -109,6 +111,7 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
                 ready: readiness.is_ok(),
                 not_ready_reason: readiness.err().unwrap_or_default(),
                 log_levels: log_levels.borrow_and_update().to_string(),
+                repair_bytes_per_second,
             }
         };
         if last_sent.as_ref() != Some(&now) {

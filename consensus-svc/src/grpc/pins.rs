@@ -98,6 +98,8 @@ impl Pins for Services {
             unavailable: counted.unavailable.count,
             damaged: counted.damaged.count,
             copying: counted.copying,
+            badly_spread: self.repin.badly_spread(),
+            backups: Some(crate::space::backups::of(&self.cluster.state.facts().settings)),
             partial: counted.is_partial,
             index: counted.index,
             under_replicated_cids: listed(&counted.under_replicated),

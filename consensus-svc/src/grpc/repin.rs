@@ -4,7 +4,8 @@
 use pinfold_proto::consensus::repin_forward_server::RepinForward;
 use pinfold_proto::consensus::repin_server::Repin;
 use pinfold_proto::types::{
-    MaintainCall, MaintainReply, RepinChangeCall, RepinStatusCall, RepinStatusReply, UnsatisfiedCall, UnsatisfiedReply,
+    MaintainCall, MaintainReply, MoveCall, Pin, RepinChangeCall, RepinStatusCall, RepinStatusReply, UnsatisfiedCall,
+    UnsatisfiedReply,
 };
 use tonic::{Request, Response, Status};
 
@@ -28,6 +29,10 @@ macro_rules! repin_service {
 
             async fn maintain(&self, request: Request<MaintainCall>) -> Result<Response<MaintainReply>, Status> {
                 Ok(Response::new(control::maintain(&self.repin, whole(request)?, $origin).await?))
+            }
+
+            async fn r#move(&self, request: Request<MoveCall>) -> Result<Response<Pin>, Status> {
+                Ok(Response::new(control::move_pin(&self.repin, whole(request)?, $origin).await?))
             }
 
             async fn unsatisfied(

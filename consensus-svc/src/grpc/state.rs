@@ -123,13 +123,19 @@ async fn send_state(mut reading: Reading, call: ExportCall, replies: &Replies) -
     let index = loop {
         let chunk = reading.list(&after, CHUNK).await.map_err(failed)?;
         for pins in changes::decode_groups(&chunk).map_err(failed)? {
-            send(replies, ExportReply { pins, index: chunk.index, total, total_objects, objects: Vec::new() }).await?;
+            send(replies, ExportReply { pins, index: chunk.index, total, total_objects, ..ExportReply::default() })
+                .await?;
         }
         match chunk.next {
             Some(next) => after = next,
             None => break chunk.index,
         }
     };
+    if call.accounts {
+        let types::Accounts { users, tokens, .. } = reading.accounts().await.map_err(failed)?;
+        let accounts = Some(types::Accounts { users, tokens, ..types::Accounts::default() });
+        send(replies, ExportReply { index, total, total_objects, accounts, ..ExportReply::default() }).await?;
+    }
     if !call.objects {
         return Ok(());
     }
@@ -139,7 +145,8 @@ async fn send_state(mut reading: Reading, call: ExportCall, replies: &Replies) -
         let Some(last) = objects.last() else { return Ok(()) };
         after = last.id;
         for group in changes::group_by_size(objects.into_iter().map(|object| (object.encoded_len(), object))) {
-            send(replies, ExportReply { pins: Vec::new(), index, total, total_objects, objects: group }).await?;
+            send(replies, ExportReply { index, total, total_objects, objects: group, ..ExportReply::default() })
+                .await?;
         }
     }
 }

@@ -193,6 +193,7 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
         multiaddresses: request.multiaddresses,
         version: request.version,
         wire_version: request.wire_version,
+        witness: request.witness,
         ..types::Peer::default()
     };
     // If the row is unchanged, no log entry is needed.

@@ -237,7 +237,7 @@ pub async fn leave(membership: &Membership, timeout: Duration) -> Result<()> {
 /// Whether a refused removal may succeed later. For example, an offline voter may return. The last member can never
 /// leave.
 fn may_succeed_later(peers: &PeerTable, own: u64, refusal: Code) -> bool {
-    let somebody_stays = peers.members().any(|row| row.node_id != own && !row.removing);
+    let somebody_stays = peers.storing().any(|row| row.node_id != own && !row.removing);
     refusal.is_retryable() || refusal == Code::OutcomeUnknown || (refusal == Code::Rejected && somebody_stays)
 }
 

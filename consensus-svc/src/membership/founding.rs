@@ -17,7 +17,7 @@ use rand::RngCore as _;
 use crate::cluster::{Cluster, Leader};
 use crate::config::Config;
 use crate::error::{Error, Result};
-use crate::pinset::JOINER_BIT;
+use crate::pinset::{JOINER_BIT, PeerTable};
 use crate::raft::NodeAndPeer;
 
 pub const CLUSTER_ID_BYTES: usize = 16;
@@ -36,6 +36,21 @@ pub fn founder(config: &Config) -> Member {
         cluster_id.copy_from_slice(&sha256(&list)[..CLUSTER_ID_BYTES]);
     }
     Member { cluster_id, node_id: founder_node_id(&config.identity.peer_id), ..Member::default() }
+}
+
+/// Fails if `cluster.witness` contradicts the role of this peer. A member that became a witness would delete its copies.
+pub fn check_role(config: &Config, peers: &PeerTable, node_id: u64, is_founder: bool) -> Result<()> {
+    let why = match peers.node(node_id) {
+        Some(row) if row.witness != config.is_witness => format!(
+            "this peer has joined with the value {}; restore it, or remove the peer and let it join again",
+            row.witness
+        ),
+        None if is_founder && config.is_witness => {
+            "a witness cannot found a cluster; use `ctl join --witness`".to_owned()
+        }
+        Some(_) | None => return Ok(()),
+    };
+    Err(Error::Refused(format!("cluster.witness: {why}")))
 }
 
 fn sha256(bytes: &[u8]) -> Vec<u8> {

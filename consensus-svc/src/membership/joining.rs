@@ -10,7 +10,7 @@ use pinfold_common::member::Member;
 use pinfold_common::phrases::count;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{JoinCall, JoinReply};
 use pinfold_proto::storage::{Introduction, KnownNode};
@@ -180,7 +180,16 @@ pub async fn ask_leader(
     for _ in 0..=MAX_REDIRECTS {
         let mut client = MembershipClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let reply = call(what, JOIN_DEADLINE, client.join(request.clone())).await?;
-        let Some(leader) = reply.leader else { return Ok(reply) };
+        let Some(leader) = reply.leader else {
+            let row = reply.peerset.iter().flat_map(|set| &set.peers).find(|row| row.node_id == reply.node_id);
+            if request.witness && row.is_some_and(|row| !row.witness) {
+                return Err(Error::new(
+                    Code::Incompatible,
+                    format!("{what}: a witness needs a newer release on all peers; upgrade them first"),
+                ));
+            }
+            return Ok(reply);
+        };
         channel = channels.to(ServiceKind::Consensus, &peer_from_bytes(&leader.peer_id)?, &leader.address);
     }
     Err(Error::unavailable(format!("{what}: the leader has changed {MAX_REDIRECTS} times")))
@@ -195,6 +204,7 @@ pub fn join_call(config: &Config, cluster_id: Vec<u8>, node_id: u64) -> JoinCall
         multiaddresses: row.multiaddresses,
         version: row.version,
         wire_version: row.wire_version,
+        witness: row.witness,
         cluster_id,
         node_id,
     }

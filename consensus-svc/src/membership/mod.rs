@@ -36,7 +36,7 @@ use crate::repin::Repin;
 pub use admission::admit;
 pub use announcement::announce;
 pub use departure::{departures, drain, leave, remove};
-pub use founding::{CLUSTER_ID_BYTES, found, founder, founder_node_id, founders, introduction};
+pub use founding::{CLUSTER_ID_BYTES, check_role, found, founder, founder_node_id, founders, introduction};
 pub use invite::invite;
 pub use joining::{Invitation, is_empty, join, join_other_cluster, join_when_possible};
 pub use pending_members::resolve_pending_members;

@@ -15,8 +15,12 @@ use crate::state_folder::StateFolder;
 use crate::store::OfflineState;
 
 pub async fn run(folder: &StateFolder, arguments: &ExportArgs) -> Result<()> {
-    let from = arguments.from.as_deref().unwrap_or(folder.path());
-    let state = OfflineState::open(from, &folder.scratch()).await?;
+    run_on(arguments.from.as_deref().unwrap_or(folder.path()), &folder.scratch(), arguments).await
+}
+
+/// `scratch` is the path for a temporary folder.
+pub async fn run_on(from: &Path, scratch: &Path, arguments: &ExportArgs) -> Result<()> {
+    let state = OfflineState::open(from, scratch).await?;
     let written = match arguments.file.as_deref() {
         None => match write(&state, &mut BufWriter::new(io::stdout().lock())).await {
             // The reader may close the pipe early, as in `state export | head`. This is not an error.

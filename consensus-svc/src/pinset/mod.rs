@@ -10,7 +10,9 @@
 mod keys;
 mod objects;
 mod outcome;
+pub mod owners;
 mod peers;
+pub mod tally;
 #[cfg(test)]
 mod tests;
 pub mod versions;
@@ -412,13 +414,22 @@ fn settle(view: &mut View, entry: &Entry, change: &storage::Settle) -> Result<It
     Ok(ItemOutcome::Written(entry.index))
 }
 
-/// Unlike all other changes of a pin, this one keeps the revision. The mark does not concern any holder, and a decision
-/// that overwrites it does no harm, because the leader sets it again.
-fn mark_stored(view: &mut View, _: &Entry, change: &storage::Stored) -> Result<ItemOutcome, Halt> {
+/// Unlike all other changes of a pin, this one keeps the revision. It does not concern any holder, and a decision that
+/// overwrites it does no harm, because the leader sets it again.
+fn mark_stored(view: &mut View, entry: &Entry, change: &storage::Stored) -> Result<ItemOutcome, Halt> {
     let Some(existing) = row(view, &change.cid).filter(|pin| pin.revision == change.expected_revision) else {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     };
-    view.pins.insert(change.cid.clone(), Some(Arc::new(types::Pin { stored: true, ..existing.as_ref().clone() })));
+    let mut pin = types::Pin { stored: existing.stored || !change.unfinished, ..existing.as_ref().clone() };
+    if !pin.measured {
+        pin.size_bytes = if change.measured { change.size_bytes } else { pin.size_bytes.max(change.size_bytes) };
+        pin.measured = change.measured;
+    }
+    let pin = Arc::new(pin);
+    if pin.measured && !existing.measured {
+        view.dirty.changes.push(Change::Put { index: entry.index, pin: pin.clone(), cause: Vec::new() });
+    }
+    view.pins.insert(change.cid.clone(), Some(pin));
     view.dirty.pins.insert(change.cid.clone());
     Ok(ItemOutcome::Written(existing.revision))
 }

@@ -9,10 +9,11 @@ const NANOS_PER_MILLI: u32 = 1_000_000;
 
 /// Adds an object to a pin. The caller has already increased the pin's number of objects. The object's ID is the time
 /// of the command in milliseconds, or the next free number. It must be unique, because clients use it as a cursor in
-/// lists.
+/// lists. An object from a backup keeps its ID if that is newer than all others.
 pub(super) fn add(view: &mut View, entry: &Entry, object: types::PinObject) {
     let at_ms = entry.at_seconds.saturating_mul(1000).saturating_add(i64::from(entry.at_nanos / NANOS_PER_MILLI));
-    view.last_object = at_ms.max(view.last_object.saturating_add(1));
+    let is_kept = object.id > view.last_object && object.id <= at_ms;
+    view.last_object = if is_kept { object.id } else { at_ms.max(view.last_object.saturating_add(1)) };
     view.dirty
         .objects
         .insert(view.last_object, Some(types::PinObject { id: view.last_object, revision: entry.index, ..object }));

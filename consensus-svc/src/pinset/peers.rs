@@ -32,6 +32,11 @@ impl PeerTable {
         self.rows.values().filter(|row| row.state() != State::Removed)
     }
 
+    /// The rows of the members that are not witnesses.
+    pub fn storing(&self) -> impl Iterator<Item = &types::Peer> {
+        self.members().filter(|row| !row.witness)
+    }
+
     pub fn node(&self, node_id: u64) -> Option<&types::Peer> {
         self.rows.get(&node_id)
     }
@@ -56,7 +61,7 @@ impl PeerTable {
     /// Whether new pins may be allocated to the peer.
     pub fn can_take(&self, peer_id: &[u8]) -> bool {
         self.member(peer_id).is_some_and(|row| match row.state() {
-            State::Healthy => true,
+            State::Healthy => !row.witness,
             State::Away | State::Draining | State::Removed => false,
         })
     }
@@ -104,6 +109,7 @@ pub(super) fn join(view: &mut View, index: u64, join: &storage::PeerJoin) -> Res
         peer_id: announced.peer_id.clone(),
         node_id: index | JOINER_BIT,
         joined_index: index,
+        witness: announced.witness,
         ..types::Peer::default()
     });
     row.name = announced.name.clone();
@@ -148,9 +154,9 @@ pub(super) fn back(view: &mut View, index: u64, back: &storage::PeerBack) -> Out
 }
 
 /// Changes whether a peer is being drained or removed. The only way to cancel a removal is to end the draining. At
-/// least one member must remain that is not being removed.
+/// least one member must remain that stores content and is not being removed.
 pub(super) fn drain(view: &mut View, index: u64, drain: &storage::Drain) -> Outcome {
-    let stays = |row: &types::Peer| row.peer_id != drain.peer_id && !row.removing;
+    let stays = |row: &types::Peer| row.peer_id != drain.peer_id && !row.removing && !row.witness;
     if drain.draining && drain.removing && !view.peers.members().any(stays) && find(view, &drain.peer_id, 0).is_ok() {
         return Outcome::Refused(Refusal::LastPeer);
     }

@@ -31,18 +31,38 @@ pub const PIN_OBJECTS: u32 = 1;
 /// Minor version of the field `Accounts.ended_sessions`.
 const ENDED_SESSIONS: u32 = 1;
 
-/// Minor version of `MarkStored`, `Put.predecessor`, `Pin.stored`, `Pin.owner_options`, `Unpin.user` and
-/// `Unpin.purge`.
+/// Minor version of `MarkStored`, `Put.predecessor`, the fields of `Pin` from `owner_options` on, `Unpin.user`,
+/// `Unpin.purge`, `Peer.witness`, and the limits of users.
 pub const CONTENT: u32 = 2;
 
 fn has_content_fields(put: &storage::Put) -> bool {
-    put.predecessor.is_some() || put.pin.as_ref().is_some_and(|pin| pin.stored || !pin.owner_options.is_empty())
+    let is_new = |pin: &types::Pin| {
+        pin.stored
+            || pin.measured
+            || pin.metered
+            || pin.size_bytes > 0
+            || !pin.owner_options.is_empty()
+            || !pin.file_name.is_empty()
+    };
+    put.predecessor.is_some()
+        || put.pin.as_ref().is_some_and(is_new)
+        || put.object.as_ref().is_some_and(|object| object.id != 0)
 }
 
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
         Kind::MarkStored(_) => CONTENT,
+        Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| peer.witness) => CONTENT,
+        Kind::SetAccounts(change)
+            if change
+                .accounts
+                .iter()
+                .flat_map(|new| &new.users)
+                .any(|user| user.quota_bytes.or(user.max_pins).is_some()) =>
+        {
+            CONTENT
+        }
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_content_fields) => CONTENT,
         Kind::UnpinMany(many) | Kind::RemoveObjects(many)
             if many.unpins.iter().any(|unpin| unpin.purge || !unpin.user.is_empty()) =>

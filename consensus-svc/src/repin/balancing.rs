@@ -1,216 +1,252 @@
 //! Moves pins from full peers to emptier ones, on the leader, when an operator runs `ctl rebalance`. Pins with too few
 //! copies are moved first. The operator's request is a replicated setting, so that a new leader continues the work.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use pinfold_common::time::Timestamp;
-use pinfold_proto::monitor::result::Result as Chosen;
+use pinfold_common::{Error, Result};
+use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
-use pinfold_proto::{monitor, storage, types};
+use pinfold_proto::types::{PeerLoad, Pin};
 
 use super::Repin;
 use super::plan::away::maintained_until;
-use super::plan::balance::{self, Loads};
-use super::plan::budget;
-use super::plan::{Holders, REBALANCE};
+use super::plan::balance::{self, Loads, Phase};
+use super::plan::budget::Allowance;
+use super::plan::sites::Sites;
+use super::plan::{Holders, REBALANCE, moves};
 use super::walk::PAGE;
+use crate::changes;
 use crate::cluster::unreadable;
+use crate::pinset::tally::Subject;
 use crate::store::Facts;
+
+/// With more pins, the plan shows the shares of the peers instead of the result of each move.
+const MAX_PLANNED_PINS: u64 = 100_000;
 
 /// The result of one step of rebalancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// Rebalancing was not requested, or is complete.
+    /// Rebalancing was not requested, is complete, or waits until peers have confirmed their new copies.
     Idle,
-    /// This many pins were moved, and more remain.
-    Moved(usize),
-    /// All peers that could take more pins must first confirm that they have the content of the previous ones.
-    Saturated,
+    /// This many pins and bytes were moved, and more pins remain to be read.
+    Moved(usize, u64),
 }
 
 /// The progress of rebalancing on one leader. A new leader starts from the beginning.
 #[derive(Debug, Default)]
 pub(super) struct Balancer {
-    pass: Option<Pass>,
+    round: Option<Round>,
 }
 
-/// One pass over the pins of the fullest peers.
+/// One pass over the pinset for each phase.
 #[derive(Debug)]
-struct Pass {
+struct Round {
     holders: Holders,
+    sites: Arc<Sites>,
     loads: Loads,
-    /// The peer from which pins are currently moved.
-    source: Option<Vec<u8>>,
-    /// The last row that was read from the list of pins on `source`.
-    after: i64,
-    /// Peers whose pins have all been read.
-    exhausted: BTreeSet<Vec<u8>>,
+    /// The first one is that of the current pass.
+    phases: VecDeque<Phase>,
+    /// Where the next page of the pass begins. `None`: the last page has been read.
+    after: Option<Vec<u8>>,
+    unseen: VecDeque<Pin>,
     has_moved: bool,
 }
 
 /// Returns the peers that take part in rebalancing: those that can get pins and are not in maintenance.
-pub(super) fn taking_part<'a>(facts: &'a Facts, holders: &'a Holders) -> impl Iterator<Item = &'a Vec<u8>> {
+fn taking_part(facts: &Facts, holders: &Holders) -> Vec<Vec<u8>> {
     let now = Timestamp::now().seconds;
-    holders.live().filter(move |peer| {
+    let is_at_work = |peer: &&Vec<u8>| {
         let row = facts.peers.member(peer);
         row.is_some_and(|row| maintained_until(&facts.settings, row.node_id).is_none_or(|until| until <= now))
-    })
+    };
+    holders.live().filter(is_at_work).cloned().collect()
 }
 
-/// Counts the pins on each peer that takes part in rebalancing.
-async fn loads(repin: &Repin, facts: &Facts, holders: &Holders) -> crate::store::Result<Loads> {
-    let mut counts = Vec::new();
-    for peer in taking_part(facts, holders) {
-        counts.push((peer.clone(), repin.cluster.state.count_allocated_to(peer).await?));
-    }
-    Ok(counts.into_iter().collect())
+async fn loads(repin: &Repin, holders: &Holders, sites: Arc<Sites>) -> Result<Loads> {
+    let (peers, tallies) = (taking_part(&repin.cluster.state.facts(), holders), repin.cluster.state.tallies());
+    let mut loads = in_background(move || Loads::new(&peers, &sites, &tallies)).await?;
+    repin.status.lock().incoming().into_iter().for_each(|(peer, incoming)| loads.reserve(&peer, incoming.bytes));
+    Ok(loads)
+}
+
+async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::internal(format!("plan a rebalance: {error}")))
 }
 
 impl Balancer {
-    /// Moves at most `max_moves` pins. After an error, the caller tries again.
+    /// After an error, the caller tries again.
     pub async fn advance(
         &mut self,
         repin: &Repin,
         term: u64,
         holders: &Holders,
-        max_moves: usize,
-    ) -> pinfold_common::Result<Progress> {
-        let facts = repin.cluster.state.facts();
-        if facts.settings.get(REBALANCE).is_none_or(String::is_empty) {
-            self.pass = None;
+        allowance: Allowance,
+    ) -> Result<Progress> {
+        if repin.cluster.state.facts().settings.get(REBALANCE).is_none_or(String::is_empty) {
+            self.round = None;
             repin.status.lock().left_to_balance = 0;
             return Ok(Progress::Idle);
         }
-        if self.pass.as_ref().is_none_or(|pass| pass.holders != *holders) {
-            let loads = loads(repin, &facts, holders).await.map_err(unreadable)?;
-            if loads.are_even() {
-                return self.finish(repin, term, "all peers hold an even share").await;
-            }
-            self.pass = Some(Pass::new(holders.clone(), loads));
-        }
-        let Some(pass) = &mut self.pass else { return Ok(Progress::Idle) };
-        let most_per_peer = repin.most_per_peer();
-        let saturated = repin.status.lock().saturated(most_per_peer);
-        if pass.loads.excess() > 0 && !pass.loads.has_target(&saturated) {
-            return Ok(Progress::Saturated);
-        }
-        let Some((source, pins)) =
-            pass.next(repin, max_moves.min(budget::batch_size(most_per_peer))).await.map_err(unreadable)?
-        else {
-            let has_moved = pass.has_moved;
-            self.pass = None;
-            // This pass has changed the number of pins on the peers, so check with another pass whether they are
-            // balanced.
-            return if has_moved {
-                Ok(Progress::Moved(0))
-            } else {
-                self.finish(repin, term, "no further pin can move").await
-            };
+        let mut round = match self.round.take().filter(|round| round.holders == *holders) {
+            Some(round) => round,
+            None => Round::begin(repin, holders).await?,
         };
-        let moved = match pass.move_pins(repin, term, &source, pins, &saturated).await {
-            Ok(moved) => moved,
-            Err(error) => {
-                // Start another pass, because this one would not return to the pins that it could not move.
-                self.pass = None;
-                return Err(error);
+        let Some(phase) = round.phases.front().copied() else {
+            // The next round looks at the pins whose moves have ended in the meantime.
+            if !round.has_moved {
+                repin.set(term, REBALANCE, String::new()).await?;
+                tracing::info!("rebalancing is complete");
             }
+            return Ok(Progress::Idle);
         };
-        repin.status.lock().left_to_balance = pass.loads.excess();
-        Ok(Progress::Moved(moved))
-    }
-
-    /// Ends rebalancing and deletes the operator's request.
-    async fn finish(&mut self, repin: &Repin, term: u64, why: &str) -> pinfold_common::Result<Progress> {
-        self.pass = None;
-        repin.set(term, REBALANCE, String::new()).await?;
-        repin.status.lock().left_to_balance = 0;
-        tracing::info!(why, "rebalancing is complete");
-        Ok(Progress::Idle)
+        let progress = round.advance(repin, term, phase, allowance).await?;
+        self.round = Some(round);
+        Ok(progress)
     }
 }
 
-impl Pass {
-    fn new(holders: Holders, loads: Loads) -> Pass {
-        Pass { holders, loads, source: None, after: 0, exhausted: BTreeSet::new(), has_moved: false }
+impl Round {
+    async fn begin(repin: &Repin, holders: &Holders) -> Result<Round> {
+        let sites = repin.read_sites().await?;
+        let loads = loads(repin, holders, sites.clone()).await?;
+        let phases = Phase::ALL.into_iter().skip_while(|phase| !loads.needs(*phase)).collect();
+        Ok(Round {
+            holders: holders.clone(),
+            sites,
+            loads,
+            phases,
+            after: Some(Vec::new()),
+            unseen: VecDeque::new(),
+            has_moved: false,
+        })
     }
 
-    /// Returns the next pins to move, and the peer that they leave. `None`: the pass is complete.
-    async fn next(
-        &mut self,
-        repin: &Repin,
-        max_pins: usize,
-    ) -> crate::store::Result<Option<(Vec<u8>, Vec<types::Pin>)>> {
-        let source = match self.source.take() {
-            Some(source) if self.loads.excess_of(&source) > 0 => source,
-            Some(_) | None => {
-                self.after = 0;
-                match self.loads.source(|peer| self.exhausted.contains(peer)) {
-                    Some(source) => source.clone(),
-                    None => return Ok(None),
+    /// Looks at the next pins, and moves some of them.
+    async fn advance(&mut self, repin: &Repin, term: u64, phase: Phase, mut allowance: Allowance) -> Result<Progress> {
+        if self.unseen.is_empty() {
+            let Some(after) = &self.after else {
+                self.phases.pop_front();
+                while self.phases.pop_front_if(|phase| !self.loads.needs(*phase)).is_some() {}
+                self.after = Some(Vec::new());
+                return Ok(Progress::Moved(0, 0));
+            };
+            let chunk = repin.cluster.state.list(after, PAGE, &[]).await.map_err(unreadable)?;
+            (self.unseen, self.after) = (changes::decode(&chunk).map_err(unreadable)?.into(), chunk.next);
+        }
+        let saturated = repin.saturated();
+        let (mut planned, mut given, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut is_waiting = false;
+        while let Some(pin) = self.unseen.pop_front_if(|_| allowance.is_left()) {
+            let Some(change) = self.loads.plan(&pin, phase, &self.sites, &self.holders) else { continue };
+            let new = moves::new_copies(&pin, &change, repin.mean_item_bytes());
+            if new.iter().any(|(peer, _)| saturated.contains(peer)) {
+                // Wait if no other peer can get pins. Otherwise, this pin gets its turn in the next round.
+                self.has_moved = true;
+                is_waiting = !self.loads.has_target(phase, &saturated);
+                if is_waiting {
+                    self.unseen.push_front(pin);
+                    break;
                 }
+                continue;
             }
-        };
-        let page = repin.cluster.state.allocated_to(&source, self.after, PAGE).await?;
-        let wanted = usize::try_from(self.loads.excess_of(&source)).unwrap_or(usize::MAX).min(max_pins);
-        let is_last = page.len() < PAGE;
-        let mut pins = Vec::new();
-        for held in page {
-            if pins.len() == wanted {
-                self.source = Some(source.clone());
-                return Ok(Some((source, pins)));
-            }
-            self.after = held.row;
-            if balance::may_move(&held.pin, &source, &self.holders) {
-                pins.push(held.pin);
-            }
-        }
-        if is_last {
-            self.exhausted.insert(source.clone());
-        } else {
-            self.source = Some(source.clone());
-        }
-        Ok(Some((source, pins)))
-    }
-
-    /// Moves the pins to other peers. Returns how many were moved.
-    async fn move_pins(
-        &mut self,
-        repin: &Repin,
-        term: u64,
-        source: &[u8],
-        pins: Vec<types::Pin>,
-        saturated: &[Vec<u8>],
-    ) -> pinfold_common::Result<usize> {
-        if pins.is_empty() {
-            return Ok(0);
-        }
-        let question = |pin| balance::question(pin, source, &self.loads, &self.holders, saturated);
-        let questions: Vec<monitor::Item> = pins.iter().map(question).collect();
-        let answers = repin.allocator.choose(questions).await?;
-        let mut loads = self.loads.clone();
-        let mut planned: Vec<storage::Move> = Vec::new();
-        let mut targets = Vec::new();
-        for (pin, answer) in pins.iter().zip(answers) {
-            let Some(Chosen::Peers(peers)) = answer.result else { continue };
-            if let Some((change, target)) = balance::moved(pin, source, peers.peers, &loads, &self.holders) {
-                loads.shift(source, &target);
-                targets.push(target);
-                planned.push(change);
-            }
+            self.loads.record(&pin, &change);
+            let size: u64 = new.iter().map(|(_, bytes)| bytes).sum();
+            allowance.spend(size);
+            bytes += size;
+            given.extend(new);
+            planned.push(change);
         }
         if planned.is_empty() {
-            return Ok(0);
+            return Ok(if is_waiting { Progress::Idle } else { Progress::Moved(0, 0) });
         }
-        let command = |moves| Kind::Reallocate(storage::Reallocate { moves });
-        let moved = repin.change_pins(term, planned, command).await?;
-        // These loads assume that all pins were moved. That is wrong for pins that changed in the meantime, but the
-        // next pass counts the pins again.
-        self.loads = loads;
-        self.has_moved |= moved > 0;
+        // A pin that has changed in the meantime does not move. The next round has the right loads again.
+        self.has_moved = true;
+        let moved = repin.change_pins(term, planned, |moves| Kind::Reallocate(storage::Reallocate { moves })).await?;
         metrics::counter!("pinfold_consensus_repin_rebalanced_total").increment(moved as u64);
+        let excess: f64 =
+            self.holders.live().filter_map(|peer| self.loads.excess(peer)).map(|bytes| bytes.max(0.0)).sum();
         let mut status = repin.status.lock();
         status.rebalanced += moved as u64;
-        status.moved_to(moved, targets.iter());
-        Ok(moved)
+        status.rebalanced_bytes += bytes;
+        status.left_to_balance = (excess / self.loads.mean_weight()) as u64;
+        status.moved_to(moved, given);
+        Ok(Progress::Moved(moved, bytes))
+    }
+}
+
+/// Returns what each member holds now, and what it would hold after a rebalance.
+pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
+    let state = &repin.cluster.state;
+    let (facts, tallies, sites) = (state.facts(), state.tallies(), repin.read_sites().await?);
+    let holders = repin.holders(&facts.peers);
+    let mut loads = loads(repin, &holders, sites.clone()).await?;
+    let all = tallies.of(&Subject::All);
+    let present = |peer: &Vec<u8>| {
+        let tally = tallies.of(&Subject::Peer(peer.clone()));
+        let (bytes, takes_part) = (tally.bytes.saturating_add(all.everywhere_bytes), loads.excess(peer).is_some());
+        let capacity_bytes = sites.disk(peer).map_or(0, |disk| disk.capacity_bytes);
+        let share = if takes_part { tally.pins } else { 0 };
+        PeerLoad {
+            peer_id: peer.clone(),
+            pins: tally.pins,
+            share,
+            takes_part,
+            capacity_bytes,
+            bytes,
+            share_bytes: bytes,
+            ..PeerLoad::default()
+        }
+    };
+    let mut peers: Vec<PeerLoad> = facts.peers.storing().map(|row| present(&row.peer_id)).collect();
+    peers.sort_by(|left, right| left.peer_id.cmp(&right.peer_id));
+    if all.pins > MAX_PLANNED_PINS {
+        for peer in peers.iter_mut().filter(|_| loads.needs(Phase::Exact)) {
+            let pins = loads.excess(&peer.peer_id).unwrap_or(0.0) / loads.mean_weight();
+            shift(peer, pins > 0.0, pins.abs() as u64, (pins.abs() * balance::mean_bytes(all) as f64) as u64);
+        }
+        return Ok(peers);
+    }
+    let (mut pins, mut next) = (Vec::new(), Some(Vec::new()));
+    while let Some(after) = next {
+        let chunk = state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
+        pins.extend(
+            changes::decode(&chunk)
+                .map_err(unreadable)?
+                .into_iter()
+                .filter(|pin| !pin.allocations.is_empty())
+                .map(without_labels),
+        );
+        next = chunk.next;
+    }
+    in_background(move || {
+        for (at, change) in loads.plan_all(&pins, &sites, &holders) {
+            let pin = &pins[at];
+            for peer in &mut peers {
+                let had = pin.allocations.contains(&peer.peer_id);
+                if had != change.allocations.contains(&peer.peer_id) {
+                    shift(peer, had, 1, pin.size_bytes);
+                }
+            }
+        }
+        peers
+    })
+    .await
+}
+
+/// Frees the memory of what does not matter for a plan.
+fn without_labels(mut pin: Pin) -> Pin {
+    let options = pin.options.get_or_insert_default();
+    (options.name, options.metadata, options.origins) = Default::default();
+    Pin { owners: Vec::new(), owner_options: Vec::new(), file_name: String::new(), ..pin }
+}
+
+fn shift(peer: &mut PeerLoad, gives: bool, pins: u64, bytes: u64) {
+    if gives {
+        (peer.gives, peer.gives_bytes) = (peer.gives + pins, peer.gives_bytes + bytes);
+        (peer.share, peer.share_bytes) = (peer.share.saturating_sub(pins), peer.share_bytes.saturating_sub(bytes));
+    } else {
+        (peer.takes, peer.share, peer.share_bytes) = (peer.takes + pins, peer.share + pins, peer.share_bytes + bytes);
     }
 }

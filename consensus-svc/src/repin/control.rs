@@ -1,26 +1,28 @@
 //! Lets clients see and control re-pinning. Changes are stored as replicated settings, so a new leader keeps them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::repin_forward_client::RepinForwardClient;
+use pinfold_proto::storage;
+use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::types::repin_change_call::Switch;
 use pinfold_proto::types::{
-    MaintainCall, MaintainReply, PeerLoad, PeerRepin, Rebalance, RepinChangeCall, RepinStatusCall, RepinStatusReply,
-    UnsatisfiedCall, UnsatisfiedItem, UnsatisfiedReply, peer_repin,
+    MaintainCall, MaintainReply, MoveCall, PeerRepin, Pin, Rebalance, RepinChangeCall, RepinStatusCall,
+    RepinStatusReply, UnsatisfiedCall, UnsatisfiedItem, UnsatisfiedReply, peer_repin,
 };
 use tonic::transport::Channel;
 
 use super::plan::away::{maintained_until, maintenance_key};
-use super::plan::balance::Loads;
-use super::plan::{AWAITED, PAUSED, PINS_PER_SECOND, REBALANCE, STOP_LIFTED, gate};
+
+use super::plan::{AWAITED, BYTES_PER_SECOND, PAUSED, PINS_PER_SECOND, REBALANCE, STOP_LIFTED, gate, moves};
 use super::{Repin, balancing, moving};
-use crate::cluster::{FORWARD_DEADLINE, Origin, Route, with_size};
+use crate::cluster::{FORWARD_DEADLINE, Origin, Route, unreadable, with_size};
 
 /// Maximum number of pins in one answer that lists pins with too few copies.
 const MAX_LISTED: usize = 1000;
@@ -43,7 +45,7 @@ pub async fn status(repin: &Repin, request: RepinStatusCall, origin: Origin) -> 
             // The scan sees only allocations, and not whether the copies are complete.
             reply.lost = repin.latest_lost().max(reply.lost);
             if request.loads {
-                reply.loads = loads(repin).await?;
+                reply.loads = balancing::plan(repin).await?;
             }
             Ok(reply)
         }
@@ -74,32 +76,14 @@ fn local_status(repin: &Repin) -> RepinStatusReply {
             running: facts.settings.get(REBALANCE).is_some_and(|wish| !wish.is_empty()),
             moved: status.rebalanced,
             left: status.left_to_balance,
+            moved_bytes: status.rebalanced_bytes,
         }),
         loads: Vec::new(),
-        most_per_peer: repin.most_per_peer(),
+        most_per_peer: repin.cluster.config.repin.max_unconfirmed_per_peer,
+        bytes_per_second: repin.bytes_per_second(),
         mean_item_bytes: repin.mean_item_bytes(),
         missing: status.missing,
     }
-}
-
-/// Returns the number of pins on each member. If the member takes part in rebalancing, also returns how many pins it
-/// should have.
-async fn loads(repin: &Repin) -> Result<Vec<PeerLoad>> {
-    let facts = repin.cluster.state.facts();
-    let holders = repin.holders(&facts.peers);
-    let failed = |error| Error::internal(format!("count the pins of each peer: {error}"));
-    let part: BTreeSet<&Vec<u8>> = balancing::taking_part(&facts, &holders).collect();
-    let mut counts = BTreeMap::new();
-    for row in facts.peers.members() {
-        counts.insert(&row.peer_id, repin.cluster.state.count_allocated_to(&row.peer_id).await.map_err(failed)?);
-    }
-    let even: Loads = counts.iter().filter(|(peer, _)| part.contains(*peer)).map(|(p, n)| ((*p).clone(), *n)).collect();
-    let load = |(peer, pins): (&Vec<u8>, u64)| {
-        let takes_part = part.contains(peer);
-        let share = if takes_part { even.share_of(peer) } else { 0 };
-        PeerLoad { peer_id: peer.clone(), pins, share, takes_part }
-    };
-    Ok(counts.into_iter().map(load).collect())
 }
 
 /// Returns the members that are not healthy, are suspected to have failed, or are in maintenance.
@@ -162,6 +146,11 @@ pub async fn change(repin: &Repin, request: RepinChangeCall, origin: Origin) -> 
         repin.set(term, PINS_PER_SECOND, request.pins_per_second.to_string()).await?;
     } else if request.default_rate {
         repin.set(term, PINS_PER_SECOND, String::new()).await?;
+    }
+    if request.bytes_per_second.is_some() || request.default_bytes_per_second {
+        repin
+            .set(term, BYTES_PER_SECOND, request.bytes_per_second.map(|rate| rate.to_string()).unwrap_or_default())
+            .await?;
     }
     // If the loop that moves pins does not react in time, the answer still shows the previous phase.
     let _ = tokio::time::timeout(PAUSE_DEADLINE, pause_is_noticed(repin)).await;
@@ -231,4 +220,52 @@ fn local_unsatisfied(repin: &Repin, request: &UnsatisfiedCall) -> UnsatisfiedRep
         reason: why.reason.clone(),
     });
     UnsatisfiedReply { items: listed.collect(), more: rest.next().is_some(), total: status.unsatisfied.total }
+}
+
+/// Gives a pin to the peers that an operator has named.
+pub async fn move_pin(repin: &Repin, mut request: MoveCall, origin: Origin) -> Result<Pin> {
+    let term = match repin.cluster.route(origin).await? {
+        Route::Local { term } => term,
+        Route::Remote(leader) => {
+            let mut client = client(repin, &leader)?;
+            return call("ask the leader to move a pin", FORWARD_DEADLINE, client.r#move(with_size(request))).await;
+        }
+    };
+    request.peers.sort();
+    request.peers.dedup();
+    if request.peers.is_empty() {
+        return Err(Error::invalid("peers: name at least one"));
+    }
+    let state = &repin.cluster.state;
+    let read = || async { state.get(&request.cid).await.map_err(unreadable)?.ok_or_else(Error::not_in_pinset) };
+    let (facts, sites, pin) = (state.facts(), repin.read_sites().await?, read().await?);
+    let holders = repin.holders(&facts.peers);
+    for peer in request.peers.iter().filter(|peer| !pin.allocations.contains(peer)) {
+        let (name, is_stocked) = (facts.peers.name(peer), pin.leaving.contains(peer));
+        let row = facts
+            .peers
+            .member(peer)
+            .ok_or_else(|| Error::not_found(format!("peer {name} is not a member of this cluster")))?;
+        if row.witness || !holders.state_of(peer).counts() {
+            let why = if row.witness {
+                "is a witness, which stores no content"
+            } else {
+                "is away or draining, or its IPFS node is down"
+            };
+            return Err(Error::rejected(format!("{name} {why}")));
+        }
+        if !is_stocked && (sites.room(peer) < pin.size_bytes || sites.disk(peer).is_some_and(|disk| disk.full)) {
+            let (size, room) = (size_text(pin.size_bytes), size_text(sites.room(peer)));
+            return Err(Error::new(Code::StorageFull, format!("{name} has no room for {size}: it has {room} left")));
+        }
+    }
+    let allocations = moves::named(&pin, request.peers.clone(), &holders).map_err(Error::rejected)?;
+    let Some(change) = moves::to(&pin, allocations, &holders) else {
+        repin.cluster.raft.read_index_in_term(term).await?;
+        return Ok(pin);
+    };
+    if repin.change_pins(term, vec![change], |moves| Kind::Reallocate(storage::Reallocate { moves })).await? == 0 {
+        return Err(Error::unavailable("the pin or its peers have just changed; try again"));
+    }
+    read().await
 }

@@ -114,7 +114,8 @@ impl Counter {
         let mut reports: HashMap<Vec<u8>, Vec<Report>> = HashMap::new();
         for (peer, answer) in &self.answers {
             for copy in &answer.copies {
-                let report = Report { peer: peer.clone(), state: copy.state(), is_stuck: copy.stuck };
+                let report =
+                    Report { peer: peer.clone(), state: copy.state(), is_stuck: copy.stuck, bytes: copy.bytes };
                 reports.entry(copy.cid.clone()).or_default().push(report);
             }
         }

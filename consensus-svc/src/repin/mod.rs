@@ -18,6 +18,7 @@ pub mod plan;
 mod replacing;
 mod scan;
 mod settling;
+mod spreading;
 mod status;
 mod walk;
 
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use pinfold_common::byte_rate::ByteDebt;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
@@ -36,11 +38,12 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use self::counts::Counter;
-use self::plan::Holders;
 use self::plan::away::{Assessment, AwayDetector, Observations, Rules};
-use self::plan::budget;
+use self::plan::budget::{self, Allowance};
 use self::plan::gate::Gate;
-use self::status::Status;
+use self::plan::sites::Sites;
+use self::plan::{BYTES_PER_SECOND, Holders};
+use self::status::{Incoming, Status};
 use crate::allocation::Allocator;
 use crate::changes::group_by_size;
 use crate::cluster::Cluster;
@@ -63,6 +66,10 @@ pub struct Repin {
     counter: tokio::sync::Mutex<Counter>,
     /// Number of lost pins in the last count.
     lost: AtomicU64,
+    /// Number of badly spread pins in the last count.
+    badly_spread: AtomicU64,
+    /// The moves that are ahead of the limit in bytes per second.
+    debt: parking_lot::Mutex<ByteDebt>,
 }
 
 impl Repin {
@@ -75,6 +82,8 @@ impl Repin {
             mean_item_bytes: AtomicU64::new(0),
             counter: tokio::sync::Mutex::default(),
             lost: AtomicU64::new(0),
+            badly_spread: AtomicU64::new(0),
+            debt: parking_lot::Mutex::new(ByteDebt::new(Instant::now())),
         }
     }
 
@@ -104,12 +113,36 @@ impl Repin {
         self.mean_item_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the maximum number of unconfirmed pins on one peer (see `max_unconfirmed_per_peer` in the
-    /// configuration).
-    fn most_per_peer(&self) -> u64 {
+    pub fn badly_spread(&self) -> u64 {
+        self.badly_spread.load(Ordering::Relaxed)
+    }
+
+    /// Asks this peer's monitor for the failure domains and the disks of the peers.
+    pub async fn read_sites(&self) -> pinfold_common::Result<Arc<Sites>> {
+        monitors::sites(&self.cluster).await.map(Arc::new)
+    }
+
+    /// Returns the limit for repairs and rebalancing: the value that an operator has set, or else the configured one. 0
+    /// means none.
+    pub fn bytes_per_second(&self) -> u64 {
+        let set = self.cluster.state.facts().settings.get(BYTES_PER_SECOND).and_then(|rate| rate.parse().ok());
+        set.unwrap_or(self.cluster.config.repin.bytes_per_second)
+    }
+
+    /// Returns what may move now, if the limit on pins per second allows `pins`.
+    fn allowance(&self, pins: usize) -> Allowance {
+        let (config, rate) = (&self.cluster.config.repin, self.bytes_per_second());
+        let is_ahead = !self.debt.lock().wait(rate, Instant::now()).is_zero();
+        let pins = if is_ahead { 0 } else { pins.min(budget::batch_size(config.max_unconfirmed_per_peer)) };
+        Allowance::new(pins, rate, config.max_unconfirmed_bytes_per_peer)
+    }
+
+    /// Returns the peers that get no further pins until they have confirmed some.
+    fn saturated(&self) -> Vec<Vec<u8>> {
         let config = &self.cluster.config.repin;
-        let (items, bytes) = (config.max_unconfirmed_per_peer, config.max_unconfirmed_bytes_per_peer);
-        budget::most_per_peer(items, bytes, self.mean_item_bytes())
+        self.status
+            .lock()
+            .saturated(Incoming { pins: config.max_unconfirmed_per_peer, bytes: config.max_unconfirmed_bytes_per_peer })
     }
 
     async fn propose(&self, term: u64, kind: Kind) -> Result<Outcome, ProposeError> {
@@ -150,7 +183,13 @@ impl Repin {
 /// Runs all loops until `shutdown`.
 pub async fn run(repin: Arc<Repin>, shutdown: Shutdown) {
     let work = async {
-        tokio::join!(detect_failures(&repin), moving::run(&repin), settling::run(&repin), watch_copies(&repin));
+        tokio::join!(
+            detect_failures(&repin),
+            moving::run(&repin),
+            settling::run(&repin),
+            watch_copies(&repin),
+            spreading::run(&repin)
+        );
     };
     shutdown.race(work).await;
 }

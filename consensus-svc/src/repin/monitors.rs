@@ -14,6 +14,7 @@ use pinfold_proto::types;
 use pinfold_proto::types::peer::State;
 
 use super::plan::away::{MonitorReport, decode_report};
+use super::plan::sites::Sites;
 use crate::cluster::Cluster;
 use crate::pinset::PeerTable;
 
@@ -69,4 +70,11 @@ async fn ask_voter(cluster: &Cluster, row: &types::Peer) -> Option<MonitorReport
             None
         }
     }
+}
+
+pub(super) async fn sites(cluster: &Cluster) -> pinfold_common::Result<Sites> {
+    let mut monitor = cluster.own_monitor();
+    let reply =
+        call("ask the local monitor about the disks of the peers", DEADLINE, monitor.verdicts(VerdictsCall {})).await?;
+    Ok(reply.sites.into_iter().collect())
 }

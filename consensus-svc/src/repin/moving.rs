@@ -5,13 +5,14 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use pinfold_common::pin::known_size;
 use pinfold_proto::monitor::result::Result as Chosen;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{monitor, storage, types};
 
 use super::Repin;
 use super::balancing::{Balancer, Progress};
-use super::plan::budget::{self, Budget, MAX_BATCH};
+use super::plan::budget::{Allowance, Budget, MAX_BATCH};
 use super::plan::gate::{self, Gate, VerdictWait};
 use super::plan::moves::{self, Need};
 use super::plan::{Holders, PINS_PER_SECOND, factors};
@@ -108,13 +109,11 @@ impl Mover {
                 Err(error) => return log_failure("cannot start to search for pins with too few copies", &error),
             }
         }
-        let available = match &gate {
-            Gate::Open => {
-                let most = budget::batch_size(repin.most_per_peer());
-                self.budget.available(pins_per_second(repin, &facts), Instant::now()).min(most)
-            }
+        let allowance = repin.allowance(match &gate {
+            Gate::Open => self.budget.available(pins_per_second(repin, &facts), Instant::now()),
             Gate::Disabled | Gate::Paused | Gate::Stopped(_) | Gate::Incomplete(_) | Gate::Waiting(_) => 0,
-        };
+        });
+        let available = allowance.pins;
         let Some(scan) = &mut self.scan else { return IDLE_PAUSE };
         if scan.is_surveying() {
             let started = Instant::now();
@@ -139,7 +138,17 @@ impl Mover {
         if let Err(error) = scan.advance(&repin.cluster.state, available).await {
             return log_failure("cannot search for pins with too few copies", &error);
         }
-        let pins = scan.take(available);
+        let mut pins = scan.take(available);
+        let mut left = allowance;
+        let allowed = pins
+            .iter()
+            .take_while(|pin| {
+                let is_left = left.is_left();
+                left.spend(known_size(pin).unwrap_or(repin.mean_item_bytes()));
+                is_left
+            })
+            .count();
+        scan.put_back(pins.split_off(allowed));
         if !pins.is_empty() {
             return self.move_batch(repin, pins).await;
         }
@@ -152,16 +161,18 @@ impl Mover {
             status.unsatisfied = self.unsatisfied.clone();
             status.report();
         }
-        self.balance(repin, available).await
+        self.balance(repin, allowance).await
     }
 
     /// Carries out one step of rebalancing. Called only when no pin with too few copies can be moved.
-    async fn balance(&mut self, repin: &Repin, available: usize) -> Duration {
+    async fn balance(&mut self, repin: &Repin, allowance: Allowance) -> Duration {
         let Some(scan) = &self.scan else { return IDLE_PAUSE };
         let started = Instant::now();
-        match self.balancer.advance(repin, self.term, &scan.holders, available).await {
-            Ok(Progress::Idle | Progress::Saturated) => IDLE_PAUSE,
-            Ok(Progress::Moved(moved)) => {
+        match self.balancer.advance(repin, self.term, &scan.holders, allowance).await {
+            Ok(Progress::Idle) => IDLE_PAUSE,
+            Ok(Progress::Moved(0, _)) => started.elapsed() * SURVEY_PAUSE_FACTOR,
+            Ok(Progress::Moved(moved, bytes)) => {
+                repin.debt.lock().add(bytes);
                 self.budget.spend(moved);
                 let took = started.elapsed();
                 if took > SLOW_BATCH { took } else { BATCH_INTERVAL.saturating_sub(took) }
@@ -199,8 +210,9 @@ impl Mover {
     async fn move_batch(&mut self, repin: &Repin, pins: Vec<types::Pin>) -> Duration {
         let started = Instant::now();
         let Some(scan) = &mut self.scan else { return IDLE_PAUSE };
-        let saturated = repin.status.lock().saturated(repin.most_per_peer());
-        let questions = questions(&pins, &scan.holders, &saturated);
+        let saturated = repin.saturated();
+        let mut questions = questions(&pins, &scan.holders, &saturated);
+        exclude_overbooked(repin, &mut questions).await;
         let answers = match repin.allocator.choose(questions).await {
             Ok(answers) => answers,
             Err(error) => {
@@ -210,7 +222,7 @@ impl Mover {
         };
         let mut answers = answers.into_iter();
         let mut planned: Vec<storage::Move> = Vec::new();
-        let mut given: Vec<Vec<u8>> = Vec::new();
+        let mut given = Vec::new();
         for pin in &pins {
             let made = match moves::need(pin, &scan.holders) {
                 Need::Nothing => None,
@@ -234,7 +246,7 @@ impl Mover {
                 },
             };
             if let Some(change) = made {
-                given.extend(change.allocations.iter().filter(|peer| !pin.allocations.contains(peer)).cloned());
+                given.extend(moves::new_copies(pin, &change, repin.mean_item_bytes()));
                 planned.push(change);
             }
         }
@@ -247,12 +259,13 @@ impl Mover {
             Ok(moved) => {
                 scan.is_incomplete |= moved < count;
                 self.budget.spend(count);
+                repin.debt.lock().add(given.iter().map(|(_, bytes)| bytes).sum());
                 metrics::counter!("pinfold_consensus_repin_moved_total").increment(moved as u64);
                 let mut status = repin.status.lock();
                 status.is_moving = true;
                 status.moved += moved as u64;
                 status.under_replicated = status.under_replicated.saturating_sub(moved as u64);
-                status.moved_to(moved, given.iter());
+                status.moved_to(moved, given);
                 status.report();
             }
             Err(error) => {
@@ -286,6 +299,23 @@ fn questions(pins: &[types::Pin], holders: &Holders, saturated: &[Vec<u8>]) -> V
             item
         })
         .collect()
+}
+
+/// Excludes the peers whose room is needed for copies that are still on their way. The monitor knows these only briefly.
+pub(super) async fn exclude_overbooked(repin: &Repin, questions: &mut [monitor::Item]) {
+    let incoming = repin.status.lock().incoming();
+    if incoming.is_empty() {
+        return;
+    }
+    let sites = repin.read_sites().await.unwrap_or_default();
+    for question in questions.iter_mut().filter(|question| question.size_bytes > 0) {
+        for (peer, incoming) in &incoming {
+            let has_copy = question.current.contains(peer) || question.stocked.contains(peer);
+            if !has_copy && sites.room(peer).saturating_sub(incoming.bytes) < question.size_bytes {
+                question.exclude.push(peer.clone());
+            }
+        }
+    }
 }
 
 fn unsatisfied(pin: &types::Pin, live: usize, too_few: &monitor::TooFew, peers: &PeerTable) -> Unsatisfied {

@@ -9,7 +9,7 @@ use pinfold_proto::storage::command::Command as Kind;
 
 use super::Repin;
 use super::counts::Counted;
-use super::moving::pins_per_second;
+use super::moving::{exclude_overbooked, pins_per_second};
 use super::plan::gate::Gate;
 use super::plan::moves;
 
@@ -18,30 +18,34 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Moves some of the pins with holders that are stuck.
 pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> Result<()> {
-    let saturated = {
-        let status = repin.status.lock();
-        if status.gate != Some(Gate::Open) || counted.stuck.is_empty() {
-            return Ok(());
-        }
-        status.saturated(repin.most_per_peer())
-    };
+    if repin.status.lock().gate != Some(Gate::Open) || counted.stuck.is_empty() {
+        return Ok(());
+    }
+    let saturated = repin.saturated();
     let facts = repin.cluster.state.facts();
     let holders = repin.holders(&facts.peers);
     let most = u64::from(pins_per_second(repin, &facts)) * INTERVAL.as_secs();
-    let batch = || counted.stuck.iter().take(usize::try_from(most).unwrap_or(usize::MAX));
+    let mut allowance = repin.allowance(usize::try_from(most).unwrap_or(usize::MAX));
+    let batch = || counted.stuck.iter();
     let questions = batch().map(|(pin, question)| {
         let mut question = question.clone();
         question.exclude.extend(saturated.iter().filter(|peer| !pin.allocations.contains(peer)).cloned());
         question
     });
-    let answers = repin.allocator.choose(questions.collect()).await?;
+    let mut questions: Vec<_> = questions.collect();
+    exclude_overbooked(repin, &mut questions).await;
+    let answers = repin.allocator.choose(questions).await?;
     let (mut planned, mut given) = (Vec::new(), Vec::new());
     for ((pin, _), answer) in batch().zip(answers) {
         let Some(Chosen::Peers(chosen)) = answer.result else { continue };
-        let new: Vec<Vec<u8>> = chosen.peers.iter().filter(|peer| !pin.allocations.contains(peer)).cloned().collect();
+        let Some(change) = moves::to(pin, chosen.peers, &holders) else { continue };
+        let new = moves::new_copies(pin, &change, repin.mean_item_bytes());
         // If no other peer can take the pin, its holder keeps trying.
-        if !new.is_empty() {
-            planned.extend(moves::to(pin, chosen.peers, &holders));
+        if !new.is_empty() && allowance.is_left() {
+            let bytes = new.iter().map(|(_, bytes)| bytes).sum();
+            allowance.spend(bytes);
+            repin.debt.lock().add(bytes);
+            planned.push(change);
             given.extend(new);
         }
     }
@@ -51,7 +55,7 @@ pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> R
         metrics::counter!("pinfold_consensus_repin_moved_total").increment(moved as u64);
         let mut status = repin.status.lock();
         status.moved += moved as u64;
-        status.moved_to(moved, given.iter());
+        status.moved_to(moved, given);
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::pin::known_size;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
@@ -18,6 +19,7 @@ use prost::Message;
 use super::Repin;
 use super::plan::Holders;
 use super::plan::settle::{self, HolderChange};
+use super::status::Incoming;
 use super::walk::{PinWalk, Relation};
 use crate::holdings::{self, Proof};
 use crate::pinset::PeerTable;
@@ -82,8 +84,8 @@ struct Round<'a> {
     is_search_due: bool,
     /// Whether this round has already looked for pins whose content no peer has.
     has_searched: bool,
-    /// For each new holder, the number of pins whose content it has not confirmed yet.
-    unconfirmed: BTreeMap<Vec<u8>, u64>,
+    /// For each new holder, the pins whose content it has not confirmed yet.
+    unconfirmed: BTreeMap<Vec<u8>, Incoming>,
     /// Number of pins whose former holders must keep their copies for now.
     leaving: u64,
     /// Number of pins that this round has changed.
@@ -121,7 +123,8 @@ impl Round<'_> {
                 None => {
                     self.leaving += 1;
                     for peer in pin.allocations.iter().filter(|peer| answer(peer) != Answer::Held) {
-                        *self.unconfirmed.entry(peer.clone()).or_default() += 1;
+                        let bytes = known_size(pin).unwrap_or_else(|| self.repin.mean_item_bytes());
+                        self.unconfirmed.entry(peer.clone()).or_default().add(1, bytes);
                     }
                     if !pin.allocations.iter().any(|peer| matches!(answer(peer), Answer::Held | Answer::Verifying)) {
                         without_copy.push(pin);

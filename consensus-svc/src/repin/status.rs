@@ -1,7 +1,7 @@
 //! The status of re-pinning for operators: its phase, its counts, and the pins that cannot get enough copies. The
 //! status is only in the leader's memory, so a new leader starts with an empty one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use pinfold_proto::types::repin_status_reply::Phase;
 
@@ -38,6 +38,19 @@ impl UnsatisfiedPins {
     }
 }
 
+/// Pins that were moved to a peer, and whose content it has not confirmed yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Incoming {
+    pub pins: u64,
+    pub bytes: u64,
+}
+
+impl Incoming {
+    pub fn add(&mut self, pins: u64, bytes: u64) {
+        (self.pins, self.bytes) = (self.pins + pins, self.bytes.saturating_add(bytes));
+    }
+}
+
 /// The status of re-pinning on the leader.
 #[derive(Debug, Default)]
 pub(super) struct Status {
@@ -46,11 +59,11 @@ pub(super) struct Status {
     pub under_replicated: u64,
     pub lost: u64,
     pub unsatisfied: UnsatisfiedPins,
-    /// For each new holder, the number of pins whose content it had not confirmed in the last round of the settling
+    /// For each new holder, the pins whose content it had not confirmed in the last round of the settling
     /// loop.
-    pub unconfirmed: BTreeMap<Vec<u8>, u64>,
-    /// For each new holder, the number of pins that were moved to it since that round began.
-    pub unconfirmed_since: BTreeMap<Vec<u8>, u64>,
+    pub unconfirmed: BTreeMap<Vec<u8>, Incoming>,
+    /// For each new holder, the pins that were moved to it since that round began.
+    pub unconfirmed_since: BTreeMap<Vec<u8>, Incoming>,
     /// Number of pins whose former holders may still have copies. The real number can be lower.
     pub leaving: u64,
     /// Number of pins moved since the settling loop began its current round.
@@ -63,6 +76,7 @@ pub(super) struct Status {
     /// Number of pins that `ctl rebalance` has moved, and number of pins that it still has to move.
     pub rebalanced: u64,
     pub left_to_balance: u64,
+    pub rebalanced_bytes: u64,
 }
 
 impl Status {
@@ -93,14 +107,19 @@ impl Status {
         }
     }
 
-    /// Returns the peers that have at least this many unconfirmed pins. They get no further pins until they have
-    /// confirmed some.
-    pub fn saturated(&self, max_unconfirmed: u64) -> Vec<Vec<u8>> {
-        let count = |peer: &Vec<u8>| {
-            self.unconfirmed.get(peer).copied().unwrap_or(0) + self.unconfirmed_since.get(peer).copied().unwrap_or(0)
-        };
-        let known: BTreeSet<&Vec<u8>> = self.unconfirmed.keys().chain(self.unconfirmed_since.keys()).collect();
-        known.into_iter().filter(|peer| count(peer) >= max_unconfirmed).cloned().collect()
+    pub fn incoming(&self) -> BTreeMap<Vec<u8>, Incoming> {
+        let mut all = self.unconfirmed.clone();
+        self.unconfirmed_since
+            .iter()
+            .for_each(|(peer, more)| all.entry(peer.clone()).or_default().add(more.pins, more.bytes));
+        all
+    }
+
+    /// Returns the peers that have reached one of these limits. They get no further pins until they have confirmed some.
+    pub fn saturated(&self, most: Incoming) -> Vec<Vec<u8>> {
+        let is_saturated =
+            |(_, incoming): &(Vec<u8>, Incoming)| incoming.pins >= most.pins || incoming.bytes >= most.bytes;
+        self.incoming().into_iter().filter(is_saturated).map(|(peer, _)| peer).collect()
     }
 
     /// Records that the settling loop has begun a round. Pins that are moved from now on may not be part of this round.
@@ -110,18 +129,18 @@ impl Status {
     }
 
     /// Stores the numbers that the settling loop has counted in one round.
-    pub fn end_round(&mut self, unconfirmed: BTreeMap<Vec<u8>, u64>, leaving: u64) {
+    pub fn end_round(&mut self, unconfirmed: BTreeMap<Vec<u8>, Incoming>, leaving: u64) {
         self.unconfirmed = unconfirmed;
         self.leaving = leaving + self.moved_since;
         self.report();
     }
 
-    /// Records that a number of pins was moved, and the peers that got them.
-    pub fn moved_to<'a>(&mut self, items: usize, holders: impl Iterator<Item = &'a Vec<u8>>) {
+    /// Records that a number of pins was moved, and the new copies with their sizes.
+    pub fn moved_to(&mut self, items: usize, copies: Vec<(Vec<u8>, u64)>) {
         self.leaving += items as u64;
         self.moved_since += items as u64;
-        for peer in holders {
-            *self.unconfirmed_since.entry(peer.clone()).or_default() += 1;
+        for (peer, bytes) in copies {
+            self.unconfirmed_since.entry(peer).or_default().add(1, bytes);
         }
     }
 
@@ -144,10 +163,10 @@ mod tests {
     fn items_moved_during_a_round_are_counted() {
         let mut status = Status::default();
         let holder = b"peer".to_vec();
-        status.moved_to(2, std::iter::once(&holder));
+        status.moved_to(2, vec![(holder.clone(), 1)]);
         assert_eq!(status.leaving, 2, "before any round");
         status.begin_round();
-        status.moved_to(3, std::iter::once(&holder));
+        status.moved_to(3, vec![(holder.clone(), 1)]);
         status.end_round(BTreeMap::new(), 2);
         assert_eq!(status.leaving, 5);
         status.begin_round();

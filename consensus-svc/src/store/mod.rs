@@ -43,7 +43,9 @@ pub use log::{AppendCallback, Log, LogStatus};
 pub use offline_state::OfflineState;
 pub use recent_changes::RecentChanges;
 pub use record::{LogId, Membership, Payload, Proposal, Record, Vote};
-pub use state::{Chunk, Digest, Facts, Holding, IncomingSnapshot, Meta, Reading, ReplacedState, State, StateSnapshot};
+pub use state::{
+    Chunk, Digest, Facts, Holding, IncomingSnapshot, Meta, ObjectUsers, Reading, ReplacedState, State, StateSnapshot,
+};
 pub use state_builder::{InitialState, StateBuilder};
 
 /// The database with the Raft log and the vote.

@@ -206,8 +206,12 @@ async fn an_export_during_writes_has_exactly_the_pins_of_one_log_entry() {
     pin_some(peer, 0..1500).await;
     let writing = pin_some(peer, 1500..3500);
     let exporting = async {
-        let mut stream =
-            peer.state().export(ExportCall { consistent: true, objects: false }).await.unwrap().into_inner();
+        let mut stream = peer
+            .state()
+            .export(ExportCall { consistent: true, objects: false, accounts: false })
+            .await
+            .unwrap()
+            .into_inner();
         let (mut pins, mut index, mut total) = (Vec::new(), None, 0);
         while let Some(reply) = stream.message().await.unwrap() {
             assert_eq!(*index.get_or_insert(reply.index), reply.index, "one index");

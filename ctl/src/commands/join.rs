@@ -18,11 +18,18 @@ pub struct Join {
     /// Invitation from `ctl peers invite` [default: read the invitation from standard input]
     #[arg(env = INVITATION_VARIABLE, hide_env_values = true)]
     pub invitation: Option<String>,
+    /// Vote, but store no content. With a witness on a small third machine, a cluster of two survives the loss of either
+    #[arg(long)]
+    pub witness: bool,
     #[command(flatten)]
     pub machine: Machine,
 }
 
-pub fn run(global: &Global, arguments: Join) -> Outcome {
+pub fn run(global: &Global, mut arguments: Join) -> Outcome {
+    if arguments.witness {
+        arguments.machine.set.push("cluster.witness=true".to_owned());
+        arguments.machine.offline |= arguments.machine.network.is_none();
+    }
     let failed = |error: pinfold_common::Error| Failure::local("joining the cluster", error);
     let invitation = init::read_invitation(arguments.invitation.as_deref())?;
     let folder = config::folder(global)?;
@@ -36,6 +43,15 @@ pub fn run(global: &Global, arguments: Join) -> Outcome {
                 format_args!(
                     "{} exists and has another cluster secret. If this peer has joined already, start it with `ctl \
                      daemon`. To join another cluster, choose another folder with --config",
+                    path.display()
+                ),
+            ));
+        }
+        if arguments.witness && !file.bool("cluster.witness").map_err(failed)? {
+            return Err(Failure::local(
+                "joining the cluster",
+                format_args!(
+                    "{} belongs to a peer that stores content; for a witness, choose another folder with --config",
                     path.display()
                 ),
             ));

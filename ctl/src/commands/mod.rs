@@ -33,6 +33,7 @@ mod state;
 mod status;
 mod token;
 mod up;
+mod usage;
 mod user;
 mod version;
 mod wait;
@@ -41,7 +42,7 @@ mod workers;
 
 use crate::cli::Global;
 use crate::client::{self, Client, Outcome};
-use crate::commands::backup::Backup;
+
 use crate::commands::config::Config;
 use crate::commands::debug::Debug;
 use crate::commands::health::Health;
@@ -126,6 +127,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         }
         Command::Secret(Secret::Rotate) => secret::rotate(&Client::connect(&global).await?, encoding).await,
         Command::Rebalance(arguments) => rebalance::run(&Client::connect(&global).await?, encoding, &arguments).await,
+        Command::Usage => usage::run(&Client::connect(&global).await?, encoding).await,
         Command::Repin(command) => repin::run(&Client::connect(&global).await?, encoding, command).await,
         Command::Add(arguments) => add::run(&Client::connect(&global).await?, encoding, *arguments).await,
         Command::Get(arguments) => get::run(&Client::connect(&global).await?, encoding, arguments).await,
@@ -142,6 +144,7 @@ async fn dispatch(cli: Cli) -> Outcome {
                 PinCommand::Restore(restore) => pin::removed::restore(&client, encoding, restore).await,
                 PinCommand::Set(set) => pin::set::run(&client, encoding, set).await,
                 PinCommand::Update(update) => pin::update::run(&client, encoding, update).await,
+                PinCommand::Move(moving) => pin::relocate::run(&client, encoding, moving).await,
                 PinCommand::Ls(ls) => pin::ls::run(&client, encoding, *ls).await,
                 PinCommand::Explain(explain) => pin::explain::run(&client, encoding, explain).await,
                 PinCommand::Verify { cid } => pin::verify::run(&client, encoding, cid.0).await,
@@ -165,16 +168,13 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Workers(arguments) => workers::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Log(Log::Level(arguments)) => log::level(&Client::connect(&global).await?, encoding, arguments).await,
         Command::State(State::Export(arguments)) => state::export(&Client::connect(&global).await?, arguments).await,
-        Command::Backup(Backup::Create(arguments)) => {
-            backup::create(&Client::connect(&global).await?, encoding, arguments).await
-        }
-        Command::Backup(Backup::Ls) => backup::ls(&Client::connect(&global).await?, encoding).await,
-        Command::Backup(Backup::Restore(arguments)) => backup::restore(&global, &arguments),
+        Command::Backup(command) => backup::run(&global, command).await,
         Command::User(command) => {
             let client = Client::connect(&global).await?;
             match command {
                 User::Add(arguments) => user::add(&client, arguments).await,
                 User::Passwd { name } => user::passwd(&client, name).await,
+                User::Set(arguments) => user::set(&client, arguments).await,
                 User::Ls => user::ls(&client, encoding).await,
                 User::Rm { name } => user::rm(&client, name).await,
             }

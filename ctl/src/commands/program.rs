@@ -226,7 +226,9 @@ pub enum Command {
     /// Inspect and control automatic re-replication
     #[command(subcommand)]
     Repin(Repin),
-    /// Distribute pins evenly across the peers
+    /// Show the space that users and peers take up, the largest pins, and when the cluster will be full
+    Usage,
+    /// Fill the peers evenly, and spread copies over the failure domains
     Rebalance(Rebalance),
     /// List and approve unpin operations that the cluster has held back as possible mistakes
     Approve(Approve),

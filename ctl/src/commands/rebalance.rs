@@ -1,23 +1,24 @@
-//! `ctl rebalance`: shows how evenly pins are distributed, and starts and stops rebalancing. The cluster continues to
+//! `ctl rebalance`: shows how evenly the peers are filled, and starts and stops rebalancing. The cluster continues to
 //! rebalance when this command ends.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use pinfold_common::ids;
-use pinfold_common::metric::{FREESPACE, REPOSIZE};
-use pinfold_proto::api::MetricsRequest;
+use pinfold_common::phrases::load_change;
+
 use pinfold_proto::types::repin_change_call::Switch;
 use pinfold_proto::types::repin_status_reply::Phase;
-use pinfold_proto::types::{Metric, PeerLoad, RepinChangeCall, RepinStatusCall, RepinStatusReply};
+use pinfold_proto::types::{PeerLoad, RepinChangeCall, RepinStatusCall, RepinStatusReply};
 
 use super::repin::status::phase;
+use super::usage::bar;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
+use crate::peer_names::Members;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum time to retry while the cluster has no leader.
@@ -42,7 +43,7 @@ pub struct Rebalance {
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub struct RebalanceAction {
-    /// Show how many pins each peer holds and how many would move, without changing anything
+    /// Show how full each peer is now and would be afterwards, without changing anything
     #[arg(long)]
     pub dry_run: bool,
     /// Start rebalancing and show the progress
@@ -58,8 +59,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: &Rebalance) -> 
         change(client, Switch::StopRebalance).await?;
         return print_message(encoding, "rebalancing stopped; copies in progress are completed");
     }
-    let before = status(client).await?;
-    let plan = Plan::of(&before.loads, &average_pin_sizes(client).await);
+    let (plan, before) = Plan::read(client).await?;
     if arguments.action.dry_run {
         if encoding == Encoding::Text && before.rebalance.unwrap_or_default().running {
             output::note("Rebalancing is in progress; `ctl rebalance --stop` stops it.");
@@ -77,8 +77,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: &Rebalance) -> 
         output::note("The cluster continues even if this command is interrupted; `ctl rebalance --stop` stops it.");
     }
     follow(client, started, plan.moves()).await?;
-    let plan = Plan::of(&status(client).await?.loads, &average_pin_sizes(client).await);
-    plan.print(encoding)
+    Plan::read(client).await?.0.print(encoding)
 }
 
 fn print_message(encoding: Encoding, message: &str) -> Outcome {
@@ -97,24 +96,11 @@ async fn change(client: &Client, switch: Switch) -> Outcome<RepinStatusReply> {
     Ok(client.repin().change(call).await?.into_inner())
 }
 
-/// Returns the average size of the pins on each peer: the size of its repository divided by its number of pins. Used to
-/// estimate how much data will move.
-async fn average_pin_sizes(client: &Client) -> BTreeMap<Vec<u8>, u64> {
-    let mut sizes = BTreeMap::new();
-    for name in [FREESPACE, REPOSIZE] {
-        let asked = client.cluster().metrics(MetricsRequest { name: name.to_owned() }).await;
-        let metrics = asked.map(|reply| reply.into_inner().metrics).unwrap_or_default();
-        let size = |metric: Metric| Some((metric.peer, metric.used_bytes.checked_div(metric.pinned_items)?));
-        sizes.extend(metrics.into_iter().filter_map(size));
-    }
-    sizes
-}
-
 /// Shows the progress until all pins are moved and their old copies are removed. Gives up if no copy has completed for
 /// [`STALL_TIMEOUT`], for example because a peer is down.
 async fn follow(client: &Client, mut now: RepinStatusReply, moves: u64) -> Outcome {
     let bar = progress_bar(moves);
-    let missing_before = now.missing;
+    let (missing_before, moved_before) = (now.missing, now.rebalance.unwrap_or_default().moved);
     let mut last_progress = (Instant::now(), now.unconfirmed);
     loop {
         let run = now.rebalance.unwrap_or_default();
@@ -138,10 +124,7 @@ async fn follow(client: &Client, mut now: RepinStatusReply, moves: u64) -> Outco
             }
             return Ok(());
         }
-        // `left` is 0 until the cluster has counted the pins to move.
-        if run.left > 0 || !run.running {
-            bar.set_position(moves.saturating_sub(run.left));
-        }
+        bar.set_position(run.moved.saturating_sub(moved_before).min(moves));
         let is_blocked = match now.phase() {
             Phase::Moving | Phase::Idle | Phase::Unspecified => false,
             Phase::Waiting | Phase::Paused | Phase::Stopped | Phase::Disabled => run.running,
@@ -180,133 +163,60 @@ fn progress_bar(moves: u64) -> ProgressBar {
     bar
 }
 
-/// The number of pins that each peer has, sends and receives.
-#[derive(Debug, PartialEq, Eq)]
-struct Plan(Vec<Row>);
-
-#[derive(Debug, PartialEq, Eq)]
-struct Row {
-    peer: String,
-    pins: u64,
-    share: u64,
-    is_included: bool,
-    outgoing: u64,
-    incoming: u64,
-    /// Estimated total size of the pins that will leave the peer.
-    outgoing_bytes: Option<u64>,
+/// What each peer holds, and what it would hold after a rebalance.
+struct Plan {
+    loads: Vec<PeerLoad>,
+    members: Members,
 }
 
 impl Plan {
-    fn of(loads: &[PeerLoad], sizes: &BTreeMap<Vec<u8>, u64>) -> Plan {
-        let row = |load: &PeerLoad| {
-            let is_included = load.takes_part;
-            let outgoing = if is_included { load.pins.saturating_sub(load.share) } else { 0 };
-            let average = sizes.get(&load.peer_id);
-            Row {
-                peer: ids::peer_from_bytes(&load.peer_id).map(|id| id.to_string()).unwrap_or_default(),
-                pins: load.pins,
-                share: load.share,
-                is_included,
-                outgoing,
-                incoming: if is_included { load.share.saturating_sub(load.pins) } else { 0 },
-                outgoing_bytes: average.map(|average| average.saturating_mul(outgoing)),
-            }
-        };
-        Plan(loads.iter().map(row).collect())
+    async fn read(client: &Client) -> Outcome<(Plan, RepinStatusReply)> {
+        let status = status(client).await?;
+        Ok((Plan { loads: status.loads.clone(), members: Members::for_results(client).await }, status))
     }
 
     fn moves(&self) -> u64 {
-        self.0.iter().map(|row| row.outgoing).sum()
+        self.loads.iter().map(|load| load.gives).sum()
     }
 
-    /// Estimated size of all moves, or `None` if a sending peer does not report its repository size.
-    fn bytes(&self) -> Option<u64> {
-        self.0.iter().filter(|row| row.outgoing > 0).map(|row| row.outgoing_bytes).sum()
+    fn bytes(&self) -> u64 {
+        self.loads.iter().map(|load| load.gives_bytes).sum()
     }
 
     fn print(&self, encoding: Encoding) -> Outcome {
-        match encoding {
-            Encoding::Text => output::print(&self.text()),
-            Encoding::Json => output::print_json(&self.json()),
-        }
-    }
-
-    fn text(&self) -> String {
+        let mut rows = Vec::new();
         let mut text = String::new();
-        for row in &self.0 {
-            let _ = write!(text, "{} | Pins: {} | ", row.peer, row.pins);
-            let share = row.share;
-            let _ = match (row.is_included, row.outgoing, row.incoming) {
-                (false, _, _) => {
-                    writeln!(text, "excluded: unavailable, draining, in maintenance, or its IPFS node is down")
-                }
-                (true, 0, 0) => writeln!(text, "Share: {share}"),
-                (true, 0, incoming) => writeln!(text, "Share: {share} | receives up to {incoming}"),
-                (true, outgoing, _) => match row.outgoing_bytes {
-                    Some(bytes) => {
-                        writeln!(text, "Share: {share} | sends {outgoing}, about {}", output::size_text(bytes))
-                    }
-                    None => writeln!(text, "Share: {share} | sends {outgoing}"),
-                },
+        for load in &self.loads {
+            let peer = ids::peer_from_bytes(&load.peer_id)?;
+            let fill = |bytes: u64| {
+                if load.capacity_bytes == 0 { output::size_text(bytes) } else { bar(bytes, load.capacity_bytes) }
             };
-        }
-        let _ = match (self.moves(), self.bytes()) {
-            (0, _) => writeln!(text, "Nothing to move"),
-            (moves, Some(bytes)) => writeln!(
+            let after =
+                if load.gives + load.takes > 0 { format!(" → {}", fill(load.share_bytes)) } else { String::new() };
+            let (name, size) = (self.members.label(&peer), output::size_text(load.bytes));
+            let _ = writeln!(
                 text,
-                "{} to move, about {} (estimated from repository sizes)",
-                output::count(moves, "pin"),
-                output::size_text(bytes)
-            ),
-            (moves, None) => {
-                writeln!(
-                    text,
-                    "{} to move; size unknown, because a sending peer does not report its repository size",
-                    output::count(moves, "pin")
-                )
+                "{name} | Pins: {}, {size} | Fill: {}{after} | {}",
+                load.pins,
+                fill(load.bytes),
+                load_change(load)
+            );
+            rows.push(serde_json::json!({
+                "peer": peer.to_string(), "items": load.pins, "share": load.share, "takes_part": load.takes_part,
+                "gives": load.gives, "takes": load.takes, "gives_bytes": load.gives_bytes,
+                "capacity": load.capacity_bytes, "size": load.bytes, "size_after": load.share_bytes,
+            }));
+        }
+        match (encoding, self.moves()) {
+            (Encoding::Json, moves) => {
+                output::print_json(&serde_json::json!({ "moves": moves, "bytes": self.bytes(), "peers": rows }))
             }
-        };
-        text
-    }
-
-    fn json(&self) -> serde_json::Value {
-        let rows: Vec<serde_json::Value> = self
-            .0
-            .iter()
-            .map(|row| {
-                serde_json::json!({
-                    "peer": row.peer, "items": row.pins, "share": row.share, "takes_part": row.is_included,
-                    "gives": row.outgoing, "takes": row.incoming, "gives_bytes": row.outgoing_bytes,
-                })
-            })
-            .collect();
-        serde_json::json!({ "moves": self.moves(), "bytes": self.bytes(), "peers": rows })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn load(peer: u8, pins: u64, share: u64) -> PeerLoad {
-        PeerLoad { peer_id: vec![peer], pins, share, takes_part: share > 0 }
-    }
-
-    #[test]
-    fn the_plan_shows_counts_and_estimated_sizes_per_peer() {
-        let loads = [load(1, 90, 40), load(2, 10, 40), load(3, 20, 40), load(4, 7, 0)];
-        let sizes = BTreeMap::from([(vec![1], 1_000_000)]);
-        let plan = Plan::of(&loads, &sizes);
-        assert_eq!((plan.moves(), plan.bytes()), (50, Some(50_000_000)));
-        let text = plan.text();
-        assert!(text.contains("Share: 40 | sends 50, about 50 MB") && text.contains("receives up to 30"), "{text}");
-        assert!(text.contains("excluded") && text.contains("50 pins to move, about"), "{text}");
-        assert_eq!(plan.json()["peers"][1]["takes"], 30);
-
-        let plan = Plan::of(&loads, &BTreeMap::new());
-        assert_eq!(plan.bytes(), None);
-        assert!(plan.text().contains("size unknown"));
-        let even = Plan::of(&[load(1, 4, 4), load(2, 3, 4)], &BTreeMap::new());
-        assert!(even.text().contains("Nothing to move"), "{}", even.text());
+            (Encoding::Text, 0) => output::print(&format!("{text}Nothing to move\n")),
+            (Encoding::Text, moves) => output::print(&format!(
+                "{text}{} to move, {}\n",
+                output::count(moves, "copy"),
+                output::size_text(self.bytes())
+            )),
+        }
     }
 }

@@ -40,6 +40,8 @@ pub enum User {
         /// Name of the user
         name: String,
     },
+    /// Set or remove the limits of a user. Nothing that is stored is deleted
+    Set(UserSet),
     /// List all users
     Ls,
     /// Remove a user and revoke the user's tokens. The user's pins stay
@@ -56,6 +58,38 @@ pub struct UserAdd {
     /// Permissions of the user. Required for all but the first user, who is always an administrator
     #[arg(long)]
     pub role: Option<RoleName>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("limits").required(true).multiple(true))]
+pub struct UserSet {
+    /// Name of the user
+    pub name: String,
+    /// Maximum size of the user's pins, each counted with its maximum number of copies, such as 50GB; or `none`
+    #[arg(long, group = "limits", value_name = "SIZE", value_parser = |text: &str| limit(text, crate::cli::size))]
+    pub quota: Option<Limit>,
+    /// Maximum number of pins; or `none`
+    #[arg(long, group = "limits", value_name = "N", value_parser = |text: &str| limit(text, str::parse))]
+    pub max_pins: Option<Limit>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limit(Option<u64>);
+
+fn limit<E>(text: &str, parse: impl Fn(&str) -> Result<u64, E>) -> Result<Limit, E> {
+    if text.eq_ignore_ascii_case("none") { Ok(Limit(None)) } else { parse(text).map(|most| Limit(Some(most))) }
+}
+
+pub async fn set(client: &Client, UserSet { name, quota, max_pins }: UserSet) -> Outcome {
+    let change = types::LimitsChange {
+        name,
+        quota_bytes: quota.and_then(|limit| limit.0),
+        max_pins: max_pins.and_then(|limit| limit.0),
+        clear_quota: quota == Some(Limit(None)),
+        clear_max_pins: max_pins == Some(Limit(None)),
+    };
+    client.accounts().set_limits(change).await?;
+    Ok(())
 }
 
 pub async fn add(client: &Client, arguments: UserAdd) -> Outcome {
@@ -81,13 +115,19 @@ fn read_password(name: &str) -> Outcome<String> {
 
 pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
     let users = client.accounts().list_users(api::ListUsersRequest {}).await?.into_inner().users;
-    let mut list = output::List::new(encoding, &["NAME", "ROLE", "CREATED"]);
+    let mut list = output::List::new(encoding, &["NAME", "ROLE", "CREATED", "QUOTA", "MAX PINS"]);
     for user in users {
         let (role, created) = (role_name(user.role()), time(user.created));
-        let cells = || Ok(vec![(&user.name).into(), role.into(), created.into()]);
+        let (quota, max_pins) = (user.quota_bytes.map(output::size_text), user.max_pins.map(output::number_text));
+        let limits: String = [("quota", &quota), ("max pins", &max_pins)]
+            .into_iter()
+            .filter_map(|(name, limit)| Some(format!(" | {name} {}", limit.as_ref()?)))
+            .collect();
+        let cell = |limit: &Option<String>| limit.as_deref().unwrap_or("none").into();
+        let cells = || Ok(vec![(&user.name).into(), role.into(), created.into(), cell(&quota), cell(&max_pins)]);
         list.add(cells, || match encoding {
-            Encoding::Json => output::print_json(&json!({"name": user.name, "role": role, "created": created})),
-            Encoding::Text => output::print(&format!("{} | {role} | created {created}\n", user.name)),
+            Encoding::Json => output::print_json(&json!({"name": user.name, "role": role, "created": created, "quota": user.quota_bytes, "max_pins": user.max_pins})),
+            Encoding::Text => output::print(&format!("{} | {role} | created {created}{limits}\n", user.name)),
         })?;
     }
     list.finish()

@@ -2,6 +2,8 @@
 
 use pinfold_common::ids;
 use pinfold_common::json::PinSource;
+use pinfold_common::phrases::{owners, pin_size};
+use pinfold_common::pin::label;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::PinOptions;
@@ -9,7 +11,7 @@ use pinfold_proto::types::departure::Phase;
 use pinfold_proto::{api, types};
 
 use super::table::{Cell, Table, Tone};
-use super::{Style, count, print_peer, print_pin, print_status, style};
+use super::{Style, count, print_peer, print_pin, print_status, size_text, style};
 use crate::cli::Encoding;
 use crate::client::Outcome;
 
@@ -43,7 +45,7 @@ pub struct Pins {
 
 impl Pins {
     pub fn new(encoding: Encoding) -> Pins {
-        Pins { encoding, list: List::new(encoding, &["CID", "COPIES", "NAME", "EXPIRES", "ADDED"]) }
+        Pins { encoding, list: List::new(encoding, &["CID", "COPIES", "SIZE", "NAME", "OWNERS", "EXPIRES", "ADDED"]) }
     }
 
     pub fn add(&mut self, pin: types::Pin) -> Outcome {
@@ -71,7 +73,15 @@ fn pin_cells(pin: &types::Pin) -> Outcome<Vec<Cell>> {
         (-1, _) | (_, 0) => "all peers".to_owned(),
         (_, peers) => count(peers, "copy"),
     };
-    Ok(vec![ids::cid_from_bytes(&pin.cid)?.into(), wanted.into(), (&options.name).into(), expires.into(), added.into()])
+    Ok(vec![
+        ids::cid_from_bytes(&pin.cid)?.into(),
+        wanted.into(),
+        pin_size(pin).into(),
+        label(pin).into(),
+        owners(pin).into(),
+        expires.into(),
+        added.into(),
+    ])
 }
 
 /// A list of pins with their status on each peer.
@@ -138,7 +148,7 @@ pub struct Peers {
 
 impl Peers {
     pub fn new(encoding: Encoding) -> Peers {
-        Peers { encoding, list: List::new(encoding, &["ID", "NAME", "STATE", "ROLE", "VERSION"]) }
+        Peers { encoding, list: List::new(encoding, &["ID", "NAME", "STATE", "DISK", "ROLE", "VERSION"]) }
     }
 
     pub fn add(&mut self, peer: &api::PeerId) -> Outcome {
@@ -162,7 +172,24 @@ fn peer_cells(peer: &api::PeerId) -> Outcome<Vec<Cell>> {
         (error, _, _) => Cell::new(error, Tone::Bad),
     };
     let id = ids::peer_from_bytes(&peer.id)?;
-    Ok(vec![id.into(), (&peer.peername).into(), state, (&peer.role).into(), (&peer.version).into()])
+    Ok(vec![
+        id.into(),
+        (&peer.peername).into(),
+        state,
+        disk_cell(peer.disk, peer.witness),
+        (&peer.role).into(),
+        (&peer.version).into(),
+    ])
+}
+
+pub fn disk_text(disk: Option<types::Disk>, is_witness: bool) -> String {
+    let Some(disk) = disk else { return if is_witness { "witness" } else { "unknown" }.to_owned() };
+    let full = if disk.full { ", full" } else { "" };
+    format!("{} of {}{full}", size_text(disk.used_bytes), size_text(disk.capacity_bytes))
+}
+
+pub fn disk_cell(disk: Option<types::Disk>, is_witness: bool) -> Cell {
+    Cell::new(disk_text(disk, is_witness), if disk.is_some_and(|disk| disk.full) { Tone::Bad } else { Tone::Neutral })
 }
 
 #[cfg(test)]

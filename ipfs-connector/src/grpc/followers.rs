@@ -291,7 +291,9 @@ mod tests {
             concurrent_pins: 1,
             unpin_disable: false,
             caught_up: watch::channel(false).1,
-            shutdown: Shutdown::new(),
+            shutdown: Shutdown::new(), // The queue does not run, so it never connects.
+            consensus: tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy(),
+            repair_rate: Default::default(),
         });
         let (verifier, _) = crate::tracker::verifier::create(store.clone(), queue.clone(), node.clone());
         Tracker { store, queue, verifier, health, node, own: OWN.into(), unfinished_pins: UnfinishedPins::default() }

@@ -7,8 +7,8 @@ use futures::{StreamExt as _, stream};
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_proto::connector::holdings_server::Holdings;
 use pinfold_proto::connector::{
-    HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply, ProvidesCall, ProvidesReply,
-    VerifyCall,
+    HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply, MeasureCall, MeasureReply,
+    ProvidesCall, ProvidesReply, VerifyCall,
 };
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
@@ -50,6 +50,12 @@ impl Holdings for HoldingsService {
             shared.shutdown.race(work).await;
         });
         Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn measure(&self, request: Request<MeasureCall>) -> Result<Response<MeasureReply>, Status> {
+        let items = request.into_inner().items;
+        check_count(items.len())?;
+        Ok(Response::new(MeasureReply { sizes: self.0.tracker.measure(&items).await? }))
     }
 
     async fn incomplete(&self, request: Request<IncompleteCall>) -> Result<Response<IncompleteReply>, Status> {

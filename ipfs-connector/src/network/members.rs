@@ -48,7 +48,11 @@ pub async fn follow(channels: Channels, monitor: String, peers: PeersHandle, mem
         }));
         let view = peers.current();
         known.retain(|peer, _| view.peerset.get(peer).is_some_and(|row| row.state != PeerState::Removed));
-        let others = view.peerset.peers.iter().filter(|row| row.peer_id != own && row.state == PeerState::Healthy);
+        let others = view
+            .peerset
+            .peers
+            .iter()
+            .filter(|row| row.peer_id != own && row.state == PeerState::Healthy && !row.witness);
         let others: Vec<PeerId> = others.map(|row| row.peer_id).collect();
         let is_known = known.contains_key(&own) && others.iter().all(|peer| known.contains_key(peer));
         let public = others.iter().filter(|peer| known.get(peer).is_some_and(|(_, can)| *can));

@@ -382,6 +382,7 @@ async fn a_node_that_comes_back_is_connected_to_the_others_again() {
         state: PeerState::Healthy,
         voter: true,
         joined_index: 1,
+        witness: false,
     };
     let peerset = PeerSet { peers: vec![member], ..PeerSet::default() };
     let (health, stop) = (Health::default(), Shutdown::new());

@@ -138,6 +138,7 @@ impl TestPeer {
                 },
                 check_interval: Duration::from_secs(3600),
                 unpin_disable: self.unpin_disable,
+                is_witness: false,
             },
             informers: [
                 Informer::Disk { kind: DiskMetric::Freespace, watermark: 0.85 },

@@ -19,11 +19,12 @@ use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
 use super::LOOK_UP_DEADLINE;
+use super::meter::Meter;
 use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
 use crate::node::{Check, NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState, VerifyEvent};
-use crate::tracker::plan::item::{Fetched, Item, Operation, Ownership};
+use crate::tracker::plan::item::{Fetched, Item, Operation, Ownership, PriorityClass};
 use crate::tracker::plan::operation::Outcome;
 
 /// Maximum time that an attempt waits for the first block before another pin may start in its place.
@@ -65,10 +66,7 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
             (Operation::Pin, Ok(cid)) => {
                 worker.trigger.hit();
                 let index = item.revision.max(*worker.store.position().borrow());
-                let outcome = match start_pin(&worker, &item, cid).await {
-                    Ok(events) => follow(&worker, &item, events, &mut fetched).await,
-                    Err(error) => worker.failure(error).await,
-                };
+                let outcome = pin(&worker, &item, cid, &mut fetched).await.unwrap_or_else(|refusal| refusal);
                 if outcome == Outcome::Pinned && has_former_holders(&item) {
                     worker.hashed.record(&item.cid, index);
                 }
@@ -95,6 +93,34 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
     worker.report(Event::AttemptEnded(ended)).await;
 }
 
+/// Fails if the quota has stopped the pin.
+async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> Result<Outcome, Outcome> {
+    let is_metered = types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| pin.metered);
+    let mut meter = is_metered.then(|| Meter::new(worker.consensus.clone(), cid));
+    if let Some(meter) = &mut meter {
+        meter.report(0, false).await?;
+    }
+    let outcome = match start_pin(worker, item, cid).await {
+        Ok(events) => follow(worker, item, events, fetched, &mut meter).await?,
+        Err(error) => worker.failure(error).await,
+    };
+    if outcome == Outcome::Pinned {
+        worker.sizes.record_pinned(cid, item.mode, fetched.bytes);
+    }
+    let Some(meter) = &mut meter else { return Ok(outcome) };
+    let size =
+        if outcome == Outcome::Pinned { worker.sizes.measure(cid, item.mode).await.ok().flatten() } else { None };
+    let allowed = meter.report(size.unwrap_or(fetched.bytes), size.is_some()).await;
+    if allowed.is_err()
+        && outcome == Outcome::Pinned
+        && item.ownership == Ownership::Claimed
+        && let Err(error) = remove(worker, &cid, item.ownership).await
+    {
+        tracing::debug!(%error, "cannot unpin content that exceeds the quota");
+    }
+    allowed.map(|()| outcome)
+}
+
 /// Whether other peers wait for this copy before they delete theirs.
 fn has_former_holders(item: &Item) -> bool {
     types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| !pin.leaving.is_empty())
@@ -112,7 +138,8 @@ async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, 
             return Ok(repair(worker, item, cid));
         }
     }
-    Ok(worker.node.pin_add(request(item, cid)))
+    let is_repair = has_former_holders(item) || PriorityClass::of(item) == PriorityClass::Repin;
+    Ok(worker.node.pin_add(PinAdd { rate: is_repair.then(|| worker.repair_rate.clone()), ..request(item, cid) }))
 }
 
 /// Unlike a pin, a repair continues after a block that nobody has. Two copies with different gaps then complete each
@@ -133,7 +160,13 @@ fn repair(worker: &Worker, item: &Item, cid: Cid) -> PinEvents {
 
 /// Waits for the end of a pin. Tells the scheduler when blocks stop arriving and when they arrive again, because stalled
 /// attempts do not count towards the limit on concurrent pins.
-async fn follow(worker: &Worker, item: &Item, mut events: PinEvents, fetched: &mut Fetched) -> Outcome {
+async fn follow(
+    worker: &Worker,
+    item: &Item,
+    mut events: PinEvents,
+    fetched: &mut Fetched,
+    meter: &mut Option<Meter>,
+) -> Result<Outcome, Outcome> {
     let mut seen = PinProgress::default();
     let mut stalled_at = Instant::now() + FIRST_BLOCK;
     let mut is_stalled = false;
@@ -149,7 +182,7 @@ async fn follow(worker: &Worker, item: &Item, mut events: PinEvents, fetched: &m
         match event {
             Some(Ok(PinEvent::Done(progress))) => {
                 *fetched = worker.running.record(&item.cid, progress);
-                return Outcome::Pinned;
+                return Ok(Outcome::Pinned);
             }
             Some(Ok(PinEvent::Progress(progress))) => {
                 *fetched = worker.running.record(&item.cid, progress);
@@ -160,13 +193,14 @@ async fn follow(worker: &Worker, item: &Item, mut events: PinEvents, fetched: &m
                     }
                 }
                 seen = progress;
+                if let Some(meter) = meter {
+                    meter.report(progress.bytes, false).await?;
+                }
             }
-            Some(Err(error)) => return worker.failure(error).await,
+            Some(Err(error)) => return Ok(worker.failure(error).await),
             None => {
-                return Outcome::Failed {
-                    reason: Reason::None,
-                    error: "pin/add: the response ended without a result".to_owned(),
-                };
+                let error = "pin/add: the response ended without a result".to_owned();
+                return Ok(Outcome::Failed { reason: Reason::None, error });
             }
         }
     }

@@ -5,11 +5,14 @@
 //! tracker's table with it. Pins that are no longer in the pinset stay on the IPFS node until the comparison ends. The
 //! mass-unpin guard then decides whether an operator must approve their removal.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use pinfold_common::backoff::Backoff;
+use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::peerset::View;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::tls::ServiceKind;
@@ -46,6 +49,8 @@ pub struct Follower {
     pub causes: Causes,
     pub channels: Channels,
     pub own: PeerId,
+    /// Whether this peer stores no content.
+    pub is_witness: bool,
     /// Address (host:port) of this peer's consensus-svc.
     pub consensus: String,
     /// Whether the tracker's table contains every committed change. If not, nothing is unpinned.
@@ -108,7 +113,7 @@ impl Follower {
                                 self.causes.add(&pin.cid, Cause::from_bytes(&change.cause));
                             }
                         }
-                        batch.add(changes, &self.own);
+                        batch.add(changes, &self.own, self.is_witness);
                     }
                     Message::Behind(behind) => {
                         self.write_batch(&mut batch).await?;
@@ -205,7 +210,8 @@ impl Follower {
         comparison.is_empty &= page.pins.is_empty();
         let mut keep: Vec<Vec<u8>> = page.pins.iter().map(|pin| pin.cid.clone()).collect();
         keep.sort_unstable();
-        let changes = page.pins.iter().map(|pin| Change::Put(PinsetEntry::of(pin, &own))).collect();
+        let changes =
+            page.pins.iter().map(|pin| Change::Put(PinsetEntry::for_role(pin, &own, self.is_witness))).collect();
         let changed_rows = self.store.follow(changes, None, Source::Comparison).await?;
         self.queue.rows_changed(changed_rows).await;
         let through = (!page.last.is_empty()).then_some(page.last);
@@ -257,12 +263,14 @@ struct Batch {
 }
 
 impl Batch {
-    fn add(&mut self, message: Changes, own: &PeerId) {
+    fn add(&mut self, message: Changes, own: &PeerId, is_witness: bool) {
         let own = own.to_bytes();
         self.changes.extend(message.changes.into_iter().filter_map(|entry| {
             let index = entry.index;
             entry.change.map(|change| match change {
-                change::Change::Put(pin) => Change::Put(PinsetEntry::of(&with_revision(pin, index), &own)),
+                change::Change::Put(pin) => {
+                    Change::Put(PinsetEntry::for_role(&with_revision(pin, index), &own, is_witness))
+                }
                 change::Change::Removed(cid) => Change::Removed { cid, index },
             })
         }));
@@ -277,4 +285,14 @@ fn with_revision(mut pin: types::Pin, index: u64) -> types::Pin {
         pin.revision = index;
     }
     pin
+}
+
+/// Keeps `rate` at the cluster's limit for repairs and rebalancing, until `shutdown`.
+pub async fn repair_rate(mut view: watch::Receiver<Arc<View>>, rate: ByteRate, shutdown: Shutdown) {
+    loop {
+        rate.set(view.borrow_and_update().repair_bytes_per_second);
+        if !matches!(shutdown.race(view.changed()).await, Some(Ok(()))) {
+            return shutdown.triggered().await;
+        }
+    }
 }

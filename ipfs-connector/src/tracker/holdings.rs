@@ -107,7 +107,12 @@ impl Tracker {
                 Condition::Failed if !is_gaining => State::Failed,
                 Condition::Failed | Condition::Pending => State::Pending,
             };
-            IncompleteCopy { cid: row.cid, state: state.into(), stuck: copy::is_stuck(row.attempts, row.reason) }
+            IncompleteCopy {
+                cid: row.cid,
+                state: state.into(),
+                stuck: copy::is_stuck(row.attempts, row.reason),
+                bytes: row.bytes,
+            }
         });
         Ok(IncompleteReply { copies: copies.collect(), more })
     }

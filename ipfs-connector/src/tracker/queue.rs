@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
@@ -11,12 +12,14 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::transport::Channel;
 
 use super::causes::Causes;
 use super::hashed::Hashed;
 use super::pin_list_cache::PinListCache;
 use super::running::{RunningAttempts, StopReason};
 use super::scheduler::{Action, Event, Latency, PauseReason, Read, Scheduler, Written};
+use super::sizes::Sizes;
 use super::wanted::WantedBlocks;
 use super::worker::{Message, Worker};
 use super::{attempt, look_up};
@@ -47,6 +50,7 @@ pub struct Queue {
     running: RunningAttempts,
     hashed: Hashed,
     wanted: WantedBlocks,
+    sizes: Sizes,
 }
 
 pub struct Dependencies {
@@ -58,6 +62,10 @@ pub struct Dependencies {
     pub concurrent_pins: usize,
     /// Whether to refuse all unpin operations.
     pub unpin_disable: bool,
+    /// The connection to this peer's consensus-svc.
+    pub consensus: Channel,
+    /// Limits how fast pins are copied from other peers.
+    pub repair_rate: ByteRate,
     /// Whether the tracker's table contains every committed change. Nothing is unpinned before that.
     pub caught_up: watch::Receiver<bool>,
     pub shutdown: Shutdown,
@@ -74,6 +82,10 @@ impl Queue {
 
     pub fn wanted(&self) -> &WantedBlocks {
         &self.wanted
+    }
+
+    pub fn sizes(&self) -> &Sizes {
+        &self.sizes
     }
 
     /// Informs the scheduler about new and changed rows. Must be called after every change that is not the result of an
@@ -127,13 +139,30 @@ pub struct QueueTask {
 
 /// Creates the task and its handle.
 pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
-    let Dependencies { store, node, health, trigger, causes, concurrent_pins, unpin_disable, caught_up, shutdown } =
-        dependencies;
+    let Dependencies {
+        store,
+        node,
+        health,
+        trigger,
+        causes,
+        concurrent_pins,
+        unpin_disable,
+        caught_up,
+        consensus,
+        repair_rate,
+        shutdown,
+    } = dependencies;
+    let sizes = Sizes::new(node.clone(), shutdown.clone());
     let (sender, messages) = mpsc::channel(MESSAGE_QUEUE);
     let running = RunningAttempts::new(store.status_changes().clone());
     let (hashed, wanted) = (Hashed::default(), WantedBlocks::default());
-    let queue =
-        Queue { messages: sender.clone(), running: running.clone(), hashed: hashed.clone(), wanted: wanted.clone() };
+    let queue = Queue {
+        messages: sender.clone(),
+        running: running.clone(),
+        hashed: hashed.clone(),
+        wanted: wanted.clone(),
+        sizes: sizes.clone(),
+    };
     let latency = health.latency();
     let pin_list = PinListCache::new(store.clone(), node.clone(), health.clone());
     let look_ups = Semaphore::new(look_up::MAX_LOOK_UPS);
@@ -149,6 +178,9 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         running,
         hashed,
         wanted,
+        sizes,
+        consensus,
+        repair_rate,
         messages: sender,
         shutdown,
     };
@@ -351,6 +383,7 @@ mod tests {
     use crate::node::NodeId;
     use crate::tracker::identity::NodeIdentity;
     use crate::tracker::store::Policy;
+    use ipfs_node::{EmbeddedConfig, EmbeddedNode};
 
     /// Until the new node is recorded, the cached pin list of the previous node may hide pins that others have made on
     /// the new one.
@@ -358,9 +391,16 @@ mod tests {
     async fn work_resumes_only_after_the_new_node_was_recorded() {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), Policy::UNLIMITED, Shutdown::new()).await.unwrap();
+        let embedded = EmbeddedNode::open(EmbeddedConfig::new(folder.path().join("ipfs")), Vec::new()).await.unwrap();
         let (messages, mut received) = mpsc::channel(1);
         let running = RunningAttempts::new(store.status_changes().clone());
-        let queue = Queue { messages, running, hashed: Hashed::default(), wanted: WantedBlocks::default() };
+        let queue = Queue {
+            messages,
+            running,
+            hashed: Hashed::default(),
+            wanted: WantedBlocks::default(),
+            sizes: Sizes::new(Arc::new(embedded), Shutdown::new()),
+        };
         let health = Health::default();
         let identity = NodeIdentity { store: store.clone(), queue, health: health.clone() };
         let node = || NodeId {

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::types::Reason;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tonic::transport::Channel;
 
 use super::causes::Causes;
 use super::hashed::Hashed;
 use super::pin_list_cache::PinListCache;
 use super::running::RunningAttempts;
 use super::scheduler::{Event, PauseReason};
+use super::sizes::Sizes;
 use super::wanted::WantedBlocks;
 use crate::health::Health;
 use crate::node::{IpfsNode, NodeError};
@@ -46,6 +49,10 @@ pub struct Worker {
     pub running: RunningAttempts,
     pub hashed: Hashed,
     pub wanted: WantedBlocks,
+    pub sizes: Sizes,
+    /// The connection to this peer's consensus-svc.
+    pub consensus: Channel,
+    pub repair_rate: ByteRate,
     pub messages: mpsc::Sender<Message>,
     pub shutdown: Shutdown,
 }

@@ -91,6 +91,7 @@ fn info(identity: &Identity, connector: String) -> PeerInfo {
         state: PeerState::Healthy,
         voter: true,
         joined_index: 1,
+        witness: false,
     }
 }
 

@@ -164,6 +164,7 @@ impl From<ReadError> for Failure {
                 | Code::Unauthenticated
                 | Code::Removed
                 | Code::StorageFull
+                | Code::OverQuota
                 | Code::Incompatible
                 | Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             },

@@ -11,6 +11,7 @@ use ipfs_blockstore::stack::CidStack;
 use ipfs_blockstore::store::{Presence, Reader};
 use ipfs_network::exchange::Want;
 use ipfs_unixfs::{Verified, check_codec_known, codec, stored_links};
+use pinfold_base::byte_rate::ByteRate;
 use pinfold_base::{Cid, PinMode};
 use tokio::time::{Instant, sleep_until};
 
@@ -45,6 +46,7 @@ pub struct Fill<'a> {
     progress: PinProgress,
     /// Whether `progress` includes the blocks that were intact at the start.
     is_resumed: bool,
+    rate: Option<ByteRate>,
     report: &'a (dyn Fn(PinProgress) + Sync),
     next_report: Instant,
 }
@@ -56,12 +58,13 @@ impl<'a> Fill<'a> {
         root: Cid,
         mode: PinMode,
         earlier: Option<PinProgress>,
+        rate: Option<ByteRate>,
         report: &'a (dyn Fn(PinProgress) + Sync),
     ) -> Fill<'a> {
         let scratch = inner.store.scratch();
         let (seen, pending) = (KeySet::new(scratch), CidStack::new(scratch));
         let (progress, is_resumed) = (earlier.unwrap_or_default(), earlier.is_some());
-        Fill { inner, root, mode, seen, pending, progress, is_resumed, report, next_report: Instant::now() }
+        Fill { inner, root, mode, seen, pending, progress, is_resumed, rate, report, next_report: Instant::now() }
     }
 
     pub async fn run(mut self, roots: Vec<Cid>) -> Result<PinProgress> {
@@ -118,6 +121,11 @@ impl<'a> Fill<'a> {
 
     /// Hands blocks to the store. Returns when they will be on disk, and those that may have links.
     async fn store(&mut self, Group { blocks, before }: Group) -> Result<(BoxFuture<'a, Result<()>>, Vec<Verified>)> {
+        if let Some(rate) = self.rate.as_ref().filter(|_| before == Presence::Absent) {
+            for block in &blocks {
+                rate.take(block.data().len() as u64).await;
+            }
+        }
         self.inner.set_busy();
         if before != Presence::Intact || !self.is_resumed {
             blocks.iter().for_each(|block| self.progress.add_block(block.data().len() as u64));

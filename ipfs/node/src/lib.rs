@@ -396,6 +396,12 @@ impl EmbeddedNode {
         Duration::from_secs(due_at.and_then(|time| u64::try_from(now() - time).ok()).unwrap_or(0))
     }
 
+    /// The size of a pinned DAG, from the index. `None` while some of its blocks have not been hashed.
+    pub async fn pin_size(&self, pin: &Cid) -> Result<Option<u64>> {
+        let contents = self.0.store.contents(pin, u32::MAX).await?;
+        Ok(contents.filter(|contents| contents.lacking == 0 && contents.blocks > 0).map(|contents| contents.bytes))
+    }
+
     pub async fn pin_rm(&self, cid: &Cid) -> Result<()> {
         self.0.store.pin_removed(cid).await?;
         if self.0.config.retention.is_some() {

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use ipfs_unixfs::{check_codec_known, inline_data, stored_links};
+use pinfold_base::byte_rate::ByteRate;
 use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
 
@@ -14,16 +15,22 @@ use crate::{Findings, NodeError, PinAdd, PinEvent, PinProgress, PinState, Result
 
 /// Pins a CID, and sends progress and the result to `events`.
 pub async fn add(inner: &Inner, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {
-    let PinAdd { cid, mode, .. } = request;
+    let PinAdd { cid, mode, rate, .. } = request;
     // Skip an event if the reader is slow, because the pin does not wait for the reader.
     let report = |progress| drop(events.try_send(Ok(PinEvent::Progress(progress))));
-    let done = pin(inner, cid, mode, &report).await.map_err(|error| error.context(format!("pin {cid}")))?;
+    let done = pin(inner, cid, mode, rate, &report).await.map_err(|error| error.context(format!("pin {cid}")))?;
     // Ignore the error, because the pin exists even if nobody reads the events.
     let _ = events.send(Ok(PinEvent::Done(done))).await;
     Ok(())
 }
 
-async fn pin(inner: &Inner, cid: Cid, mode: PinMode, report: &(dyn Fn(PinProgress) + Sync)) -> Result<PinProgress> {
+async fn pin(
+    inner: &Inner,
+    cid: Cid,
+    mode: PinMode,
+    rate: Option<ByteRate>,
+    report: &(dyn Fn(PinProgress) + Sync),
+) -> Result<PinProgress> {
     let store = &inner.store;
     let row = store.pin(&cid).await?;
     let state = row.map_or(PinState::NotPinned, |row| row.state());
@@ -51,7 +58,7 @@ async fn pin(inner: &Inner, cid: Cid, mode: PinMode, report: &(dyn Fn(PinProgres
                 .map(|found| PinProgress { blocks: found.blocks, bytes: found.bytes }),
             None => None,
         };
-        Fill::new(inner, cid, mode, earlier, report).run(roots).await?
+        Fill::new(inner, cid, mode, earlier, rate, report).run(roots).await?
     };
     match store.pin_done(&cid, mode).await? {
         true => Ok(progress),

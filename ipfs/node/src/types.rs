@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use multiaddr::Multiaddr;
+use pinfold_base::byte_rate::ByteRate;
 use pinfold_base::disk::Disk;
 use pinfold_base::{Cid, PeerId, PinMode};
 
@@ -74,6 +75,8 @@ pub struct PinAdd {
     pub pin_update: Option<Cid>,
     /// Whether the node may have a pin of somebody else for this CID, whose name must stay.
     pub is_shared: bool,
+    /// Limits how fast the embedded node fetches the blocks.
+    pub rate: Option<ByteRate>,
 }
 
 /// Maximum number of origins that a node connects to for one pin.
@@ -82,7 +85,7 @@ pub const MAX_ORIGINS_DIALED: usize = 10;
 impl PinAdd {
     /// Creates a request without origins or other hints.
     pub fn new(cid: Cid, mode: PinMode) -> PinAdd {
-        PinAdd { cid, mode, origins: Vec::new(), pin_update: None, is_shared: false }
+        PinAdd { cid, mode, origins: Vec::new(), pin_update: None, is_shared: false, rate: None }
     }
 }
 

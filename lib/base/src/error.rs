@@ -30,6 +30,8 @@ pub enum Code {
     Exhausted,
     /// The disk is full, or the IPFS node has reached its storage limit.
     StorageFull,
+    /// The request would exceed the quota of its user.
+    OverQuota,
     /// Caller and callee have incompatible wire versions or belong to different clusters, or a peer is too old for the
     /// request.
     Incompatible,
@@ -38,7 +40,7 @@ pub enum Code {
 }
 
 impl Code {
-    pub const ALL: [Code; 14] = [
+    pub const ALL: [Code; 15] = [
         Code::InvalidArgument,
         Code::NotFound,
         Code::Rejected,
@@ -51,6 +53,7 @@ impl Code {
         Code::OutcomeUnknown,
         Code::Exhausted,
         Code::StorageFull,
+        Code::OverQuota,
         Code::Incompatible,
         Code::Internal,
     ];
@@ -70,6 +73,7 @@ impl Code {
             Code::OutcomeUnknown => "outcome_unknown",
             Code::Exhausted => "exhausted",
             Code::StorageFull => "storage_full",
+            Code::OverQuota => "over_quota",
             Code::Incompatible => "incompatible",
             Code::Internal => "internal",
         }
@@ -88,7 +92,7 @@ impl Code {
             Code::PermissionDenied => 403,
             Code::NotFound => 404,
             Code::Exhausted => 429,
-            Code::StorageFull => 507,
+            Code::StorageFull | Code::OverQuota => 507,
             Code::Rejected
             | Code::NotEnoughPeers
             | Code::UnknownMember
@@ -113,6 +117,7 @@ impl Code {
             | Code::Removed
             | Code::OutcomeUnknown
             | Code::StorageFull
+            | Code::OverQuota
             | Code::Incompatible
             | Code::Internal => false,
         }

@@ -12,7 +12,7 @@ impl Code {
             Code::PermissionDenied | Code::Removed => tonic::Code::PermissionDenied,
             Code::UnknownMember | Code::Unavailable => tonic::Code::Unavailable,
             Code::OutcomeUnknown => tonic::Code::DeadlineExceeded,
-            Code::Exhausted | Code::StorageFull => tonic::Code::ResourceExhausted,
+            Code::Exhausted | Code::StorageFull | Code::OverQuota => tonic::Code::ResourceExhausted,
             Code::Internal => tonic::Code::Internal,
         }
     }

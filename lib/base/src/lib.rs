@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod backoff;
+pub mod byte_rate;
 pub mod content_address;
 pub mod disk;
 pub mod error;

@@ -1,7 +1,7 @@
 //! Whether a pin keeps one block or a whole DAG.
 
 /// The pin mode. The API also represents it as a maximum depth: -1 for recursive, 0 for direct.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum PinMode {
     #[default]
     Recursive,

@@ -1,7 +1,9 @@
 //! Finds pins whose content is not safe.
 
+use pinfold_common::backups::is_overdue;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::phrases::count;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::ReplicationReply;
 
 use super::finding::{Finding, Severity, list};
@@ -37,6 +39,28 @@ pub fn copies(counted: &ReplicationReply) -> Vec<Finding> {
             format!("The content of {} has never arrived.", pins(counted.unavailable, &counted.unavailable_cids)),
             "No peer has a complete copy, and no reachable IPFS node provides one.",
             "Upload the content, or start an IPFS node that has it and run `ctl recover`. To give up, run `ctl pin rm <cid>`.",
+        ));
+    }
+    if counted.badly_spread > 0 {
+        findings.push(Finding::new(
+            Severity::Advice,
+            "spread",
+            format!("The copies of {} share a failure domain.", count(counted.badly_spread, "pin")),
+            "One failure can take several of their copies, although other domains are available.",
+            "Run `ctl rebalance --apply`.",
+        ));
+    }
+    if let Some(backups) = counted.backups.filter(|backups| is_overdue(backups, Timestamp::now().seconds)) {
+        let what = match backups.last_good_seconds {
+            0 => "No backup of the content has succeeded yet.".to_owned(),
+            seconds => format!("The last good backup of the content is from {}.", Timestamp::from_seconds(seconds)),
+        };
+        findings.push(Finding::new(
+            Severity::Risk,
+            "content-backup",
+            what,
+            "Newer content would be lost together with the site.",
+            "See `ctl workers` on the peer that has `backup.target`, or run `ctl backup push <target>`.",
         ));
     }
     let explained = counted.lost + counted.unavailable + counted.damaged + counted.copying;

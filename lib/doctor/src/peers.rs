@@ -255,7 +255,11 @@ pub fn voters(peers: &[AskedPeer]) -> Option<Finding> {
         "voters",
         format!("The cluster has {voters} voters, an even number."),
         why,
-        "Add a peer.",
+        if voters == 2 {
+            "Add a third peer. A small machine is enough for a witness, which stores no content: `ctl join --witness`."
+        } else {
+            "Add a peer or a witness."
+        },
     ))
 }
 

@@ -17,12 +17,13 @@ pub mod tests;
 use std::collections::HashSet;
 
 use pinfold_common::PeerId;
+use pinfold_common::size::size_text;
 pub use pinfold_proto::monitor::item::Growth;
 
 pub use ranking::{Availability, MAX_LEVELS, MemberMetrics, Ranking, Reading};
 pub use reservations::{RepoUsage, Reservations};
 
-use ranking::{Ineligibility, hash_bytes};
+use ranking::{Ineligibility, Want, hash_bytes};
 
 /// Maximum number of pins in one request.
 pub const MAX_ITEMS: usize = 1000;
@@ -43,6 +44,8 @@ pub struct Item {
     pub growth: Growth,
     /// Size of the pinned content in bytes; 0 if unknown.
     pub size_bytes: u64,
+    /// Other peers that have the blocks already, and therefore need no room.
+    pub stocked: Vec<PeerId>,
 }
 
 /// Valid replication factors.
@@ -118,7 +121,11 @@ fn allocate_one(ranking: &mut Ranking, item: &Item) -> Outcome {
 fn every_live_peer(ranking: &Ranking) -> Outcome {
     let is_alive = |availability| match availability {
         Availability::Available | Availability::Degraded => true,
-        Availability::Suspect | Availability::NeverHeard | Availability::Draining | Availability::Away => false,
+        Availability::Suspect
+        | Availability::NeverHeard
+        | Availability::Draining
+        | Availability::Away
+        | Availability::Witness => false,
     };
     let peers: Vec<PeerId> =
         ranking.peers.iter().filter(|peer| is_alive(peer.availability)).map(|peer| peer.id).collect();
@@ -131,11 +138,11 @@ fn every_live_peer(ranking: &Ranking) -> Outcome {
 
 /// Keeps the current holders whose copies count. Then adds peers up to `max`, or removes surplus holders.
 fn allocate_between(ranking: &mut Ranking, item: &Item, min: usize, max: usize) -> Outcome {
-    let cid_hash = hash_bytes(&item.cid);
+    let want = Want { cid_hash: hash_bytes(&item.cid), bytes: item.size_bytes as f64 };
     let classes = classify(ranking, item);
     let held = classes.current.len();
     if held > max {
-        let kept = keep_best(ranking, &classes.current, max, cid_hash);
+        let kept = keep_best(ranking, &classes.current, max, Want { bytes: 0.0, ..want });
         return Outcome::Peers(item.current.iter().copied().filter(|peer| kept.contains(peer)).collect());
     }
     let stored = deduplicated(&item.current);
@@ -147,13 +154,20 @@ fn allocate_between(ranking: &mut Ranking, item: &Item, min: usize, max: usize) 
     let candidates = classes.priority.len() + classes.available.len() + classes.degraded.len();
     if candidates < needed {
         let excluded: HashSet<PeerId> = item.exclude.iter().copied().collect();
-        let unsuitable = unsuitable(ranking, &excluded, &classes.current);
-        let full = count_full(ranking, &excluded, &classes.current);
+        let mut unsuitable = unsuitable(ranking, &excluded, &classes.current);
+        if !classes.too_small.is_empty() {
+            let reason = format!("no room for {}", size_text(item.size_bytes));
+            let peers = classes.too_small.iter().take(MAX_LISTED).map(|index| ranking.peer(*index).id).collect();
+            unsuitable.push(Unsuitable { reason, count: classes.too_small.len(), peers });
+            unsuitable.sort_by_key(|group| std::cmp::Reverse(group.count));
+        }
+        let full = count_full(ranking, &excluded, &classes.current) + classes.too_small.len();
         return Outcome::TooFew(TooFew { needed, wanted, candidates, unsuitable, full });
     }
     let mut picks: Vec<u32> = Vec::new();
     for class in [&classes.priority, &classes.available, &classes.degraded] {
-        picks.extend(ranking.best(class, wanted - picks.len(), cid_hash));
+        let holders = [&classes.current[..], &picks].concat();
+        picks.extend(ranking.best(class, wanted - picks.len(), &holders, want));
     }
     if picks.is_empty() {
         // No new peer is needed or available. Holders that are away stay in the list, unless the list would then exceed
@@ -177,6 +191,8 @@ struct Classes {
     priority: Vec<u32>,
     available: Vec<u32>,
     degraded: Vec<u32>,
+    /// Peers that could get the pin if it were smaller.
+    too_small: Vec<u32>,
 }
 
 fn classify(ranking: &Ranking, item: &Item) -> Classes {
@@ -194,6 +210,13 @@ fn classify(ranking: &Ranking, item: &Item) -> Classes {
     let available = ranking.available.iter().copied().filter(is_free);
     (classes.priority, classes.available) = available.partition(|index| is_in(&preferred, *index));
     classes.degraded = ranking.degraded.iter().copied().filter(is_free).collect();
+    if item.size_bytes > 0 {
+        let stocked = indices(&item.stocked);
+        let is_too_small = |index: &mut u32| ranking.room(*index) < item.size_bytes as f64 && !stocked.contains(index);
+        for class in [&mut classes.priority, &mut classes.available, &mut classes.degraded] {
+            classes.too_small.extend(class.extract_if(.., is_too_small));
+        }
+    }
     classes
 }
 
@@ -205,13 +228,13 @@ fn is_in(set: &HashSet<u32>, index: u32) -> bool {
 fn counts_as_holder(availability: Availability) -> bool {
     match availability {
         Availability::Available | Availability::Degraded | Availability::Suspect | Availability::NeverHeard => true,
-        Availability::Draining | Availability::Away => false,
+        Availability::Draining | Availability::Away | Availability::Witness => false,
     }
 }
 
 /// Chooses `max` holders that keep their copy. Prefers peers that may get new pins, then peers with unusable metrics
 /// (for example because their disk is full), and then suspect peers.
-fn keep_best(ranking: &Ranking, current: &[u32], max: usize, cid_hash: u64) -> HashSet<PeerId> {
+fn keep_best(ranking: &Ranking, current: &[u32], max: usize, want: Want) -> HashSet<PeerId> {
     let rank = |index: &u32| match ranking.peer(*index).ineligibility {
         None => 0,
         Some(
@@ -222,7 +245,7 @@ fn keep_best(ranking: &Ranking, current: &[u32], max: usize, cid_hash: u64) -> H
     let mut kept: Vec<u32> = Vec::new();
     for wanted_rank in 0..=2 {
         let ranked: Vec<u32> = current.iter().copied().filter(|index| rank(index) == wanted_rank).collect();
-        kept.extend(ranking.best(&ranked, max - kept.len(), cid_hash));
+        kept.extend(ranking.best(&ranked, max - kept.len(), &kept, want));
     }
     kept.into_iter().map(|index| ranking.peer(index).id).collect()
 }

@@ -2,25 +2,29 @@
 //!
 //! The metrics in `allocate_by` are compared in order. Each metric is one level of the ranking:
 //!
-//! - The leading *partitionable* metrics (tags) divide the peers into nested groups, such as regions and zones. Peers
-//!   are picked from the groups in turn, so that copies spread over all groups. The group with the highest total weight
-//!   comes first.
+//! - The leading *partitionable* metrics (tags) divide the peers into nested groups, such as regions and zones. The
+//!   machine of a peer is the smallest group. Each copy goes where the fewest other copies are
+//!   ([`pinfold_common::spread`]). Among such groups, the one with the highest total weight comes first.
 //! - The first other metric ranks the peers inside a group. The remaining metrics only break ties.
 //!
-//! Metrics arrive with a delay. To prevent a burst of pins from going to a single peer, weights are corrected for
-//! recent reservations. For example, free space is divided by the number of recent reservations plus one. Remaining
-//! ties are broken by the number of reservations, and then by a hash of CID and peer ID.
+//! Free space is divided by the capacity, so that peers fill evenly. Metrics arrive with a delay. To prevent a burst of
+//! pins from going to a single peer, weights are also corrected for recent reservations. Remaining ties are broken by
+//! the number of reservations, and then by a hash of CID and peer ID.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use pinfold_common::PeerId;
 use pinfold_common::metric::{FREESPACE, NUMPIN, PINQUEUE, REPOSIZE};
+use pinfold_common::spread::crowding;
+use pinfold_proto::types::Disk;
 
 use super::reservations::Reservations;
 
 /// Maximum number of metrics in `allocate_by`.
 pub const MAX_LEVELS: usize = 8;
+/// A pin of unknown size prefers peers with this much room, or with half as much as the peer that has most.
+const AMPLE_BYTES: f64 = (1 << 30) as f64;
 
 /// Whether the copies on a member count as replicas, and whether the member may get new pins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +43,8 @@ pub enum Availability {
     Draining,
     /// The leader has declared the peer away. Its copies do not count as replicas.
     Away,
+    /// The peer stores no content.
+    Witness,
 }
 
 /// What is known about one metric of one peer.
@@ -62,6 +68,9 @@ pub struct MemberMetrics<'a> {
     pub peer: PeerId,
     pub availability: Availability,
     pub readings: Vec<Reading<'a>>,
+    /// The last known values of the leading tags in `allocate_by`, followed by the machine.
+    pub domains: Vec<String>,
+    pub disk: Option<Disk>,
 }
 
 /// Why a peer gets no new pins. The numbers are indexes of metrics in `allocate_by`.
@@ -97,9 +106,10 @@ impl Correction {
     }
 
     /// Reduces the weight of a peer or group by the space that was recently reserved there: `bytes` for `items` pins.
-    fn apply(self, weight: f64, bytes: f64, items: f64) -> f64 {
+    /// `size` is its capacity, relative to the mean capacity of a peer.
+    fn apply(self, weight: f64, bytes: f64, items: f64, size: f64) -> f64 {
         match self {
-            Correction::Space => (weight - bytes).max(0.0) / (items + 1.0),
+            Correction::Space => (weight - bytes).max(0.0) / (items + size),
             Correction::Used => (weight - bytes - 1.0) * (items + 1.0),
             Correction::Queue { bucket } => weight - (items / bucket).floor(),
             Correction::Count => (weight - 1.0) * (items + 1.0),
@@ -124,6 +134,18 @@ pub(super) struct Peer {
     pub id: PeerId,
     pub availability: Availability,
     pub ineligibility: Option<Ineligibility>,
+    /// Its capacity, relative to the mean. 1 if it is unknown.
+    size: f64,
+    /// Its free space before reservations. Infinite if it is unknown.
+    free_bytes: f64,
+}
+
+/// What the choice of peers must know about a pin.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Want {
+    pub cid_hash: u64,
+    /// 0 if the size is unknown.
+    pub bytes: f64,
 }
 
 /// The values by which peers are compared. The struct is small, so that the values of a thousand peers fit into the
@@ -150,8 +172,12 @@ pub struct Ranking {
     bytes: Vec<f64>,
     /// Weights of all peers. All weights of one peer are adjacent, in the order of the levels.
     weights: Vec<f64>,
-    /// Group indexes of all peers. All indexes of one peer are adjacent, in the order of the partitionable levels.
-    groups: Vec<u32>,
+    /// The failure domains of each peer: its group indexes in the order of the partitionable levels, and its machine.
+    domains: Vec<Vec<u32>>,
+    /// Whether some peers share a domain that others are not in.
+    has_domains: bool,
+    /// See [`AMPLE_BYTES`].
+    ample_bytes: f64,
     by_id: HashMap<PeerId, u32>,
     /// Peers that may get new pins.
     pub(super) available: Vec<u32>,
@@ -195,7 +221,9 @@ impl Ranking {
             ranks: Vec::with_capacity(members.len()),
             bytes: Vec::with_capacity(members.len()),
             weights: Vec::with_capacity(members.len() * levels.len()),
-            groups: Vec::with_capacity(members.len() * group_levels),
+            domains: Vec::with_capacity(members.len()),
+            has_domains: false,
+            ample_bytes: 0.0,
             by_id: HashMap::with_capacity(members.len()),
             available: Vec::new(),
             degraded: Vec::new(),
@@ -204,20 +232,30 @@ impl Ranking {
             levels,
             group_levels,
         };
-        let mut group_numbers: Vec<HashMap<&str, u32>> = vec![HashMap::new(); group_levels];
+        let capacities: Vec<f64> = members.iter().filter_map(capacity).collect();
+        let mean_capacity = capacities.iter().sum::<f64>() / capacities.len() as f64;
+        let mut group_numbers: Vec<HashMap<&str, u32>> = vec![HashMap::new(); group_levels + 1];
         for (index, member) in (0..).zip(members) {
-            ranking.add(index, member, &mut group_numbers, reservations);
+            let size = capacity(member).map_or(1.0, |capacity| capacity / mean_capacity);
+            ranking.add(index, member, size, &mut group_numbers, reservations);
         }
+        let machines = group_numbers[group_levels].len();
+        ranking.has_domains = group_numbers[..group_levels].iter().any(|groups| groups.len() > 1)
+            || (2..members.len()).contains(&machines);
+        let most_room = ranking.available.iter().map(|index| ranking.room(*index)).fold(0.0, f64::max);
+        ranking.ample_bytes = AMPLE_BYTES.min(most_room / 2.0);
         ranking
     }
 
     fn add<'a>(
         &mut self,
         index: u32,
-        member: &MemberMetrics<'a>,
+        member: &'a MemberMetrics<'a>,
+        size: f64,
         group_numbers: &mut [HashMap<&'a str, u32>],
         reservations: &Reservations,
     ) {
+        let mut domains = Vec::with_capacity(self.group_levels + 1);
         let mut missing = self.levels.is_empty().then_some(Ineligibility::NoMetric);
         for (number, level) in self.levels.iter_mut().enumerate() {
             let (weight, value) = match member.readings[level.position] {
@@ -232,30 +270,44 @@ impl Ranking {
             });
             self.weights.push(weight);
             if number < self.group_levels {
-                // A peer that does not publish the metric gets no new pins. It still needs a group, because the groups
-                // also determine which surplus copies are removed.
-                let group = value.map(|value| {
+                // A peer whose metric has expired gets no new pins, but its copies are still in its domain.
+                let group = value.or(member.domains.get(level.position).map(String::as_str)).map(|value| {
                     *group_numbers[number].entry(value).or_insert_with(|| {
                         level.groups.push(value.to_owned());
                         level.groups.len() as u32 - 1
                     })
                 });
-                self.groups.push(group.unwrap_or(0));
+                domains.push(group.unwrap_or(0));
             }
         }
+        let machines = &mut group_numbers[self.group_levels];
+        let next = machines.len() as u32;
+        domains.push(*machines.entry(member.domains.last().map_or("", String::as_str)).or_insert(next));
+        self.domains.push(domains);
         let ineligibility = match member.availability {
             Availability::Available | Availability::Degraded => missing,
-            Availability::Suspect | Availability::NeverHeard | Availability::Draining | Availability::Away => {
-                Some(Ineligibility::Availability(member.availability))
-            }
+            Availability::Suspect
+            | Availability::NeverHeard
+            | Availability::Draining
+            | Availability::Away
+            | Availability::Witness => Some(Ineligibility::Availability(member.availability)),
         };
         match (member.availability, ineligibility) {
             (Availability::Available, None) => self.available.push(index),
             (Availability::Degraded, None) => self.degraded.push(index),
             (_, Some(_)) => {}
-            (Availability::Suspect | Availability::NeverHeard | Availability::Draining | Availability::Away, None) => {}
+            (
+                Availability::Suspect
+                | Availability::NeverHeard
+                | Availability::Draining
+                | Availability::Away
+                | Availability::Witness,
+                None,
+            ) => {}
         }
-        self.peers.push(Peer { id: member.peer, availability: member.availability, ineligibility });
+        let free_bytes =
+            member.disk.map_or(f64::INFINITY, |disk| disk.capacity_bytes.saturating_sub(disk.used_bytes) as f64);
+        self.peers.push(Peer { id: member.peer, availability: member.availability, ineligibility, size, free_bytes });
         let hash = hash_bytes(&member.peer.to_bytes());
         self.ranks.push(Rank { key: 0.0, rest: 0.0, items: reservations.items(&member.peer), hash });
         self.bytes.push(reservations.bytes(&member.peer));
@@ -279,19 +331,33 @@ impl Ranking {
         self.update_rank(index);
     }
 
+    /// The free space of a peer after its reservations.
+    pub(super) fn room(&self, index: u32) -> f64 {
+        self.peer(index).free_bytes - self.bytes[index as usize]
+    }
+
+    /// Whether the peer may get new pins.
+    pub fn takes_pins(&self, peer: &PeerId) -> bool {
+        self.find(peer).is_some_and(|index| self.available.contains(&index))
+    }
+
     fn weights_of(&self, index: u32) -> &[f64] {
         &self.weights[index as usize * self.levels.len()..][..self.levels.len()]
     }
 
     /// Computes the rank of a peer from its weights and reservations.
     fn update_rank(&mut self, index: u32) {
+        self.ranks[index as usize] = self.rank_with(index, 0.0);
+    }
+
+    /// The rank that a peer would have with `more_bytes`.
+    fn rank_with(&self, index: u32, more_bytes: f64) -> Rank {
         let Rank { items, hash, .. } = self.ranks[index as usize];
-        let bytes = self.bytes[index as usize];
+        let (bytes, size) = (self.bytes[index as usize] + more_bytes, self.peer(index).size);
         let weighed = self.levels.iter().zip(self.weights_of(index)).skip(self.group_levels);
-        let mut weighed = weighed.map(|(level, weight)| level.correction.apply(*weight, bytes, items));
+        let mut weighed = weighed.map(|(level, weight)| level.correction.apply(*weight, bytes, items, size));
         let key = weighed.next().unwrap_or(0.0);
-        let rest = weighed.sum();
-        self.ranks[index as usize] = Rank { key, rest, items, hash };
+        Rank { key, rest: weighed.sum(), items, hash }
     }
 
     /// Whether the peer's disk is full, which the peer reports by marking its free space as invalid.
@@ -313,6 +379,7 @@ impl Ranking {
             Ineligibility::Availability(Availability::NeverHeard) => "not heard from yet".to_owned(),
             Ineligibility::Availability(Availability::Draining) => "draining".to_owned(),
             Ineligibility::Availability(Availability::Away) => "away".to_owned(),
+            Ineligibility::Availability(Availability::Witness) => "witness".to_owned(),
             Ineligibility::Availability(Availability::Available | Availability::Degraded) => "available".to_owned(),
             Ineligibility::Absent(position) => format!("has published no metric {}", name(position)),
             Ineligibility::Expired(position) => format!("its metric {} has expired", name(position)),
@@ -322,39 +389,52 @@ impl Ranking {
         }
     }
 
-    /// Returns the best `count` of these peers, best first.
-    pub(super) fn best(&self, members: &[u32], count: usize, cid_hash: u64) -> Vec<u32> {
-        self.best_in_level(0, members, count, cid_hash)
+    /// Returns the best `count` of these peers, best first. `holders` have the other copies of the pin.
+    pub(super) fn best(&self, members: &[u32], count: usize, holders: &[u32], want: Want) -> Vec<u32> {
+        if !self.has_domains {
+            return first_sorted(members.iter().copied(), count, |a, b| self.compare_peers(*a, *b, want));
+        }
+        let mut picks = Vec::new();
+        while picks.len() < count {
+            let others = || holders.iter().chain(&picks).map(|index| self.domains[*index as usize].as_slice());
+            let judge = |index: &u32| {
+                ((crowding(&self.domains[*index as usize], others()), self.is_tight(*index, want)), *index)
+            };
+            let judged: Vec<_> = members.iter().filter(|index| !picks.contains(*index)).map(judge).collect();
+            let Some((least, _)) = judged.iter().min() else { break };
+            let fitting = judged.iter().filter(|(verdict, _)| verdict == least).map(|(_, index)| *index).collect();
+            picks.extend(self.best_in_groups(fitting, want));
+        }
+        picks
     }
 
-    fn best_in_level(&self, number: usize, members: &[u32], count: usize, cid_hash: u64) -> Vec<u32> {
-        if number == self.group_levels {
-            return first_sorted(members.iter().copied(), count, |a, b| self.compare_peers(*a, *b, cid_hash));
+    /// Chooses the best group on each level, and then the best peer.
+    fn best_in_groups(&self, mut members: Vec<u32>, want: Want) -> Option<u32> {
+        for number in 0..self.group_levels {
+            let groups = self.sum_groups(number, &members);
+            let best = groups.iter().min_by(|a, b| self.compare_groups(number, a, b))?;
+            members.retain(|index| self.group_of(number, *index) == best.name);
         }
-        if self.levels[number].groups.len() <= 1 {
-            return self.best_in_level(number + 1, members, count, cid_hash);
-        }
-        let groups = self.sum_groups(number, members);
-        let best = first_sorted(0..groups.len(), count, |a, b| self.compare_groups(number, &groups[*a], &groups[*b]));
-        let lists = best.into_iter().map(|at| {
-            let is_in = |index: &u32| self.group_of(number, *index) == groups[at].name;
-            let inside: Vec<u32> = members.iter().copied().filter(is_in).collect();
-            self.best_in_level(number + 1, &inside, count, cid_hash)
-        });
-        round_robin(lists.collect(), count)
+        members.into_iter().min_by(|a, b| self.compare_peers(*a, *b, want))
+    }
+
+    /// Whether a pin of unknown size should avoid the peer.
+    fn is_tight(&self, index: u32, want: Want) -> bool {
+        want.bytes == 0.0 && self.room(index) < self.ample_bytes
     }
 
     fn group_of(&self, number: usize, index: u32) -> u32 {
-        self.groups[index as usize * self.group_levels + number]
+        self.domains[index as usize][number]
     }
 
     /// Returns the groups of these peers on one level of the ranking, each with its total weight.
     fn sum_groups(&self, number: usize, members: &[u32]) -> Vec<Group> {
-        let names = 0..self.levels[number].groups.len() as u32;
+        let names = 0..self.levels[number].groups.len().max(1) as u32;
         let mut groups: Vec<Group> = names.map(|name| Group { name, ..Group::default() }).collect();
         for &index in members {
             let group = &mut groups[self.group_of(number, index) as usize];
             group.members += 1.0;
+            group.size += self.peer(index).size;
             group.bytes += self.bytes[index as usize];
             group.items += self.ranks[index as usize].items;
             for (sum, weight) in group.weights.iter_mut().zip(self.weights_of(index)) {
@@ -364,7 +444,8 @@ impl Ranking {
         groups.retain(|group| group.members > 0.0);
         for group in &mut groups {
             let sums = self.levels.iter().zip(group.weights).skip(number);
-            let mut weighed = sums.map(|(level, sum)| level.correction.apply(sum, group.bytes, group.items));
+            let mut weighed =
+                sums.map(|(level, sum)| level.correction.apply(sum, group.bytes, group.items, group.size));
             group.key = weighed.next().unwrap_or(0.0);
             group.rest = weighed.sum();
         }
@@ -380,13 +461,16 @@ impl Ranking {
             .then_with(|| names[a.name as usize].cmp(&names[b.name as usize]))
     }
 
-    fn compare_peers(&self, first: u32, second: u32, cid_hash: u64) -> Ordering {
-        let (a, b) = (&self.ranks[first as usize], &self.ranks[second as usize]);
-        b.key
-            .total_cmp(&a.key)
+    fn compare_peers(&self, first: u32, second: u32, want: Want) -> Ordering {
+        let rank =
+            |index: u32| if want.bytes > 0.0 { self.rank_with(index, want.bytes) } else { self.ranks[index as usize] };
+        let (a, b) = (rank(first), rank(second));
+        self.is_tight(first, want)
+            .cmp(&self.is_tight(second, want))
+            .then_with(|| b.key.total_cmp(&a.key))
             .then_with(|| b.rest.total_cmp(&a.rest))
             .then_with(|| a.items.total_cmp(&b.items))
-            .then_with(|| mix(cid_hash, a.hash).cmp(&mix(cid_hash, b.hash)))
+            .then_with(|| mix(want.cid_hash, a.hash).cmp(&mix(want.cid_hash, b.hash)))
             .then_with(|| self.peer(first).id.cmp(&self.peer(second).id))
     }
 }
@@ -396,6 +480,7 @@ impl Ranking {
 struct Group {
     name: u32,
     members: f64,
+    size: f64,
     weights: [f64; MAX_LEVELS],
     bytes: f64,
     items: f64,
@@ -420,11 +505,8 @@ fn first_sorted<T>(items: impl Iterator<Item = T>, count: usize, compare: impl F
     best
 }
 
-/// Takes one element from each list in turn, until it has `count` elements or the lists are empty.
-fn round_robin(lists: Vec<Vec<u32>>, count: usize) -> Vec<u32> {
-    let longest = lists.iter().map(Vec::len).max().unwrap_or(0);
-    let turns = (0..longest).flat_map(|turn| lists.iter().filter_map(move |list| list.get(turn).copied()));
-    turns.take(count).collect()
+fn capacity(member: &MemberMetrics<'_>) -> Option<f64> {
+    member.disk.map(|disk| disk.capacity_bytes as f64).filter(|bytes| *bytes > 0.0)
 }
 
 /// FNV-1a. Unlike the hasher of the standard library, it returns the same value on every machine and in every release.

@@ -9,7 +9,8 @@
 //!   allocation arrives, because the first one may have been measured before the transfer began. If the size of an item
 //!   is unknown, the mean size of all pinned items is used.
 //!
-//! Reserved bytes only affect the ranking. A peer counts as full only if its own metrics say so.
+//! Reserved bytes affect the ranking, and whether a pin of known size fits. A peer counts as full only if its own
+//! metrics say so.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

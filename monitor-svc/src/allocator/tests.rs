@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
+use pinfold_proto::types::Disk;
+
 use super::reservations::HALF_LIFE;
 use super::*;
 
@@ -14,6 +16,8 @@ struct Cluster {
     metrics: HashMap<(usize, String), (i64, String, bool)>,
     /// Metrics that the peer has not published, that have expired or that are invalid.
     broken: HashMap<(usize, String), Reading<'static>>,
+    machines: HashMap<usize, &'static str>,
+    disks: HashMap<usize, Disk>,
     reservations: Reservations,
     now: Instant,
 }
@@ -29,6 +33,8 @@ fn cluster(by: &[&str], count: usize) -> Cluster {
         availabilities: vec![Availability::Available; count],
         metrics: HashMap::new(),
         broken: HashMap::new(),
+        machines: HashMap::new(),
+        disks: HashMap::new(),
         reservations: Reservations::new(now),
         now,
     }
@@ -53,6 +59,13 @@ impl Cluster {
             self.metrics.insert((index, name.to_owned()), (0, value.to_string(), true));
         }
         self
+    }
+
+    /// Sets the used space and the capacity of each peer.
+    fn disks(mut self, disks: &[(u64, u64)]) -> Cluster {
+        let disk = |&(used_bytes, capacity_bytes)| Disk { used_bytes, capacity_bytes, ..Disk::default() };
+        self.disks = disks.iter().map(disk).enumerate().collect();
+        self.weigh("freespace", &disks.iter().map(|(used, capacity)| (capacity - used) as i64).collect::<Vec<_>>())
     }
 
     fn availability(mut self, index: usize, availability: Availability) -> Cluster {
@@ -81,6 +94,8 @@ impl Cluster {
                 peer: self.peers[index],
                 availability: self.availabilities[index],
                 readings: self.by.iter().map(|name| reading(index, name)).collect(),
+                domains: self.machines.get(&index).map(|name| name.to_string()).into_iter().collect(),
+                disk: self.disks.get(&index).copied(),
             })
             .collect();
         Ranking::new(&self.by, 1, &members, &self.reservations)
@@ -139,6 +154,7 @@ pub fn item(number: u32, min: i32, max: i32) -> Item {
         exclude: Vec::new(),
         growth: Growth::ToMax,
         size_bytes: 0,
+        stocked: Vec::new(),
     }
 }
 
@@ -466,4 +482,23 @@ fn reservations_of_a_burst_decay() {
     assert_eq!(c.letters(item(1, 1, 1)), "B");
     c.now += HALF_LIFE * 20;
     assert_eq!(c.letters(item(2, 1, 1)), "A");
+}
+
+#[test]
+fn a_pin_of_known_size_goes_only_where_it_fits() {
+    let mut cluster = cluster(&["freespace"], 3).disks(&[(0, 100), (900, 2000), (0, 500)]);
+    assert_eq!(cluster.letters(Item { size_bytes: 600, ..item(1, 1, 3) }), "B");
+    let few = cluster.few(Item { size_bytes: 600, priority: cluster.ids("A"), ..item(2, 1, 1) });
+    assert_eq!((few.candidates, few.full), (0, 3));
+    assert_eq!(cluster.letters(Item { size_bytes: 600, stocked: cluster.ids("C"), ..item(3, 1, 1) }), "C");
+}
+
+#[test]
+fn the_disks_of_one_machine_get_a_second_copy_last_and_a_witness_gets_none() {
+    let mut cluster = cluster(&["freespace"], 4).weigh("freespace", &[9 * TB, 8 * TB, TB, 99 * TB]);
+    cluster.machines = ["big", "big", "small", "tiny"].into_iter().enumerate().collect();
+    let mut cluster = cluster.availability(3, Availability::Witness);
+    assert_eq!(cluster.letters(item(1, 2, 2)), "AC");
+    assert_eq!(cluster.letters(cluster.item(2, 2, "B")), "BC");
+    assert_eq!(cluster.letters(item(2, 1, 9)).len(), 3);
 }

@@ -54,6 +54,7 @@ fn decode(index: usize, item: wire::Item) -> Result<Item, MonitorError> {
         exclude: peers("exclude", &item.exclude)?,
         growth: Growth::try_from(item.growth).map_err(|_| wrong(format!("unknown growth {}", item.growth)))?,
         size_bytes: item.size_bytes,
+        stocked: peers("stocked", &item.stocked)?,
         cid: item.cid,
     })
 }

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use pinfold_common::PeerId;
+use pinfold_common::metric::{FREESPACE, REPOSIZE, TAG_PREFIX};
 use pinfold_common::peerset::{PeerInfo, PeerState};
+use pinfold_common::spread::machine;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::monitor::PingDetail;
+use pinfold_proto::types::{Disk, Site};
 
 use super::MonitorState;
 use crate::allocator::{self, Availability, Item, MemberMetrics, Outcome, Ranking, Reading};
@@ -59,7 +62,7 @@ impl MonitorState {
         if self.view.peerset.get(&self.settings.own).is_none() {
             return Some("this peer is not in the peerset yet".to_owned());
         }
-        let awaited = peers.iter().filter(|info| info.state == PeerState::Healthy).filter(|info| {
+        let awaited = peers.iter().filter(|info| info.state == PeerState::Healthy && !info.witness).filter(|info| {
             let grace_from = self.detector.known_since(&info.peer_id).max(Some(self.detector.running_since()));
             let in_grace = grace_from.is_some_and(|from| now.instant < from + WARM_UP);
             in_grace && self.is_awaited(&info.peer_id, now)
@@ -87,13 +90,44 @@ impl MonitorState {
                     peer: info.peer_id,
                     availability: self.availability(info, now),
                     readings: self.settings.allocate_by.iter().map(|name| reading(newest(name), now)).collect(),
+                    domains: self.domains(info),
+                    disk: self.disk(info),
                 }
             })
             .collect()
     }
 
+    /// The failure domains and the space of all members that store content.
+    pub fn sites(&self, now: Now) -> Vec<Site> {
+        let members = self.member_metrics(now);
+        let ranking =
+            Ranking::new(&self.settings.allocate_by, self.settings.pinqueue_bucket, &members, &self.reservations);
+        let site = |member: MemberMetrics| Site {
+            peer_id: member.peer.to_bytes(),
+            takes_pins: ranking.takes_pins(&member.peer),
+            domains: member.domains,
+            disk: member.disk,
+        };
+        members.into_iter().filter(|member| member.availability != Availability::Witness).map(site).collect()
+    }
+
+    fn domains(&self, info: &PeerInfo) -> Vec<String> {
+        let tags = self.settings.allocate_by.iter().take_while(|name| name.starts_with(TAG_PREFIX));
+        let value = |name: &String| self.metrics.newest(&info.peer_id, name).map(|entry| entry.metric().value.clone());
+        tags.map(|name| value(name).unwrap_or_default())
+            .chain([machine(&info.addresses.consensus).to_owned()])
+            .collect()
+    }
+
+    fn disk(&self, info: &PeerInfo) -> Option<Disk> {
+        let metric = [FREESPACE, REPOSIZE].iter().find_map(|name| self.metrics.newest(&info.peer_id, name))?.metric();
+        let disk = Disk { capacity_bytes: metric.capacity_bytes, used_bytes: metric.used_bytes, full: !metric.valid };
+        (disk.capacity_bytes > 0 && !info.witness).then_some(disk)
+    }
+
     fn availability(&self, info: &PeerInfo, now: Now) -> Availability {
         match info.state {
+            _ if info.witness => return Availability::Witness,
             PeerState::Draining => return Availability::Draining,
             PeerState::Away | PeerState::Removed => return Availability::Away,
             PeerState::Healthy => {}

@@ -33,6 +33,7 @@ fn info(peer_id: PeerId, state: PeerState) -> PeerInfo {
         state,
         voter: true,
         joined_index: 1,
+        witness: false,
     }
 }
 

@@ -1,11 +1,12 @@
 //! Simulates `ctl rebalance`. The leader moves pins only while all pins have enough replicas.
 
-use std::collections::BTreeSet;
-
-use consensus_svc::repin::plan::balance::{self, Loads};
+use consensus_svc::pinset::tally::{Sign, Subject, Tallies};
+use consensus_svc::repin::plan::balance::Loads;
+use consensus_svc::repin::plan::sites::Sites;
 use consensus_svc::repin::plan::{Holders, REBALANCE};
+use monitor_svc::allocator::Availability;
 use pinfold_proto::storage::command::Command as Kind;
-use pinfold_proto::{monitor, storage, types};
+use pinfold_proto::{storage, types};
 
 use super::{World, checks};
 
@@ -25,73 +26,40 @@ impl World {
         self.commit(Kind::Setting(storage::Setting { key: REBALANCE.to_owned(), value: value.to_owned() }));
     }
 
-    fn loads(&self, holders: &Holders) -> Loads {
-        let count = |peer: &Vec<u8>| self.pins.iter().filter(|pin| pin.allocations.contains(peer)).count() as u64;
-        holders.live().map(|peer| (peer.clone(), count(peer))).collect()
+    /// All disks have the same size, and so have all pins.
+    fn sites(&self, leader: usize) -> Sites {
+        let site = |peer: usize| types::Site {
+            peer_id: self.peers[peer].bytes.clone(),
+            takes_pins: self.availability(leader, peer) == Availability::Available && !self.peers[peer].is_full,
+            ..types::Site::default()
+        };
+        (0..self.peers.len()).filter(|peer| self.is_member(*peer)).map(site).collect()
     }
 
     pub(super) fn balance(&mut self, leader: usize, holders: &Holders) {
         if !self.is_rebalancing() {
             return;
         }
-        let loads = self.loads(holders);
-        if loads.are_even() {
-            self.totals.even += 1;
-            self.log_event(|| "the pins are evenly distributed".to_owned());
+        let pins: Vec<types::Pin> = self.pins.iter().map(|pin| pin.as_ref().clone()).collect();
+        let mut tallies = Tallies::default();
+        pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
+        let (peers, sites): (Vec<Vec<u8>>, _) = (holders.live().cloned().collect(), self.sites(leader));
+        let planned = Loads::new(&peers, &sites, &tallies).plan_all(&pins, &sites, holders);
+        if planned.is_empty() {
+            let counts = || peers.iter().map(|peer| tallies.of(&Subject::Peer(peer.clone())).pins);
+            let is_even = counts().max() <= counts().min().map(|least| least + 1);
+            *(if is_even { &mut self.totals.even } else { &mut self.totals.uneven }) += 1;
+            self.log_event(|| "no more pins can move".to_owned());
             return self.set_rebalance("");
         }
-        let mut exhausted: BTreeSet<Vec<u8>> = BTreeSet::new();
-        while let Some(source) = loads.source(|peer| exhausted.contains(peer)).cloned() {
-            let pins = self.pins.clone();
-            let may_move: Vec<&types::Pin> =
-                pins.iter().map(AsRef::as_ref).filter(|pin| balance::may_move(pin, &source, holders)).collect();
-            let wanted = BATCH.min(loads.excess_of(&source) as usize);
-            for batch in may_move.chunks(wanted) {
-                let moves = self.plan_batch(leader, &source, batch, &loads, holders);
-                if !moves.is_empty() {
-                    return self.give(moves, &loads, holders);
-                }
-            }
-            exhausted.insert(source);
-        }
-        self.totals.uneven += 1;
-        self.log_event(|| "no more pins can move".to_owned());
-        self.set_rebalance("");
-    }
-
-    /// Returns the moves for one batch of pins. The allocator is asked about all pins at once, so each move is then
-    /// checked against the peers' loads after the previous moves.
-    fn plan_batch(
-        &mut self,
-        leader: usize,
-        source: &[u8],
-        batch: &[&types::Pin],
-        loads: &Loads,
-        holders: &Holders,
-    ) -> Vec<storage::Move> {
-        let questions: Vec<monitor::Item> =
-            batch.iter().map(|pin| balance::question(pin, source, loads, holders, &[])).collect();
-        let answers = self.allocate(leader, &questions);
-        let mut loads = loads.clone();
         let mut moves = Vec::new();
-        for (pin, answer) in batch.iter().zip(answers) {
-            let Some(peers) = answer else { continue };
-            if let Some((step, target)) = balance::moved(pin, source, peers, &loads, holders) {
-                self.check_balance(leader, pin, &step, source, &target);
-                loads.shift(source, &target);
-                moves.push(step);
-            }
+        for (at, step) in planned.into_iter().take(BATCH) {
+            self.check_balance(leader, &pins[at], &step);
+            moves.push(step);
         }
-        moves
-    }
-
-    /// Commits the moves, and checks that each of them has made the distribution of the pins more even.
-    fn give(&mut self, moves: Vec<storage::Move>, before: &Loads, holders: &Holders) {
         let count = moves.len() as u64;
         let outcome = self.commit(Kind::Reallocate(storage::Reallocate { moves }));
         assert_eq!(checks::written(&outcome), count, "{outcome:?}");
         self.totals.rebalanced += count;
-        let left = self.loads(holders).excess();
-        assert_eq!(left + count, before.excess(), "excess replicas after {count} moves");
     }
 }

@@ -252,21 +252,14 @@ impl World {
         self.check_copies(pin, &moved(pin, step));
     }
 
-    /// Checks that a rebalancing move replaces one holder of a pin with a peer that has fewer pins.
-    pub(super) fn check_balance(
-        &self,
-        leader: usize,
-        pin: &types::Pin,
-        step: &storage::Move,
-        source: &[u8],
-        target: &[u8],
-    ) {
-        let gone: Vec<&Vec<u8>> = pin.allocations.iter().filter(|peer| !step.allocations.contains(peer)).collect();
-        let new: Vec<&Vec<u8>> = step.allocations.iter().filter(|peer| !pin.allocations.contains(peer)).collect();
-        assert_eq!((gone, new), (vec![&source.to_vec()], vec![&target.to_vec()]), "{step:?}");
-        let count = |bytes: &[u8]| self.pins.iter().filter(|pin| pin.allocations.iter().any(|p| p == bytes)).count();
-        assert!(count(source) > count(target), "moved to a peer with more pins: {step:?}");
-        self.check_new_holder(leader, target);
+    /// Checks that a rebalancing move replaces holders of a pin with peers that have fewer pins.
+    pub(super) fn check_balance(&self, leader: usize, pin: &types::Pin, step: &storage::Move) {
+        let count = |peer: &Vec<u8>| self.pins.iter().filter(|pin| pin.allocations.contains(peer)).count();
+        let gone = pin.allocations.iter().filter(|peer| !step.allocations.contains(peer));
+        let new = step.allocations.iter().filter(|peer| !pin.allocations.contains(peer));
+        assert_eq!(step.allocations.len(), pin.allocations.len(), "{step:?}");
+        assert!(gone.map(count).min() > new.clone().map(count).max(), "moved to a peer with more pins: {step:?}");
+        new.for_each(|target| self.check_new_holder(leader, target));
         self.check_leaving(pin, step);
         self.check_copies(pin, &moved(pin, step));
     }

@@ -169,6 +169,8 @@ impl World {
                 peer: self.peers[peer].id,
                 availability: self.availability(at, peer),
                 readings: vec![reading(&self.peers[peer])],
+                disk: None,
+                domains: Vec::new(),
             })
             .collect();
         let mut ranking = Ranking::new(&["freespace".to_owned()], 1, &members, &self.reservations);
@@ -325,5 +327,6 @@ fn item(question: &monitor::Item) -> allocator::Item {
         exclude: peers(&question.exclude),
         growth: question.growth(),
         size_bytes: question.size_bytes,
+        stocked: Vec::new(),
     }
 }

@@ -20,7 +20,13 @@ impl accounts_server::Accounts for AccountsApi {
         request: Request<api::ListUsersRequest>,
     ) -> Result<Response<api::ListUsersReply>, Status> {
         let users = self.0.users(&user_of(&request)?)?.into_iter();
-        let users = users.map(|types::User { name, role, created, .. }| api::UserInfo { name, role, created });
+        let users = users.map(|types::User { name, role, created, quota_bytes, max_pins, .. }| api::UserInfo {
+            quota_bytes,
+            max_pins,
+            name,
+            role,
+            created,
+        });
         Ok(Response::new(api::ListUsersReply { users: users.collect() }))
     }
 
@@ -39,6 +45,11 @@ impl accounts_server::Accounts for AccountsApi {
         let api::SetPasswordRequest { name, password } = request.into_inner();
         self.0.set_password(&user, name, password).await?;
         Ok(Response::new(api::SetPasswordReply {}))
+    }
+
+    async fn set_limits(&self, request: Request<types::LimitsChange>) -> Result<Response<api::SetLimitsReply>, Status> {
+        self.0.set_limits(&user_of(&request)?, request.into_inner()).await?;
+        Ok(Response::new(api::SetLimitsReply {}))
     }
 
     async fn remove_user(

@@ -87,6 +87,8 @@ fn params(options: api::AddOptions) -> Result<AddParams> {
     let (pin, kept) = pin_options(options.pin.unwrap_or_default())?;
     let profile = Profile::parse(&options.profile)?;
     Ok(AddParams {
+        expected_bytes: options.expected_bytes,
+        saved: Default::default(),
         profile,
         link_limits: LinkLimits {
             file: options.max_file_links,

@@ -6,7 +6,7 @@ use pinfold_common::VERSION;
 use pinfold_common::time::Timestamp;
 use pinfold_doctor::Report;
 use pinfold_proto::api::{self, cluster_server};
-use pinfold_proto::types::{RotateSecretCall, RotateSecretReply};
+use pinfold_proto::types::{self, RotateSecretCall, RotateSecretReply};
 use pinfold_proto::{WIRE_VERSION, consensus};
 use tonic::{Request, Response, Status};
 
@@ -112,6 +112,10 @@ impl cluster_server::Cluster for ClusterApi {
 
     async fn summary(&self, request: Request<api::SummaryRequest>) -> Result<Response<api::SummaryReply>, Status> {
         Ok(Response::new(self.0.summary(&user_of(&request)?).await?))
+    }
+
+    async fn usage(&self, request: Request<types::UsageCall>) -> Result<Response<types::UsageReply>, Status> {
+        Ok(Response::new(self.0.usage(&user_of(&request)?).await?))
     }
 
     async fn diagnose(&self, request: Request<api::DiagnoseRequest>) -> Result<Response<api::DiagnoseReply>, Status> {

@@ -288,6 +288,10 @@ fn search_query(request: api::SearchRequest) -> Result<SearchQuery, Error> {
         cids: None,
         since: request.since_seconds,
         until: request.until_seconds,
+        owner: request.owner,
+        min_bytes: request.min_size_bytes,
+        max_bytes: request.max_size_bytes,
+        order: request.order.try_into().map_err(|_| Error::invalid("order: unknown"))?,
     })
 }
 

@@ -2,7 +2,8 @@
 
 use pinfold_proto::api::repin_server;
 use pinfold_proto::types::{
-    MaintainCall, MaintainReply, RepinChangeCall, RepinStatusCall, RepinStatusReply, UnsatisfiedCall, UnsatisfiedReply,
+    self, MaintainCall, MaintainReply, RepinChangeCall, RepinStatusCall, RepinStatusReply, UnsatisfiedCall,
+    UnsatisfiedReply,
 };
 use tonic::{Request, Response, Status};
 
@@ -26,6 +27,10 @@ impl repin_server::Repin for RepinApi {
     async fn maintain(&self, request: Request<MaintainCall>) -> Result<Response<MaintainReply>, Status> {
         let user = user_of(&request)?;
         Ok(Response::new(self.0.maintain(&user, request.into_inner()).await?))
+    }
+
+    async fn r#move(&self, request: Request<types::MoveCall>) -> Result<Response<types::Pin>, Status> {
+        Ok(Response::new(self.0.move_pin(&user_of(&request)?, request.into_inner()).await?))
     }
 
     async fn unsatisfied(&self, request: Request<UnsatisfiedCall>) -> Result<Response<UnsatisfiedReply>, Status> {

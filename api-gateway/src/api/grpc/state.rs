@@ -2,12 +2,14 @@
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use pinfold_common::channel::explain;
 use pinfold_proto::api::state_server;
 use pinfold_proto::consensus::{CreateBackupCall, ExportCall};
 use pinfold_proto::{api, types};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::user_of;
+use crate::cluster::public_export;
 use crate::operations::Operations;
 
 pub struct StateApi(pub Operations);
@@ -18,17 +20,10 @@ impl state_server::State for StateApi {
 
     async fn export(&self, request: Request<api::ExportRequest>) -> Result<Response<Self::ExportStream>, Status> {
         let user = user_of(&request)?;
-        let call = ExportCall { consistent: request.into_inner().consistent, ..ExportCall::default() };
-        let replies = self.0.export(&user, call).await?.map(|reply| {
-            let reply = reply?;
-            Ok(api::ExportReply {
-                pins: reply.pins,
-                index: reply.index,
-                total: reply.total,
-                objects: reply.objects,
-                total_objects: reply.total_objects,
-            })
-        });
+        let api::ExportRequest { consistent, accounts } = request.into_inner();
+        let call = ExportCall { consistent, accounts, ..ExportCall::default() };
+        let cluster_id = self.0.members(&user)?.peerset.cluster_id.clone();
+        let replies = self.0.export(&user, call).await?.map(move |reply| Ok(public_export(reply?, &cluster_id)));
         Ok(Response::new(replies.boxed()))
     }
 
@@ -39,6 +34,30 @@ impl state_server::State for StateApi {
         let user = user_of(&request)?;
         let call = CreateBackupCall { with_keys: request.into_inner().with_keys };
         Ok(Response::new(self.0.create_backup(&user, call).await?))
+    }
+
+    async fn record_backup(
+        &self,
+        request: Request<types::RecordBackupCall>,
+    ) -> Result<Response<types::ContentBackups>, Status> {
+        Ok(Response::new(self.0.record_backup(&user_of(&request)?, request.into_inner()).await?))
+    }
+
+    async fn restore_pins(
+        &self,
+        request: Request<Streaming<api::RestorePinsRequest>>,
+    ) -> Result<Response<api::RestoreReply>, Status> {
+        let user = user_of(&request)?;
+        self.0.restore_pins(&user, request.into_inner().map(|message| message.map_err(explain))).await?;
+        Ok(Response::new(api::RestoreReply {}))
+    }
+
+    async fn restore_records(
+        &self,
+        request: Request<api::RestoreRecordsRequest>,
+    ) -> Result<Response<api::RestoreReply>, Status> {
+        self.0.restore_records(&user_of(&request)?, request.into_inner()).await?;
+        Ok(Response::new(api::RestoreReply {}))
     }
 
     async fn list_backups(

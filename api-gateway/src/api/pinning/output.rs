@@ -118,6 +118,10 @@ pub fn error(error: &Error) -> Response<Body> {
             StatusCode::SERVICE_UNAVAILABLE
         }
         Code::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
+        Code::OverQuota => {
+            let error = FailureDetailsJson { reason: "INSUFFICIENT_FUNDS".to_owned(), details: &error.message };
+            return json(StatusCode::CONFLICT, &FailureJson { error });
+        }
         Code::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
         Code::Removed | Code::Incompatible | Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
     };

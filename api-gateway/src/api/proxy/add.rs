@@ -39,7 +39,7 @@ struct AddedObject {
 impl Call<'_> {
     pub(super) async fn add(&self, body: Body) -> Result<Answer> {
         let boundary = multipart::boundary(&self.parts.headers)?;
-        let params = self.add_params()?;
+        let params = AddParams { expected_bytes: http_body::Body::size_hint(&body).lower(), ..self.add_params()? };
         let (is_wrapped, cids) = (params.wrap_with_directory, self.cids);
         let (started, _) = oneshot::channel();
         let read = |inputs| multipart::feed(body, boundary, inputs, started);

@@ -37,7 +37,8 @@ impl Call<'_> {
         let is_streamed = self.query.flag("stream-channels", true)?;
 
         let (started, has_started) = oneshot::channel();
-        let params = chunker.map(|chunker| AddParams { chunker, ..params });
+        let expected_bytes = http_body::Body::size_hint(&body).lower();
+        let params = chunker.map(|chunker| AddParams { chunker, expected_bytes, ..params });
         let read = |inputs| multipart::feed(body, boundary, inputs, started);
         let running = self.rest.operations.start_add(self.user.clone(), ready(params), read);
         // Wait until the body is being read, because the server then sends `100 Continue` to clients that expect it.

@@ -140,6 +140,7 @@ impl Call<'_> {
             Route::Metrics { name } => self.metrics(name).await,
             Route::Token => self.token().await,
             Route::Search => self.search().await,
+            Route::Usage => self.usage().await,
             Route::Events => self.events().await,
             Route::OpenApi => Ok(openapi::document()),
         }

@@ -1,6 +1,7 @@
 //! Handlers of `/monitor`, `/health/…` and `/ipfs/gc`.
 
 use pinfold_common::Result;
+use pinfold_common::json::usage_json;
 use pinfold_common::json::{AlertJson, ConnectGraphJson, MetricJson};
 
 use super::Call;
@@ -16,6 +17,10 @@ impl Call<'_> {
         let metrics = self.rest.operations.metrics(&self.user, name.to_owned()).await?;
         let metrics: Vec<MetricJson> = metrics.iter().map(MetricJson::try_from).collect::<Result<_>>()?;
         Ok(respond::json(&metrics))
+    }
+
+    pub(super) async fn usage(&self) -> Result<Answer> {
+        Ok(respond::json(&usage_json(&self.rest.operations.usage(&self.user).await?)?))
     }
 
     pub(super) async fn alerts(&self) -> Result<Answer> {

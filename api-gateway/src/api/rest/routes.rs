@@ -52,6 +52,7 @@ pub enum Route<'a> {
     },
     Token,
     Search,
+    Usage,
     Events,
     OpenApi,
 }
@@ -108,7 +109,20 @@ const ADD_OPTIONS: &[&str] = &[
     "recursive",
     "hidden",
 ];
-const CONDITIONS: &[&str] = &["name", "name-prefix", "name-contains", "meta-", "status", "peer", "since", "until"];
+const CONDITIONS: &[&str] = &[
+    "name",
+    "name-prefix",
+    "name-contains",
+    "meta-",
+    "status",
+    "peer",
+    "since",
+    "until",
+    "owner",
+    "min-size",
+    "max-size",
+    "sort",
+];
 const PAGE: &[&str] = &["after", "limit"];
 const LOCAL: &[&str] = &["local"];
 const WAIT: &[&str] = &["wait"];
@@ -142,7 +156,7 @@ const fn delete(
     Entry { method: Method::DELETE, pattern, permission, parameters, route }
 }
 
-pub static ROUTES: [Entry; 31] = [
+pub static ROUTES: [Entry; 32] = [
     get("/id", READ, &[], |_| Route::Id),
     get("/version", READ, &[], |_| Route::Version),
     get("/health", None, &[], |_| Route::Health),
@@ -172,6 +186,7 @@ pub static ROUTES: [Entry; 31] = [
     get("/monitor/metrics/{name}", READ, &[], |name| Route::Metrics { name }),
     post("/token", READ, &[], |_| Route::Token),
     get("/search", READ, &[CONDITIONS, PAGE], |_| Route::Search),
+    get("/usage", READ, &[], |_| Route::Usage),
     get("/events", READ, &[&["after"]], |_| Route::Events),
     get("/openapi.json", READ, &[], |_| Route::OpenApi),
 ];

@@ -3,9 +3,11 @@
 use http::StatusCode;
 use pinfold_common::ids::parse_peer_id;
 use pinfold_common::json::FoundPinWriter;
+use pinfold_common::size::parse_size;
 use pinfold_common::status::Filter;
 use pinfold_common::time::{OfDay, parse_time};
 use pinfold_common::{Error, Result};
+use pinfold_proto::api::search_request::Order;
 use pinfold_proto::types::KeyValue;
 
 use super::Call;
@@ -45,7 +47,21 @@ impl Call<'_> {
             cids: None,
             since: self.time("since", OfDay::Start)?,
             until: self.time("until", OfDay::End)?,
+            owner: Some(text("owner")).filter(|owner| !owner.is_empty()),
+            min_bytes: self.size("min-size")?,
+            max_bytes: self.size("max-size")?,
+            order: match self.query.get("sort") {
+                "" | "time" => Order::Newest,
+                "size" => Order::Largest,
+                "owner" => Order::Owner,
+                _ => return Err(Error::invalid("parameter sort invalid: choose time, size or owner")),
+            },
         })
+    }
+
+    fn size(&self, parameter: &str) -> Result<Option<u64>> {
+        let text = Some(self.query.get(parameter)).filter(|text| !text.is_empty());
+        text.map(parse_size).transpose().map_err(|error| error.context(format!("parameter {parameter} invalid")))
     }
 
     fn time(&self, parameter: &str, of_day: OfDay) -> Result<Option<i64>> {

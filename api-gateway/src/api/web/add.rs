@@ -23,7 +23,7 @@ use crate::operations::add::AddParams;
 
 pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     visitor.user.require(Permission::Pin)?;
-    let peers = web.operations.members(&visitor.user)?.peerset.peers.len();
+    let peers = web.operations.members(&visitor.user)?.peerset.storing().count();
     let options = html! {
         (name_field(""))
         div.row { (copies_field(None, peers)) (expiry_field(None)) }

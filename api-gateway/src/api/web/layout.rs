@@ -15,6 +15,7 @@ pub enum Section {
     Overview,
     Pins,
     Peers,
+    Space,
     Activity,
     Access,
     /// A page that is not in the navigation.
@@ -22,10 +23,11 @@ pub enum Section {
 }
 
 /// The sections in the navigation, with their paths below [`ROOT`].
-const SECTIONS: [(Section, &str, &str); 5] = [
+const SECTIONS: [(Section, &str, &str); 6] = [
     (Section::Overview, "", "Overview"),
     (Section::Pins, "pins", "Pins"),
     (Section::Peers, "peers", "Peers"),
+    (Section::Space, "space", "Space"),
     (Section::Activity, "activity", "Activity"),
     (Section::Access, "access", "Access"),
 ];
@@ -156,6 +158,7 @@ pub fn problem(error: &Error) -> Markup {
         | Code::NotEnoughPeers
         | Code::Removed
         | Code::StorageFull
+        | Code::OverQuota
         | Code::Incompatible
         | Code::Internal => "The request failed",
     };
@@ -170,6 +173,7 @@ pub fn problem(error: &Error) -> Markup {
         | Code::NotFound
         | Code::Removed
         | Code::StorageFull
+        | Code::OverQuota
         | Code::Incompatible
         | Code::Internal => "",
     };

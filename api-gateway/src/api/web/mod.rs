@@ -23,6 +23,7 @@ mod remarks;
 mod respond;
 mod routes;
 mod text;
+mod usage;
 mod visitor;
 
 use std::sync::Arc;
@@ -170,6 +171,7 @@ impl Web {
             Page::Peer { peer } => peer::show(self, visitor, peer).await,
             Page::RemovePeer { peer } => peer::show_removal(self, visitor, peer),
             Page::Rebalance => peers::show_rebalance(self, visitor).await,
+            Page::Space => usage::show(self, visitor).await,
             Page::Activity => activity::show(self, visitor).await,
             Page::Access => access::show(self, visitor),
             Page::User { name } => access::show_user(self, visitor, name),

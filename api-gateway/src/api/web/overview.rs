@@ -59,7 +59,8 @@ fn figures(picture: &Picture) -> Markup {
         (Some(pins), _) => PinCount::Exactly(pins),
     };
     let pins = summary.map_or(PinCount::Unknown, |summary| PinCount::Exactly(summary.pins));
-    let space = html! { (size(picture.used_bytes())) " on " (count(picture.view.peerset.peers.len() as u64, "peer")) };
+    let space =
+        html! { (size(picture.used_bytes())) " on " (count(picture.view.peerset.storing().count() as u64, "peer")) };
     let few = of(summary.map(|summary| summary.under_replicated));
     let lost = of(summary.map(|summary| summary.lost));
     let text = |text: &str| html! { (text) };

@@ -1,7 +1,8 @@
 //! The pages about all peers: their list, invitations for new peers, and the even distribution of pins.
 
-use maud::html;
+use maud::{Markup, html};
 use pinfold_common::invitation::Invitation;
+use pinfold_common::phrases::load_change;
 use pinfold_common::query::Query;
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
@@ -10,11 +11,13 @@ use pinfold_proto::types::{PeerLoad, RepinChangeCall, RepinStatusCall};
 
 use super::Web;
 use super::controls::button;
+use super::controls::{Tone, bar};
 use super::layout::{Content, Pace, Section};
 use super::overview::peer_table;
 use super::picture::name_of;
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
+use super::text::size;
 use super::text::{count, number, sentence};
 use super::visitor::Visitor;
 
@@ -86,7 +89,7 @@ pub async fn show_rebalance(web: &Web, visitor: &Visitor) -> Result<Content> {
         info.map(name_of).unwrap_or_default()
     };
     let run = status.rebalance.unwrap_or_default();
-    let moves: u64 = status.loads.iter().map(outgoing).sum();
+    let moves: u64 = status.loads.iter().map(|load| load.gives).sum();
     let mut loads: Vec<(String, &PeerLoad)> = status.loads.iter().map(|load| (name(load), load)).collect();
     loads.sort_by(|one, other| one.0.cmp(&other.0));
     let title = match (run.running, moves) {
@@ -104,8 +107,8 @@ pub async fn show_rebalance(web: &Web, visitor: &Visitor) -> Result<Content> {
                 thead {
                     tr {
                         th scope="col" { "Peer" }
-                        th.number scope="col" { "Now" }
-                        th.number scope="col" { "After" }
+                        th scope="col" { "Now" }
+                        th scope="col" { "After" }
                         th scope="col" { "Change" }
                     }
                 }
@@ -113,9 +116,9 @@ pub async fn show_rebalance(web: &Web, visitor: &Visitor) -> Result<Content> {
                     @for (peer, load) in &loads {
                         tr {
                             th scope="row" { (peer) }
-                            td.number { (number(load.pins)) }
-                            td.number { (number(if load.takes_part { load.share } else { load.pins })) }
-                            td { (change(load)) }
+                            td { (fill(load, load.pins, load.bytes)) }
+                            td { (fill(load, if load.takes_part { load.share } else { load.pins }, load.share_bytes)) }
+                            td { (load_change(load)) }
                         }
                     }
                 }
@@ -136,16 +139,10 @@ pub async fn show_rebalance(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title, section: Section::Peers, pace, markup })
 }
 
-fn outgoing(load: &PeerLoad) -> u64 {
-    if load.takes_part { load.pins.saturating_sub(load.share) } else { 0 }
-}
-
-fn change(load: &PeerLoad) -> String {
-    match (outgoing(load), load.share.saturating_sub(load.pins)) {
-        _ if !load.takes_part => "not included: unavailable or draining".to_owned(),
-        (0, 0) => "none".to_owned(),
-        (0, incoming) => format!("receives up to {}", number(incoming)),
-        (outgoing, _) => format!("sends {}", number(outgoing)),
+fn fill(load: &PeerLoad, pins: u64, bytes: u64) -> Markup {
+    html! {
+        (count(pins, "pin")) ", " (size(bytes))
+        @if load.capacity_bytes > 0 { (bar(bytes, load.capacity_bytes, Tone::Plain)) }
     }
 }
 

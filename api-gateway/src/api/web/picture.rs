@@ -298,6 +298,7 @@ pub mod tests {
             state: PeerState::Healthy,
             voter: true,
             joined_index: 0,
+            witness: false,
         });
         let health = peers.iter().map(|peer| PeerHealth {
             peer_id: peer.peer_id.to_bytes(),

@@ -28,6 +28,7 @@ pub enum Page<'a> {
         peer: &'a str,
     },
     Rebalance,
+    Space,
     Activity,
     Access,
     /// Changes or removes a user.
@@ -77,6 +78,7 @@ pub fn page(path: &str) -> Option<Page<'_>> {
         ["peers", "rebalance"] => Page::Rebalance,
         ["peers", peer] => Page::Peer { peer },
         ["peers", peer, "remove"] => Page::RemovePeer { peer },
+        ["space"] => Page::Space,
         ["activity"] => Page::Activity,
         ["access"] => Page::Access,
         ["access", "users", name] => Page::User { name },

@@ -9,7 +9,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::TrackerStatusCall;
 use pinfold_proto::types;
 
-use super::{Patience, Scope, is_former_holder, is_holder, members};
+use super::{Patience, Scope, is_former_holder, is_holder, storing};
 use crate::cluster::Cluster;
 
 /// Maximum number of peers that an explanation names.
@@ -39,7 +39,7 @@ pub struct Copies {
 
 /// Asks the peers that hold these pins (at most 1000), and returns the progress of each pin.
 pub async fn copies(cluster: &Cluster, pins: &[types::Pin], patience: Patience) -> Vec<Copies> {
-    let members = members(&cluster.view(), cluster.own, Scope::AllPeers);
+    let members = storing(&cluster.view(), cluster.own, Scope::AllPeers);
     let min_index = pins.iter().map(|pin| pin.revision).max().unwrap_or(0);
     let answers = join_all(members.iter().map(|peer| infos(cluster, peer, pins, min_index, patience))).await;
     let peers: Vec<(Vec<u8>, &PeerInfo)> = members.iter().map(|peer| (peer.peer_id.to_bytes(), peer)).collect();

@@ -20,7 +20,7 @@ use pinfold_proto::consensus::ListCall;
 use pinfold_proto::{api, types};
 use tokio::time::timeout;
 
-use super::{Scope, error_entry, is_holder, item_of_info, item_of_pin, members, status_entry, tracker_entry};
+use super::{Scope, error_entry, is_holder, item_of_info, item_of_pin, status_entry, storing, tracker_entry};
 use crate::cluster::{Cluster, Directory, PEER_DEADLINE, pins_of};
 
 /// Maximum number of items returned at once. A larger batch would delay its first item.
@@ -108,7 +108,7 @@ pub struct Listing {
 /// Lists the status of the selected pins.
 pub async fn status_all(cluster: &Cluster, request: ListingRequest) -> Listing {
     let min_index = cluster.min_index();
-    let members = members(&cluster.view(), cluster.own, request.scope);
+    let members = storing(&cluster.view(), cluster.own, request.scope);
     let peers = members.iter().map(|peer| {
         let call = StatusAllCall { after: request.after.clone(), limit: 0, filter: request.filter.0, min_index };
         let mut tracker = cluster.streams().tracker(peer);
@@ -129,7 +129,7 @@ pub async fn status_all(cluster: &Cluster, request: ListingRequest) -> Listing {
 
 /// Retries all failed attempts to pin or unpin content, and lists the pins concerned.
 pub async fn recover_all(cluster: &Cluster, scope: Scope) -> Listing {
-    let members = members(&cluster.view(), cluster.own, scope);
+    let members = storing(&cluster.view(), cluster.own, scope);
     let peers = members.iter().map(|peer| {
         let mut tracker = cluster.streams().tracker(peer);
         let open = async move { tracker.recover_all(RecoverAllCall {}).await };

@@ -62,6 +62,11 @@ pub fn members(view: &View, own: PeerId, scope: Scope) -> Vec<PeerInfo> {
     members
 }
 
+/// Like [`members`], without witnesses.
+fn storing(view: &View, own: PeerId, scope: Scope) -> Vec<PeerInfo> {
+    members(view, own, scope).into_iter().filter(|peer| !peer.witness).collect()
+}
+
 /// Status entry of a peer to which no request was sent.
 fn status_entry(peer: &PeerId, status: TrackerStatus, at: Timestamp, directory: &Directory) -> api::PeerStatus {
     let description = directory.get(peer).cloned().unwrap_or_default();

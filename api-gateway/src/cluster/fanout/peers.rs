@@ -10,6 +10,8 @@ use pinfold_common::{PeerId, Result, VERSION};
 use pinfold_proto::connector::{DescribeCall, DescribeReply};
 use pinfold_proto::consensus::DeparturesCall;
 use pinfold_proto::consensus::peers_client::PeersClient;
+use pinfold_proto::monitor::VerdictsCall;
+use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::{api, types};
 use tonic::transport::Channel;
 
@@ -45,19 +47,29 @@ const DEPARTURES_DEADLINE: Duration = Duration::from_secs(2);
 pub fn peers(cluster: &Cluster) -> BoxStream<'static, api::PeerId> {
     let view = cluster.view();
     let departures = departures(cluster.peerset()).boxed().shared();
+    let sites = sites(cluster.monitor()).boxed().shared();
     let asked: FuturesUnordered<_> = members(&view, cluster.own, Scope::AllPeers)
         .into_iter()
         .map(|peer| {
             let (mut tracker, view, departures) = (cluster.tracker(&peer), view.clone(), departures.clone());
+            let sites = sites.clone();
             async move {
                 let answer = call("describe the peer", PEER_DEADLINE, tracker.describe(DescribeCall {})).await;
                 let mut record = record_of_answer(&view, &peer.peer_id, answer);
                 record.departure = departures.await.into_iter().find(|departure| departure.peer_id == record.id);
+                record.disk = sites.await.into_iter().find(|site| site.peer_id == record.id).and_then(|site| site.disk);
+                record.witness = peer.witness;
                 record
             }
         })
         .collect();
     asked.boxed()
+}
+
+/// Returns the disks of the peers. The list is empty if monitor-svc does not respond.
+async fn sites(mut monitor: MonitorClient<Channel>) -> Vec<types::Site> {
+    let reply = call("read the disks of the peers", DEPARTURES_DEADLINE, monitor.verdicts(VerdictsCall {})).await;
+    reply.map(|reply| reply.sites).unwrap_or_default()
 }
 
 /// Returns how far each draining peer has moved its pins. The list is empty if consensus-svc does not respond.
@@ -109,6 +121,8 @@ fn record(view: &View, peer: &PeerId, described: DescribeReply) -> api::PeerId {
         backend: described.backend,
         departure: None,
         gateway: described.gateway,
+        disk: None,
+        witness: own.is_some_and(|peer| peer.witness),
     }
 }
 

@@ -15,7 +15,7 @@ use pinfold_proto::{api, types};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::{Scope, error_entry, is_holder, item_of_pin, members, status_entry, tracker_entry};
+use super::{Scope, error_entry, is_holder, item_of_pin, members, status_entry, storing, tracker_entry};
 use crate::cluster::{Cluster, PEER_DEADLINE};
 
 /// Timeout per peer for reading the progress of a download. It is short, because the status is useful without the
@@ -158,7 +158,7 @@ async fn merge<A>(
 where
     A: Future<Output = Result<types::PinInfo>>,
 {
-    let members = members(&cluster.view(), cluster.own, Scope::AllPeers);
+    let members = storing(&cluster.view(), cluster.own, Scope::AllPeers);
     let requests = members.iter().map(|peer| {
         let is_holder = is_holder(&pin, &peer.peer_id.to_bytes());
         let request = (is_holder || asked == Asked::Everyone).then(|| request(peer));

@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::copies::{Progress, combine, progress_of, progress_of_former};
-use super::{Patience, Scope, is_former_holder, is_holder, members};
+use super::{Patience, Scope, is_former_holder, is_holder, storing};
 use crate::cluster::{Cluster, READ_DEADLINE};
 
 /// Maximum age of a shared result.
@@ -88,7 +88,7 @@ pub async fn unfinished(cluster: &Cluster, min_index: u64) -> Option<Arc<Unfinis
 }
 
 async fn ask_all(cluster: &Cluster) -> Latest {
-    let members = members(&cluster.view(), cluster.own, Scope::AllPeers);
+    let members = storing(&cluster.view(), cluster.own, Scope::AllPeers);
     let index = cluster.min_index();
     let replies = join_all(members.iter().map(|peer| ask(cluster, peer, index))).await;
     let are_listed = replies.iter().flatten().all(|reply| !reply.more);

@@ -11,14 +11,14 @@ use pinfold_proto::api::VerifyReply;
 use pinfold_proto::connector::VerifyCall;
 use pinfold_proto::types::{Pin, Verification};
 
-use super::{Scope, is_holder, members};
+use super::{Scope, is_holder, storing};
 use crate::cluster::{Cluster, PEER_DEADLINE};
 
 const WHAT: &str = "verify the copy";
 
 /// Streams the progress and the results of all holders.
 pub fn verify(cluster: &Cluster, pin: &Pin) -> BoxStream<'static, VerifyReply> {
-    let mut peers = members(&cluster.view(), cluster.own, Scope::AllPeers);
+    let mut peers = storing(&cluster.view(), cluster.own, Scope::AllPeers);
     peers.retain(|peer| is_holder(pin, &peer.peer_id.to_bytes()));
     stream::select_all(peers.into_iter().map(|peer| verify_copy(cluster, peer, pin))).boxed()
 }

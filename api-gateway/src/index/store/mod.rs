@@ -13,6 +13,7 @@
 
 mod schema;
 mod search;
+mod sorted;
 mod writer;
 
 #[cfg(test)]

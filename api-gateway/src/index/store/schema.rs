@@ -10,7 +10,7 @@ use sqlx::{Connection as _, SqliteConnection, SqlitePool};
 use super::Failure;
 
 /// Version of the tables and of `IndexedPin`. An index with another version is rebuilt.
-const SCHEMA: Schema = Schema { version: 3, version_query: IN_HEADER, tables: TABLES, steps: &[] };
+const SCHEMA: Schema = Schema { version: 4, version_query: IN_HEADER, tables: TABLES, steps: &[] };
 /// Replaces the version while an index is being built.
 const UNFINISHED: i64 = -1;
 
@@ -34,9 +34,14 @@ const ROWS_AHEAD: usize = 1_000;
 /// - `removed` contains the most recently deleted pins.
 /// - `runs` contains, for each earlier run of the writer, the number of the last change that reached the disk.
 const TABLES: &str = "
-CREATE TABLE pins (id INTEGER PRIMARY KEY, cid BLOB NOT NULL, change INTEGER NOT NULL, v BLOB NOT NULL) STRICT;
+CREATE TABLE pins (
+    id INTEGER PRIMARY KEY, cid BLOB NOT NULL, change INTEGER NOT NULL, v BLOB NOT NULL,
+    size INTEGER NOT NULL, owner TEXT NOT NULL
+) STRICT;
 CREATE UNIQUE INDEX pins_by_cid ON pins (cid);
 CREATE INDEX pins_by_change ON pins (change);
+CREATE INDEX pins_by_size ON pins (size, id);
+CREATE INDEX pins_by_owner ON pins (owner, id);
 CREATE TABLE terms (term INTEGER NOT NULL, pin INTEGER NOT NULL, PRIMARY KEY (term, pin)) STRICT, WITHOUT ROWID;
 CREATE VIRTUAL TABLE names USING fts5 (name, content = '', contentless_delete = 1, detail = none, tokenize = 'trigram');
 CREATE TABLE removed (change INTEGER PRIMARY KEY, v BLOB NOT NULL) STRICT;
@@ -50,7 +55,7 @@ CREATE TABLE status (
     cursor BLOB
 ) STRICT;
 INSERT INTO status VALUES (1, abs(random() % 4294967296), 0, 0, NULL);
-PRAGMA user_version = 3;
+PRAGMA user_version = 4;
 ";
 
 /// Prepares an empty index for many pins, which are then inserted in the order of their IDs. Their terms and CIDs have
@@ -61,6 +66,8 @@ BEGIN IMMEDIATE;
 PRAGMA user_version = -1;
 DELETE FROM peers;
 DROP INDEX pins_by_cid;
+DROP INDEX pins_by_size;
+DROP INDEX pins_by_owner;
 COMMIT;
 CREATE TEMP TABLE terms (term INTEGER NOT NULL, pin INTEGER NOT NULL) STRICT;
 ";
@@ -69,9 +76,11 @@ CREATE TEMP TABLE terms (term INTEGER NOT NULL, pin INTEGER NOT NULL) STRICT;
 pub const SORT_KEYS: &str = "
 INSERT INTO main.terms SELECT term, pin FROM temp.terms ORDER BY term, pin;
 PRAGMA temp_store = FILE;
+CREATE INDEX pins_by_size ON pins (size, id);
+CREATE INDEX pins_by_owner ON pins (owner, id);
 CREATE UNIQUE INDEX pins_by_cid ON pins (cid);
 ";
-pub const FINISH_BUILDING: &str = "PRAGMA user_version = 3";
+pub const FINISH_BUILDING: &str = "PRAGMA user_version = 4";
 
 /// The lists from which an index is built: the pinset, and the statuses on each peer. `time` is when a user last
 /// changed the pin. Statuses have no time, and their revision is 0.

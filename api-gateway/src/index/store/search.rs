@@ -15,14 +15,14 @@ use super::{Failure, Store, decode};
 use crate::index::query::{Peers, Query};
 
 /// Maximum number of candidates per search.
-const MAX_EXAMINED: i64 = 100_000;
+pub(super) const MAX_EXAMINED: i64 = 100_000;
 /// Candidates are read in growing slices. These are the sizes of the first and of the largest slice.
 const FIRST_SLICE: i64 = 256;
 const MAX_SLICE: i64 = 16_384;
 /// If a group of terms selects at most this number of pins, the search examines all of them, without checking the other
 /// groups in the database.
 const FEW: i64 = 2_000;
-const SEARCHING: &str = "search the index";
+pub(super) const SEARCHING: &str = "search the index";
 
 /// One page of results.
 #[derive(Debug, Default)]

@@ -497,7 +497,7 @@ async fn damage_that_a_search_finds_ends_the_writer() {
     let path = folder.path().join("index.db");
     let (store, mut writer) = Store::open(&path, PeersHandle::fixed(View::default()), Shutdown::new()).await.unwrap();
     let mut other = schema::open(&path).await.unwrap();
-    sqlx::query("INSERT INTO pins VALUES (1, x'01', 1, x'ff')").execute(&mut other).await.unwrap();
+    sqlx::query("INSERT INTO pins VALUES (1, x'01', 1, x'ff', 0, '')").execute(&mut other).await.unwrap();
     let found = store.search(&Query::default(), &Peers::new(), None, 10).await;
     assert!(matches!(found, Err(Failure::Damaged(_))), "{found:?}");
     let ended = tokio::time::timeout(Duration::from_secs(60), writer.run(&crate::index::Index::default().worker))

@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{Failure, PinsetChange, Positions, Progress, Range, Request, Shared, Stage, Update, decode};
 use crate::index::entry;
-use crate::index::query::{indexed_name, terms_of, terms_of_peer};
+use crate::index::query::{indexed_name, sort_keys, terms_of, terms_of_peer};
 
 /// Maximum number of updates per transaction.
 const MAX_UPDATES: usize = 64;
@@ -85,13 +85,16 @@ type BoundQuery<'q> = Query<'q, Sqlite, SqliteArguments>;
 /// Rows by CID. They are boxed, because they are large, and the tree often moves its elements.
 type Rows = BTreeMap<Vec<u8>, Box<Row>>;
 
+/// The ID, the CID, the number of the change, the entry and its sort keys.
+type PinRow = (i64, Vec<u8>, i64, Vec<u8>, (i64, String));
+
 /// Rows to delete and to insert in each table because entries have changed.
 #[derive(Default)]
 struct Changes {
     deleted_pins: Vec<i64>,
     deleted_names: Vec<i64>,
     deleted_terms: Vec<(i64, i64)>,
-    pins: Vec<(i64, Vec<u8>, i64, Vec<u8>)>,
+    pins: Vec<PinRow>,
     names: Vec<(i64, String)>,
     terms: Vec<(i64, i64)>,
     removed: Vec<(i64, Vec<u8>)>,
@@ -304,7 +307,7 @@ impl Writer {
     }
 
     fn members(&self) -> Vec<Vec<u8>> {
-        self.peers.current().peerset.peers.iter().map(|peer| peer.peer_id.to_bytes()).collect()
+        self.peers.current().peerset.storing().map(|peer| peer.peer_id.to_bytes()).collect()
     }
 
     async fn change_pinset(&mut self, changes: Vec<PinsetChange>) -> Result<(), Failure> {
@@ -478,7 +481,7 @@ impl Writer {
             let added = terms.iter().copied().filter(|term| !is_kept(*term, &old_terms));
             changes.terms.extend(added.map(|term| (term, new_id)));
             match (before, now) {
-                (_, Some(now)) => changes.pins.push((new_id, cid, self.change, now.encode_to_vec())),
+                (_, Some(now)) => changes.pins.push((new_id, cid, self.change, now.encode_to_vec(), sort_keys(&now))),
                 (Some(before), None) if is_told => {
                     let gone = entry::gone(&before, self.change as u64);
                     changes.removed.push((self.change, gone.encode_to_vec()));
@@ -504,13 +507,22 @@ impl Writer {
             .await?;
         self.run_each("DELETE FROM pins WHERE id IN (", "?", ")", &changes.deleted_pins, |query, id| query.bind(*id))
             .await?;
-        let tail = " ON CONFLICT (id) DO UPDATE SET change = excluded.change, v = excluded.v";
+        let tail = " ON CONFLICT (id) DO UPDATE SET change = excluded.change, v = excluded.v, \
+            size = excluded.size, owner = excluded.owner";
         self.run_each(
             "INSERT INTO pins VALUES ",
-            "(?,?,?,?)",
+            "(?,?,?,?,?,?)",
             tail,
             &changes.pins,
-            |query, (id, cid, change, value)| query.bind(*id).bind(cid.as_slice()).bind(*change).bind(value.as_slice()),
+            |query, (id, cid, change, value, (size, owner))| {
+                query
+                    .bind(*id)
+                    .bind(cid.as_slice())
+                    .bind(*change)
+                    .bind(value.as_slice())
+                    .bind(*size)
+                    .bind(owner.as_str())
+            },
         )
         .await?;
         self.run_each("INSERT INTO terms VALUES ", "(?,?)", "", &changes.terms, |query, (term, pin)| {

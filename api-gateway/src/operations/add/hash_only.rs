@@ -21,7 +21,7 @@ impl Target for HashOnly {
     }
 
     /// Returns a random peer, because an upload needs a destination.
-    async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
+    async fn allocate(&self, _: &PinOptions, _: &[PeerId], _: u64) -> Result<Allocation> {
         Ok(Allocation { peers: vec![PeerId::random()], everywhere: true, replication_factor_min: -1 })
     }
 

@@ -5,6 +5,7 @@ mod car;
 mod confirm;
 mod hash_only;
 mod importer;
+mod measure;
 mod memory;
 mod params;
 mod pinning;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use bstr::BString;
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, TryStreamExt as _};
 use ipfs_unixfs::{Attributes, Block, is_leaf};
 use pinfold_common::pin::Pin;
 use pinfold_common::{Cid, Error, PeerId, Result};
@@ -232,6 +233,24 @@ pub async fn add<S: Stream<Item = Result<Input>> + Send + Unpin>(
         Format::Car => return car::import(&params, &mut input, upload).await,
     };
     upload.finish(roots, Dag::Complete).await
+}
+
+/// Stores blocks from a backup, and pins `params.saved`. Returns false, and pins nothing, if there are no blocks.
+pub async fn restore(
+    context: &AddContext,
+    params: &AddParams,
+    blocks: impl Stream<Item = Result<Block>>,
+) -> Result<bool> {
+    // Nobody has to read the events, because there are none.
+    let mut upload = Upload::new(context, params, mpsc::channel(1).0);
+    let mut blocks = std::pin::pin!(blocks);
+    while let Some(block) = blocks.try_next().await? {
+        upload.put(block).await?;
+    }
+    if upload.allocations().is_empty() {
+        return Ok(false);
+    }
+    upload.finish(params.saved.keys().copied().collect(), Dag::Unknown).await.map(|_| true)
 }
 
 #[cfg(test)]

@@ -1,9 +1,12 @@
 //! The options of an upload and their defaults. Error messages are those of IPFS Cluster, because clients compare them.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use ipfs_unixfs::{Attributes, Chunker, CidFormat, HashFunction, Layout, Profile, Sharding};
 use pinfold_common::pin::PinOptions;
-use pinfold_common::{Error, PeerId, Result};
-use pinfold_proto::types::Kept;
+use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_proto::types::{Kept, Pin};
 
 /// The format of an upload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,6 +91,10 @@ pub struct AddParams {
     pub user_allocations: Vec<PeerId>,
     /// Idempotency key of the final pin request; empty for none.
     pub request_key: Vec<u8>,
+    /// The approximate size, so that the upload goes to peers with enough room. 0 if it is unknown.
+    pub expected_bytes: u64,
+    /// For a restore: the pins of the roots, as they are in the backup.
+    pub saved: Arc<BTreeMap<Cid, Pin>>,
 }
 
 impl Default for AddParams {
@@ -117,6 +124,8 @@ impl Default for AddParams {
             kept: Kept::default(),
             user_allocations: Vec::new(),
             request_key: Vec::new(),
+            expected_bytes: 0,
+            saved: Arc::default(),
         }
     }
 }

@@ -20,8 +20,8 @@ const ROOTS_PER_REPORT: usize = 1000;
 
 pub(super) struct Pinning<'a> {
     pub target: &'a dyn Target,
-    /// The request for each root, apart from its CID.
-    pub request: PinRequest,
+    /// Returns the request for a root.
+    pub request: &'a (dyn Fn(Cid) -> PinRequest + Sync),
     /// Applies only to the last root, because the results of one key are stored together. Repeating the requests for the
     /// other roots does no harm.
     pub request_key: Vec<u8>,
@@ -79,7 +79,7 @@ impl Pinning<'_> {
 
     /// Pins one root, and returns the receivers that may have lost its blocks. Fails if too few copies are safe.
     async fn pin(&self, root: Cid, request_key: Vec<u8>) -> Result<(Pinned, Vec<(PeerId, Error)>)> {
-        let pinned = self.target.pin(PinRequest { cid: root, ..self.request.clone() }, request_key).await?;
+        let pinned = self.target.pin((self.request)(root), request_key).await?;
         let Pinned { pin, index, departing } = &pinned;
         let confirm = |peer: PeerId| async move {
             wait_until_pinned(self.target, peer, &root, *index).await.map_err(|error| (peer, error))

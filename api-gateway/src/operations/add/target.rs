@@ -10,7 +10,7 @@ use pinfold_common::peerset::PeerState;
 use pinfold_common::pin::{Pin, PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall};
-use pinfold_proto::consensus::{AllocateCall, PinCall};
+use pinfold_proto::consensus::{AllocateCall, PinCall, UploadedCall};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,13 +42,23 @@ pub struct Pinned {
 
 #[tonic::async_trait]
 pub trait Target: Send + Sync + 'static {
-    /// The members that have not failed and are not being drained.
+    /// The members that store content, have not failed and are not being drained.
     fn members(&self) -> Vec<PeerId>;
+
+    /// Whether this peer stores no content.
+    fn is_witness(&self) -> bool {
+        false
+    }
+
+    /// Reports the size of an upload so far. Returns the size at which to report again.
+    async fn report_upload(&self, _report: UploadedCall) -> Result<u64> {
+        Ok(u64::MAX)
+    }
 
     /// Tells a peer that the roots of an upload are pinned.
     async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()>;
 
-    async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId]) -> Result<Allocation>;
+    async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId], size_bytes: u64) -> Result<Allocation>;
     /// Sends blocks to one peer until the channel closes. Success means that all blocks are on the peer's disk.
     async fn put(&self, peer: PeerId, batches: mpsc::Receiver<PutBlocks>) -> Result<PutBlocksReply>;
     /// Waits until the peer has applied the log up to `min_index`, and returns the status of a CID on this peer.
@@ -63,9 +73,17 @@ pub trait Target: Send + Sync + 'static {
 
 #[tonic::async_trait]
 impl Target for Cluster {
+    fn is_witness(&self) -> bool {
+        self.view().peerset.get(&self.own).is_some_and(|own| own.witness)
+    }
+
+    async fn report_upload(&self, report: UploadedCall) -> Result<u64> {
+        Ok(call("check the quota", READ_DEADLINE, self.space().uploaded(traced(report))).await?.report_at_bytes)
+    }
+
     fn members(&self) -> Vec<PeerId> {
         let view = self.view();
-        view.peerset.peers.iter().filter(|peer| peer.state == PeerState::Healthy).map(|peer| peer.peer_id).collect()
+        view.peerset.storing().filter(|peer| peer.state == PeerState::Healthy).map(|peer| peer.peer_id).collect()
     }
 
     async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()> {
@@ -73,10 +91,13 @@ impl Target for Cluster {
         call("report the pins of an upload", REPORT_DEADLINE, blocks.pinned(traced(report))).await.map(drop)
     }
 
-    async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId]) -> Result<Allocation> {
+    async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId], size_bytes: u64) -> Result<Allocation> {
         const WHAT: &str = "allocate peers for the upload";
-        let request =
-            AllocateCall { options: Some(options.clone().into()), user_allocations: peers_to_bytes(user_allocations) };
+        let request = AllocateCall {
+            options: Some(options.clone().into()),
+            user_allocations: peers_to_bytes(user_allocations),
+            size_bytes,
+        };
         let reply = call(WHAT, READ_DEADLINE, self.pins().allocate_for_add(traced(request))).await?;
         Ok(Allocation {
             peers: peers_from_bytes(&reply.allocations).map_err(|error| error.context(WHAT))?,

@@ -1,26 +1,32 @@
 //! The state of one upload: chooses the destinations when the first block arrives, sends the blocks, reports events to
 //! the client, and pins the roots at the end.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use ipfs_unixfs::{Block, Node, Verified, is_identity};
 use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
+use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::types;
 use tokio::sync::mpsc;
 
+use super::measure::{Meter, Size};
 use super::memory::Budget;
 use super::pinning::Pinning;
 use super::sink::{Sink, Stored};
 use super::target::Allocation;
-use super::{AddContext, AddParams, CarStats, Done, Event};
+use super::{AddContext, AddParams, CarStats, Done, Event, Format};
 
 /// Timeout for a client that accepts no events.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
 
 /// Number of disks on which content for all peers must be before its upload succeeds, if so many peers can take it.
 const MIN_COPIES_IF_EVERYWHERE: usize = 2;
+
+/// Maximum number of top-level entries whose names go into their pins, and maximum length of such a name.
+const MAX_NAMES: usize = 1000;
+const MAX_NAME_BYTES: usize = 255;
 
 /// Whether an upload contains every block below its roots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +45,26 @@ pub(super) struct Upload<'a> {
     /// The destinations of the blocks, which are chosen when the first block arrives.
     open: Option<(Placement, Sink)>,
     no_pin: bool,
+    size: Size,
+    /// `None` before the first block, and if the upload has no user.
+    meter: Option<Meter>,
+    /// The names of the top-level entries.
+    names: HashMap<Cid, String>,
 }
 
 impl<'a> Upload<'a> {
     pub fn new(context: &'a AddContext, params: &'a AddParams, output: mpsc::Sender<Event>) -> Upload<'a> {
-        Upload { context, params, output, pending_event: None, open: None, no_pin: params.no_pin }
+        Upload {
+            context,
+            params,
+            output,
+            pending_event: None,
+            open: None,
+            no_pin: params.no_pin,
+            size: Size::default(),
+            meter: None,
+            names: HashMap::new(),
+        }
     }
 
     pub fn budget(&self) -> &'a Budget {
@@ -54,15 +75,25 @@ impl<'a> Upload<'a> {
         if is_identity(&block.cid) {
             return Ok(());
         }
+        if self.open.is_none() {
+            let placement = self.allocate().await?;
+            let copies = match self.params.pin.replication_factor_max {
+                0 if placement.is_everywhere => -1,
+                0 => i32::try_from(placement.holders.len()).unwrap_or(i32::MAX),
+                asked => asked,
+            };
+            let user = self.context.requester.as_ref().filter(|_| self.params.saved.is_empty());
+            self.meter = user.map(|user| Meter::new(self.context.target.clone(), user.user.clone(), copies));
+            let sink = Sink::open(self.context, &placement.destinations, placement.min_destinations());
+            self.open = Some((placement, sink));
+        }
+        self.size.add(&block);
+        if let Some(meter) = &mut self.meter {
+            meter.report(self.size.bytes, State::Running).await?;
+        }
         match &mut self.open {
             Some((_, sink)) => sink.put(block).await,
-            None => {
-                let placement = self.allocate().await?;
-                let mut sink = Sink::open(self.context, &placement.destinations, placement.min_destinations());
-                let outcome = sink.put(block).await;
-                self.open = Some((placement, sink));
-                outcome
-            }
+            None => Ok(()),
         }
     }
 
@@ -75,11 +106,12 @@ impl<'a> Upload<'a> {
 
     async fn allocate(&self) -> Result<Placement> {
         let params = self.params;
-        let allocation = self.context.target.allocate(&self.options(), &params.user_allocations).await?;
+        let allocation =
+            self.context.target.allocate(&self.options(), &params.user_allocations, params.expected_bytes).await?;
         if allocation.peers.is_empty() {
             return Err(Error::new(Code::NotEnoughPeers, "allocate peers for the upload: no peer can store blocks"));
         }
-        if !params.local {
+        if !params.local || self.context.target.is_witness() {
             return Ok(Placement::on_all_holders(allocation));
         }
         // This peer stores the blocks, so it also holds the pin, unless the user has chosen other peers.
@@ -107,6 +139,13 @@ impl<'a> Upload<'a> {
 
     /// Sends the previous event, and keeps `event` until the next call.
     pub async fn emit(&mut self, event: Event) -> Result<()> {
+        if let Event::Added { name, cid, .. } = &event
+            && (1..=MAX_NAME_BYTES).contains(&name.len())
+            && !name.contains('/')
+            && self.names.len() < MAX_NAMES
+        {
+            self.names.insert(*cid, name.clone());
+        }
         let Some(previous) = self.pending_event.replace(event) else { return Ok(()) };
         self.output
             .send_timeout(previous, OUTPUT_DEADLINE)
@@ -136,13 +175,18 @@ impl<'a> Upload<'a> {
     }
 
     /// Waits until the destinations have stored the blocks on disk, and pins the roots.
-    async fn store_and_pin(self, mut roots: Vec<Cid>, dag: Dag) -> Result<Done> {
+    async fn store_and_pin(mut self, mut roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let options = self.options();
         let Some(((placement, sink), root)) = self.open.zip(roots.pop()) else {
             return Err(Error::invalid("add: nothing to store"));
         };
         let mut seen = HashSet::from([root]);
         roots.retain(|other| seen.insert(*other));
+        if self.no_pin
+            && let Some(meter) = &mut self.meter
+        {
+            meter.report(self.size.bytes, State::Kept).await?;
+        }
         let Stored { mut failed, receivers } = sink.finish(&[&roots[..], &[root]].concat()).await?;
         if self.no_pin {
             return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed), car: CarStats::default() });
@@ -150,24 +194,46 @@ impl<'a> Upload<'a> {
         let upload = types::Upload {
             receivers: receivers.iter().map(|receiver| receiver.peer.to_bytes()).collect(),
             complete: dag == Dag::Complete,
+            // Otherwise, the first complete copy tells the size: the roots may share blocks, and a CAR file may have too many.
+            measured: dag == Dag::Complete
+                && roots.is_empty()
+                && self.params.format == Format::Unixfs
+                && self.size.is_exact(),
+            size_bytes: self.size.bytes / (roots.len() as u64 + 1),
+            file_name: String::new(),
         };
+        // A wrapping folder has no name, so it gets that of its only entry.
+        let only_name = self.names.values().next().filter(|_| self.names.len() == 1 && self.params.wrap_with_directory);
         let request = PinRequest {
             options,
             kept: self.params.kept,
             user_allocations: self.params.user_allocations.clone(),
             allocations: placement.allocations(&failed.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
-            upload: Some(upload),
             requester: self.context.requester.clone(),
             ..PinRequest::new(root)
         };
+        let request_of = |cid: Cid| PinRequest {
+            cid,
+            upload: Some(types::Upload {
+                file_name: self.names.get(&cid).or(only_name).cloned().unwrap_or_default(),
+                ..upload.clone()
+            }),
+            saved: self.params.saved.get(&cid).cloned().map(Box::new),
+            ..request.clone()
+        };
         let pinning = Pinning {
             target: self.context.target.as_ref(),
-            request,
+            request: &request_of,
             request_key: self.params.request_key.clone(),
             receivers: &receivers,
             min_copies: placement.min_destinations(),
         };
-        let pinned = pinning.run(&roots, root).await?;
+        let pinned = pinning.run(&roots, root).await;
+        if let Some(meter) = &mut self.meter {
+            // Without a pin, the blocks stay until their lease ends. The result of the pin is the more useful error.
+            let _ = meter.report(self.size.bytes, if pinned.is_ok() { State::Ended } else { State::Kept }).await;
+        }
+        let pinned = pinned?;
         failed.extend(pinned.failed);
         Ok(Done {
             root,

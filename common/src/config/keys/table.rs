@@ -136,6 +136,8 @@ pub const KEYS: &[Key] = keys! {
     "cluster.pin_only_on_untrusted_peers", Bool, "false", Ignored;
     /// Do not replace the copies of failed peers.
     "cluster.disable_repinning", Bool, "false", Shown;
+    /// This peer votes, but stores no content. It is chosen with `ctl join --witness`, and cannot be changed later.
+    "cluster.witness", Bool, "false", Hidden;
     /// Refuse all requests to this peer that would change the pinset.
     "cluster.follower_mode", Bool, "false", Hidden;
     /// File with the last known addresses of the other peers, relative to the peer's folder.
@@ -198,6 +200,13 @@ pub const KEYS: &[Key] = keys! {
     /// Number of scheduled backups to keep. Also the maximum number of backups that users create with `ctl backup
     /// create`.
     "backup.keep", Uint, "7", Shown;
+    /// Folder or `s3://<bucket>/<prefix>` to which this peer backs up the pinset with its content. Set it on one peer.
+    /// The credentials for S3 come from the environment.
+    "backup.target", Text, "\"\"", Hidden;
+    /// Time between two backups to `backup.target`. An alert fires when the last good one is twice as old.
+    "backup.target_interval", Duration, "\"24h0m0s\"", Hidden;
+    /// Number of backups to keep in `backup.target`.
+    "backup.target_keep", Uint, "7", Hidden;
 
     /// Listen address. Other peers connect to it over mutual TLS.
     "services.consensus.listen_multiaddress", Multiaddr, "\"/ip4/0.0.0.0/tcp/9096\"", Shown;
@@ -549,9 +558,11 @@ pub const KEYS: &[Key] = keys! {
     "repin.ipfs_down_after", Duration, "\"1h0m0s\"", Shown;
     /// Maximum number of pins per second that the cluster moves to other peers.
     "repin.pins_per_second", Uint, "50", Shown;
+    /// Maximum number of bytes per second that the cluster copies for repairs and rebalancing; 0 for no limit.
+    "repin.bytes_per_second", Size, "0", Hidden;
     /// Maximum number of pins that are copied to one peer at the same time.
     "repin.max_unconfirmed_per_peer", Uint, "1000", Hidden;
-    /// Maximum estimated size, in bytes, of all pins that are copied to one peer at the same time.
+    /// Maximum size, in bytes, of all pins that are copied to one peer at the same time.
     "repin.max_unconfirmed_bytes_per_peer", Size, "107374182400", Hidden;
     /// If at least this fraction of the peers has failed, their copies are not replaced, because the network is the
     /// likely cause.

@@ -53,7 +53,13 @@ fn direct(request: PinRequest) -> PinRequest {
 fn uploaded(request: PinRequest, to: &[u8]) -> PinRequest {
     let allocations: Vec<PeerId> = to.iter().copied().map(peer).collect();
     PinRequest {
-        upload: Some(Upload { receivers: peers_to_bytes(&allocations), complete: true }),
+        upload: Some(Upload {
+            receivers: peers_to_bytes(&allocations),
+            complete: true,
+            file_name: String::new(),
+            measured: false,
+            size_bytes: 0,
+        }),
         allocations,
         ..request
     }

@@ -1,269 +1,308 @@
-//! Decides which copies move from full peers to emptier ones, for `ctl rebalance`. Contains only pure functions.
+//! Decides which copies move for `ctl rebalance`. Contains only pure functions.
 //!
-//! Peers are balanced by their number of pins, because the cluster does not know the sizes of pins. Pins move from
-//! *sources*, the peers with more than an equal share, to *targets*, the peers with less. The allocator chooses a
-//! target by the same rules as for a new pin.
+//! The *load* of a peer is the size of its pins, and its *share* is the load that it should have (see [`super::shares`]).
+//! Rebalancing reads the pinset in passes, and looks at each pin alone. A copy moves if that spreads the pin over more
+//! failure domains, or if it brings two peers closer to their shares. The latter never spreads a pin worse.
 
 use std::collections::BTreeMap;
 
-use pinfold_proto::{monitor, storage, types};
+use pinfold_common::pin::known_size;
+use pinfold_common::spread::Crowding;
+use pinfold_proto::storage::{self, Tally};
+use pinfold_proto::types::Pin;
 
-use super::moves;
-use super::{Holders, factors};
+use super::shares::{Vessel, shares};
+use super::sites::Sites;
+use super::{Holders, factors, moves};
+use crate::pinset::tally::{Subject, Tallies};
 
-/// Peers count as balanced if the fullest and the emptiest one differ by at most this percentage of an equal share.
-const TOLERATED_PERCENT: u64 = 2;
-/// Peers also count as balanced if the fullest and the emptiest one differ by at most this number of pins.
-const TOLERATED_ITEMS: u64 = 2;
+/// Peers count as balanced if none is further from its share than this part of it.
+const TOLERATED_SHARE: f64 = 0.02;
+/// A copy may take peers past their shares only while the errors of their fill levels are this far apart.
+const TOLERATED_FILL: f64 = 0.04;
+/// A pin is large if it is more than this part of the smallest capacity.
+const LARGE_FILL: f64 = 0.005;
+/// What each pin weighs besides its content, so that tiny pins are spread too.
+const PIN_BYTES: f64 = 100.0;
 
-/// The number of pins on each peer that takes part in rebalancing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Loads(BTreeMap<Vec<u8>, u64>);
+/// Which copies may move in a pass. Large pins come first, because small ones can fill the gaps that they leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Copies of badly spread pins.
+    Spread,
+    /// Copies of large pins that take no peer past its share.
+    Large,
+    /// Any copies that take no peer past its share.
+    Exact,
+    /// Copies that leave a smaller difference than they remove.
+    Coarse,
+}
 
-impl FromIterator<(Vec<u8>, u64)> for Loads {
-    fn from_iter<T: IntoIterator<Item = (Vec<u8>, u64)>>(counts: T) -> Loads {
-        Loads(counts.into_iter().collect())
+impl Phase {
+    pub const ALL: [Phase; 4] = [Phase::Spread, Phase::Large, Phase::Exact, Phase::Coarse];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Load {
+    capacity: f64,
+    load: f64,
+    share: f64,
+    /// The free space, without what has been moved to the peer. `None` if it takes no pins.
+    room: Option<u64>,
+}
+
+impl Load {
+    fn excess(&self) -> f64 {
+        self.load - self.share
     }
+
+    fn excess_fill(&self) -> f64 {
+        self.excess() / self.capacity
+    }
+}
+
+/// The peers that take part in rebalancing.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Loads {
+    peers: BTreeMap<Vec<u8>, Load>,
+    /// The assumed size of a pin that has not been measured.
+    mean_bytes: f64,
+    large_bytes: f64,
+    has_domains: bool,
+}
+
+/// The mean size of the pins. 0 if none has been measured.
+pub fn mean_bytes(all: Tally) -> u64 {
+    all.bytes.checked_div(all.pins.saturating_sub(all.unmeasured)).unwrap_or(0)
 }
 
 impl Loads {
-    /// Divides the pins equally among the peers. Returns the number of pins for each peer, and the remainder: the
-    /// number of peers that get one pin more.
-    fn equal_share(&self) -> (u64, u64) {
-        let (total, peers) = (self.0.values().sum::<u64>(), self.0.len() as u64);
-        (total.checked_div(peers).unwrap_or(0), total.checked_rem(peers).unwrap_or(0))
-    }
-
-    /// An equal share, rounded up.
-    fn share(&self) -> u64 {
-        let (part, over) = self.equal_share();
-        part + u64::from(over > 0)
-    }
-
-    /// Whether the peer is one of those that get one pin more than an equal share, to distribute the remainder. Peers
-    /// that already have more than their share are preferred.
-    fn keeps_one_more(&self, peer: &[u8]) -> bool {
-        let (part, over) = self.equal_share();
-        let fuller = self.0.iter().filter(|(_, count)| **count > part);
-        fuller.take(usize::try_from(over).unwrap_or(usize::MAX)).any(|(known, _)| known == peer)
-    }
-
-    /// Whether the peers are balanced well enough.
-    pub fn are_even(&self) -> bool {
-        let (least, most) = (self.0.values().min(), self.0.values().max());
-        let apart = most.zip(least).map_or(0, |(most, least)| most - least);
-        apart <= TOLERATED_ITEMS.max(self.share() * TOLERATED_PERCENT / 100)
-    }
-
-    /// Returns the number of pins that the peer should have after rebalancing.
-    pub fn share_of(&self, peer: &[u8]) -> u64 {
-        self.equal_share().0 + u64::from(self.keeps_one_more(peer))
-    }
-
-    /// Returns how many copies have to move in total.
-    pub fn excess(&self) -> u64 {
-        self.0.keys().map(|peer| self.excess_of(peer)).sum()
-    }
-
-    /// Returns how many copies have to leave the peer.
-    pub fn excess_of(&self, peer: &[u8]) -> u64 {
-        self.0.get(peer).map_or(0, |count| count.saturating_sub(self.share_of(peer)))
-    }
-
-    /// Returns the fullest peer that has more pins than it should have. Ignores peers for which `without` returns true.
-    pub fn source(&self, without: impl Fn(&[u8]) -> bool) -> Option<&Vec<u8>> {
-        let may_give = |(peer, _): &(&Vec<u8>, &u64)| self.excess_of(peer) > 0 && !without(peer);
-        self.0.iter().filter(may_give).max_by_key(|(_, count)| **count).map(|(peer, _)| peer)
-    }
-
-    /// Whether the peer should get more pins. Peers with less than an equal share come first. When there are none left,
-    /// some peers get one pin more than an equal share, to distribute the remainder.
-    pub fn is_target(&self, peer: &[u8]) -> bool {
-        let (part, over) = self.equal_share();
-        let is_below = |count: &u64| *count < part;
-        let Some(count) = self.0.get(peer) else { return false };
-        let fuller = self.0.values().filter(|count| **count > part).count() as u64;
-        is_below(count) || (*count == part && fuller < over && !self.0.values().any(is_below))
-    }
-
-    /// Whether any peer except those in `without` should get more pins.
-    pub fn has_target(&self, without: &[Vec<u8>]) -> bool {
-        self.0.keys().any(|peer| self.is_target(peer) && !without.contains(peer))
-    }
-
-    /// Updates the numbers of pins after one pin has moved.
-    pub fn shift(&mut self, from: &[u8], to: &[u8]) {
-        if let Some(count) = self.0.get_mut(from) {
-            *count = count.saturating_sub(1);
-        }
-        if let Some(count) = self.0.get_mut(to) {
-            *count += 1;
+    pub fn new(peers: &[Vec<u8>], sites: &Sites, tallies: &Tallies) -> Loads {
+        let all = tallies.of(&Subject::All);
+        let mean_bytes = mean_bytes(all) as f64;
+        let weigh =
+            |tally: Tally| tally.bytes as f64 + tally.pins as f64 * PIN_BYTES + tally.unmeasured as f64 * mean_bytes;
+        let known: Vec<f64> = peers.iter().filter_map(|peer| Some(sites.disk(peer)?.capacity_bytes as f64)).collect();
+        let usual = if known.is_empty() { u64::MAX as f64 } else { known.iter().sum::<f64>() / known.len() as f64 };
+        let capacity = |peer: &Vec<u8>| sites.disk(peer).map_or(usual, |disk| disk.capacity_bytes as f64).max(1.0);
+        let fixed = all.everywhere_bytes as f64;
+        let vessels: Vec<Vessel> =
+            peers.iter().map(|peer| Vessel { capacity: capacity(peer), fixed, domains: sites.domains(peer) }).collect();
+        let classes: Vec<(usize, f64)> = tallies
+            .0
+            .iter()
+            .filter_map(|(subject, tally)| match subject {
+                Subject::Copies(copies) if tally.pins > 0 => Some((*copies as usize, weigh(*tally))),
+                Subject::Copies(_) | Subject::All | Subject::User(_) | Subject::Peer(_) => None,
+            })
+            .collect();
+        let loads: Vec<f64> = peers.iter().map(|peer| weigh(tallies.of(&Subject::Peer(peer.clone())))).collect();
+        let shares = shares(&vessels, &classes);
+        // Copies on other peers do not move.
+        let scale = loads.iter().sum::<f64>() / shares.iter().sum::<f64>().max(f64::MIN_POSITIVE);
+        let entry = |(at, peer): (usize, &Vec<u8>)| {
+            let room = sites.takes_pins(peer).then(|| sites.room(peer));
+            (peer.clone(), Load { capacity: capacity(peer), load: loads[at], share: shares[at] * scale, room })
+        };
+        Loads {
+            peers: peers.iter().enumerate().map(entry).collect(),
+            mean_bytes,
+            large_bytes: peers.iter().map(capacity).fold(f64::INFINITY, f64::min) * LARGE_FILL,
+            has_domains: sites.has_domains(),
         }
     }
-}
 
-/// Whether this pin may move away from `source`. All its holders must be available, and any earlier move must be
-/// complete.
-pub fn may_move(pin: &types::Pin, source: &[u8], holders: &Holders) -> bool {
-    factors(pin).is_some()
-        && pin.leaving.is_empty()
-        && pin.allocations.iter().any(|peer| peer == source)
-        && moves::live(pin, holders) == pin.allocations.len()
-}
-
-/// Returns the request that asks the allocator to move the copy on `source` to another peer.
-pub fn question(
-    pin: &types::Pin,
-    source: &[u8],
-    loads: &Loads,
-    holders: &Holders,
-    saturated: &[Vec<u8>],
-) -> monitor::Item {
-    let current: Vec<Vec<u8>> = pin.allocations.iter().filter(|peer| *peer != source).cloned().collect();
-    let is_out = |peer: &&Vec<u8>| !current.contains(peer) && (!loads.is_target(peer) || saturated.contains(peer));
-    let copies = i32::try_from(pin.allocations.len()).unwrap_or(i32::MAX);
-    let mut exclude = holders.unavailable();
-    exclude.extend(holders.live().filter(is_out).cloned());
-    monitor::Item {
-        cid: pin.cid.clone(),
-        replication_factor_min: copies,
-        replication_factor_max: copies,
-        current,
-        priority: Vec::new(),
-        exclude,
-        growth: monitor::item::Growth::IfBelowMin as i32,
-        size_bytes: 0,
+    /// Whether a pass of this phase may find something to move.
+    pub fn needs(&self, phase: Phase) -> bool {
+        let fills = || self.peers.values().map(Load::excess_fill);
+        match phase {
+            Phase::Spread => self.has_domains,
+            Phase::Large | Phase::Exact => {
+                self.peers.values().any(|peer| peer.excess().abs() > peer.share * TOLERATED_SHARE)
+            }
+            Phase::Coarse => fills().fold(0.0, f64::max) - fills().fold(0.0, f64::min) > TOLERATED_FILL,
+        }
     }
-}
 
-/// Converts the allocator's answer to a command, and returns the command with the peer that gets the copy. Returns
-/// `None` unless exactly one copy moves, and moves from `source` to a peer that should get more pins.
-pub fn moved(
-    pin: &types::Pin,
-    source: &[u8],
-    answer: Vec<Vec<u8>>,
-    loads: &Loads,
-    holders: &Holders,
-) -> Option<(storage::Move, Vec<u8>)> {
-    let stays = pin.allocations.iter().filter(|peer| *peer != source).all(|peer| answer.contains(peer));
-    let mut new = answer.iter().filter(|peer| !pin.allocations.contains(peer));
-    let (Some(target), None) = (new.next().cloned(), new.next()) else { return None };
-    if !stays || answer.len() != pin.allocations.len() || !loads.is_target(&target) {
-        return None;
+    /// How many bytes the peer holds beyond its share.
+    pub fn excess(&self, peer: &[u8]) -> Option<f64> {
+        self.peers.get(peer).map(Load::excess)
     }
-    Some((moves::to(pin, answer, holders)?, target))
+
+    /// Whether a peer that is not in `without` could get copies in this phase.
+    pub fn has_target(&self, phase: Phase, without: &[Vec<u8>]) -> bool {
+        let is_wanting = |load: &Load| load.room.is_some() && (phase == Phase::Spread || load.excess() < 0.0);
+        self.peers.iter().any(|(peer, load)| is_wanting(load) && !without.contains(peer))
+    }
+
+    /// Takes space that earlier moves still need from the room of a peer.
+    pub fn reserve(&mut self, peer: &[u8], bytes: u64) {
+        if let Some(load) = self.peers.get_mut(peer) {
+            load.room = load.room.map(|room| room.saturating_sub(bytes));
+        }
+    }
+
+    /// What a pin of the mean size weighs.
+    pub fn mean_weight(&self) -> f64 {
+        self.mean_bytes + PIN_BYTES
+    }
+
+    fn weight(&self, pin: &Pin) -> f64 {
+        pin.size_bytes as f64 + PIN_BYTES + if known_size(pin).is_none() { self.mean_bytes } else { 0.0 }
+    }
+
+    /// Returns the command that moves copies of this pin, if any should move. Call [`Loads::record`] if it is used. A
+    /// pin moves only if all its holders are available, and any earlier move is complete.
+    pub fn plan(&self, pin: &Pin, phase: Phase, sites: &Sites, holders: &Holders) -> Option<storage::Move> {
+        if factors(pin).is_none() || !pin.leaving.is_empty() || moves::live(pin, holders) < pin.allocations.len() {
+            return None;
+        }
+        let weight = self.weight(pin);
+        if phase == Phase::Large && weight <= self.large_bytes {
+            return None;
+        }
+        let mut sources: Vec<(&Vec<u8>, &Load)> =
+            pin.allocations.iter().filter_map(|peer| self.peers.get_key_value(peer)).collect();
+        sources.sort_by(|a, b| b.1.excess_fill().total_cmp(&a.1.excess_fill()));
+        let mut allocations = pin.allocations.clone();
+        for (source, from) in sources {
+            let crowded = sites.crowding(source, &allocations, source);
+            let may_give = match phase {
+                Phase::Spread => crowded != Crowding::default(),
+                Phase::Large | Phase::Exact => from.excess() >= weight / 2.0,
+                Phase::Coarse => true,
+            };
+            if !may_give {
+                continue;
+            }
+            let helps = |to: &Load| match phase {
+                Phase::Spread => true,
+                Phase::Large | Phase::Exact => {
+                    let fits = |load: &Load, gap: f64| weight - gap <= (weight / 2.0).min(load.capacity * LARGE_FILL);
+                    fits(from, from.excess()) && fits(to, -to.excess()) && from.excess() - to.excess() > weight
+                }
+                Phase::Coarse => {
+                    let apart = from.excess_fill() - to.excess_fill();
+                    from.excess_fill().max(-to.excess_fill()) > TOLERATED_FILL / 2.0
+                        && weight * (1.0 / from.capacity + 1.0 / to.capacity) < 1.9 * apart
+                }
+            };
+            let free = self.peers.iter().filter(|(peer, to)| {
+                to.room.is_some_and(|room| room >= pin.size_bytes)
+                    && helps(to)
+                    && !allocations.contains(peer)
+                    && !pin.allocations.contains(peer)
+            });
+            let judged = free.map(|(peer, to)| {
+                (sites.crowding(peer, &allocations, source), (to.excess() + weight) / to.capacity, peer)
+            });
+            let best = judged.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+            if let Some((_, _, target)) =
+                best.filter(|(new, ..)| *new < crowded || *new == crowded && phase != Phase::Spread)
+            {
+                allocations.retain(|peer| peer != source);
+                allocations.push(target.clone());
+            }
+        }
+        moves::to(pin, allocations, holders)
+    }
+
+    /// Updates the loads after a move.
+    pub fn record(&mut self, pin: &Pin, change: &storage::Move) {
+        let weight = self.weight(pin);
+        for (peer, load) in &mut self.peers {
+            match (pin.allocations.contains(peer), change.allocations.contains(peer)) {
+                (true, false) => load.load -= weight,
+                (false, true) => {
+                    load.load += weight;
+                    load.room = load.room.map(|room| room.saturating_sub(pin.size_bytes));
+                }
+                (true, true) | (false, false) => {}
+            }
+        }
+    }
+
+    /// Plans the moves for all these pins. Returns them with the positions of their pins.
+    pub fn plan_all(&mut self, pins: &[Pin], sites: &Sites, holders: &Holders) -> BTreeMap<usize, storage::Move> {
+        let mut planned = BTreeMap::new();
+        for phase in Phase::ALL {
+            if !self.needs(phase) {
+                continue;
+            }
+            for (at, pin) in pins.iter().enumerate() {
+                if !planned.contains_key(&at)
+                    && let Some(change) = self.plan(pin, phase, sites, holders)
+                {
+                    self.record(pin, &change);
+                    planned.insert(at, change);
+                }
+            }
+        }
+        planned
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
+    use pinfold_proto::types::{Disk, Peer, PinOptions, Site, peer};
+
     use super::*;
-    use crate::pinset::{self, View};
+    use crate::pinset::PeerTable;
+    use crate::pinset::tally::Sign;
 
-    fn id(peer: u8) -> Vec<u8> {
-        vec![peer]
+    /// Pins of 1,000 bytes with one copy: `counts[n]` of them on peer `n`.
+    fn pins(counts: &[usize]) -> Vec<Pin> {
+        let options = PinOptions { replication_factor_min: 1, replication_factor_max: 1, ..PinOptions::default() };
+        let pin = Pin { size_bytes: 1000, measured: true, options: Some(options), ..Pin::default() };
+        (0..)
+            .zip(counts)
+            .flat_map(|(peer, count)| vec![Pin { allocations: vec![vec![peer]], ..pin.clone() }; *count])
+            .collect()
     }
 
-    fn loads(counts: &[u64]) -> Loads {
-        (1..).zip(counts).map(|(peer, count)| (id(peer), *count)).collect()
-    }
-
-    fn holders(peers: u8) -> Holders {
-        let founder = |peer: u8| types::Peer {
-            peer_id: id(peer),
-            node_id: u64::from(peer),
-            voter: true,
-            ..types::Peer::default()
+    /// Returns the number of planned moves. Each disk has a capacity and a number of used bytes.
+    fn moves(pins: &[Pin], disks: &[(u64, u64)]) -> usize {
+        let peers: Vec<Vec<u8>> = (0..disks.len() as u8).map(|peer| vec![peer]).collect();
+        let row = |(node_id, id): (u64, &Vec<u8>)| {
+            (node_id, Peer { node_id, peer_id: id.clone(), state: peer::State::Healthy.into(), ..Peer::default() })
         };
-        let found = storage::Found { cluster_id: b"c".to_vec(), founders: (1..=peers).map(founder).collect() };
-        let command = storage::Command {
-            at: Some(pinfold_common::time::Timestamp::from_seconds(1).into()),
-            command: Some(storage::command::Command::Found(found)),
+        let table = PeerTable { rows: (1..).zip(&peers).map(row).collect(), ..PeerTable::default() };
+        let site = |(id, &(capacity_bytes, used_bytes)): (&Vec<u8>, &(u64, u64))| Site {
+            peer_id: id.clone(),
+            disk: Some(Disk { capacity_bytes, used_bytes, ..Disk::default() }),
+            takes_pins: true,
+            ..Site::default()
         };
-        let mut view = View::default();
-        pinset::apply(&mut view, 1, &command).unwrap();
-        Holders::new(&view.peers, &BTreeSet::new())
+        let (sites, mut tallies): (Sites, _) = (peers.iter().zip(disks).map(site).collect(), Tallies::default());
+        pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
+        Loads::new(&peers, &sites, &tallies).plan_all(pins, &sites, &Holders::new(&table, &BTreeSet::new())).len()
     }
 
-    fn pin(allocations: &[u8], max: i32) -> types::Pin {
-        types::Pin {
-            cid: b"cid".to_vec(),
-            allocations: allocations.iter().map(|peer| id(*peer)).collect(),
-            options: Some(types::PinOptions {
-                replication_factor_min: 1.min(max),
-                replication_factor_max: max,
-                ..types::PinOptions::default()
-            }),
-            revision: 7,
-            ..types::Pin::default()
-        }
-    }
+    const EMPTY: (u64, u64) = (10_000_000, 0);
 
     #[test]
     fn small_differences_are_not_balanced() {
-        for even in [&[][..], &[5], &[0, 0], &[5, 3, 4], &[1000, 990, 985]] {
-            assert!(loads(even).are_even(), "{even:?}");
-        }
-        for uneven in [&[3, 0][..], &[1000, 1000, 970], &[90, 0, 0]] {
-            assert!(!loads(uneven).are_even(), "{uneven:?}");
-        }
+        assert_eq!(moves(&pins(&[1, 0]), &[EMPTY; 2]), 0);
+        assert_eq!(moves(&pins(&[505, 495]), &[EMPTY; 2]), 0);
     }
 
     #[test]
-    fn the_fewest_possible_moves_lead_to_equal_shares() {
-        let nine = [&[100; 9][..], &[1]].concat();
-        let many = [&[40; 24][..], &[1]].concat();
-        for counts in [&[90, 0, 0][..], &[5, 3, 2], &[10, 10, 10, 0], &[1, 7, 7, 9, 100], &nine, &many] {
-            let mut loads = loads(counts);
-            let mut steps = 0;
-            let needed = loads.excess();
-            while let Some(source) = loads.source(|_| false).cloned() {
-                let target =
-                    loads.0.keys().find(|peer| loads.is_target(peer)).cloned().expect("every source has a target");
-                loads.shift(&source, &target);
-                steps += 1;
-            }
-            assert_eq!(steps, needed, "{counts:?}: no more moves than needed");
-            let (least, most) = (loads.0.values().min().unwrap(), loads.0.values().max().unwrap());
-            assert!(loads.are_even() && most - least <= 1, "{counts:?}: {loads:?}");
-        }
+    fn the_fewest_possible_moves_lead_to_shares_that_follow_the_capacities() {
+        assert_eq!(moves(&pins(&[60, 30, 0]), &[EMPTY; 3]), 30);
+        assert_eq!(moves(&pins(&[100, 0]), &[EMPTY, (30_000_000, 0)]), 75);
     }
 
     #[test]
-    fn only_pins_with_all_copies_and_no_unfinished_move_may_move() {
-        let holders = holders(3);
-        assert!(may_move(&pin(&[1, 2], 2), &id(1), &holders));
-        assert!(!may_move(&pin(&[2, 3], 2), &id(1), &holders), "it is not there");
-        assert!(!may_move(&pin(&[], -1), &id(1), &holders), "every peer holds it");
-        assert!(!may_move(&pin(&[1, 9], 2), &id(1), &holders), "another holder is not a member");
-        let leaving = types::Pin { leaving: vec![id(3)], ..pin(&[1, 2], 2) };
-        assert!(!may_move(&leaving, &id(1), &holders), "it is already moving");
+    fn a_peer_gets_no_more_than_it_has_room_for() {
+        assert_eq!(moves(&pins(&[100, 0]), &[EMPTY, (10_000_000, 9_996_500)]), 3);
     }
 
     #[test]
-    fn one_copy_moves_from_the_source_to_a_target_and_the_others_stay() {
-        let (holders, loads) = (holders(4), loads(&[9, 5, 5, 1]));
-        let item = pin(&[1, 2], 3);
-        let asked = question(&item, &id(1), &loads, &holders, &[]);
-        assert_eq!(
-            (asked.replication_factor_min, asked.replication_factor_max),
-            (2, 2),
-            "the pin gets no additional copy"
-        );
-        assert_eq!((asked.current, asked.exclude), (vec![id(2)], vec![id(1), id(3)]));
-        assert!(
-            question(&item, &id(1), &loads, &holders, &[id(4)]).exclude.contains(&id(4)),
-            "the allocator must not choose a saturated peer"
-        );
-
-        let (step, target) = moved(&item, &id(1), vec![id(2), id(4)], &loads, &holders).unwrap();
-        assert_eq!((step.allocations, step.leaving, step.expected_revision), (vec![id(2), id(4)], vec![id(1)], 7));
-        assert_eq!(target, id(4));
-        for wrong in
-            [vec![id(2)], vec![id(2), id(3)], vec![id(3), id(4)], vec![id(2), id(3), id(4)], vec![id(1), id(2)]]
-        {
-            assert_eq!(moved(&item, &id(1), wrong.clone(), &loads, &holders), None, "{wrong:?}");
-        }
+    fn a_pin_with_an_unfinished_move_stays() {
+        let mut pins = pins(&[10, 0, 0]);
+        pins.iter_mut().for_each(|pin| pin.leaving = vec![vec![2]]);
+        assert_eq!(moves(&pins, &[EMPTY; 3]), 0);
     }
 }

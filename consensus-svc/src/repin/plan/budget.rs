@@ -37,10 +37,28 @@ impl Budget {
     }
 }
 
-/// Returns the maximum number of unconfirmed pins per peer. This is `items`, or fewer if their estimated total size
-/// would exceed `bytes`, but always at least one. If `mean_item_bytes` is 0, the size is unknown.
-pub fn most_per_peer(items: u64, bytes: u64, mean_item_bytes: u64) -> u64 {
-    bytes.checked_div(mean_item_bytes).map_or(items, |fit| fit.clamp(1, items.max(1)))
+/// What may move in one batch. The first pin may have any size.
+#[derive(Clone, Copy, Debug)]
+pub struct Allowance {
+    pub pins: usize,
+    pub bytes: u64,
+}
+
+impl Allowance {
+    /// `bytes_per_second` is 0 if there is no limit. A batch has at most `max_bytes`, because all of its pins may go to the
+    /// same peer.
+    pub fn new(pins: usize, bytes_per_second: u64, max_bytes: u64) -> Allowance {
+        let burst = (bytes_per_second as f64 * MAX_BURST.as_secs_f64()) as u64;
+        Allowance { pins, bytes: if bytes_per_second == 0 { max_bytes } else { burst.min(max_bytes) }.max(1) }
+    }
+
+    pub fn is_left(&self) -> bool {
+        self.pins > 0 && self.bytes > 0
+    }
+
+    pub fn spend(&mut self, bytes: u64) {
+        (self.pins, self.bytes) = (self.pins.saturating_sub(1), self.bytes.saturating_sub(bytes));
+    }
 }
 
 /// Returns the maximum number of pins to move with one command. This is at most `most_per_peer`, because all of these
@@ -72,10 +90,13 @@ mod tests {
     }
 
     #[test]
-    fn large_pins_lower_the_limit_per_peer_to_at_least_one() {
-        assert_eq!(most_per_peer(1000, 100 << 30, 0), 1000);
-        assert_eq!(most_per_peer(1000, 100 << 30, 1), 1000);
-        assert_eq!(most_per_peer(1000, 100 << 30, 1 << 30), 100);
-        assert_eq!(most_per_peer(1000, 100 << 30, 1 << 40), 1);
+    fn a_batch_ends_at_the_limit_in_bytes_but_has_room_for_one_pin_of_any_size() {
+        let mut allowance = Allowance::new(10, 1000, u64::MAX);
+        allowance.spend(499);
+        assert!(allowance.is_left());
+        allowance.spend(1);
+        assert!(!allowance.is_left());
+        assert_eq!(Allowance::new(10, 0, 77).bytes, 77);
+        assert!(Allowance::new(1, 1, 0).is_left());
     }
 }

@@ -14,6 +14,8 @@ pub struct Report {
     pub state: State,
     /// Whether the peer cannot repair the copy, or has no room for it.
     pub is_stuck: bool,
+    /// How much its last attempt has fetched.
+    pub bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,15 +74,21 @@ pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgeme
 }
 
 /// Returns the request to the allocator that replaces the holders which are stuck. `None` if there is no such holder, or
-/// no complete copy from which another peer could fetch the content.
+/// if the copy is damaged and there is no complete one from which another peer could fetch the content.
 pub fn replacement(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Option<monitor::Item> {
     let stuck = || reports.iter().filter(|report| report.is_stuck).map(|report| &report.peer);
-    if !stuck().any(|peer| pin.allocations.contains(peer)) || judge(pin, holders, reports).copies == 0 {
+    let judged = judge(pin, holders, reports);
+    if !stuck().any(|peer| pin.allocations.contains(peer))
+        || judged.copies == 0 && (judged.has_damaged_copy || pin.stored)
+    {
         return None;
     }
     let mut question = moves::question(pin, holders);
     question.exclude.extend(stuck().cloned());
     question.priority.retain(|peer| !question.exclude.contains(peer));
+    if !pin.measured {
+        question.size_bytes = reports.iter().map(|report| report.bytes).fold(pin.size_bytes, u64::max);
+    }
     question.set_growth(monitor::item::Growth::ToMax);
     Some(question)
 }
@@ -109,6 +117,7 @@ mod tests {
             peer: vec![*peer],
             state: *state,
             is_stuck: *state == State::Damaged,
+            bytes: 0,
         };
         list.iter().map(report).collect()
     }

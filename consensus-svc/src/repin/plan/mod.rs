@@ -7,6 +7,7 @@
 //! - [`copies`] judges a pin by its complete copies, and decides whether a holder must be replaced.
 //! - [`settle`] decides when a former holder of a pin may delete its copy.
 //! - [`balance`] chooses pins to move from full peers to emptier ones.
+//! - [`shares`] computes how much each peer should hold, and [`sites`] whether the copies of a pin are spread well.
 //! - [`budget`] limits the rate of moves.
 
 pub mod away;
@@ -16,6 +17,8 @@ pub mod copies;
 pub mod gate;
 pub mod moves;
 pub mod settle;
+pub mod shares;
+pub mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +33,8 @@ use crate::pinset::PeerTable;
 pub const PAUSED: &str = "repin.paused";
 /// Replicated setting: maximum number of moves per second. Overrides the configuration.
 pub const PINS_PER_SECOND: &str = "repin.pins_per_second";
+/// Replicated setting: maximum number of bytes per second, or 0 for no limit. Overrides the configuration.
+pub const BYTES_PER_SECOND: &str = "repin.bytes_per_second";
 /// Replicated setting: "true" while the rebalancing that an operator requested is in progress.
 pub const REBALANCE: &str = "repin.rebalance";
 /// Replicated setting: the nodes that were away when an operator resumed re-pinning, as hexadecimal numbers separated
@@ -83,7 +88,7 @@ impl HolderState {
     }
 }
 
-/// For every member, whether its copies count and whether it can get more pins.
+/// For every member except witnesses, whether its copies count and whether it can get more pins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holders {
     members: BTreeMap<Vec<u8>, Member>,
@@ -109,7 +114,7 @@ impl Holders {
             };
             (row.peer_id.clone(), Member { state, back_index: row.back_index })
         };
-        Holders { members: peers.members().map(member).collect() }
+        Holders { members: peers.storing().map(member).collect() }
     }
 
     pub fn state_of(&self, peer: &[u8]) -> HolderState {

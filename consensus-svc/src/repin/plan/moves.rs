@@ -3,6 +3,8 @@
 //!
 //! Moving a pin changes only its allocations. Of its options, only the replication factors matter here.
 
+use pinfold_common::phrases::count;
+use pinfold_common::pin::known_size;
 use pinfold_proto::{monitor, storage, types};
 
 use super::{Holders, factors};
@@ -52,7 +54,8 @@ pub fn question(pin: &types::Pin, holders: &Holders) -> monitor::Item {
         priority: pin.leaving.iter().filter(|peer| holders.state_of(peer).counts()).cloned().collect(),
         exclude: holders.unavailable(),
         growth: monitor::item::Growth::IfBelowMin as i32,
-        size_bytes: 0,
+        size_bytes: pin.size_bytes,
+        stocked: pin.leaving.clone(),
     }
 }
 
@@ -74,4 +77,33 @@ pub fn to(pin: &types::Pin, allocations: Vec<Vec<u8>>, holders: &Holders) -> Opt
 pub fn vacated(pin: &types::Pin, holders: &Holders) -> Option<storage::Move> {
     let stays = |peer: &&Vec<u8>| !holders.state_of(peer).leaves_for_good();
     to(pin, pin.allocations.iter().filter(stays).cloned().collect(), holders)
+}
+
+/// Returns the peers that get a copy by this move, each with its size. A pin of unknown size counts as `mean_bytes`.
+pub fn new_copies(pin: &types::Pin, change: &storage::Move, mean_bytes: u64) -> Vec<(Vec<u8>, u64)> {
+    let bytes = known_size(pin).unwrap_or(mean_bytes.max(pin.size_bytes));
+    change.allocations.iter().filter(|peer| !pin.allocations.contains(peer)).map(|peer| (peer.clone(), bytes)).collect()
+}
+
+/// Returns the holders after `ctl pin move`. If fewer peers are named than the pin needs, some present holders stay.
+pub fn named(pin: &types::Pin, mut peers: Vec<Vec<u8>>, holders: &Holders) -> Result<Vec<Vec<u8>>, String> {
+    let Some((min, max)) = factors(pin) else {
+        return Err(
+            "the pin is on all peers; first choose a number of copies with `ctl pin set --replication`".to_owned()
+        );
+    };
+    if peers.len() > max {
+        return Err(format!("{} peers are named, but the pin has at most {}", peers.len(), count(max, "copy")));
+    }
+    let staying: Vec<Vec<u8>> = pin
+        .allocations
+        .iter()
+        .filter(|peer| !peers.contains(peer) && holders.state_of(peer).counts())
+        .cloned()
+        .collect();
+    peers.extend(staying.into_iter().take(min.saturating_sub(peers.len())));
+    if peers.len() < min {
+        return Err(format!("the pin needs {}; name more peers", count(min, "copy")));
+    }
+    Ok(peers)
 }

@@ -90,6 +90,7 @@ impl BulkWriter {
         self.rows.put_accounts(&view.accounts).await?;
         let meta = Meta { applied: Some(applied), unlogged: 0, membership: membership.clone() };
         self.rows.commit(&meta, &view).await?;
+        self.rows.load_tallies(view.pin_count).await?;
         self.rows.connection.close().await.map_err(Error::sqlite(BUILDING))?;
         Ok(view.pin_count)
     }

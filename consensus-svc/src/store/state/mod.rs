@@ -32,6 +32,7 @@ mod rows;
 mod scratch_copy;
 mod session_key;
 mod snapshot;
+mod tallies;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -54,6 +55,7 @@ use super::readers::Readers;
 use super::recent_changes::RecentChanges;
 use super::record::{LogId, Membership, Record};
 use super::sqlite::{self, BatchStatement, Purpose};
+use crate::pinset::tally::Tallies;
 use crate::pinset::{Outcome, PeerTable, View};
 pub use bulk_writer::BulkWriter;
 pub use files::{INITIAL as INITIAL_FILE, Replaced, replace};
@@ -64,6 +66,7 @@ use rows::{Mode, Rows, Statements};
 pub use scratch_copy::ScratchCopy;
 pub use session_key::rescue as rescue_session_key;
 pub use snapshot::{IncomingSnapshot, Reading, ReplacedState, StateSnapshot};
+pub use tallies::ObjectUsers;
 use writer::Writer;
 
 /// Maximum number of queued operations.
@@ -142,6 +145,7 @@ struct Shared {
     generation: RwLock<Arc<Generation>>,
     meta: Mutex<Meta>,
     pin_count: AtomicU64,
+    tallies: Mutex<Arc<Tallies>>,
     applied: watch::Sender<u64>,
 
     /// Number of callers in [`State::wait_applied`].
@@ -274,8 +278,9 @@ impl State {
         let checkpointer = Checkpointer::background(&path, &failure, STATE_WAL_BYTES)?;
         let rows = Rows::open(connection, Arc::new(Statements::new()), checkpointer).await;
         let mut rows = rows.map_err(|error| error.in_file(&path))?;
+        let mut tallies = Tallies::default();
         match mode {
-            Mode::Commit => {}
+            Mode::Commit => tallies = rows.load_tallies(view.pin_count).await.map_err(|error| error.in_file(&path))?,
             Mode::DryRun => rows.start_dry_run(),
         }
         let applied = meta.applied.map_or(0, |id| id.index);
@@ -285,6 +290,7 @@ impl State {
             generation: RwLock::new(Arc::new(Generation::open(&path))),
             meta: Mutex::new(meta.clone()),
             pin_count: AtomicU64::new(view.pin_count),
+            tallies: Mutex::new(Arc::new(tallies)),
             applied: watch::Sender::new(applied),
 
             waiters: watch::Sender::new(0),

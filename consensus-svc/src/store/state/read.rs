@@ -189,14 +189,6 @@ impl State {
         self.holdings(sql, peer, after, limit).await
     }
 
-    pub async fn count_allocated_to(&self, peer: &[u8]) -> Result<u64> {
-        let sql = "SELECT count(*) FROM allocations WHERE leaving = 0 \
-                   AND holder = (SELECT slot FROM holders WHERE peer = ?)";
-        let mut reader = self.reader().await?;
-        let row = sqlx::query(sql).bind(peer).fetch_one(&mut *reader).await.map_err(|error| self.unreadable(error))?;
-        Ok(row.get::<i64, _>(0) as u64)
-    }
-
     /// Returns the number of pins that are allocated to `peer`, and the number of pins of which it is a former holder.
     pub async fn count_held_by(&self, peer: &[u8]) -> Result<(u64, u64)> {
         let sql = "SELECT leaving, count(*) FROM allocations WHERE leaving IN (0, 1) \

@@ -19,7 +19,7 @@ use crate::store::error::{Error, Result};
 use crate::store::record::{LogId, Membership};
 use crate::store::sqlite::{BatchStatement, MAX_ROWS, field};
 
-pub const VERSION: i64 = 5;
+pub const VERSION: i64 = 6;
 
 macro_rules! create_removals {
     () => {
@@ -36,6 +36,16 @@ macro_rules! create_removals {
     "
     };
 }
+macro_rules! create_tallies {
+    () => {
+        "
+        CREATE TABLE tallies (name BLOB PRIMARY KEY, v BLOB NOT NULL, sum INTEGER) WITHOUT ROWID;
+        CREATE INDEX pin_objects_by_cid_and_user ON pin_objects (cid, user);
+        PRAGMA user_version = 6;
+        "
+    };
+}
+
 /// The tables.
 ///
 /// - `pins` is ordered by row ID, and has a separate index by CID. CIDs are random, so ordering the table by CID would
@@ -43,7 +53,7 @@ macro_rules! create_removals {
 /// - `allocations` finds the pins of a peer, including those of which the peer is a former holder. `holders` maps each
 ///   peer to a short number.
 /// - [`super::objects`] describes `pin_objects` and its indexes.
-/// - [`super::removals`] describes `removals`.
+/// - [`super::removals`] describes `removals`, and [`super::tallies`] `tallies`.
 /// - Each row has a checksum of its contents. `pins_sum` is the sum of the checksums of all pins, so that missing rows
 ///   are detected.
 pub const TABLES: &str = concat!(
@@ -92,8 +102,9 @@ pub const TABLES: &str = concat!(
     ",
     create_pin_objects!(),
     create_removals!(),
-    "PRAGMA user_version = 5;"
+    create_tallies!()
 );
+
 /// Migrates from format 1 to 2, which adds checksums. An existing row gets its checksum when it is next written.
 const MIGRATE_FROM_1: &str = "
     ALTER TABLE status ADD COLUMN pins_sum INTEGER NOT NULL DEFAULT 0;
@@ -131,6 +142,7 @@ pub const SCHEMA: Schema = Schema {
         Step { from: 2, statements: MIGRATE_FROM_2 },
         Step { from: 3, statements: MIGRATE_FROM_3 },
         Step { from: 4, statements: MIGRATE_FROM_4 },
+        Step { from: 5, statements: create_tallies!() },
     ],
 };
 
@@ -146,6 +158,7 @@ pub type Allocation = (bool, i64);
 /// The row of a pin as it was before the batch.
 pub struct ExistingRow {
     pub id: i64,
+    pub pin: Arc<types::Pin>,
     pub allocations: Vec<Allocation>,
     /// 0 if the row has no checksum.
     pub sum: i64,
@@ -392,12 +405,12 @@ impl Rows {
                 query = query.bind(cid.as_slice());
             }
             for row in query.fetch_all(&mut self.connection).await.map_err(Error::sqlite(LOADING))? {
-                let pin = pin_in(&row)?;
+                let pin = Arc::new(pin_in(&row)?);
                 let allocations = self.known_allocations(&pin)?;
                 let cid: Vec<u8> = field(&row, 1)?;
                 let sum = field::<Option<i64>>(&row, 3)?.unwrap_or(0);
-                loaded.insert(cid.clone(), ExistingRow { id: field(&row, 0)?, allocations, sum });
-                view.pins.insert(cid, Some(Arc::new(pin)));
+                loaded.insert(cid.clone(), ExistingRow { id: field(&row, 0)?, pin: pin.clone(), allocations, sum });
+                view.pins.insert(cid, Some(pin));
             }
         }
         for cid in cids {

@@ -68,6 +68,10 @@ impl Reading {
         objects::count(&mut self.connection, None).await.map_err(Error::sqlite("read a copy of the state"))
     }
 
+    pub async fn accounts(&mut self) -> Result<types::Accounts> {
+        super::rows::load_accounts(&mut self.connection).await
+    }
+
     /// Lists at most `limit` pin objects whose ID is above `after`, oldest first.
     pub async fn list_objects(&mut self, after: i64, limit: usize) -> Result<Vec<types::PinObject>> {
         objects::objects_after(&mut self.connection, after, limit).await

@@ -89,7 +89,12 @@ async fn allocated(state: &State, holder: usize) -> Vec<Vec<u8>> {
         after = last.row;
         cids.extend(found.into_iter().map(|holding| holding.pin.cid));
     }
-    assert_eq!(state.count_allocated_to(PEERS[holder]).await.unwrap() as usize, cids.len());
+    let (peer, counted) =
+        (crate::pinset::tally::Subject::Peer(PEERS[holder].to_vec()), state.count_all().await.unwrap());
+    assert_eq!(state.tallies().of(&peer).pins as usize, cids.len());
+    for subject in state.tallies().0.keys().chain(counted.0.keys()) {
+        assert_eq!(state.tallies().of(subject), counted.of(subject), "{subject:?}");
+    }
     cids.sort();
     cids
 }
@@ -535,7 +540,7 @@ async fn a_snapshot_of_an_older_format_is_migrated_and_a_newer_one_refused() {
     let newer = receive(features).await.map(drop);
     assert!(matches!(newer, Err(Error::Newer(_))), "{newer:?}");
 
-    let format_3 = "DROP TABLE removals; \
+    let format_3 = "DROP TABLE removals; DROP TABLE tallies; \
                     DROP TABLE pin_objects; DROP TABLE pin_object_words; DROP TABLE pin_object_counts; \
                     UPDATE status SET sum = NULL; ALTER TABLE status DROP COLUMN last_object; PRAGMA user_version = 3";
     target.install(receive(format_3).await.unwrap()).await.unwrap();

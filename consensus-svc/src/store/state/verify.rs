@@ -19,7 +19,7 @@ const VERIFYING: &str = "verify the state";
 const ROWS_PER_QUERY: i64 = 2000;
 /// Small tables, for which SQLite looks up every row in every index. Large tables are compared with their indexes by
 /// hashes instead.
-const SMALL_TABLES: [&str; 7] = [
+const SMALL_TABLES: [&str; 8] = [
     "PRAGMA integrity_check(accounts)",
     "PRAGMA integrity_check(keys)",
     "PRAGMA integrity_check(holders)",
@@ -27,6 +27,7 @@ const SMALL_TABLES: [&str; 7] = [
     "PRAGMA integrity_check(pin_object_counts)",
     "PRAGMA integrity_check(settings)",
     "PRAGMA integrity_check(status)",
+    "PRAGMA integrity_check(tallies)",
 ];
 /// Returns many pins as one row, with the concatenated values of each column, as [`super::read`] does.
 const PINS: &str = "

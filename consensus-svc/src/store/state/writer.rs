@@ -14,7 +14,9 @@ use tokio::sync::{mpsc, oneshot};
 use super::batching::Batcher;
 use super::ops::{Batch, Op, commands, rows_named_by};
 use super::rows::{self, Allocation, ExistingRow, Mode, PinRow, Rows};
+use super::tallies::Recount;
 use super::{Facts, Generation, Meta, Shared, files, objects, read};
+use crate::pinset::tally::Tallies;
 use crate::pinset::{self, Dirty, Halt, Outcome, View};
 use crate::store::checkpointer::{Checkpointer, STATE_WAL_BYTES};
 use crate::store::error::{Error, Result};
@@ -178,10 +180,10 @@ impl Writer {
         let (outcomes, membership) = self.apply_each(records)?;
         let dirty = self.view.take_dirty();
         self.rows.begin().await?;
-        self.write(&dirty, loaded).await?;
+        let tallies = self.write(&dirty, loaded).await?;
         next.membership = membership.unwrap_or(next.membership);
         self.rows.commit(&next, &self.view).await?;
-        self.committed(next, dirty);
+        self.committed(next, dirty, tallies);
         Ok(outcomes)
     }
 
@@ -203,12 +205,12 @@ impl Writer {
         if dirty.pins.len() == count && dirty.pins.iter().all(is_row) {
             let written = async {
                 self.rows.begin().await?;
-                self.write(&dirty, HashMap::new()).await?;
-                self.rows.commit(next, &self.view).await
+                let tallies = self.write(&dirty, HashMap::new()).await?;
+                self.rows.commit(next, &self.view).await.map(|()| tallies)
             };
             match written.await {
-                Ok(()) => {
-                    self.committed(next.clone(), dirty);
+                Ok(tallies) => {
+                    self.committed(next.clone(), dirty, tallies);
                     return Ok(Some(outcomes));
                 }
                 Err(error) if error.is_unique_violation() => self.rows.roll_back().await?,
@@ -243,13 +245,16 @@ impl Writer {
         Ok((outcomes, membership))
     }
 
-    fn committed(&mut self, next: Meta, dirty: Dirty) {
+    fn committed(&mut self, next: Meta, dirty: Dirty, tallies: Tallies) {
+        Arc::make_mut(&mut self.shared.tallies.lock()).0.extend(tallies.0);
         self.meta = next;
         self.view.forget_rows();
         self.publish(dirty);
     }
 
-    async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<Vec<u8>, ExistingRow>) -> Result<()> {
+    /// Returns the sums that have changed.
+    async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<Vec<u8>, ExistingRow>) -> Result<Tallies> {
+        let recount = Recount::begin(&mut self.rows, dirty, &loaded).await?;
         let (mut inserts, mut updates) = (Vec::new(), Vec::new());
         let mut deletes = Vec::new();
         let mut removed: Vec<(Allocation, i64)> = Vec::new();
@@ -287,7 +292,9 @@ impl Writer {
         self.rows.update_pins(&updates).await?;
         self.rows.insert_pins(&inserts).await?;
         self.rows.put_allocations(&added).await?;
-        self.write_others(dirty).await
+        self.write_others(dirty).await?;
+        let before = self.shared.tallies.lock().clone();
+        recount.finish(&mut self.rows, dirty, &self.view, &before).await
     }
 
     async fn write_others(&mut self, dirty: &Dirty) -> Result<()> {
@@ -361,7 +368,9 @@ impl Writer {
         sqlite::prepare(&mut connection, &path, &rows::SCHEMA).await?;
         let (view, meta) = rows::load_status(&mut connection).await?;
         let checkpointer = Checkpointer::background(&path, &shared.failure, STATE_WAL_BYTES)?;
-        let rows = Rows::open(connection, statements, checkpointer).await?;
+        let mut rows = Rows::open(connection, statements, checkpointer).await?;
+        let tallies = rows.load_tallies(view.pin_count).await?;
+        *shared.tallies.lock() = Arc::new(tallies);
         let before = std::mem::replace(&mut *shared.generation.write(), Arc::new(Generation::open(&path)));
         tokio::spawn(async move {
             // Wait, because a reader may be about to open the old file.

@@ -64,7 +64,11 @@ pub async fn add(
     }
     let (sender, receiver) = mpsc::channel(QUEUED_BATCHES);
     // Do not request progress events if no progress bar is visible.
-    let options = api::AddOptions { progress: !bar.is_hidden(), ..add_options(client, arguments).await? };
+    let options = api::AddOptions {
+        progress: !bar.is_hidden(),
+        expected_bytes: total.unwrap_or(0),
+        ..add_options(client, arguments).await?
+    };
     let first = api::AddRequest { part: Some(add_request::Part::Options(options)) };
     let reading = read_all(sources, walk, first, sender, bar.clone());
     let adding = async {
@@ -226,6 +230,7 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
         clear_origins: given.origins.is_some(),
     };
     Ok(api::AddOptions {
+        expected_bytes: 0,
         pin: Some(pin),
         user_allocations: user_allocations(client, given).await?,
         profile: shape.profile.clone().unwrap_or_default(),

@@ -33,7 +33,11 @@ fn text(summary: &SummaryReply) -> Outcome<String> {
         line("Under-replicated:", &format_args!("{least}{}{copying}", output::number_text(summary.under_replicated)));
         line("Over-replicated:", &format_args!("{least}{}", output::number_text(summary.over_replicated)));
         line("Lost:", &format_args!("{least}{}", output::number_text(summary.lost)));
-        for (name, pins) in [("Never available:", summary.unavailable), ("Damaged copies:", summary.damaged)] {
+        for (name, pins) in [
+            ("Never available:", summary.unavailable),
+            ("Damaged copies:", summary.damaged),
+            ("Badly spread:", summary.badly_spread),
+        ] {
             if pins > 0 {
                 line(name, &format_args!("{least}{}", output::number_text(pins)));
             }
@@ -114,6 +118,7 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
         "unavailable": summary.unavailable,
         "damaged": summary.damaged,
         "copying": summary.copying,
+        "badly_spread": summary.badly_spread,
         "at_least": summary.at_least,
         "pins_error": summary.pins_error,
         "peers": peers,

@@ -180,6 +180,7 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
                 cid,
                 filter: filter.to_owned(),
                 conditions: pin::conditions::Conditions::default(),
+                sort: Default::default(),
             };
             pin::ls::run(&connect().await?, encoding, arguments).await
         }

@@ -54,7 +54,15 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
         return add_file(client, encoding, &arguments, path, &request).await;
     }
     let target = arguments.target.ok_or_else(|| Failure::local("pinning", "a CID or a path is required"))?;
+    let preferred = request.user_allocations.clone();
     let item = submit(client, parse_target(&target)?, request).await?;
+    if let Some(pin) = item.pin.as_ref().filter(|pin| !pin.allocations.is_empty() && !output::is_original())
+        && !preferred.iter().all(|peer| pin.allocations.contains(peer))
+    {
+        output::note(
+            "not all peers in --allocations hold the pin: it is only a preference, and moves no existing copy; to move the pin, use `ctl pin move <cid> --to <peers>`",
+        );
+    }
     let source = PinSource::Submitted { user_allocations: &[] };
     let target = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };
     print_result(client, encoding, item, &arguments.result, source, target).await

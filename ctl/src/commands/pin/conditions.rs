@@ -35,4 +35,13 @@ pub struct Conditions {
     /// List only pins whose last change by a user was at or before this time
     #[arg(long, value_parser = cli::end_time, value_name = "TIME")]
     pub until: Option<Timestamp>,
+    /// List only pins of which this user is an owner
+    #[arg(long, value_name = "USER")]
+    pub owner: Option<String>,
+    /// List only pins of at least this size, such as 1GB
+    #[arg(long, value_parser = cli::size, value_name = "SIZE")]
+    pub min_size: Option<u64>,
+    /// List only pins of at most this size
+    #[arg(long, value_parser = cli::size, value_name = "SIZE")]
+    pub max_size: Option<u64>,
 }

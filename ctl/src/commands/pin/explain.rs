@@ -285,6 +285,9 @@ fn advice(status: TrackerStatus, reason: Reason) -> &'static str {
         Reason::Refused => {
             "see the error: the IPFS node does not support the codec or hash of the CID, or the pin options"
         }
+        Reason::OverQuota => {
+            "remove this pin or others, or ask an administrator for a larger quota; then run `ctl recover <cid>`"
+        }
         Reason::Damaged => {
             "check the disk of that peer; `ctl pin verify <cid>` repairs now, or names the files that must be uploaded again"
         }

@@ -3,6 +3,7 @@
 use pinfold_common::json::PinSource;
 use pinfold_common::pin::PinType;
 use pinfold_common::status::Filter;
+use pinfold_proto::api::search_request::Order;
 use pinfold_proto::{api, types};
 
 use crate::cli::CidArg;
@@ -25,8 +26,21 @@ pub struct PinLs {
     /// List the pins that were removed or have expired in the last 30 days, the newest first
     #[arg(long, conflicts_with_all = ["cid", "filter", "Conditions"])]
     pub removed: bool,
+    /// Sort the pins
+    #[arg(long, conflicts_with_all = ["cid", "removed"])]
+    pub sort: Option<Sort>,
     #[command(flatten)]
     pub conditions: Conditions,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Sort {
+    /// The last changed first
+    Time,
+    /// The largest first
+    Size,
+    /// By the name of the first owner
+    Owner,
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outcome {
@@ -42,8 +56,13 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outco
     let types = PinType::parse_filter(&arguments.filter)
         .map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
     let types: Vec<i32> = types.into_iter().map(|kind| kind.to_proto() as i32).collect();
-    if arguments.conditions != Conditions::default() {
-        return search(client, encoding, arguments.conditions, &types).await;
+    if arguments.conditions != Conditions::default() || arguments.sort.is_some() {
+        let order = match arguments.sort {
+            None | Some(Sort::Time) => Order::Newest,
+            Some(Sort::Size) => Order::Largest,
+            Some(Sort::Owner) => Order::Owner,
+        };
+        return search(client, encoding, arguments.conditions, order, &types).await;
     }
     let request = api::ListRequest { types, ..api::ListRequest::default() };
     let mut stream = client.pins().list(request).await?.into_inner();
@@ -54,9 +73,10 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outco
     list.finish()
 }
 
-async fn search(client: &Client, encoding: Encoding, conditions: Conditions, types: &[i32]) -> Outcome {
+async fn search(client: &Client, encoding: Encoding, conditions: Conditions, order: Order, types: &[i32]) -> Outcome {
     let peer = PeerArg::bytes(conditions.peer.as_ref(), client).await?;
     let mut request = request(conditions, peer)?;
+    request.set_order(order);
     let mut list = output::Pins::new(encoding);
     loop {
         let reply = client.pins().search(request.clone()).await?.into_inner();
@@ -90,5 +110,9 @@ fn request(conditions: Conditions, peer: Vec<u8>) -> Outcome<api::SearchRequest>
         until_seconds: conditions.until.map(|time| time.seconds),
         after: String::new(),
         limit: PAGE,
+        owner: conditions.owner,
+        min_size_bytes: conditions.min_size,
+        max_size_bytes: conditions.max_size,
+        order: Order::Newest.into(),
     })
 }

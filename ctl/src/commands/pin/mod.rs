@@ -8,6 +8,7 @@ mod list_file;
 pub mod ls;
 pub mod options;
 mod outside;
+pub mod relocate;
 pub mod removed;
 pub mod rm;
 pub mod set;
@@ -75,6 +76,8 @@ pub enum PinCommand {
     /// Pin a new version of some content, with the options of the existing pin. IPFS nodes fetch only the changed
     /// blocks
     Update(PinUpdate),
+    /// Move a pin to other peers. The old copies are removed when the new ones are complete
+    Move(relocate::PinMove),
     /// List all pins, search for pins, or show one pin.
     ///
     /// If you specify several conditions, a pin must meet all of them. For example, `ctl pin ls --name-contains backup
@@ -99,6 +102,7 @@ impl PinCommand {
             PinCommand::Add(_) | PinCommand::Set(_) | PinCommand::Restore(_) => None,
             PinCommand::Rm(rm) => to_cid(rm.target.as_deref()?).ok(),
             PinCommand::Update(update) => Some(update.existing.0),
+            PinCommand::Move(relocation) => Some(relocation.cid.0),
             PinCommand::Ls(ls) => ls.cid.as_ref().map(|cid| cid.0),
             PinCommand::Explain(PinExplain { cid, .. }) | PinCommand::Verify { cid } => Some(cid.0),
         }

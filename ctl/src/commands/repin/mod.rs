@@ -17,10 +17,15 @@ pub enum Repin {
     Pause,
     /// Resume re-replication after a pause, or after it stopped because too many peers were unavailable
     Resume,
-    /// Limit how many pins the whole cluster re-replicates per second
+    /// Limit how fast the whole cluster repairs and rebalances. Takes effect at once
+    #[command(group = clap::ArgGroup::new("limits").required(true).multiple(true))]
     Rate {
         /// Maximum number of pins per second, at least 1, or "default" for the configured rate
-        pins_per_second: Rate,
+        #[arg(group = "limits")]
+        pins_per_second: Option<Rate>,
+        /// Maximum number of bytes per second, such as 50MB; "none", or "default" for the configured limit
+        #[arg(long, group = "limits", value_name = "SIZE", value_parser = byte_rate)]
+        bytes: Option<ByteRate>,
     },
     /// List the pins that have too few copies and cannot get more at the moment, with the reason
     Ls,
@@ -47,6 +52,21 @@ impl std::str::FromStr for Rate {
     }
 }
 
+/// `None` stands for the configured limit, and 0 for no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ByteRate(Option<u64>);
+
+fn byte_rate(text: &str) -> Result<ByteRate, String> {
+    match text {
+        "default" => Ok(ByteRate(None)),
+        "none" => Ok(ByteRate(Some(0))),
+        size => match crate::cli::size(size.strip_suffix("/s").unwrap_or(size))? {
+            0 => Err("to remove the limit, use `none`; to stop, use `ctl repin pause`".to_owned()),
+            rate => Ok(ByteRate(Some(rate))),
+        },
+    }
+}
+
 pub async fn run(client: &Client, encoding: Encoding, command: Repin) -> Outcome {
     let change = match command {
         Repin::Ls => return ls::run(client, encoding).await,
@@ -56,12 +76,13 @@ pub async fn run(client: &Client, encoding: Encoding, command: Repin) -> Outcome
         }
         Repin::Pause => RepinChangeCall { switch: Switch::Pause as i32, ..RepinChangeCall::default() },
         Repin::Resume => RepinChangeCall { switch: Switch::Resume as i32, ..RepinChangeCall::default() },
-        Repin::Rate { pins_per_second: Rate::Default } => {
-            RepinChangeCall { default_rate: true, ..RepinChangeCall::default() }
-        }
-        Repin::Rate { pins_per_second: Rate::PerSecond(pins_per_second) } => {
-            RepinChangeCall { pins_per_second, ..RepinChangeCall::default() }
-        }
+        Repin::Rate { pins_per_second, bytes } => RepinChangeCall {
+            pins_per_second: if let Some(Rate::PerSecond(rate)) = pins_per_second { rate } else { 0 },
+            default_rate: pins_per_second == Some(Rate::Default),
+            bytes_per_second: bytes.and_then(|rate| rate.0),
+            default_bytes_per_second: bytes == Some(ByteRate(None)),
+            ..RepinChangeCall::default()
+        },
     };
     let reply = client.repin().change(change).await?.into_inner();
     status::print(encoding, &reply)

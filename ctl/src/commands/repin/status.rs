@@ -58,6 +58,9 @@ fn text(status: &RepinStatusReply) -> String {
         0 => writeln!(text),
         bytes => writeln!(text, " (about {} each)", output::size_text(bytes)),
     };
+    if status.bytes_per_second > 0 {
+        let _ = writeln!(text, "  > Bandwidth: at most {} per second", output::size_text(status.bytes_per_second));
+    }
     let _ = writeln!(
         text,
         "  > Under-replicated: {}, without any available copy: {}",
@@ -108,6 +111,7 @@ fn json(status: &RepinStatusReply) -> serde_json::Value {
         "phase": phase(status),
         "reason": status.reason,
         "pins_per_second": status.pins_per_second,
+        "bytes_per_second": status.bytes_per_second,
         "most_per_peer": status.most_per_peer,
         "mean_item_bytes": status.mean_item_bytes,
         "under_replicated": status.under_replicated,
@@ -136,7 +140,7 @@ mod tests {
             lost: 1,
             most_per_peer: 100,
             mean_item_bytes: 1 << 30,
-            rebalance: Some(pinfold_proto::types::Rebalance { running: true, moved: 3, left: 4 }),
+            rebalance: Some(pinfold_proto::types::Rebalance { running: true, moved: 3, left: 4, moved_bytes: 0 }),
             ..RepinStatusReply::default()
         };
         let shown = text(&status);

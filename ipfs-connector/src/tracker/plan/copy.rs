@@ -16,7 +16,9 @@ pub enum Condition {
 pub fn condition(attempts: u32, reason: Reason) -> Condition {
     match reason {
         Reason::Damaged => Condition::Damaged,
-        Reason::None | Reason::NoProviders | Reason::Stalled | Reason::Refused if attempts > 0 => Condition::Failed,
+        Reason::None | Reason::NoProviders | Reason::Stalled | Reason::Refused | Reason::OverQuota if attempts > 0 => {
+            Condition::Failed
+        }
         Reason::None
         | Reason::NoProviders
         | Reason::Stalled
@@ -24,6 +26,7 @@ pub fn condition(attempts: u32, reason: Reason) -> Condition {
         | Reason::NodeDown
         | Reason::NodeTimeout
         | Reason::DiskFull
+        | Reason::OverQuota
         | Reason::QueueFull => Condition::Pending,
     }
 }

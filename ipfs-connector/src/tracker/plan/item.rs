@@ -3,6 +3,7 @@
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types::{self, Reason};
+use prost::Message as _;
 
 /// What this peer must do with a CID, according to the pinset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +124,15 @@ pub struct PinsetEntry {
 }
 
 impl PinsetEntry {
+    /// Like [`PinsetEntry::of`], for a peer that may be a witness.
+    pub fn for_role(pin: &types::Pin, own: &[u8], is_witness: bool) -> PinsetEntry {
+        let mut entry = PinsetEntry::of(pin, own);
+        if is_witness && entry.assignment == Assignment::Local && pin.allocations.is_empty() {
+            entry.assignment = Assignment::Remote;
+        }
+        entry
+    }
+
     /// Extracts the entry from `pin`, for the peer with the ID `own`.
     pub fn of(pin: &types::Pin, own: &[u8]) -> PinsetEntry {
         let everywhere = pin
@@ -145,7 +155,12 @@ impl PinsetEntry {
             assignment,
             mode: PinMode::of_depth(pin.max_depth),
             created_s: pin.timestamp.as_ref().map_or(0, |time| time.seconds),
-            pin: prost::Message::encode_to_vec(pin),
+            // These fields change without a new revision, and must not disturb a running attempt.
+            pin: if pin.stored || pin.size_bytes > 0 || pin.measured {
+                types::Pin { stored: false, size_bytes: 0, measured: false, ..pin.clone() }.encode_to_vec()
+            } else {
+                pin.encode_to_vec()
+            },
         }
     }
 }

@@ -140,7 +140,8 @@ fn is_caused_by_node(reason: Reason) -> bool {
         | Reason::Stalled
         | Reason::QueueFull
         | Reason::Refused
-        | Reason::Damaged => false,
+        | Reason::Damaged
+        | Reason::OverQuota => false,
     }
 }
 

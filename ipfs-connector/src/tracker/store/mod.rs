@@ -97,6 +97,7 @@ pub struct IncompleteRow {
     pub attempts: u32,
     pub reason: Reason,
     pub blocks: u64,
+    pub bytes: u64,
 }
 
 /// The result of one call of [`Store::sweep`].

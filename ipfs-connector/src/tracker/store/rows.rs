@@ -267,9 +267,9 @@ pub(super) async fn unfinished(connection: &mut SqliteConnection, limit: usize) 
 
 /// Returns the failed pins, followed by the queued ones (status 512).
 pub(super) async fn incomplete(connection: &mut SqliteConnection, limit: usize) -> Result<Vec<IncompleteRow>> {
-    let sql = "SELECT cid, attempts, reason, blocks FROM items INDEXED BY items_in_error \
+    let sql = "SELECT cid, attempts, reason, blocks, bytes FROM items INDEXED BY items_in_error \
                WHERE status & 4108 <> 0 AND todo = ?1 \
-               UNION ALL SELECT cid, attempts, reason, blocks FROM items INDEXED BY items_planned \
+               UNION ALL SELECT cid, attempts, reason, blocks, bytes FROM items INDEXED BY items_planned \
                WHERE next_try IS NOT NULL AND todo = ?1 AND status = 512 LIMIT +?2";
     let query = sqlx::query(sql).bind(Operation::Pin.number()).bind(limit as i64);
     let rows = query.fetch_all(connection).await.map_err(store_error("read incomplete copies"))?;
@@ -278,6 +278,7 @@ pub(super) async fn incomplete(connection: &mut SqliteConnection, limit: usize) 
         attempts: u32::try_from(row.get::<i64, _>(1)).unwrap_or(u32::MAX),
         reason: reason(row.get(2)),
         blocks: unsigned(row.get(3)),
+        bytes: unsigned(row.get(4)),
     };
     Ok(rows.iter().map(incomplete).collect())
 }

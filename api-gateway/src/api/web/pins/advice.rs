@@ -26,6 +26,7 @@ pub fn advice(peer: &PeerStatus) -> &'static str {
         Reason::Refused => {
             "The IPFS node does not support this CID or these options. See the error message for details."
         }
+        Reason::OverQuota => "Remove this pin or others, or ask an administrator for a larger quota. Then try again.",
         Reason::Damaged => {
             "Check the disk of this peer. If no other peer has a complete copy, add the same files again to repair it."
         }

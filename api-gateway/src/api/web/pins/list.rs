@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::phrases::{owners, pin_size};
+use pinfold_common::pin::label;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Result};
 use pinfold_proto::Permission;
+use pinfold_proto::api::search_request::Order;
 use pinfold_proto::api::{FoundPin, SearchReply};
 use tokio::time::Instant;
 
 use super::copies::summary;
+use super::search::ORDERS;
 use super::search::{Search, Show};
 use crate::api::web::Web;
 use crate::api::web::controls::{hidden, input, select, tag};
@@ -87,6 +91,7 @@ fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
         view.peerset.peers.iter().map(|peer| (peer.peer_id.to_string(), name_of(peer))).collect();
     peers.sort_by(|one, other| one.1.cmp(&other.1));
     peers.insert(0, (String::new(), "any".to_owned()));
+    let orders = ORDERS.map(|(_, name, text)| (name.to_owned(), text.to_owned()));
     let peer = search.peer.map(|peer| peer.to_string()).unwrap_or_default();
     Ok(html! {
         form.fields.row id="filters" data-keep {
@@ -94,12 +99,16 @@ fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
                 &[("type", "search"), ("value", &search.text)]))
             (select("Show", "show", &shows, search.show.name()))
             (select("On peer", "peer", &peers, &peer))
+            (input("Owner", "owner", &[("value", &search.owner), ("size", "8")]))
+            (input("At least", "larger", &[("value", &search.larger), ("size", "8"), ("placeholder", "1GB")]))
+            (select("Sort by", "sort", &orders, search.order_name()))
             button { "Search" }
         }
     })
 }
 
 fn results(visitor: &Visitor, search: &Search, reply: &SearchReply, after: &str) -> Markup {
+    let (back, forward) = if search.order == Order::Newest { ("Newest", "Older") } else { ("First", "Next") };
     let first = format!("{ROOT}pins?{}", search.address());
     html! {
         @if reply.stale { p.soft role="status" { "Recent changes may be missing: this peer is still reading them." } }
@@ -116,8 +125,8 @@ fn results(visitor: &Visitor, search: &Search, reply: &SearchReply, after: &str)
             }
         }
         nav.pages aria-label="Pages" {
-            @if !after.is_empty() { a.button href=(first) { "Newest" } }
-            @if !reply.next.is_empty() { a.button rel="next" href={ (first) "&after=" (reply.next) } { "Older" } }
+            @if !after.is_empty() { a.button href=(first) { (back) } }
+            @if !reply.next.is_empty() { a.button rel="next" href={ (first) "&after=" (reply.next) } { (forward) } }
             @if visitor.may(Permission::Pin) && !reply.pins.is_empty() {
                 a.button href={ (ROOT) "pins/change?" (search.address()) } { "Change all of these…" }
             }
@@ -133,6 +142,8 @@ pub fn table(pins: &[FoundPin], now: Timestamp) -> Markup {
                     th scope="col" { "Name" }
                     th.wide scope="col" { "CID" }
                     th scope="col" { "Copies" }
+                    th.number scope="col" { "Size" }
+                    th.wide scope="col" { "Owners" }
                     th.wide scope="col" { "Metadata" }
                     th.number.wide scope="col" { "Changed" }
                 }
@@ -145,17 +156,20 @@ pub fn table(pins: &[FoundPin], now: Timestamp) -> Markup {
 fn row(found: &FoundPin, now: Timestamp) -> Markup {
     let pin = found.pin.clone().unwrap_or_default();
     let cid = cid_from_bytes(&pin.cid).map(|cid| cid.to_string()).unwrap_or_default();
+    let (name, size, owners) = (label(&pin).to_owned(), pin_size(&pin), owners(&pin));
     let options = pin.options.unwrap_or_default();
     let (tone, copies) = summary(found);
     html! {
         tr id={ "pin-" (cid) } {
             th scope="row" {
                 a href={ (ROOT) "pins/" (cid) } {
-                    @if options.name.is_empty() { code { (short(&cid)) } } @else { (options.name) }
+                    @if name.is_empty() { code { (short(&cid)) } } @else { (name) }
                 }
             }
             td.wide { code.soft title=(cid) { (short(&cid)) } }
             td { (tag(tone, &copies)) }
+            td.number { (size) }
+            td.wide { (owners) }
             td.wide {
                 @for entry in options.metadata.iter().take(MAX_METADATA) { code { (entry.key) "=" (entry.value) } " " }
                 @if options.metadata.len() > MAX_METADATA { "…" }

@@ -137,7 +137,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
         None => format!("Change {matching}"),
         Some(change) => format!("{} {matching}?", change.verb()),
     };
-    let members = web.operations.members(&visitor.user)?.peerset.peers.len();
+    let members = web.operations.members(&visitor.user)?.peerset.storing().count();
     let markup = html! {
         h1 { (title) }
         p.lead {

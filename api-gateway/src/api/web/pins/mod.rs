@@ -7,7 +7,7 @@ mod list;
 mod many;
 mod pin;
 mod removed;
-mod search;
+pub mod search;
 
 pub use change::{change, pin as pin_content, retry, unpin};
 pub use list::show as show_list;

@@ -4,7 +4,9 @@ use maud::{Markup, html};
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::{parse_cid, peer_from_bytes};
 use pinfold_common::phrases::copies;
-use pinfold_common::pin::PinMode;
+use pinfold_common::phrases::pin_size;
+use pinfold_common::pin::{self, PinMode};
+
 use pinfold_common::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Result};
@@ -44,7 +46,8 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
         None => web.operations.removal(&visitor.user, &cid).await?,
     };
     let options = entry.as_ref().and_then(|pin| pin.options.clone()).unwrap_or_default();
-    let title = if options.name.is_empty() { short(&cid.to_string()) } else { options.name.clone() };
+    let name = entry.as_ref().map_or("", pin::label);
+    let title = if name.is_empty() { short(&cid.to_string()) } else { name.to_owned() };
     let now = Timestamp::now();
     let is_complete = peers.iter().all(|peer| status_of(peer) == TrackerStatus::Pinned);
     let markup = html! {
@@ -225,12 +228,15 @@ fn details(
 ) -> Result<Markup> {
     let options = pin.options.clone().unwrap_or_default();
     let path = format!("{ROOT}pins/{cid}");
-    let members = web.operations.members(&visitor.user)?.peerset.peers.len();
+    let members = web.operations.members(&visitor.user)?.peerset.storing().count();
     let factors = (options.replication_factor_min, options.replication_factor_max);
     Ok(html! {
         section.card aria-labelledby="details" {
             h2 id="details" { "Details" }
             dl {
+                dt { "Size" }
+                dd { (pin_size(pin)) }
+                @if !pin.file_name.is_empty() { dt { "Uploaded as" } dd { (pin.file_name) } }
                 dt { "Expires" }
                 dd {
                     @if options.expire_at_seconds == 0 { "never" }

@@ -5,8 +5,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pinfold_common::content_address::to_cid;
 use pinfold_common::ids::parse_peer_id;
 use pinfold_common::query::Query;
+use pinfold_common::size::parse_size;
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_proto::api::search_request::Order;
 use pinfold_proto::types::KeyValue;
 
 use crate::operations::{NameMatch, SearchQuery, Shortage};
@@ -105,7 +107,15 @@ pub struct Search {
     pub peer: Option<PeerId>,
     /// Excludes pins that a user has changed after this Unix time.
     pub until: Option<i64>,
+    pub owner: String,
+    /// The minimum size, as the visitor has written it.
+    pub larger: String,
+    pub order: Order,
 }
+
+/// The orders of the list, with their names in addresses and for people.
+pub const ORDERS: [(Order, &str, &str); 3] =
+    [(Order::Newest, "", "newest"), (Order::Largest, "size", "largest"), (Order::Owner, "owner", "owner")];
 
 impl Search {
     pub fn parse(query: &Query<'_>) -> Result<Search> {
@@ -123,7 +133,13 @@ impl Search {
         if words(&text).len() > MAX_WORDS {
             return Err(Error::invalid(format!("a search can have at most {MAX_WORDS} words")));
         }
-        Ok(Search { text, show, peer, until })
+        let (owner, larger) = (query.get("owner").trim().to_owned(), query.get("larger").trim().to_owned());
+        if !larger.is_empty() {
+            parse_size(&larger)?;
+        }
+        let order = ORDERS.into_iter().find(|(_, name, _)| *name == query.get("sort"));
+        let (order, ..) = order.ok_or_else(|| Error::invalid("sort: not one of the choices"))?;
+        Ok(Search { text, show, peer, until, owner, larger, order })
     }
 
     /// The CID, if the text is one.
@@ -131,8 +147,16 @@ impl Search {
         to_cid(&self.text).ok()
     }
 
+    pub fn order_name(&self) -> &'static str {
+        ORDERS.into_iter().find(|(order, ..)| *order == self.order).map_or("", |(_, name, _)| name)
+    }
+
     pub fn is_everything(&self) -> bool {
-        words(&self.text).is_empty() && self.show == Show::All && self.peer.is_none()
+        words(&self.text).is_empty()
+            && self.show == Show::All
+            && self.peer.is_none()
+            && self.owner.is_empty()
+            && self.larger.is_empty()
     }
 
     /// The conditions of this search, except for [`Show::shortage`].
@@ -141,13 +165,17 @@ impl Search {
             words(&self.text).into_iter().partition(|word| is_metadata(word));
         let entries = entries.iter().filter_map(|word| word.split_once('='));
         SearchQuery {
-            names: names.into_iter().map(NameMatch::Part).collect(),
+            names: names.into_iter().map(NameMatch::Label).collect(),
             metadata: entries.map(|(key, value)| KeyValue { key: key.to_owned(), value: value.to_owned() }).collect(),
             statuses: self.show.statuses(),
             peer: self.peer.map(|peer| peer.to_bytes()),
             cids: None,
             since: None,
             until: self.until,
+            owner: Some(self.owner.clone()).filter(|owner| !owner.is_empty()),
+            min_bytes: parse_size(&self.larger).ok(),
+            max_bytes: None,
+            order: self.order,
         }
     }
 
@@ -155,7 +183,15 @@ impl Search {
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let peer = self.peer.map(|peer| peer.to_string()).unwrap_or_default();
         let until = self.until.map(|until| until.to_string()).unwrap_or_default();
-        let all = [("q", self.text.clone()), ("show", self.show.name().to_owned()), ("peer", peer), ("until", until)];
+        let all = [
+            ("q", self.text.clone()),
+            ("show", self.show.name().to_owned()),
+            ("peer", peer),
+            ("until", until),
+            ("owner", self.owner.clone()),
+            ("larger", self.larger.clone()),
+            ("sort", self.order_name().to_owned()),
+        ];
         all.into_iter().filter(|(_, value)| !value.is_empty()).collect()
     }
 
@@ -201,7 +237,7 @@ mod tests {
     fn words_with_an_equals_sign_search_metadata_and_all_others_the_name() {
         let search = parse("q=+summer+team%3Dweb++photos+&show=failed&until=5");
         let query = search.query();
-        assert_eq!(query.names, ["summer", "photos"].map(|word| NameMatch::Part(word.to_owned())));
+        assert_eq!(query.names, ["summer", "photos"].map(|word| NameMatch::Label(word.to_owned())));
         assert_eq!(query.metadata, [KeyValue { key: "team".to_owned(), value: "web".to_owned() }]);
         assert!(query.statuses.matches(TrackerStatus::PinError) && !query.statuses.matches(TrackerStatus::Pinned));
         assert_eq!(query.until, Some(5));
@@ -212,7 +248,7 @@ mod tests {
     #[test]
     fn quotes_keep_words_together() {
         let query = parse("q=team%3D%22web+design%22+%22summer+photos%22+%22still+open").query();
-        assert_eq!(query.names, ["summer photos", "still open"].map(|text| NameMatch::Part(text.to_owned())));
+        assert_eq!(query.names, ["summer photos", "still open"].map(|text| NameMatch::Label(text.to_owned())));
         assert_eq!(query.metadata, [KeyValue { key: "team".to_owned(), value: "web design".to_owned() }]);
         assert!(parse("q=%22%22").is_everything());
     }

@@ -82,7 +82,7 @@ impl Target for FakeCluster {
         Ok(())
     }
 
-    async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
+    async fn allocate(&self, _: &PinOptions, _: &[PeerId], _: u64) -> Result<Allocation> {
         self.calls.lock().allocate_calls += 1;
         Ok(self.allocation.clone())
     }
@@ -145,6 +145,9 @@ pub(super) fn pin_of(request: PinRequest) -> Pin {
         owners: Vec::new(),
         owner_options: Vec::new(),
         stored: false,
+        file_name: String::new(),
+        measured: false,
+        size_bytes: 0,
     }
 }
 

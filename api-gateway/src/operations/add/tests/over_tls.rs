@@ -175,7 +175,8 @@ impl TestCluster {
         let address = |at: usize| listeners[at].local_addr().unwrap().to_string();
         let rows = (0..3).map(|at| row(peers[at], address(at))).collect();
         let peerset = PeerSet { peers: rows, index: 1, ..PeerSet::default() };
-        let view = View { peerset, leader: None, ready: true, not_ready_reason: String::new() };
+        let view =
+            View { peerset, leader: None, ready: true, not_ready_reason: String::new(), repair_bytes_per_second: 0 };
         let handle = PeersHandle::fixed(view);
         let (own_connector, own_consensus) = (address(0), address(3));
 
@@ -222,6 +223,7 @@ fn row(peer_id: PeerId, connector: String) -> PeerInfo {
         state: PeerState::Healthy,
         voter: true,
         joined_index: 0,
+        witness: false,
     }
 }
 

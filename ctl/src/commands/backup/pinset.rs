@@ -1,28 +1,17 @@
-//! The commands `ctl backup create`, `ls` and `restore`.
+//! Backups of the pinset alone, on a peer's own disk.
 
-use std::path::PathBuf;
 use std::process::Stdio;
 
 use pinfold_common::time::Timestamp;
 use pinfold_proto::{api, types};
 use serde_json::json;
 
-use super::config;
+use super::BackupRestore;
 use crate::cli::{Encoding, Global};
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::config;
 use crate::local::Programs;
 use crate::output;
-
-#[derive(Clone, Debug, clap::Subcommand)]
-pub enum Backup {
-    /// Back up the pinset, the users, the list of peers and the configuration to the contacted peer's disk
-    Create(BackupCreate),
-    /// List the contacted peer's backups, newest first
-    Ls,
-    /// Restore a backup on the local peer, which must be stopped. This creates a new cluster, which the other peers
-    /// must join again
-    Restore(BackupRestore),
-}
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupCreate {
@@ -30,15 +19,6 @@ pub struct BackupCreate {
     /// a password
     #[arg(long)]
     pub with_keys: bool,
-}
-
-#[derive(Clone, Debug, clap::Args)]
-pub struct BackupRestore {
-    /// Folder of the backup, or its name as shown by `ctl backup ls`
-    pub backup: PathBuf,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub force: bool,
 }
 
 pub async fn create(client: &Client, encoding: Encoding, arguments: BackupCreate) -> Outcome {

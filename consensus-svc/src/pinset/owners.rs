@@ -7,13 +7,14 @@
 //! an administrator can change the requests of others. A request without authentication has an empty user name. A pin
 //! with neither owners nor objects comes from such a request.
 
+use std::collections::BTreeMap;
+
 use pinfold_common::pin::{MAX_ORIGINS, PinMode};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::{OwnerOptions, Pin, PinObject, PinOptions, Requester};
 
-/// Maximum number of owners that a pin lists by name. All further owners share one empty name. Only an administrator
-/// can remove such a pin.
-const MAX_OWNERS: usize = 32;
+/// Unit tests have a limit that they can reach.
+const MAX_OWNERS: usize = if cfg!(test) { 32 } else { pinfold_common::pin::MAX_OWNERS };
 const NOBODY: &str = "";
 
 /// Returns the name of the requester, or `None` if the requester may change the pins of all users.
@@ -97,12 +98,27 @@ impl Requests {
         self.owners.iter().find(|entry| entry.user == user)
     }
 
+    /// The maximum number of copies that each user has asked for, or -1 for all peers. `object_users` are the users of
+    /// the pin objects.
+    pub fn copies_by_user(self, object_users: &[String]) -> BTreeMap<String, i32> {
+        let mut copies: BTreeMap<String, i32> =
+            self.owners.into_iter().map(|entry| (entry.user, entry.replication_factor_max)).collect();
+        if let Some(wanted) = self.objects.map(|entry| entry.replication_factor_max) {
+            for user in object_users {
+                let own = copies.entry(user.clone()).or_insert(wanted);
+                *own = if *own == -1 || wanted == -1 { -1 } else { wanted.max(*own) };
+            }
+        }
+        copies
+    }
+
     /// Whether anybody else needs the pin.
     pub fn has_others(&self, user: &str) -> bool {
         self.objects.is_some() || self.owners.iter().any(|entry| entry.user != user)
     }
 
-    /// Adds the request of an owner, or replaces the earlier one.
+    /// Adds the request of an owner, or replaces the earlier one. Owners beyond [`MAX_OWNERS`] share one empty name, and
+    /// only an administrator can remove them.
     pub fn set(&mut self, request: OwnerOptions) {
         let has_room = self.owners.len() < MAX_OWNERS;
         if let Some(earlier) = self.owners.iter_mut().find(|entry| entry.user == request.user) {
@@ -193,6 +209,9 @@ impl Requests {
         else {
             return;
         };
+        if pin.max_depth != all.max_depth {
+            (pin.size_bytes, pin.measured) = (0, false);
+        }
         pin.max_depth = all.max_depth;
         let options = pin.options.get_or_insert_default();
         options.replication_factor_min = all.replication_factor_min;

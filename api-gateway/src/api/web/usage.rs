@@ -1,0 +1,94 @@
+//! The page that shows what takes up the space.
+
+use maud::{Markup, html};
+use pinfold_common::Result;
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::phrases::{count, forecast, user_name};
+use pinfold_common::pin::label;
+use pinfold_common::size::{number_text, size_text};
+use pinfold_proto::types::{PeerUsage, Pin, UserUsage};
+
+use super::controls::{Tone, bar, percent, tag};
+use super::layout::{Content, Pace, Section};
+use super::pins::search::Search;
+use super::text::{sentence, short, size};
+use super::visitor::Visitor;
+use super::{ROOT, Web};
+
+pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
+    let mut usage = web.operations.usage(&visitor.user).await?;
+    usage.users.sort_by_key(|user| std::cmp::Reverse(user.charged_bytes));
+    usage.peers.sort_by(|one, other| one.peername.cmp(&other.peername));
+    let most = usage.users.first().map_or(0, |user| user.charged_bytes);
+    let largest = usage.largest.first().map_or(0, |pin| pin.size_bytes);
+    let markup = html! {
+        h1 { (size(usage.content_bytes)) " in " (count(usage.pins, "pin")) }
+        p.lead { (size(usage.copy_bytes)) " with all copies. " (sentence(&forecast(usage.growth))) }
+        @if usage.unmeasured > 0 { p.soft { "Without " (count(usage.unmeasured, "pin")) " of unknown size." } }
+        (chart("Peers", "Disk", html! { @for peer in &usage.peers { (peer_row(peer)) } }))
+        @if !usage.users.is_empty() {
+            (chart("Users", "With all copies", html! { @for user in &usage.users { (user_row(user, most)) } }))
+        }
+        @if !usage.largest.is_empty() {
+            (chart("Largest pins", "Size", html! { @for pin in &usage.largest { (pin_row(pin, largest)) } }))
+            p.soft { a href={ (ROOT) "pins?sort=size" } { "All pins by size" } }
+        }
+    };
+    Ok(Content { title: "Space".to_owned(), section: Section::Space, pace: Pace::WithPins, markup })
+}
+
+fn chart(title: &str, measure: &str, rows: Markup) -> Markup {
+    html! {
+        section.card {
+            table.chart {
+                thead { tr { th scope="col" { (title) } th scope="col" { (measure) } th.number.wide scope="col" { "Details" } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+fn row(name: Markup, measure: Markup, details: &str) -> Markup {
+    html! { tr { th scope="row" { (name) } td { (measure) } td.number.wide { (details) } } }
+}
+
+fn peer_row(peer: &PeerUsage) -> Markup {
+    let measure = html! {
+        @match peer.disk {
+            Some(disk) => {
+                (size(disk.used_bytes)) " of " (size(disk.capacity_bytes))
+                " (" (percent(disk.used_bytes, disk.capacity_bytes)) " %)"
+                @if disk.full { " " (tag(Tone::Warning, "full")) }
+                (bar(disk.used_bytes, disk.capacity_bytes, if disk.full { Tone::Warning } else { Tone::Plain }))
+            }
+            None => span.soft { @if peer.witness { "witness" } @else { "unknown" } },
+        }
+    };
+    row(html! { (peer.peername) }, measure, &format!("{}, {}", count(peer.pins, "pin"), size_text(peer.pinned_bytes)))
+}
+
+/// `most` is the usage of the user who has most.
+fn user_row(user: &UserUsage, most: u64) -> Markup {
+    let is_over = user.quota_bytes.is_some_and(|quota| user.charged_bytes >= quota);
+    let measure = html! {
+        (size(user.charged_bytes))
+        @if let Some(quota) = user.quota_bytes { " of a quota of " (size(quota)) }
+        (bar(user.charged_bytes, most, if is_over { Tone::Warning } else { Tone::Plain }))
+    };
+    let search = Search { owner: user.name.clone(), ..Search::default() };
+    let name = html! {
+        @if user.name.is_empty() { (user_name(&user.name)) }
+        @else { a href={ (ROOT) "pins?sort=size&" (search.address()) } { (user.name) } }
+    };
+    let limit = user.max_pins.map(|most| format!(" of {}", number_text(most))).unwrap_or_default();
+    row(name, measure, &format!("{}{limit}", count(user.pins, "pin")))
+}
+
+fn pin_row(pin: &Pin, largest: u64) -> Markup {
+    let cid = cid_from_bytes(&pin.cid).map(|cid| cid.to_string()).unwrap_or_default();
+    let name = html! {
+        a href={ (ROOT) "pins/" (cid) } { @if label(pin).is_empty() { code { (short(&cid)) } } @else { (label(pin)) } }
+    };
+    let measure = html! { (size(pin.size_bytes)) (bar(pin.size_bytes, largest, Tone::Plain)) };
+    row(name, measure, &pinfold_common::phrases::owners(pin))
+}

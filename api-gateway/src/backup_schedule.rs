@@ -1,0 +1,37 @@
+//! The settings of scheduled backups with content. [`crate::backups`] runs them.
+
+use std::time::Duration;
+
+use pinfold_backup::Target;
+use pinfold_common::config::File;
+use pinfold_common::workers::Worker;
+use pinfold_common::{Error, Result};
+
+#[derive(Clone)]
+pub struct Schedule {
+    pub target: String,
+    pub interval: Duration,
+    pub keep: usize,
+    pub worker: Worker,
+}
+
+impl Schedule {
+    /// Returns `None` if there is no target.
+    pub fn of(file: &File) -> Result<Option<Schedule>> {
+        let target = file.string("backup.target")?.to_owned();
+        if target.is_empty() {
+            return Ok(None);
+        }
+        if !target.contains("://") && !std::path::Path::new(&target).is_absolute() {
+            return Err(Error::invalid("backup.target: must be an absolute path, or s3://<bucket>/<prefix>"));
+        }
+        Target::check_name(&target).map_err(|error| error.context("backup.target"))?;
+        let keep = usize::try_from(file.uint("backup.target_keep")?).ok().filter(|keep| *keep > 0);
+        Ok(Some(Schedule {
+            target,
+            interval: file.positive_duration("backup.target_interval")?,
+            keep: keep.ok_or_else(|| Error::invalid("backup.target_keep: must be at least 1"))?,
+            worker: Worker::in_one_step("content-backups", "byte").startable(),
+        }))
+    }
+}

@@ -1,0 +1,122 @@
+//! Backs up the pinset with its content to `backup.target`, on a schedule.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use ipfs_unixfs::Verified;
+use pinfold_backup::{Progress, Source, Target};
+use pinfold_common::channel::{call, explain_call};
+use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Cid, Error, Result};
+use pinfold_proto::api;
+use pinfold_proto::consensus::{Consistency, ExportCall, StatusCall};
+use pinfold_proto::types::{ContentBackups, RecordBackupCall};
+
+use crate::backup_schedule::Schedule;
+use crate::cluster::{Cluster, WRITE_DEADLINE, fanout, public_export};
+
+/// consensus-svc copies its whole state before it exports it.
+const EXPORT_DEADLINE: Duration = Duration::from_secs(600);
+/// Maximum pause after a failed backup.
+const RETRY_PAUSE: Duration = Duration::from_secs(15 * 60);
+/// Pause while the cluster has no leader or no pins.
+const IDLE_PAUSE: Duration = Duration::from_secs(2);
+
+impl Schedule {
+    /// Runs until `shutdown`. `scratch` is a folder for temporary files.
+    pub async fn run(self, cluster: Arc<Cluster>, scratch: PathBuf, shutdown: Shutdown) {
+        let work = async {
+            let mut pause = Duration::ZERO;
+            loop {
+                let is_requested = self.worker.sleep_unless_requested(pause).await;
+                pause = match self.time_left(&cluster).await {
+                    Ok(left) if !left.is_zero() && !is_requested => left,
+                    Ok(_) => self.back_up(&cluster, &scratch).await,
+                    Err(_) => IDLE_PAUSE,
+                };
+            }
+        };
+        shutdown.race(work).await;
+    }
+
+    /// The time until the next backup is due. The cluster remembers the last one, so restarts do not matter.
+    async fn time_left(&self, cluster: &Cluster) -> Result<Duration> {
+        // A new cluster that is about to be restored must not write to the target.
+        let status = call("count the pins", WRITE_DEADLINE, cluster.peerset().status(StatusCall::default())).await?;
+        if status.pins == 0 {
+            return Err(Error::unavailable("there are no pins"));
+        }
+        let last = self.record(cluster, 0).await?.last_good_seconds;
+        Ok(self
+            .interval
+            .saturating_sub(Duration::from_secs(u64::try_from(Timestamp::now().seconds - last).unwrap_or(0))))
+    }
+
+    async fn record(&self, cluster: &Cluster, good_seconds: i64) -> Result<ContentBackups> {
+        let request =
+            RecordBackupCall { good_seconds, max_age_seconds: Some(self.interval.as_secs().saturating_mul(2).max(1)) };
+        call("record the backup", WRITE_DEADLINE, cluster.space().record_backup(request)).await
+    }
+
+    /// Returns the pause until the next attempt.
+    async fn back_up(&self, cluster: &Cluster, scratch: &std::path::Path) -> Duration {
+        let (run, progress) = (self.worker.begin().await, Progress::default());
+        let pushing = async {
+            let pushed =
+                pinfold_backup::push(&Target::create(&self.target, scratch).await?, cluster, self.keep, &progress)
+                    .await?;
+            if let Some(pin) = pushed.missing.pins.first() {
+                return Err(Error::unavailable(format!(
+                    "the backup is incomplete: no available peer has all blocks of {pin}"
+                )));
+            }
+            tracing::info!(
+                name = pushed.manifest.name,
+                uploaded_bytes = pushed.uploaded_bytes,
+                "backed up the content"
+            );
+            self.record(cluster, pushed.manifest.created.seconds).await?;
+            pushed.pruned.map(drop)
+        };
+        let (mut pushing, mut counted) = (std::pin::pin!(pushing), 0);
+        let result = loop {
+            let result = tokio::time::timeout(Duration::from_secs(1), &mut pushing).await;
+            run.count(progress.bytes() - std::mem::replace(&mut counted, progress.bytes()));
+            if let Ok(result) = result {
+                break result;
+            }
+        };
+        run.finish(&result);
+        let Err(error) = result else { return Duration::ZERO };
+        tracing::error!(%error, "the backup of the content has failed");
+        RETRY_PAUSE.min(self.interval)
+    }
+}
+
+#[tonic::async_trait]
+impl Source for Cluster {
+    async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
+        const WHAT: &str = "export the pinset";
+        let request = ExportCall { consistent: true, objects: true, accounts: true };
+        let replies = call(WHAT, EXPORT_DEADLINE, self.streams().state().export(request)).await?;
+        let cluster_id = self.view().peerset.cluster_id.clone();
+        Ok(replies
+            .map_ok(move |reply| public_export(reply, &cluster_id))
+            .map_err(|status| explain_call(WHAT, status))
+            .boxed())
+    }
+
+    async fn blocks(&self, cids: Vec<Cid>, peer: &[u8]) -> Result<BoxStream<'static, Result<Verified>>> {
+        let blocks = fanout::read_blocks(self, cids, peer_from_bytes(peer).unwrap_or(self.own), None).await?;
+        Ok(blocks.map_ok(|(_, block)| block).boxed())
+    }
+
+    async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {
+        Ok(self.get(cid.to_vec(), Consistency::Linearizable).await?.pin.is_some())
+    }
+}

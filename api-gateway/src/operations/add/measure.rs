@@ -1,0 +1,85 @@
+//! Counts the bytes of an upload, and stops it when it exceeds the quota of its user.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+
+use ipfs_unixfs::Block;
+use pinfold_common::{Code, Result};
+use pinfold_proto::consensus::UploadedCall;
+use pinfold_proto::consensus::uploaded_call::State;
+
+use super::target::Target;
+
+/// Number of blocks that are remembered, so that repetitions count once.
+const MAX_REMEMBERED: usize = 50_000;
+/// If the leader does not answer, the upload goes on for this many bytes, and then asks again.
+const UNASKED_BYTES: u64 = 64 << 20;
+
+#[derive(Default)]
+pub(super) struct Size {
+    pub bytes: u64,
+    keys: RandomState,
+    seen: HashSet<u64>,
+}
+
+impl Size {
+    pub fn add(&mut self, block: &Block) {
+        let key = self.keys.hash_one(block.cid.hash());
+        let is_new = if self.is_exact() { self.seen.insert(key) } else { !self.seen.contains(&key) };
+        self.bytes += if is_new { block.data.len() as u64 } else { 0 };
+    }
+
+    pub fn is_exact(&self) -> bool {
+        self.seen.len() < MAX_REMEMBERED
+    }
+}
+
+/// Reports an upload to the leader. When it is dropped, the upload stops counting, unless its blocks were kept.
+pub(super) struct Meter {
+    target: Arc<dyn Target>,
+    report: UploadedCall,
+    /// `None` before the first report, and `u64::MAX` if the user has no quota.
+    report_at_bytes: Option<u64>,
+}
+
+impl Meter {
+    /// `copies` is -1 for all peers.
+    pub fn new(target: Arc<dyn Target>, user: String, copies: i32) -> Meter {
+        let report = UploadedCall { user, upload: RandomState::new().hash_one(0), copies, ..UploadedCall::default() };
+        Meter { target, report, report_at_bytes: None }
+    }
+
+    /// Fails if the upload must stop.
+    pub async fn report(&mut self, bytes: u64, state: State) -> Result<()> {
+        if self.report_at_bytes.is_some_and(|limit| limit == u64::MAX || state == State::Running && bytes <= limit) {
+            return Ok(());
+        }
+        let answer =
+            self.target.report_upload(UploadedCall { bytes, state: state.into(), ..self.report.clone() }).await;
+        self.report_at_bytes = Some(match answer {
+            Err(error) if error.code == Code::OverQuota => {
+                self.report_at_bytes = Some(u64::MAX);
+                return Err(error);
+            }
+            Ok(_) | Err(_) if state != State::Running => u64::MAX,
+            Ok(limit) => limit,
+            Err(error) => {
+                tracing::debug!(%error, "cannot check the quota of an upload");
+                bytes.saturating_add(UNASKED_BYTES)
+            }
+        });
+        Ok(())
+    }
+}
+
+impl Drop for Meter {
+    fn drop(&mut self) {
+        if self.report_at_bytes.is_some_and(|limit| limit != u64::MAX) {
+            let (target, report) =
+                (self.target.clone(), UploadedCall { state: State::Ended.into(), ..self.report.clone() });
+            // If this fails, the leader forgets the upload after a while.
+            tokio::spawn(async move { drop(target.report_upload(report).await) });
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Brings back pins, pin objects and users from a backup of the content.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use futures::{Stream, TryStreamExt as _};
+use ipfs_unixfs::Block;
+use pinfold_common::channel::call;
+use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
+use pinfold_common::pin::{PinOptions, PinRequest};
+use pinfold_common::pin_object::PinObjectLine;
+use pinfold_common::{Cid, Error, Result};
+use pinfold_proto::consensus::change_accounts_call::Change;
+use pinfold_proto::consensus::{PinManyCall, pin_result};
+use pinfold_proto::{api, types};
+
+use super::add::{self, AddContext, AddParams};
+use super::{Operations, Permission, audit};
+use crate::auth::User;
+use crate::cluster::WRITE_DEADLINE;
+
+const MAX_ITEMS: usize = 1000;
+
+impl Operations {
+    pub async fn record_backup(&self, user: &User, request: types::RecordBackupCall) -> Result<types::ContentBackups> {
+        user.require(Permission::Admin)?;
+        let recorded = call("record the backup", WRITE_DEADLINE, self.cluster.space().record_backup(request)).await;
+        audit::record(user, "record a backup", &audit::WHOLE, &recorded);
+        recorded
+    }
+
+    pub async fn restore_pins(
+        &self,
+        user: &User,
+        messages: impl Stream<Item = Result<api::RestorePinsRequest>> + Send + Unpin,
+    ) -> Result<()> {
+        user.require(Permission::Admin)?;
+        let restored = self.store_and_restore(user, messages).await;
+        audit::record(user, "restore from a backup", &audit::WHOLE, &restored);
+        restored
+    }
+
+    async fn store_and_restore(
+        &self,
+        user: &User,
+        mut messages: impl Stream<Item = Result<api::RestorePinsRequest>> + Send + Unpin,
+    ) -> Result<()> {
+        let first = messages.try_next().await?.unwrap_or_default();
+        if !(1..=MAX_ITEMS).contains(&first.pins.len()) {
+            return Err(Error::invalid(format!("pins: the first message must have 1 to {MAX_ITEMS}")));
+        }
+        let options = first.pins[0].options.clone().unwrap_or_default();
+        let saved = first.pins.into_iter().map(|pin| Ok((cid_from_bytes(&pin.cid)?, pin)));
+        let params = AddParams {
+            pin: PinOptions {
+                replication_factor_min: options.replication_factor_min,
+                replication_factor_max: options.replication_factor_max,
+                ..PinOptions::default()
+            },
+            user_allocations: peers_from_bytes(&first.peers).map_err(|error| error.context("peers"))?,
+            expected_bytes: first.expected_bytes,
+            saved: Arc::new(saved.collect::<Result<_>>()?),
+            ..AddParams::default()
+        };
+        let groups = futures::stream::iter([Ok(first.blocks)]);
+        let groups = futures::StreamExt::chain(groups, messages.map_ok(|message| message.blocks));
+        let block =
+            |block: api::RestoredBlock| Ok::<_, Error>(Block { cid: cid_from_bytes(&block.cid)?, data: block.data });
+        let blocks = groups.map_ok(|blocks| futures::stream::iter(blocks.into_iter().map(block))).try_flatten();
+        let context = AddContext { budget: self.upload_budget(), requester: user.requester(), ..self.uploads.clone() };
+        if add::restore(&context, &params, blocks).await? {
+            return Ok(());
+        }
+        let request = |(cid, pin): (&Cid, &types::Pin)| PinRequest {
+            saved: Some(Box::new(pin.clone())),
+            requester: user.requester(),
+            ..PinRequest::new(*cid)
+        };
+        self.pin_all(params.saved.iter().map(request).collect()).await
+    }
+
+    pub async fn restore_records(&self, user: &User, request: api::RestoreRecordsRequest) -> Result<()> {
+        user.require(Permission::Admin)?;
+        if request.objects.len() > MAX_ITEMS {
+            return Err(Error::invalid(format!(
+                "objects: {} given, at most {MAX_ITEMS} allowed",
+                request.objects.len()
+            )));
+        }
+        let (mut batch, mut cids) = (Vec::new(), HashSet::new());
+        for types::ObjectRequest { saved, without_owners, .. } in request.objects {
+            let saved = saved.ok_or_else(|| Error::invalid("objects: `saved` is missing"))?;
+            // The same limits apply as in an import.
+            let saved = types::PinObject::try_from(PinObjectLine::try_from(saved)?.pin_object)?;
+            let cid = cid_from_bytes(&saved.cid)?;
+            // One request can name each CID only once.
+            if !cids.insert(cid) {
+                self.pin_all(std::mem::take(&mut batch)).await?;
+                cids = HashSet::from([cid]);
+            }
+            let kept = types::Kept {
+                max_depth: true,
+                replication_factor_min: true,
+                replication_factor_max: true,
+                inherit: true,
+                ..types::Kept::default()
+            };
+            let object = types::ObjectRequest { saved: Some(saved), without_owners, ..types::ObjectRequest::default() };
+            batch.push(PinRequest { kept, object: Some(object), requester: user.requester(), ..PinRequest::new(cid) });
+        }
+        self.pin_all(batch).await?;
+        let Some(accounts) = request.accounts else { return Ok(()) };
+        let restored = self.change_accounts(Change::Restore(accounts)).await;
+        audit::record(user, "restore users", &audit::WHOLE, &restored);
+        restored
+    }
+
+    async fn pin_all(&self, requests: Vec<PinRequest>) -> Result<()> {
+        let requests = requests.into_iter().map(Into::into).collect();
+        let reply = self.cluster.pin_many(PinManyCall { requests, request_key: Vec::new() }).await?;
+        reply.results.into_iter().try_for_each(|result| match result.result {
+            Some(pin_result::Result::Failure(failure)) => Err(failure.into()),
+            Some(pin_result::Result::Pin(_)) | None => Ok(()),
+        })
+    }
+}

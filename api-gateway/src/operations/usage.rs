@@ -1,0 +1,36 @@
+//! Reports what takes up the space of the cluster.
+
+use std::time::Duration;
+
+use pinfold_common::Result;
+use pinfold_common::channel::call;
+use pinfold_proto::api::search_request::Order;
+use pinfold_proto::types::{UsageCall, UsageReply};
+
+use super::{Operations, Permission, SearchPage, SearchQuery};
+use crate::auth::User;
+use crate::cluster::READ_DEADLINE;
+
+const LARGEST_PINS: u64 = 10;
+/// The report does not wait longer for the search index, which knows the largest pins.
+const INDEX_DEADLINE: Duration = Duration::from_secs(3);
+
+impl Operations {
+    pub async fn usage(&self, user: &User) -> Result<UsageReply> {
+        user.require(Permission::Read)?;
+        let query = SearchQuery { order: Order::Largest, min_bytes: Some(1), ..SearchQuery::default() };
+        let largest = self.search(user, &query, SearchPage { after: String::new(), limit: LARGEST_PINS });
+        let mut space = self.cluster.space();
+        let usage = call("read the usage", READ_DEADLINE, space.usage(UsageCall {}));
+        let (usage, largest) = tokio::join!(usage, tokio::time::timeout(INDEX_DEADLINE, largest));
+        let mut usage = usage?;
+        usage.largest =
+            largest.into_iter().flatten().flat_map(|found| found.pins).filter_map(|found| found.pin).collect();
+        // Every user can see the owners of pins, but only administrators can list the users.
+        usage.users.retain(|other| other.pins > 0 || user.require_admin_or_self(&other.name).is_ok());
+        for other in usage.users.iter_mut().filter(|other| user.require_admin_or_self(&other.name).is_err()) {
+            (other.quota_bytes, other.max_pins) = (None, None);
+        }
+        Ok(usage)
+    }
+}

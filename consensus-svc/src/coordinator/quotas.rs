@@ -1,0 +1,86 @@
+//! Refuses pins that would exceed the limits of their users. Contains only pure functions.
+
+use pinfold_common::pin::known_size;
+use pinfold_common::size::{number_text, size_text};
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::storage::Tally;
+use pinfold_proto::types::{Accounts, Pin, User};
+
+use super::draft::Draft;
+use crate::pinset::owners::Requests;
+use crate::pinset::tally::{Sign, Subject, Tallies, charged_bytes, combine, tally};
+
+/// Returns the user with this name, if the user has a limit.
+pub fn limited<'a>(accounts: &'a Accounts, name: &str) -> Option<&'a User> {
+    let at = accounts.users.binary_search_by(|user| user.name.as_str().cmp(name)).ok()?;
+    Some(&accounts.users[at]).filter(|user| user.quota_bytes.or(user.max_pins).is_some())
+}
+
+/// The error for a request that needs `needed` more bytes. 0 stands for an unknown size.
+pub fn over_quota(user: &str, quota: u64, used: u64, needed: u64) -> Error {
+    let more =
+        if needed == 0 { String::new() } else { format!(", and this needs at least {} more", size_text(needed)) };
+    let (used, quota) = (size_text(used), size_text(quota));
+    let advice = "remove pins, ask for fewer copies, or ask an administrator for a larger quota";
+    Error::new(
+        Code::OverQuota,
+        format!("quota exceeded: {user} uses {used} of {quota}, counting all copies{more}; {advice}"),
+    )
+}
+
+/// The usage of users while the leader decides about one batch.
+pub struct Ledger<'a> {
+    pub accounts: &'a Accounts,
+    pub before: &'a Tallies,
+    /// Number of peers that store content.
+    pub storing: u64,
+    /// What the accepted requests of the batch add.
+    pub added: Tallies,
+}
+
+impl Ledger<'_> {
+    /// Counts a request of the user `name`, or refuses it. Requests that need no more than before always pass.
+    /// `object_users` are the users of the existing pin's objects.
+    pub fn admit(&mut self, name: &str, draft: &mut Draft, object_users: &[String]) -> Result<()> {
+        let user = limited(self.accounts, name);
+        let was_metered = draft.existing.as_ref().is_none_or(|pin| pin.metered);
+        let has_quota = user.is_some_and(|user| user.quota_bytes.is_some());
+        let is_open = known_size(&draft.pin).is_none() && !draft.pin.stored;
+        // A pin that somebody else needs without a quota is fetched in any case.
+        draft.pin.metered = has_quota && was_metered && (is_open || draft.existing.is_some());
+        let Some(user) = user else { return Ok(()) };
+
+        let share = |pin: &Pin, has_object: bool| {
+            let own = has_object.then(|| name.to_owned());
+            let copies = Requests::of(pin).copies_by_user(own.as_slice()).remove(name);
+            copies.map_or(Tally::default(), |copies| tally(pin, copies))
+        };
+        let had_object = object_users.iter().any(|user| user == name);
+        let old = draft.existing.as_deref().map_or(Tally::default(), |pin| share(pin, had_object));
+        let new = share(&draft.pin, had_object || draft.object.is_some());
+        let subject = Subject::User(name.to_owned());
+        let used = combine(self.before.of(&subject), Sign::Add, self.added.of(&subject));
+
+        // A replaced object stays only until its successor is complete.
+        let spare = u64::from(draft.replaced.is_some());
+        if let Some(most) = user.max_pins.filter(|most| new.pins > old.pins && used.pins >= most.saturating_add(spare))
+        {
+            let (used, most) = (number_text(used.pins), number_text(most));
+            let advice = "remove pins, or ask an administrator for a higher limit";
+            return Err(Error::new(
+                Code::OverQuota,
+                format!("quota exceeded: {name} has {used} of {most} pins; {advice}"),
+            ));
+        }
+        let bytes = |tally| charged_bytes(tally, self.storing);
+        let needed = bytes(new).saturating_sub(bytes(old));
+        if let Some(quota) = user.quota_bytes
+            && (needed > 0 && bytes(used).saturating_add(needed) > quota
+                || is_open && new.pins > old.pins && bytes(used) >= quota)
+        {
+            return Err(over_quota(name, quota, bytes(used), needed));
+        }
+        self.added.change(subject, Sign::Add, combine(new, Sign::Subtract, old));
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! Sums of the sizes of pins, by user and by peer. The state keeps them up to date with each change. Pure functions.
+
+use std::collections::BTreeMap;
+
+use pinfold_common::pin::known_size;
+use pinfold_proto::storage::Tally;
+use pinfold_proto::types::Pin;
+
+use super::owners::Requests;
+
+/// A higher maximum number of copies counts as this one, so that sums do not overflow.
+const MAX_COUNTED_COPIES: u64 = 10_000;
+
+/// What a sum is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// All pins, with their allocated copies.
+    All,
+    /// The pins of a user, with the maximum number of copies that this user has asked for.
+    User(String),
+    /// The pins that are allocated to a peer.
+    Peer(Vec<u8>),
+    /// The pins that are allocated to this many peers.
+    Copies(u32),
+}
+
+impl Subject {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        match self {
+            Subject::All => b"a".to_vec(),
+            Subject::User(name) => [b"u", name.as_bytes()].concat(),
+            Subject::Peer(peer) => [b"p", &peer[..]].concat(),
+            Subject::Copies(count) => [b"c", &count.to_be_bytes()[..]].concat(),
+        }
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Option<Subject> {
+        match bytes.split_first()? {
+            (b'a', []) => Some(Subject::All),
+            (b'u', name) => String::from_utf8(name.to_vec()).ok().map(Subject::User),
+            (b'p', peer) => Some(Subject::Peer(peer.to_vec())),
+            (b'c', count) => Some(Subject::Copies(u32::from_be_bytes(count.try_into().ok()?))),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sign {
+    Add,
+    Subtract,
+}
+
+/// Sums, or changes of sums.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Tallies(pub BTreeMap<Subject, Tally>);
+
+impl Tallies {
+    pub fn of(&self, subject: &Subject) -> Tally {
+        self.0.get(subject).copied().unwrap_or_default()
+    }
+
+    /// Counts a pin for everything that it concerns. `object_users` are the users of its pin objects.
+    pub fn count(&mut self, sign: Sign, pin: &Pin, object_users: &[String]) {
+        let is_everywhere = pin.options.as_ref().is_some_and(|options| options.replication_factor_max == -1);
+        let copies = if is_everywhere { -1 } else { pin.allocations.len() as i32 };
+        self.change(Subject::All, sign, tally(pin, copies));
+        if copies > 0 {
+            self.change(Subject::Copies(copies.unsigned_abs()), sign, tally(pin, copies));
+            pin.allocations.iter().for_each(|peer| self.change(Subject::Peer(peer.clone()), sign, tally(pin, 1)));
+        }
+        for (user, copies) in Requests::of(pin).copies_by_user(object_users) {
+            self.change(Subject::User(user), sign, tally(pin, copies));
+        }
+    }
+
+    pub fn change(&mut self, subject: Subject, sign: Sign, by: Tally) {
+        let sum = self.0.entry(subject).or_default();
+        *sum = combine(*sum, sign, by);
+    }
+
+    /// Returns the new values of the sums that `changes` alter.
+    pub fn changed_by(&self, changes: Tallies) -> Tallies {
+        let changes = changes.0.into_iter().filter(|(_, change)| *change != Tally::default());
+        Tallies(
+            changes.map(|(subject, change)| (subject.clone(), combine(self.of(&subject), Sign::Add, change))).collect(),
+        )
+    }
+}
+
+/// The size of all copies, in a cluster in which `storing` peers store content.
+pub fn charged_bytes(tally: Tally, storing: u64) -> u64 {
+    tally.copy_bytes.saturating_add(tally.everywhere_bytes.saturating_mul(storing))
+}
+
+/// The number of copies that a maximum replication factor stands for.
+pub fn counted_copies(max: i32, storing: u64) -> u64 {
+    u64::try_from(max).unwrap_or(storing).clamp(1, MAX_COUNTED_COPIES)
+}
+
+/// The sums of one pin with this many copies, or -1 for all peers.
+pub fn tally(pin: &Pin, copies: i32) -> Tally {
+    let (bytes, is_everywhere) = (pin.size_bytes, copies < 0);
+    Tally {
+        pins: 1,
+        unmeasured: u64::from(known_size(pin).is_none()),
+        bytes,
+        copy_bytes: u64::try_from(copies).map_or(0, |copies| bytes.wrapping_mul(copies.min(MAX_COUNTED_COPIES))),
+        everywhere_bytes: if is_everywhere { bytes } else { 0 },
+        everywhere_pins: u64::from(is_everywhere),
+    }
+}
+
+pub fn combine(sum: Tally, sign: Sign, by: Tally) -> Tally {
+    let apply = match sign {
+        Sign::Add => u64::wrapping_add,
+        Sign::Subtract => u64::wrapping_sub,
+    };
+    Tally {
+        pins: apply(sum.pins, by.pins),
+        unmeasured: apply(sum.unmeasured, by.unmeasured),
+        bytes: apply(sum.bytes, by.bytes),
+        copy_bytes: apply(sum.copy_bytes, by.copy_bytes),
+        everywhere_bytes: apply(sum.everywhere_bytes, by.everywhere_bytes),
+        everywhere_pins: apply(sum.everywhere_pins, by.everywhere_pins),
+    }
+}

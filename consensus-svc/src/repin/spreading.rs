@@ -1,0 +1,60 @@
+//! Counts the pins whose copies share a failure domain although another one is available. Every peer does this for its
+//! own health report. It reads the whole pinset, so it runs in the background, and only if the cluster has domains.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use pinfold_common::Result;
+use tokio::time::{Instant, sleep};
+
+use super::Repin;
+use super::plan::Holders;
+use super::plan::sites::Sites;
+use super::walk::PAGE;
+use crate::changes;
+use crate::cluster::unreadable;
+
+/// The pause between two counts is this many times as long as reading the pins took, but at least [`MIN_PAUSE`].
+const PAUSE_FACTOR: u32 = 100;
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+/// After each page, pause for this many times its duration, so that client requests are not delayed.
+const PAGE_PAUSE_FACTOR: u32 = 3;
+
+pub(super) async fn run(repin: &Repin) {
+    let mut counted: Option<(u64, Holders, Arc<Sites>)> = None;
+    let mut pause = MIN_PAUSE;
+    loop {
+        sleep(std::mem::replace(&mut pause, MIN_PAUSE)).await;
+        let Ok(sites) = repin.read_sites().await else { continue };
+        let (index, holders) = (repin.cluster.state.applied_index(), repin.holders(&repin.cluster.state.facts().peers));
+        if counted.as_ref().is_some_and(|last| last.0 == index && last.1 == holders && last.2.has_same_domains(&sites))
+        {
+            continue;
+        }
+        match count(repin, &sites, &holders).await {
+            Ok((count, reading)) => {
+                repin.badly_spread.store(count, Ordering::Relaxed);
+                metrics::gauge!("pinfold_consensus_pins_badly_spread").set(count as f64);
+                (counted, pause) = (Some((index, holders, sites)), MIN_PAUSE.max(reading * PAUSE_FACTOR));
+            }
+            Err(error) => tracing::debug!(%error, "cannot count the badly spread pins"),
+        }
+    }
+}
+
+/// Returns the number of pins, and the time spent reading.
+async fn count(repin: &Repin, sites: &Sites, holders: &Holders) -> Result<(u64, Duration)> {
+    let (mut count, mut reading) = (0, Duration::ZERO);
+    let mut next = sites.has_domains().then(Vec::new);
+    while let Some(after) = next {
+        let started = Instant::now();
+        let chunk = repin.cluster.state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
+        let pins = changes::decode(&chunk).map_err(unreadable)?;
+        count += pins.iter().filter(|pin| sites.is_badly_spread(pin, holders)).count() as u64;
+        reading += started.elapsed();
+        next = chunk.next;
+        sleep(started.elapsed() * PAGE_PAUSE_FACTOR).await;
+    }
+    Ok((count, reading))
+}

@@ -1,0 +1,37 @@
+//! Remembers the last good backup of the content, in a replicated setting.
+
+use std::collections::BTreeMap;
+
+use pinfold_common::Result;
+use pinfold_common::time::Timestamp;
+use pinfold_proto::storage::Setting;
+use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::types::{ContentBackups, RecordBackupCall};
+use prost::Message as _;
+
+use crate::cluster::Cluster;
+
+/// Its value is an encoded `ContentBackups` in hexadecimal.
+const KEY: &str = "backup.content";
+
+pub fn of(settings: &BTreeMap<String, String>) -> ContentBackups {
+    let bytes = settings.get(KEY).and_then(|text| hex::decode(text).ok()).unwrap_or_default();
+    ContentBackups::decode(bytes.as_slice()).unwrap_or_default()
+}
+
+pub async fn record(cluster: &Cluster, term: u64, request: RecordBackupCall) -> Result<ContentBackups> {
+    let (before, now) = (of(&cluster.state.facts().settings), Timestamp::now().seconds);
+    let after = ContentBackups {
+        last_good_seconds: before.last_good_seconds.max(request.good_seconds.min(now)),
+        max_age_seconds: request.max_age_seconds.unwrap_or(before.max_age_seconds),
+        expected_since_seconds: match (before.max_age_seconds, request.max_age_seconds) {
+            (0, Some(1..)) => now,
+            _ => before.expected_since_seconds,
+        },
+    };
+    if after != before {
+        let value = hex::encode(after.encode_to_vec());
+        cluster.propose(term, Kind::Setting(Setting { key: KEY.to_owned(), value })).await?;
+    }
+    Ok(after)
+}

@@ -1,0 +1,144 @@
+//! Stops uploads and fetches that exceed a quota, on the leader.
+//!
+//! What a peer has fetched is recorded in the pin. Running uploads and blocks without a pin are counted in memory, so a
+//! new leader forgets the blocks that were stored without a pin in the last hour.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use pinfold_common::Result;
+use pinfold_common::pin::known_size;
+use pinfold_proto::consensus::uploaded_call::State;
+use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
+use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::storage::{MarkStored, Stored};
+
+use crate::cluster::{Cluster, unreadable};
+use crate::coordinator::quotas::{limited, over_quota};
+use crate::pinset::owners::Requests;
+use crate::pinset::tally::{Subject, charged_bytes, counted_copies};
+
+/// A transfer reports at least this often. Concurrent transfers can exceed a quota by this much each.
+const STEP_BYTES: u64 = 8 << 20;
+/// An upload that has not reported for this long has probably ended with its gateway.
+const SILENCE: Duration = Duration::from_secs(600);
+/// How long blocks without a pin are kept.
+const LEASE: Duration = Duration::from_secs(3600);
+/// Blocks that are stored within this time share one entry.
+const GRAIN: Duration = Duration::from_secs(60);
+
+const UNLIMITED: AllowanceReply = AllowanceReply { report_at_bytes: u64::MAX };
+
+#[derive(Default)]
+pub struct Meter(Mutex<HashMap<String, Unpinned>>);
+
+/// What one user stores besides pins, counting all copies.
+#[derive(Default)]
+struct Unpinned {
+    /// The running uploads, each with the time of its last report.
+    running: HashMap<u64, (Instant, u64)>,
+    /// Blocks without a pin, the oldest first.
+    kept: VecDeque<(Instant, u64)>,
+}
+
+impl Unpinned {
+    fn bytes(&mut self) -> u64 {
+        self.running.retain(|_, (reported, _)| reported.elapsed() < SILENCE);
+        self.kept.retain(|(stored, _)| stored.elapsed() < LEASE + GRAIN);
+        self.running.values().chain(&self.kept).fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+    }
+
+    fn keep(&mut self, bytes: u64) {
+        match self.kept.back_mut().filter(|(stored, _)| stored.elapsed() < GRAIN) {
+            Some((_, sum)) => *sum = sum.saturating_add(bytes),
+            None => self.kept.push_back((Instant::now(), bytes)),
+        }
+    }
+
+    /// Blocks are usually stored without a pin in order to pin them later, and must not count twice.
+    fn take_kept(&mut self, mut bytes: u64) {
+        for (_, kept) in self.kept.iter_mut().rev() {
+            let taken = bytes.min(*kept);
+            (*kept, bytes) = (*kept - taken, bytes - taken);
+        }
+    }
+}
+
+fn allowance(bytes: u64, left: u64, copies: u64) -> AllowanceReply {
+    AllowanceReply { report_at_bytes: bytes.saturating_add(STEP_BYTES.min(left / copies)) }
+}
+
+impl Meter {
+    pub fn unpinned_bytes(&self, user: &str) -> u64 {
+        self.0.lock().get_mut(user).map_or(0, Unpinned::bytes)
+    }
+
+    pub fn uploaded(&self, cluster: &Cluster, report: &UploadedCall) -> Result<AllowanceReply> {
+        let facts = cluster.state.facts();
+        let mut users = self.0.lock();
+        let Some(quota) = limited(&facts.accounts, &report.user).and_then(|user| user.quota_bytes) else {
+            users.remove(&report.user);
+            return Ok(UNLIMITED);
+        };
+        let unpinned = users.entry(report.user.clone()).or_default();
+        unpinned.running.remove(&report.upload);
+        if report.state() == State::Ended {
+            return Ok(UNLIMITED);
+        }
+        let storing = facts.peers.storing().count() as u64;
+        let copies = counted_copies(report.copies, storing);
+        let pinned = charged_bytes(cluster.state.tallies().of(&Subject::User(report.user.clone())), storing);
+        let (used, needed) = (pinned.saturating_add(unpinned.bytes()), report.bytes.saturating_mul(copies));
+        let left = quota
+            .checked_sub(used.saturating_add(needed))
+            .ok_or_else(|| over_quota(&report.user, quota, used, needed))?;
+        match report.state() {
+            State::Kept => unpinned.keep(needed),
+            State::Running | State::Ended => drop(unpinned.running.insert(report.upload, (Instant::now(), needed))),
+        }
+        Ok(allowance(report.bytes, left, copies))
+    }
+
+    /// The fetch may go on while at least one user of the pin can afford it.
+    pub async fn fetched(&self, cluster: &Cluster, term: u64, report: FetchedCall) -> Result<AllowanceReply> {
+        let state = &cluster.state;
+        let pin = state.get(&report.cid).await.map_err(unreadable)?;
+        let Some(pin) = pin.filter(|pin| pin.metered && !pin.stored && known_size(pin).is_none()) else {
+            return Ok(UNLIMITED);
+        };
+        let object_users = state.object_users(vec![&pin]).await.map_err(unreadable)?;
+        let (facts, tallies) = (state.facts(), state.tallies());
+        let storing = facts.peers.storing().count() as u64;
+        let (bytes, growth) = (report.bytes.max(pin.size_bytes), report.bytes.saturating_sub(pin.size_bytes));
+        let mut verdict = None;
+        for (name, copies) in Requests::of(&pin).copies_by_user(object_users.of(&pin)) {
+            let copies = counted_copies(copies, storing);
+            if let Some(unpinned) = self.0.lock().get_mut(&name) {
+                unpinned.take_kept(growth.saturating_mul(copies));
+            }
+            let quota = limited(&facts.accounts, &name).and_then(|user| user.quota_bytes).unwrap_or(u64::MAX);
+            let charged = charged_bytes(tallies.of(&Subject::User(name.clone())), storing);
+            let (used, needed) =
+                (charged.saturating_sub(pin.size_bytes.saturating_mul(copies)), bytes.saturating_mul(copies));
+            match quota.checked_sub(used.saturating_add(needed)) {
+                Some(left) => verdict = Some(Ok(allowance(bytes, left, copies))),
+                None => verdict = verdict.or_else(|| Some(Err(over_quota(&name, quota, used, needed)))),
+            }
+        }
+        let verdict = verdict.unwrap_or(Ok(UNLIMITED));
+        // What a refused fetch has stored counts too, until its pin is removed.
+        let measured = report.complete && verdict.is_ok();
+        if measured || growth > 0 {
+            let mark = Stored {
+                cid: report.cid,
+                expected_revision: pin.revision,
+                size_bytes: report.bytes,
+                measured,
+                unfinished: !measured,
+            };
+            cluster.propose(term, Kind::MarkStored(MarkStored { pins: vec![mark] })).await?;
+        }
+        verdict
+    }
+}

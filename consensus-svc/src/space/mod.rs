@@ -1,0 +1,46 @@
+//! Reports what takes up the space of the cluster, and keeps running transfers within the quotas of their users. The
+//! sums come from [`crate::pinset::tally`]. See docs/guides/space.md.
+
+pub mod backups;
+mod growth;
+pub mod meter;
+pub mod usage;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::time::Timestamp;
+use pinfold_proto::storage::Setting;
+use pinfold_proto::storage::command::Command as Kind;
+
+use self::growth::{HISTORY, History};
+use crate::cluster::Cluster;
+use crate::pinset::tally::{Subject, charged_bytes};
+
+const INTERVAL: Duration = Duration::from_secs(15);
+
+/// Updates the metrics until `shutdown`. The leader also records how the pins grow.
+pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
+    let work = async {
+        loop {
+            let (facts, now) = (cluster.state.facts(), Timestamp::now().seconds);
+            let all = cluster.state.tallies().of(&Subject::All);
+            let bytes = charged_bytes(all, facts.peers.storing().count() as u64);
+            metrics::gauge!("pinfold_consensus_content_bytes").set(all.bytes as f64);
+            metrics::gauge!("pinfold_consensus_copy_bytes").set(bytes as f64);
+            let is_overdue = pinfold_common::backups::is_overdue(&backups::of(&facts.settings), now);
+            metrics::gauge!("pinfold_consensus_content_backup_overdue").set(f64::from(u8::from(is_overdue)));
+            // While existing pins are being measured, the sum grows without any new content.
+            if let Some(term) = cluster.leading_term().filter(|_| all.unmeasured * 10 <= all.pins)
+                && let Some(value) = History::of(&facts.settings).with(now, bytes)
+                && let Err(error) =
+                    cluster.propose(term, Kind::Setting(Setting { key: HISTORY.to_owned(), value })).await
+            {
+                tracing::debug!(%error, "cannot record the size of the pins");
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    shutdown.race(work).await;
+}

@@ -1,0 +1,78 @@
+//! The report of `ctl usage`.
+
+use std::collections::BTreeSet;
+
+use pinfold_common::time::Timestamp;
+use pinfold_proto::types::{PeerUsage, UsageReply, UserUsage};
+
+use super::growth::History;
+use super::meter::Meter;
+use crate::cluster::Cluster;
+use crate::coordinator::quotas::limited;
+use crate::pinset::tally::{Subject, charged_bytes};
+use crate::repin::Repin;
+
+/// Leaves out the largest pins, which the gateway's index knows.
+pub async fn report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageReply {
+    let sites = repin.read_sites().await.unwrap_or_default();
+    let (facts, tallies) = (cluster.state.facts(), cluster.state.tallies());
+    let (all, storing) = (tallies.of(&Subject::All), facts.peers.storing().count() as u64);
+
+    let with_pins = tallies.0.iter().filter_map(|(subject, tally)| match subject {
+        Subject::User(name) if tally.pins > 0 => Some(name),
+        Subject::User(_) | Subject::All | Subject::Peer(_) | Subject::Copies(_) => None,
+    });
+    let names: BTreeSet<&String> = with_pins.chain(facts.accounts.users.iter().map(|user| &user.name)).collect();
+    let user = |name: &String| {
+        let (tally, limits) = (tallies.of(&Subject::User(name.clone())), limited(&facts.accounts, name));
+        let unpinned_bytes = meter.unpinned_bytes(name);
+        UserUsage {
+            name: name.clone(),
+            pins: tally.pins,
+            content_bytes: tally.bytes,
+            charged_bytes: charged_bytes(tally, storing).saturating_add(unpinned_bytes),
+            unpinned_bytes,
+            quota_bytes: limits.and_then(|user| user.quota_bytes),
+            max_pins: limits.and_then(|user| user.max_pins),
+        }
+    };
+
+    let mut peers: Vec<PeerUsage> = facts
+        .peers
+        .members()
+        .map(|row| {
+            let tally = tallies.of(&Subject::Peer(row.peer_id.clone()));
+            let (pins, bytes) = if row.witness { (0, 0) } else { (all.everywhere_pins, all.everywhere_bytes) };
+            PeerUsage {
+                peer_id: row.peer_id.clone(),
+                peername: row.name.clone(),
+                pins: tally.pins + pins,
+                pinned_bytes: tally.bytes.saturating_add(bytes),
+                disk: sites.disk(&row.peer_id),
+                witness: row.witness,
+            }
+        })
+        .collect();
+    peers.sort_by(|left, right| left.peer_id.cmp(&right.peer_id));
+
+    let rooms =
+        || facts.peers.storing().filter(|row| sites.disk(&row.peer_id).is_some()).map(|row| sites.room(&row.peer_id));
+    // Pins on all peers stop fitting when the first disk is full.
+    let is_mostly_everywhere = all.everywhere_bytes.saturating_mul(storing) > all.copy_bytes;
+    let free_bytes = if is_mostly_everywhere {
+        rooms().min().map(|room| room.saturating_mul(storing))
+    } else {
+        rooms().reduce(u64::saturating_add)
+    };
+    let copy_bytes = charged_bytes(all, storing);
+    UsageReply {
+        pins: all.pins,
+        unmeasured: all.unmeasured,
+        content_bytes: all.bytes,
+        copy_bytes,
+        users: names.into_iter().map(user).collect(),
+        peers,
+        largest: Vec::new(),
+        growth: History::of(&facts.settings).growth(Timestamp::now().seconds, copy_bytes, free_bytes),
+    }
+}

@@ -1,0 +1,155 @@
+//! The commands `ctl backup …`.
+
+mod pinset;
+mod push;
+mod restore;
+mod stored;
+
+use std::time::Duration;
+
+use pinfold_backup::{Gaps, Manifest, Progress, Target};
+use pinfold_common::Error;
+
+use crate::cli::{self, CidArg, Encoding, Global};
+use crate::client::{Client, Failure, Outcome};
+use crate::{output, progress};
+
+const TARGETS: &str = "A TARGET is a folder, or s3://<bucket>/<prefix>. For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
+    and AWS_ENDPOINT_URL or AWS_REGION.";
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Backup {
+    /// Back up the pinset, the users, the list of peers and the configuration to the contacted peer's disk
+    Create(pinset::BackupCreate),
+    /// Back up the pinset, the users and all content to a folder or to S3. Only new blocks are uploaded
+    #[command(after_help = TARGETS)]
+    Push(BackupPush),
+    /// List the backups in a target, or the contacted peer's own backups, newest first
+    #[command(after_help = TARGETS)]
+    Ls { target: Option<String> },
+    /// List the pins of a backup in a target
+    #[command(after_help = TARGETS)]
+    Pins(Choice),
+    /// Read and hash everything that a backup in a target needs
+    #[command(after_help = TARGETS)]
+    Verify {
+        #[command(flatten)]
+        choice: Choice,
+        /// Mark damaged blocks, so that the next `ctl backup push` uploads them again
+        #[arg(long)]
+        repair: bool,
+    },
+    /// Remove old backups from a target, and every block that the others do not need
+    #[command(after_help = TARGETS)]
+    Prune {
+        target: String,
+        /// Number of backups to keep, of all clusters together [default: all]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
+    },
+    /// Restore pins and their content from a target into a running cluster. Or restore a backup of `ctl backup create`
+    /// on the stopped local peer: this creates a new cluster, which the other peers must join again
+    #[command(after_help = TARGETS)]
+    Restore(BackupRestore),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Choice {
+    pub target: String,
+    /// Name of the backup [default: the newest]
+    #[arg(long)]
+    pub name: Option<String>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct BackupPush {
+    pub target: String,
+    /// Number of this cluster's backups to keep in the target
+    #[arg(long, default_value_t = 7, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub keep: u32,
+    /// Raise an alert whenever the last good backup is older than this, such as 2d; 0 for never [default: unchanged]
+    #[arg(long, value_name = "DURATION", value_parser = cli::duration)]
+    pub alert_after: Option<Duration>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct BackupRestore {
+    /// A target. Or the folder of a backup of the pinset, or its name as shown by `ctl backup ls`
+    pub backup: std::path::PathBuf,
+    /// Restore only these pins from the target [default: all pins, and the users if the cluster has none]
+    #[arg(value_name = "CID")]
+    pub cids: Vec<CidArg>,
+    /// Name of the backup in the target [default: the newest]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub force: bool,
+}
+
+pub async fn run(global: &Global, command: Backup) -> Outcome {
+    let encoding = global.encoding();
+    match command {
+        Backup::Create(arguments) => pinset::create(&Client::connect(global).await?, encoding, arguments).await,
+        Backup::Push(arguments) => push::run(&Client::connect(global).await?, encoding, arguments).await,
+        Backup::Ls { target: None } => pinset::ls(&Client::connect(global).await?, encoding).await,
+        Backup::Ls { target: Some(target) } => stored::ls(encoding, &target).await,
+        Backup::Pins(choice) => stored::pins(encoding, &choice).await,
+        Backup::Verify { choice, repair } => stored::verify(encoding, &choice, repair).await,
+        Backup::Prune { target, keep } => stored::prune(encoding, &target, keep).await,
+        Backup::Restore(arguments) => {
+            let target = arguments.backup.to_string_lossy().into_owned();
+            if !Target::is_named_by(&target) && arguments.cids.is_empty() && arguments.name.is_none() {
+                return pinset::restore(global, &arguments);
+            }
+            let (choice, cids) = (Choice { target, name: arguments.name }, arguments.cids.into_iter().map(|cid| cid.0));
+            restore::run(&Client::connect(global).await?, encoding, &choice, cids.collect()).await
+        }
+    }
+}
+
+fn failed(error: Error) -> Failure {
+    Failure::local("using the backup", error)
+}
+
+async fn open(target: &str) -> Outcome<Target> {
+    Target::open(target, &std::env::temp_dir()).await.map_err(failed)
+}
+
+impl Choice {
+    async fn open(&self) -> Outcome<(Target, Manifest)> {
+        let target = open(&self.target).await?;
+        let manifest = pinfold_backup::choose(&target, self.name.as_deref()).await.map_err(failed)?;
+        Ok((target, manifest))
+    }
+}
+
+/// Shows the bytes that `progress` counts until `work` ends.
+async fn with_bar<T>(encoding: Encoding, total: Option<u64>, progress: &Progress, work: impl Future<Output = T>) -> T {
+    let bar = progress::bytes(encoding, total);
+    let mut work = std::pin::pin!(work);
+    loop {
+        match tokio::time::timeout(Duration::from_millis(200), &mut work).await {
+            Ok(result) => {
+                bar.finish_and_clear();
+                return result;
+            }
+            Err(_) => bar.set_position(progress.bytes()),
+        }
+    }
+}
+
+/// Such as "3 blocks, needed by Qm…".
+fn gaps_text(gaps: &Gaps) -> String {
+    format!("{}, needed by {}", output::count(gaps.blocks, "block"), gap_pins(gaps).join(", "))
+}
+
+fn gap_pins(gaps: &Gaps) -> Vec<String> {
+    gaps.pins.iter().map(ToString::to_string).collect()
+}
+
+fn note_unfinished(gaps: &Gaps) {
+    if gaps.blocks > 0 {
+        output::note(format_args!("without content that the cluster did not have: {}", gaps_text(gaps)));
+    }
+}

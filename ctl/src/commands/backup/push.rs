@@ -1,0 +1,107 @@
+//! `ctl backup push`: reads the pinset and its content through the API, and writes them to a target.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use ipfs_unixfs::Verified;
+use pinfold_backup::{Progress, Source, Target};
+use pinfold_common::channel::{call, explain_call};
+use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_proto::{api, types};
+use serde_json::json;
+
+use super::{BackupPush, failed, gap_pins, gaps_text, note_unfinished, with_bar};
+use crate::cli::Encoding;
+use crate::client::{Client, Failure, Outcome};
+use crate::output::{self, count, size_text};
+
+/// Timeout for one answer. The peer may have to ask all others for a block.
+const DEADLINE: Duration = Duration::from_secs(60);
+/// The peer copies its whole state before it exports it.
+const EXPORT_DEADLINE: Duration = Duration::from_secs(600);
+
+struct Api<'a>(&'a Client);
+
+/// Each message of the stream has a deadline.
+fn messages<T: Send + 'static>(what: &'static str, replies: tonic::Streaming<T>) -> BoxStream<'static, Result<T>> {
+    let next = move |mut replies: tonic::Streaming<T>| async move {
+        let message = tokio::time::timeout(DEADLINE, replies.message()).await;
+        let message = message.map_err(|_| Error::unavailable(format!("{what}: no answer within {DEADLINE:?}")))?;
+        Ok(message.map_err(|status| explain_call(what, status))?.map(|message| (message, replies)))
+    };
+    stream::try_unfold(replies, next).boxed()
+}
+
+#[async_trait::async_trait]
+impl Source for Api<'_> {
+    async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
+        const WHAT: &str = "export the pinset";
+        let request = api::ExportRequest { consistent: true, accounts: true };
+        Ok(messages(WHAT, call(WHAT, EXPORT_DEADLINE, self.0.state().export(request)).await?))
+    }
+
+    async fn blocks(&self, cids: Vec<Cid>, peer: &[u8]) -> Result<BoxStream<'static, Result<Verified>>> {
+        const WHAT: &str = "read content";
+        let request = api::ReadBlocksRequest {
+            cids: cids.iter().map(Cid::to_bytes).collect(),
+            first_peer: peer.to_vec(),
+            root: Vec::new(),
+        };
+        let replies = messages(WHAT, call(WHAT, DEADLINE, self.0.content().read_blocks(request)).await?);
+        let check = |(reply, cid): (Result<api::ReadBlocksReply>, Cid)| Ok(Verified::check(cid, reply?.data)?);
+        Ok(replies.zip(stream::iter(cids)).map(check).boxed())
+    }
+
+    async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {
+        let request = api::GetRequest { cid: cid.to_vec(), consistent: true };
+        match call("read the pinset", DEADLINE, self.0.pins().get(request)).await {
+            Err(error) if error.code == Code::NotFound => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+}
+
+pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> Outcome {
+    // This also shows early whether the caller is an administrator.
+    let max_age_seconds = arguments.alert_after.map(|age| age.as_secs());
+    client.state().record_backup(types::RecordBackupCall { good_seconds: 0, max_age_seconds }).await?;
+    let target = Target::create(&arguments.target, &std::env::temp_dir()).await.map_err(failed)?;
+    let (source, progress) = (Api(client), Progress::default());
+    let pushing = pinfold_backup::push(&target, &source, arguments.keep as usize, &progress);
+    let pushed =
+        with_bar(encoding, None, &progress, pushing).await.map_err(|error| Failure::local("backing up", error))?;
+    let manifest = &pushed.manifest;
+    let pruned = pushed.pruned.as_ref().ok();
+    match encoding {
+        Encoding::Json => output::print_json(&json!({
+            "backup": manifest, "uploaded": pushed.uploaded_bytes, "lost_pins": gap_pins(&pushed.missing),
+            "expired": pruned.map(|pruned| pruned.backups), "freed": pruned.map(|pruned| pruned.freed_bytes),
+        }))?,
+        Encoding::Text => {
+            let (pins, size, uploaded) =
+                (count(manifest.pins, "pin"), size_text(manifest.size), size_text(pushed.uploaded_bytes));
+            output::print(&format!("{} | {pins} | {size} | uploaded {uploaded}\n", manifest.name))?;
+            if let Some(pruned) = pruned.filter(|pruned| pruned.backups > 0) {
+                output::note(format_args!(
+                    "removed {}, and freed {}",
+                    count(pruned.backups, "old backup"),
+                    size_text(pruned.freed_bytes)
+                ));
+            }
+        }
+    }
+    note_unfinished(&pushed.unfinished);
+    if !manifest.is_complete() {
+        let why = format!(
+            "the backup is incomplete, because no available peer has {}; see `ctl health`",
+            gaps_text(&pushed.missing)
+        );
+        return Err(Failure::local("backing up", why));
+    }
+    client
+        .state()
+        .record_backup(types::RecordBackupCall { good_seconds: manifest.created.seconds, max_age_seconds: None })
+        .await?;
+    pushed.pruned.map(drop).map_err(|error| Failure::local("removing old backups", error))
+}

@@ -1,0 +1,319 @@
+//! `ctl backup restore <target>`: brings pins back into a running cluster, each only after its content. It can be
+//! repeated, and then skips the pins that have a complete copy.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use futures::TryStreamExt as _;
+use indicatif::ProgressBar;
+use pinfold_backup::{Gaps, Reader, Snapshot};
+use pinfold_common::export::Entry;
+use pinfold_common::pin::Pin;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Cid, Code};
+use pinfold_proto::{api, types};
+use prost::Message as _;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{Choice, failed, gaps_text};
+use crate::cli::Encoding;
+use crate::client::{Client, Failure, Outcome};
+use crate::output::{self, count, size_text};
+use crate::progress;
+
+/// Pins share an upload, and thus their peers, up to these limits.
+const BATCH_PINS: usize = 500;
+const BATCH_BYTES: u64 = 32 << 20;
+/// A message is sent when it has this size.
+const MESSAGE_BYTES: usize = 512 << 10;
+
+struct Restore<'a> {
+    client: &'a Client,
+    reader: Reader,
+    bar: ProgressBar,
+    /// Whether the user has named the pins.
+    is_chosen: bool,
+    /// The chosen pins that were in the pinset already.
+    existing: BTreeSet<Vec<u8>>,
+    /// The CIDs that have pin objects.
+    requested: BTreeSet<Cid>,
+    pins: u64,
+    bytes: u64,
+    skipped: u64,
+    expired: u64,
+    gaps: Gaps,
+    /// The missing blocks of pins that the cluster once had in full.
+    lost_blocks: u64,
+    damaged_blocks: u64,
+}
+
+/// Restores all pins if `cids` is empty.
+pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTreeSet<Cid>) -> Outcome {
+    let (target, manifest) = choice.open().await?;
+    let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
+    let (is_chosen, name) = (!cids.is_empty(), snapshot.manifest.name.clone());
+    let is_wanted = |pin: &Pin| !is_chosen || cids.contains(&pin.cid);
+    let (mut unknown, mut total) = (cids.clone(), 0u64);
+    let mut requested = BTreeSet::new();
+    for entry in snapshot.entries().map_err(failed)? {
+        match entry.map_err(failed)? {
+            Entry::Pin(pin) => {
+                unknown.remove(&pin.cid);
+                total = total.saturating_add(if is_wanted(&pin) { pin.size_bytes } else { 0 });
+            }
+            Entry::PinObject(object) => requested.extend(Cid::try_from(object.cid.as_slice())),
+        }
+    }
+    if let Some(cid) = unknown.first() {
+        return Err(Failure::local(
+            "restoring",
+            format_args!(
+                "backup {name} has no pin {cid}; see `ctl backup pins {target}`, or choose another backup with --name"
+            ),
+        ));
+    }
+    let mut restore = Restore {
+        client,
+        reader: Reader::open(&target).await.map_err(failed)?,
+        bar: progress::bytes(encoding, Some(total)),
+        is_chosen,
+        existing: BTreeSet::new(),
+        requested,
+        pins: 0,
+        bytes: 0,
+        skipped: 0,
+        expired: 0,
+        gaps: Gaps::default(),
+        lost_blocks: 0,
+        damaged_blocks: 0,
+    };
+    let mut window = Vec::new();
+    for pin in snapshot.pins().map_err(failed)? {
+        window.extend(Some(pin.map_err(failed)?).filter(is_wanted));
+        if window.len() == 1000 {
+            restore.pins(std::mem::take(&mut window)).await?;
+        }
+    }
+    restore.pins(window).await?;
+    restore.bar.finish_and_clear();
+    restore.objects(&mut snapshot, &cids).await?;
+    let users = if is_chosen { 0 } else { restore_users(client, snapshot.accounts).await? };
+    restore.report(encoding, &name, users)
+}
+
+impl Restore<'_> {
+    /// Restores at most 1,000 pins. Content of an existing pin goes to its holders.
+    async fn pins(&mut self, pins: Vec<Pin>) -> Outcome {
+        let present = self.statuses(&pins).await?;
+        let mut groups: BTreeMap<_, Vec<Pin>> = BTreeMap::new();
+        for mut pin in pins {
+            let present = present.get(&pin.cid.to_bytes());
+            if pin.options.is_expired(Timestamp::now()) && self.requested.contains(&pin.cid) {
+                // Only the requests of its owners have expired, and not its objects.
+                (pin.owners, pin.owner_options, pin.options.expire_at) = Default::default();
+            }
+            let is_pinned = |peer: &api::PeerStatus| peer.status() == types::TrackerStatus::Pinned;
+            if self.is_chosen {
+                self.existing.extend(present.map(|info| info.cid.clone()));
+                if pin.options.is_expired(Timestamp::now()) {
+                    pin.options.expire_at = Timestamp::default();
+                    pin.owner_options.iter_mut().for_each(|entry| entry.expire_at_seconds = 0);
+                }
+            } else if present.is_some_and(|info| info.peers.iter().any(is_pinned))
+                || pin.options.is_expired(Timestamp::now())
+            {
+                *if present.is_some() { &mut self.skipped } else { &mut self.expired } += 1;
+                self.bar.inc(pin.size_bytes);
+                continue;
+            }
+            let mut holders = present.map(|info| info.allocations.clone()).unwrap_or_default();
+            holders.sort();
+            groups
+                .entry((pin.options.replication_factor_min, pin.options.replication_factor_max, pin.stored, holders))
+                .or_default()
+                .push(pin);
+        }
+        for ((.., holders), mut pins) in groups {
+            while !pins.is_empty() {
+                let (mut bytes, mut message_bytes) = (0u64, 0);
+                let mut fits = |pin: &Pin| {
+                    bytes = bytes.saturating_add(pin.size_bytes);
+                    message_bytes += types::Pin::from(pin.clone()).encoded_len();
+                    bytes <= BATCH_BYTES && message_bytes <= MESSAGE_BYTES
+                };
+                let length = pins.iter().take(BATCH_PINS).take_while(|pin| fits(pin)).count().max(1);
+                let batch: Vec<Pin> = pins.drain(..length).collect();
+                self.upload(batch, holders.clone()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the statuses of those pins that are in the pinset.
+    async fn statuses(&self, pins: &[Pin]) -> Outcome<HashMap<Vec<u8>, api::GlobalPinInfo>> {
+        let mut present = HashMap::new();
+        if !pins.is_empty() {
+            let request = api::StatusAllRequest {
+                cids: pins.iter().map(|pin| pin.cid.to_bytes()).collect(),
+                ..api::StatusAllRequest::default()
+            };
+            let mut replies = self.client.pins().status_all(request).await?.into_inner();
+            while let Some(reply) = replies.message().await? {
+                present.extend(
+                    reply.items.into_iter().filter(|info| info.created.is_some()).map(|info| (info.cid.clone(), info)),
+                );
+            }
+        }
+        Ok(present)
+    }
+
+    async fn upload(&mut self, pins: Vec<Pin>, peers: Vec<Vec<u8>>) -> Outcome {
+        let (gaps, mut runs) = self.reader.read(&pins).await.map_err(failed)?;
+        self.gaps.blocks += gaps.blocks;
+        self.lost_blocks += if pins[0].stored { gaps.blocks } else { 0 };
+        self.gaps.pins.extend(gaps.pins.into_iter().take(20usize.saturating_sub(self.gaps.pins.len())));
+        let (count, expected_bytes) =
+            (pins.len() as u64, pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes)));
+        let mut message = api::RestorePinsRequest {
+            pins: pins.into_iter().map(Into::into).collect(),
+            peers,
+            expected_bytes,
+            blocks: Vec::new(),
+        };
+        let (sender, messages) = mpsc::channel(8);
+        let sending = async {
+            let mut bytes = message.encoded_len();
+            while let Some(run) = runs.try_next().await.map_err(failed)? {
+                self.damaged_blocks += run.iter().filter(|block| block.is_none()).count() as u64;
+                for block in run.into_iter().flatten() {
+                    if bytes >= MESSAGE_BYTES {
+                        // If the peer has ended the call, its answer says why.
+                        if sender.send(std::mem::take(&mut message)).await.is_err() {
+                            return Ok(());
+                        }
+                        bytes = 0;
+                    }
+                    let (cid, data) = (block.cid().to_bytes(), block.into_data());
+                    bytes += cid.len() + data.len();
+                    self.bytes += data.len() as u64;
+                    self.bar.inc(data.len() as u64);
+                    message.blocks.push(api::RestoredBlock { cid, data });
+                }
+            }
+            let _ = sender.send(message).await;
+            Ok::<_, Failure>(())
+        };
+        let mut state = self.client.state();
+        let mut storing = std::pin::pin!(state.restore_pins(ReceiverStream::new(messages)));
+        tokio::select! {
+            sent = sending => if let Err(failure) = sent {
+                // The end of the stream would mean that all blocks have been sent.
+                std::mem::forget(sender);
+                return Err(failure);
+            },
+            stored = &mut storing => return Err(stored.map_or_else(Failure::from, |_| Failure::local("restoring", "the peer has answered too early"))),
+        }
+        drop(sender);
+        storing.await?;
+        self.pins += count;
+        Ok(())
+    }
+
+    /// Restores the requests to the Pinning Service API, in the order of their creation.
+    async fn objects(&self, snapshot: &mut Snapshot, chosen: &BTreeSet<Cid>) -> Outcome {
+        let mut objects = Vec::new();
+        let mut owned = BTreeSet::new();
+        let send = async |objects| {
+            self.client.state().restore_records(api::RestoreRecordsRequest { objects, accounts: None }).await
+        };
+        for entry in snapshot.entries().map_err(failed)? {
+            match entry.map_err(failed)? {
+                Entry::Pin(pin)
+                    if !pin.owners.is_empty()
+                        && !pin.options.is_expired(Timestamp::now())
+                        && self.requested.contains(&pin.cid) =>
+                {
+                    owned.insert(pin.cid.to_bytes());
+                }
+                Entry::Pin(_) => {}
+                Entry::PinObject(object) => {
+                    let is_chosen = Cid::try_from(object.cid.as_slice()).is_ok_and(|cid| chosen.contains(&cid));
+                    if !self.is_chosen || is_chosen && !self.existing.contains(&object.cid) {
+                        let without_owners = !owned.contains(&object.cid);
+                        objects.push(types::ObjectRequest {
+                            saved: Some(object),
+                            without_owners,
+                            ..types::ObjectRequest::default()
+                        });
+                    }
+                    if objects.len() == 100 {
+                        send(std::mem::take(&mut objects)).await?;
+                    }
+                }
+            }
+        }
+        if !objects.is_empty() {
+            send(objects).await?;
+        }
+        Ok(())
+    }
+
+    fn report(&self, encoding: Encoding, name: &str, users: usize) -> Outcome {
+        match encoding {
+            Encoding::Json => output::print_json(&json!({
+                "name": name, "pins": self.pins, "size": self.bytes, "skipped": self.skipped, "expired": self.expired,
+                "users": users, "missing_blocks": self.gaps.blocks, "damaged_blocks": self.damaged_blocks,
+            }))?,
+            Encoding::Text => output::print(&format!(
+                "restored {} with {} from {name}\n",
+                count(self.pins, "pin"),
+                size_text(self.bytes)
+            ))?,
+        }
+        for (pins, why) in [(self.skipped, "the cluster has a complete copy"), (self.expired, "they have expired")] {
+            if pins > 0 {
+                output::note(format_args!("skipped {}, because {why}", count(pins, "pin")));
+            }
+        }
+        if users > 0 {
+            output::note(format_args!(
+                "restored {} and their tokens; every request now needs credentials",
+                count(users, "user")
+            ));
+        }
+        if self.gaps.blocks > 0 {
+            output::note(format_args!("the backup lacks {}", gaps_text(&self.gaps)));
+        }
+        if self.damaged_blocks > 0 || self.lost_blocks > 0 {
+            let (missing, damaged) = (count(self.lost_blocks, "block"), count(self.damaged_blocks, "block"));
+            return Err(Failure::local(
+                "restoring",
+                format_args!(
+                    "some content is incomplete: {missing} missing, {damaged} damaged; `ctl health` lists the pins"
+                ),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// This comes last, because all later requests need credentials. Returns the number of restored users.
+async fn restore_users(client: &Client, accounts: types::Accounts) -> Outcome<usize> {
+    let users = accounts.users.len();
+    if users == 0 {
+        return Ok(0);
+    }
+    match client
+        .state()
+        .restore_records(api::RestoreRecordsRequest { objects: Vec::new(), accounts: Some(accounts) })
+        .await
+        .map_err(Failure::from)
+    {
+        Err(Failure::Api(error)) if error.code == Code::Rejected => {
+            output::note(error.message);
+            Ok(0)
+        }
+        restored => restored.map(|_| users),
+    }
+}

@@ -1,0 +1,91 @@
+//! The commands that need only a target, and no cluster: `ctl backup ls`, `pins`, `verify` and `prune`.
+
+use pinfold_backup::{Progress, Retention, Snapshot};
+use serde_json::json;
+
+use super::{Choice, failed, gap_pins, gaps_text, note_unfinished, open, with_bar};
+use crate::cli::Encoding;
+use crate::client::{Failure, Outcome};
+use crate::output::{self, count, size_text};
+
+pub async fn ls(encoding: Encoding, target: &str) -> Outcome {
+    let (manifests, damaged) = pinfold_backup::snapshots(&open(target).await?).await.map_err(failed)?;
+    damaged.iter().for_each(|file| output::note(format_args!("{file} is damaged")));
+    manifests.iter().rev().try_for_each(|manifest| {
+        let state = if manifest.is_complete() {
+            "complete".to_owned()
+        } else {
+            format!("lacks {}", count(manifest.missing_blocks, "block"))
+        };
+        let cluster: String = manifest.cluster_id.chars().take(8).collect();
+        let (pins, size) = (count(manifest.pins, "pin"), size_text(manifest.size));
+        match encoding {
+            Encoding::Json => output::print_json(manifest),
+            Encoding::Text => {
+                output::print(&format!("{} | {pins} | {size} | {state} | cluster {cluster}\n", manifest.name))
+            }
+        }
+    })
+}
+
+pub async fn pins(encoding: Encoding, choice: &Choice) -> Outcome {
+    let (target, manifest) = choice.open().await?;
+    let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
+    let mut list = output::Pins::new(encoding);
+    snapshot.pins().map_err(failed)?.try_for_each(|pin| list.add(pin.map_err(failed)?.into()))?;
+    list.finish()
+}
+
+pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcome {
+    let (target, manifest) = choice.open().await?;
+    let (name, pins, progress) = (manifest.name.clone(), manifest.pins, Progress::default());
+    let verified = with_bar(encoding, None, &progress, pinfold_backup::verify(&target, manifest, repair, &progress))
+        .await
+        .map_err(failed)?;
+    let state = if verified.is_complete() { "complete" } else { "NOT COMPLETE" };
+    match encoding {
+        Encoding::Json => output::print_json(&json!({
+            "name": name, "complete": verified.is_complete(), "pins": pins, "blocks": verified.blocks,
+            "size": verified.bytes, "missing_blocks": verified.missing.blocks,
+            "incomplete_pins": gap_pins(&verified.missing), "damaged": verified.damaged,
+        }))?,
+        Encoding::Text => output::print(&format!(
+            "{name} | {state} | {} | {} read, {}\n",
+            count(pins, "pin"),
+            count(verified.blocks, "intact block"),
+            size_text(verified.bytes)
+        ))?,
+    }
+    note_unfinished(&verified.unfinished);
+    if verified.missing.blocks > 0 {
+        output::note(format_args!("missing: {}", gaps_text(&verified.missing)));
+    }
+    verified
+        .damaged
+        .iter()
+        .for_each(|(file, blocks)| output::note(format_args!("{file}: {}", count(*blocks, "damaged block"))));
+    if verified.is_complete() {
+        return Ok(());
+    }
+    let first = if verified.damaged.is_empty() || repair { "" } else { "repeat this command with --repair, and then " };
+    Err(Failure::local(
+        "verifying the backup",
+        format_args!("to mend it from the cluster, {first}run `ctl backup push {target}`"),
+    ))
+}
+
+pub async fn prune(encoding: Encoding, target: &str, keep: Option<u32>) -> Outcome {
+    let (target, progress) = (open(target).await?, Progress::default());
+    let retention = Retention { keep: keep.map_or(usize::MAX, |keep| keep as usize), cluster_id: None, thorough: true };
+    let pruned = with_bar(encoding, None, &progress, pinfold_backup::prune(&target, &retention, &progress))
+        .await
+        .map_err(failed)?;
+    match encoding {
+        Encoding::Json => output::print_json(&json!({"expired": pruned.backups, "freed": pruned.freed_bytes})),
+        Encoding::Text => output::print(&format!(
+            "removed {}, and freed {}\n",
+            count(pruned.backups, "backup"),
+            size_text(pruned.freed_bytes)
+        )),
+    }
+}

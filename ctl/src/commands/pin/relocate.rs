@@ -1,0 +1,34 @@
+//! `ctl pin move`: gives a pin to other peers.
+
+use pinfold_common::json::PinSource;
+use pinfold_common::pin::Pin;
+use pinfold_proto::{api, types};
+
+use super::options::PinResult;
+use super::print_result;
+use crate::cli::{CidArg, Encoding};
+use crate::client::{Client, Outcome};
+use crate::commands::wait::Target;
+use crate::peer_names::PeerArg;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinMove {
+    /// CID of the pin
+    pub cid: CidArg,
+    /// The new holders, separated by commas. If they are fewer than the pin's minimum, some present holders stay
+    #[arg(long, required = true, value_delimiter = ',', value_name = "PEER,…")]
+    pub to: Vec<PeerArg>,
+    #[command(flatten)]
+    pub result: PinResult,
+}
+
+pub async fn run(client: &Client, encoding: Encoding, arguments: PinMove) -> Outcome {
+    let mut peers = Vec::new();
+    for peer in &arguments.to {
+        peers.push(peer.id(client).await?.to_bytes());
+    }
+    let pin = client.repin().r#move(types::MoveCall { cid: arguments.cid.0.to_bytes(), peers }).await?.into_inner();
+    let item = api::PinnedItem { index: pin.revision, pin: Some(pin), stale: false };
+    let target = |pin: &Pin| Target::Pinned { minimum: i32::try_from(pin.allocations.len()).unwrap_or(i32::MAX) };
+    print_result(client, encoding, item, &arguments.result, PinSource::State, target).await
+}

@@ -1,0 +1,88 @@
+//! `ctl usage`: shows what takes up the space.
+
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::json::usage_json;
+use pinfold_common::phrases::{forecast, owners, user_name};
+use pinfold_common::pin::label;
+use pinfold_proto::types::UsageCall;
+
+use crate::cli::Encoding;
+use crate::client::{Client, Outcome};
+use crate::output::{self, Cell, Table, Tone, count, number_text, size_text};
+
+const BAR_WIDTH: u64 = 10;
+
+pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
+    let mut usage = client.cluster().usage(UsageCall {}).await?.into_inner();
+    if encoding == Encoding::Json {
+        return output::print_json(&usage_json(&usage)?);
+    }
+    let (content, copies) = (size_text(usage.content_bytes), size_text(usage.copy_bytes));
+    let unmeasured = if usage.unmeasured == 0 {
+        String::new()
+    } else {
+        format!(", without {} of unknown size", count(usage.unmeasured, "pin"))
+    };
+    output::print(&format!(
+        "{content} in {}{unmeasured}; {copies} with all copies\n{}\n",
+        count(usage.pins, "pin"),
+        forecast(usage.growth)
+    ))?;
+
+    usage.peers.sort_by(|one, other| one.peername.cmp(&other.peername));
+    let peers = usage.peers.iter().map(|peer| {
+        let fill = peer.disk.map(|disk| bar(disk.used_bytes, disk.capacity_bytes)).unwrap_or_default();
+        vec![
+            (&peer.peername).into(),
+            output::disk_cell(peer.disk, peer.witness),
+            fill.into(),
+            number_text(peer.pins).into(),
+            size_text(peer.pinned_bytes).into(),
+        ]
+    });
+    print_table(&["PEER", "DISK", "FILL", "PINS", "SIZE"], peers.collect())?;
+
+    usage.users.sort_by_key(|user| std::cmp::Reverse(user.charged_bytes));
+    let users = usage.users.iter().map(|user| {
+        let pins = number_text(user.pins)
+            + &user.max_pins.map(|most| format!(" of {}", number_text(most))).unwrap_or_default();
+        let quota = user.quota_bytes.map_or("none".into(), |quota| {
+            Cell::new(size_text(quota), if user.charged_bytes < quota { Tone::Neutral } else { Tone::Bad })
+        });
+        vec![
+            user_name(&user.name).into(),
+            size_text(user.charged_bytes).into(),
+            quota,
+            pins.into(),
+            size_text(user.content_bytes).into(),
+        ]
+    });
+    print_table(&["USER", "WITH COPIES", "QUOTA", "PINS", "SIZE"], users.collect())?;
+
+    let largest = usage.largest.iter().map(|pin| {
+        Ok(vec![
+            cid_from_bytes(&pin.cid)?.into(),
+            size_text(pin.size_bytes).into(),
+            label(pin).into(),
+            owners(pin).into(),
+        ])
+    });
+    print_table(&["LARGEST PINS", "SIZE", "NAME", "OWNERS"], largest.collect::<Outcome<_>>()?)
+}
+
+fn print_table(titles: &'static [&'static str], rows: Vec<Vec<Cell>>) -> Outcome {
+    if !rows.is_empty() {
+        output::print("\n")?;
+    }
+    let mut table = Table::new(titles);
+    rows.into_iter().try_for_each(|row| table.add(row))?;
+    table.finish()
+}
+
+/// Such as `███░░░░░░░ 31%`.
+pub fn bar(used: u64, whole: u64) -> String {
+    let percent = (used as f64 * 100.0 / whole.max(1) as f64).round() as u64;
+    let cells: String =
+        (0..BAR_WIDTH).map(|at| if (2 * at + 1) * 50 <= percent * BAR_WIDTH { '█' } else { '░' }).collect();
+    format!("{cells} {percent}%")
+}

@@ -1,0 +1,187 @@
+//! Adds a backup to a target. Only blocks that the target lacks are read from the cluster, so an interrupted backup
+//! continues where it has stopped.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use ipfs_unixfs::Verified;
+use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_proto::api::ExportReply;
+
+use crate::Progress;
+use crate::catalog::{Access, Catalog, Need};
+use crate::lock::locked;
+use crate::pack::{PACKS, Packer};
+use crate::prune::{Pruned, Retention, expire};
+use crate::snapshot::{Manifest, Snapshot};
+use crate::target::Target;
+use crate::walk::{Gaps, Links, STEP, roots};
+
+/// The maximum of one request to a peer.
+const BLOCKS_PER_READ: usize = 256;
+const PARALLEL_READS: usize = 4;
+/// A block is missing if it cannot be read in this many attempts.
+const ATTEMPTS: u32 = 3;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The cluster from which a backup is made.
+#[async_trait::async_trait]
+pub trait Source: Sync {
+    /// The pinset with its pin objects and the users.
+    async fn export(&self) -> Result<BoxStream<'static, Result<ExportReply>>>;
+
+    /// Returns at least the first of these blocks, and as many of the next ones as one peer has. `peer` is asked first,
+    /// unless it is empty.
+    async fn blocks(&self, cids: Vec<Cid>, peer: &[u8]) -> Result<BoxStream<'static, Result<Verified>>>;
+
+    async fn is_pinned(&self, cid: &[u8]) -> Result<bool>;
+}
+
+#[derive(Debug)]
+pub struct Pushed {
+    pub manifest: Manifest,
+    pub uploaded_bytes: u64,
+    /// What the cluster has lost, and earlier backups lack too.
+    pub missing: Gaps,
+    /// What belongs to pins that the cluster has never had in full.
+    pub unfinished: Gaps,
+    /// The backup exists even if old ones could not be removed.
+    pub pruned: Result<Pruned>,
+}
+
+/// Keeps the newest `keep` backups of this cluster.
+pub async fn push(target: &Target, source: &dyn Source, keep: usize, progress: &Progress) -> Result<Pushed> {
+    let work = async {
+        target.remove_unfinished(PACKS);
+        let mut catalog = Catalog::load(target, Access::Write).await?;
+        let mut snapshot = Snapshot::take(target, source.export().await?).await?;
+        let mut push = Push {
+            source,
+            progress,
+            packer: Packer::new(target),
+            missing: Gaps::default(),
+            unfinished: Gaps::default(),
+            pinned: HashMap::new(),
+        };
+        // A block that both kinds of pin need must count for the stored one.
+        for were_stored in [true, false] {
+            let mut links = Links::default();
+            for pin in snapshot.pins_that(were_stored)? {
+                links.add(&mut catalog, roots(&pin?)).await?;
+            }
+            push.walk(&mut catalog, links, were_stored).await?;
+        }
+        drop(catalog);
+        let Push { packer, missing, unfinished, .. } = push;
+        let uploaded_bytes = packer.finish().await?;
+        (snapshot.manifest.missing_blocks, snapshot.manifest.unfinished_blocks) = (missing.blocks, unfinished.blocks);
+        snapshot.store(target).await?;
+        let retention = Retention { keep, cluster_id: Some(snapshot.manifest.cluster_id.clone()), thorough: false };
+        let pruned = expire(target, &retention, &Progress::default()).await;
+        Ok(Pushed { manifest: snapshot.manifest, uploaded_bytes, missing, unfinished, pruned })
+    };
+    locked(target, work).await
+}
+
+struct Push<'a> {
+    source: &'a dyn Source,
+    progress: &'a Progress,
+    packer: Packer<'a>,
+    missing: Gaps,
+    unfinished: Gaps,
+    /// Whether the pins that lack blocks are still in the pinset.
+    pinned: HashMap<Vec<u8>, bool>,
+}
+
+impl Push<'_> {
+    async fn walk(&mut self, catalog: &mut Catalog, mut links: Links, were_stored: bool) -> Result<()> {
+        loop {
+            links.flush(catalog).await?;
+            let next = catalog.next(STEP).await?;
+            if next.is_empty() {
+                return Ok(());
+            }
+            let (mut new, mut lacking) = (Vec::new(), Vec::new());
+            for (need, entry) in next {
+                match entry {
+                    None => new.push(need),
+                    Some(entry) if !links.follow(catalog, &need, entry.clone()).await? => lacking.push(need),
+                    Some(_) => {}
+                }
+            }
+            new.sort_by(|one, other| one.peer.cmp(&other.peer));
+            let groups =
+                new.chunk_by(|one, other| one.peer == other.peer).flat_map(|group| group.chunks(BLOCKS_PER_READ));
+            let reads: Vec<_> = groups.map(|group| read(self.source, group.to_vec())).collect();
+            let mut blocks = stream::iter(reads).flatten_unordered(PARALLEL_READS);
+            while let Some((need, block)) = blocks.next().await {
+                let is_whole = match block {
+                    Ok(block) => {
+                        self.progress.add(block.data().len());
+                        let entry = self.packer.add(&block).await?;
+                        links.follow(catalog, &need, entry).await?
+                    }
+                    Err(error) => {
+                        // This fails if the problem is the connection to the cluster, and not the block.
+                        if error.code != Code::NotFound {
+                            self.source.is_pinned(&need.pin).await?;
+                        }
+                        false
+                    }
+                };
+                lacking.extend((!is_whole).then_some(need));
+            }
+            for need in lacking {
+                self.note_lacking(&need, were_stored).await?;
+            }
+        }
+    }
+
+    async fn note_lacking(&mut self, need: &Need, was_stored: bool) -> Result<()> {
+        if self.pinned.len() > STEP as usize {
+            self.pinned.clear();
+        }
+        if was_stored && !self.pinned.contains_key(&need.pin) {
+            self.pinned.insert(need.pin.clone(), self.source.is_pinned(&need.pin).await?);
+        }
+        let is_lost = was_stored && self.pinned[&need.pin];
+        if is_lost { &mut self.missing } else { &mut self.unfinished }.add(need);
+        Ok(())
+    }
+}
+
+/// Returns each of these blocks, or why it cannot be read.
+fn read(source: &dyn Source, needs: Vec<Need>) -> BoxStream<'_, (Need, Result<Verified>)> {
+    type Open = Option<BoxStream<'static, Result<Verified>>>;
+    let start: (VecDeque<Need>, Open) = (needs.into(), None);
+    let blocks = stream::unfold(start, move |(mut needs, mut open)| async move {
+        let need = needs.pop_front()?;
+        let is_wanted = |block: &Verified| block.cid().to_bytes() == need.cid;
+        if let Some(blocks) = &mut open
+            && let Some(Ok(block)) = blocks.next().await
+            && is_wanted(&block)
+        {
+            return Some(((need, Ok(block)), (needs, open)));
+        }
+        let cids =
+            || std::iter::once(&need).chain(&needs).map_while(|need| Cid::try_from(need.cid.as_slice()).ok()).collect();
+        let mut attempt = 1;
+        let error = loop {
+            let first = async {
+                let mut blocks = source.blocks(cids(), &need.peer).await?;
+                let first = blocks.next().await.transpose()?.filter(is_wanted);
+                Ok::<_, Error>((first.ok_or_else(|| Error::unavailable("the peer has not sent the block"))?, blocks))
+            };
+            match first.await {
+                Ok((block, blocks)) => return Some(((need, Ok(block)), (needs, Some(blocks)))),
+                Err(error) if error.code == Code::NotFound || attempt == ATTEMPTS => break error,
+                Err(_) => tokio::time::sleep(PAUSE * attempt).await,
+            }
+            attempt += 1;
+        };
+        Some(((need, Err(error)), (needs, None)))
+    });
+    blocks.boxed()
+}

@@ -1,0 +1,201 @@
+//! The pinset of one moment in a target: a manifest, an export of the pins, and the users.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Read as _, Seek as _, Write as _};
+
+use futures::TryStreamExt as _;
+use futures::stream::BoxStream;
+use object_store::ObjectStoreExt as _;
+use object_store::path::Path;
+use pinfold_common::export::{Entry, Pins};
+use pinfold_common::factors::Factors;
+use pinfold_common::json::{PinSource, PinWriter};
+use pinfold_common::pin::Pin;
+use pinfold_common::pin_object::PinObjectLine;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Error, Result};
+use pinfold_proto::api::ExportReply;
+use pinfold_proto::types::Accounts;
+use prost::Message as _;
+use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
+
+use crate::target::Target;
+
+pub const FOLDER: &str = "backups";
+const MANIFEST: &str = ".json";
+const PINSET: &str = ".pinset.jsonl";
+const USERS: &str = ".users.pb";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub name: String,
+    pub created: Timestamp,
+    pub cluster_id: String,
+    /// The log index of the pinset.
+    pub index: u64,
+    pub pins: u64,
+    /// The sum of the sizes of the pins.
+    pub size: u64,
+    /// Blocks of pins that the cluster had lost.
+    pub missing_blocks: u64,
+    /// Blocks of pins that the cluster had never had in full, or that were removed during the backup.
+    pub unfinished_blocks: u64,
+    pub pinset_sha256: String,
+    pub users_sha256: String,
+}
+
+impl Manifest {
+    pub fn is_complete(&self) -> bool {
+        self.missing_blocks == 0
+    }
+}
+
+/// A snapshot whose pinset is in a temporary file.
+pub struct Snapshot {
+    pub manifest: Manifest,
+    pub accounts: Accounts,
+    pinset: File,
+}
+
+fn failed(error: std::io::Error) -> Error {
+    Error::internal(format!("use a temporary copy of the pinset: {error}"))
+}
+
+fn path(name: &str, suffix: &str) -> String {
+    format!("{FOLDER}/{name}{suffix}")
+}
+
+/// Returns the manifests in a target, the oldest first, and the names of those that are damaged.
+pub async fn snapshots(target: &Target) -> Result<(Vec<Manifest>, Vec<String>)> {
+    let (mut manifests, mut damaged) = (Vec::<Manifest>::new(), Vec::new());
+    for file in target.list(FOLDER).await? {
+        let Some(name) = file.location.filename().and_then(|name| name.strip_suffix(MANIFEST)) else { continue };
+        let Some(bytes) = target.get(file.location.as_ref()).await? else { continue };
+        match serde_json::from_slice::<Manifest>(&bytes) {
+            Ok(manifest) if manifest.name == name => manifests.push(manifest),
+            Ok(_) | Err(_) => damaged.push(file.location.to_string()),
+        }
+    }
+    manifests.sort_by_key(|manifest| manifest.created);
+    Ok((manifests, damaged))
+}
+
+/// Returns the backup with this name, or else the newest one.
+pub async fn choose(target: &Target, name: Option<&str>) -> Result<Manifest> {
+    let (mut manifests, damaged) = snapshots(target).await?;
+    let advice = format!("see `ctl backup ls {target}`");
+    if let Some(name) = name {
+        let found = manifests.into_iter().find(|manifest| manifest.name == name);
+        return found.ok_or_else(|| Error::not_found(format!("{target} has no backup {name:?}; {advice}")));
+    }
+    let newest = manifests.pop().ok_or_else(|| Error::not_found(format!("{target} has no finished backup")))?;
+    // After a disaster, the newest backup may be that of a new, empty cluster.
+    if !damaged.is_empty() || manifests.iter().any(|other| other.cluster_id != newest.cluster_id) {
+        let why = if damaged.is_empty() { "backups of several clusters" } else { "a damaged backup" };
+        return Err(Error::invalid(format!("{target} has {why}; choose one with --name, and {advice}")));
+    }
+    Ok(newest)
+}
+
+/// Deletes all files of snapshots other than these, including those of unfinished ones.
+pub async fn delete_others(target: &Target, kept: &[Manifest]) -> Result<()> {
+    let mut files: Vec<String> = target.list(FOLDER).await?.into_iter().map(|file| file.location.to_string()).collect();
+    files.retain(|file| !kept.iter().any(|manifest| file.starts_with(&path(&manifest.name, "."))));
+    // A snapshot ends with its manifest.
+    files.sort_by_key(|file| !file.ends_with(MANIFEST));
+    for file in files {
+        target.delete(&file).await?;
+    }
+    Ok(())
+}
+
+impl Snapshot {
+    /// Receives the pinset of a cluster.
+    pub(crate) async fn take(target: &Target, mut export: BoxStream<'static, Result<ExportReply>>) -> Result<Snapshot> {
+        let created = Timestamp::now();
+        let name = format!("{}-{}", created.truncated().to_string().replace(':', "-"), &crate::random_name()[..4]);
+        let mut manifest = Manifest { name, created, ..Manifest::default() };
+        let mut file = BufWriter::new(tempfile::tempfile_in(&target.scratch).map_err(failed)?);
+        let (mut writer, mut hash, mut accounts) = (PinWriter::default(), Context::new(&SHA256), None);
+        let (mut objects, mut expected) = (0, (0, 0));
+        while let Some(reply) = export.try_next().await? {
+            let mut lines = Vec::new();
+            for pin in &reply.pins {
+                writer.append(&mut lines, pin, PinSource::Export)?;
+                (manifest.pins, manifest.size) = (manifest.pins + 1, manifest.size.saturating_add(pin.size_bytes));
+            }
+            objects += reply.objects.len() as u64;
+            reply.objects.into_iter().try_for_each(|object| PinObjectLine::append(&mut lines, object))?;
+            hash.update(&lines);
+            file.write_all(&lines).map_err(failed)?;
+            (manifest.index, manifest.cluster_id) = (reply.index, hex::encode(reply.cluster_id));
+            (accounts, expected) = (reply.accounts.or(accounts), (reply.total, reply.total_objects));
+        }
+        let accounts =
+            accounts.ok_or_else(|| Error::rejected("the peer has not sent its users; it needs a newer release"))?;
+        if (manifest.pins, objects) != expected {
+            return Err(Error::unavailable("the export of the pinset has ended early; try again"));
+        }
+        manifest.pinset_sha256 = hex::encode(hash.finish());
+        manifest.users_sha256 = hex::encode(crate::sha256(&accounts.encode_to_vec()));
+        Ok(Snapshot { manifest, accounts, pinset: file.into_inner().map_err(|error| failed(error.into_error()))? })
+    }
+
+    /// The manifest comes last, because it makes the snapshot exist.
+    pub(crate) async fn store(&mut self, target: &Target) -> Result<()> {
+        let name = &self.manifest.name;
+        let mut upload = object_store::buffered::BufWriter::new(target.store.clone(), Path::from(path(name, PINSET)))
+            .with_max_concurrency(2);
+        let mut buffer = vec![0; 1 << 20];
+        self.pinset.rewind().map_err(failed)?;
+        while let length @ 1.. = self.pinset.read(&mut buffer).map_err(failed)? {
+            upload.write_all(&buffer[..length]).await.map_err(target.failed("write the pinset"))?;
+        }
+        upload.shutdown().await.map_err(target.failed("write the pinset"))?;
+        target.put(&path(name, USERS), self.accounts.encode_to_vec().into()).await?;
+        let manifest = serde_json::to_vec_pretty(&self.manifest).map_err(|error| Error::internal(error.to_string()))?;
+        target.put(&path(name, MANIFEST), manifest.into()).await
+    }
+
+    pub async fn fetch(target: &Target, manifest: Manifest) -> Result<Snapshot> {
+        let (pinset_path, users_path) = (path(&manifest.name, PINSET), path(&manifest.name, USERS));
+        let damaged =
+            |file: &str| Error::internal(format!("{target}: {file} is damaged; choose another backup with --name"));
+        let download = target.store.get(&Path::from(pinset_path.as_str())).await;
+        let mut download = download.map_err(target.failed("read the pinset"))?.into_stream();
+        let (mut pinset, mut hash) = (tempfile::tempfile_in(&target.scratch).map_err(failed)?, Context::new(&SHA256));
+        while let Some(bytes) = download.try_next().await.map_err(target.failed("read the pinset"))? {
+            hash.update(&bytes);
+            pinset.write_all(&bytes).map_err(failed)?;
+        }
+        if hex::encode(hash.finish()) != manifest.pinset_sha256 {
+            return Err(damaged(&pinset_path));
+        }
+        let users =
+            target.get(&users_path).await?.filter(|bytes| hex::encode(crate::sha256(bytes)) == manifest.users_sha256);
+        let accounts = users.and_then(|bytes| Accounts::decode(bytes).ok()).ok_or_else(|| damaged(&users_path))?;
+        Ok(Snapshot { manifest, accounts, pinset })
+    }
+
+    /// The pins in CID order, and then the pin objects, the oldest first.
+    pub fn entries(&mut self) -> Result<impl Iterator<Item = Result<Entry>> + Send + '_> {
+        self.pinset.rewind().map_err(failed)?;
+        let mut entries = Pins::new(BufReader::new(&self.pinset), Factors { min: -1, max: -1 });
+        Ok(std::iter::from_fn(move || entries.next_entry()))
+    }
+
+    pub fn pins(&mut self) -> Result<impl Iterator<Item = Result<Pin>> + Send + '_> {
+        Ok(self.entries()?.map_while(|entry| match entry {
+            Ok(Entry::Pin(pin)) => Some(Ok(*pin)),
+            Ok(Entry::PinObject(_)) => None,
+            Err(error) => Some(Err(error)),
+        }))
+    }
+
+    /// The pins whose content the cluster has had, or the others.
+    pub(crate) fn pins_that(&mut self, were_stored: bool) -> Result<impl Iterator<Item = Result<Pin>> + Send + '_> {
+        Ok(self.pins()?.filter(move |pin| !pin.as_ref().is_ok_and(|pin| pin.stored != were_stored)))
+    }
+}

@@ -1,0 +1,204 @@
+//! Backups of a cluster in memory to a folder. `tests/e2e/backups/` uses real clusters and S3.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use ipfs_unixfs::{Verified as Block, codec};
+use pinfold_common::{Cid, Error, Result};
+use pinfold_proto::{api, types};
+
+use super::*;
+
+#[derive(Default)]
+struct Cluster {
+    id: u8,
+    pins: Vec<types::Pin>,
+    blocks: HashMap<Cid, Block>,
+    reads: AtomicUsize,
+    /// The connection breaks after this many blocks.
+    breaks_after: Option<usize>,
+}
+
+impl Cluster {
+    fn store(&mut self, codec: u64, data: Vec<u8>) -> Cid {
+        let cid = Cid::read_bytes(&[&[1][..], &varint(codec), &[0x12, 32], &sha256(&data)].concat()[..]).unwrap();
+        self.blocks.insert(cid, Block::check(cid, data.into()).unwrap());
+        cid
+    }
+
+    /// Pins a list of leaves, each of which consists of one repeated byte.
+    fn pin(&mut self, leaves: impl IntoIterator<Item = u8>, leaf_bytes: usize) -> Cid {
+        let link = |byte| format!("{{\"/\":\"{}\"}}", self.store(codec::RAW, vec![byte; leaf_bytes]));
+        let links: Vec<String> = leaves.into_iter().map(link).collect();
+        let root = self.store(codec::DAG_JSON, format!("[{}]", links.join(",")).into());
+        let options =
+            types::PinOptions { replication_factor_min: -1, replication_factor_max: -1, ..Default::default() };
+        self.pins.push(types::Pin {
+            cid: root.to_bytes(),
+            r#type: 1,
+            max_depth: -1,
+            options: Some(options),
+            stored: true,
+            ..Default::default()
+        });
+        root
+    }
+
+    fn check_connection(&self) -> Result<()> {
+        let is_broken = self.breaks_after.is_some_and(|most| self.reads.load(Ordering::Relaxed) >= most);
+        if is_broken { Err(Error::unavailable("broken")) } else { Ok(()) }
+    }
+}
+
+fn varint(number: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encode_length_delimiter(number as usize, &mut bytes).unwrap();
+    bytes
+}
+
+#[async_trait::async_trait]
+impl Source for Cluster {
+    async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
+        let (pins, accounts) = (self.pins.clone(), Some(Default::default()));
+        let reply = api::ExportReply {
+            total: pins.len() as u64,
+            pins,
+            accounts,
+            cluster_id: vec![self.id],
+            ..Default::default()
+        };
+        Ok(stream::iter([Ok(reply)]).boxed())
+    }
+
+    async fn blocks(&self, cids: Vec<Cid>, _: &[u8]) -> Result<BoxStream<'static, Result<Block>>> {
+        self.check_connection()?;
+        let block = self.blocks.get(&cids[0]).ok_or_else(|| Error::not_found("no peer has it"))?;
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        Ok(stream::iter([Ok(block.clone())]).boxed())
+    }
+
+    async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {
+        self.check_connection().map(|()| self.pins.iter().any(|pin| pin.cid == cid))
+    }
+}
+
+async fn new_target() -> (tempfile::TempDir, Target) {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::create(folder.path().to_str().unwrap(), &std::env::temp_dir()).await.unwrap();
+    (folder, target)
+}
+
+async fn pushed(target: &Target, cluster: &Cluster, keep: usize) -> Pushed {
+    push(target, cluster, keep, &Progress::default()).await.unwrap()
+}
+
+async fn verified(target: &Target, manifest: &Manifest, repair: bool) -> Verified {
+    verify(target, manifest.clone(), repair, &Progress::default()).await.unwrap()
+}
+
+fn files(folder: &Path, name: &str) -> Vec<PathBuf> {
+    std::fs::read_dir(folder.join(name)).unwrap().map(|file| file.unwrap().path()).collect()
+}
+
+fn stored_bytes(folder: &Path) -> u64 {
+    files(folder, "blocks").iter().map(|file| file.metadata().unwrap().len()).sum()
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_leaves_the_earlier_one_whole_and_is_continued() {
+    let ((_folder, target), mut cluster) = (new_target().await, Cluster::default());
+    cluster.pin(0..4, 1000);
+    let first = pushed(&target, &cluster, 1).await.manifest;
+    cluster.pins.clear();
+    cluster.pin(10..90, 1 << 20);
+    cluster.breaks_after = Some(75);
+    assert!(push(&target, &cluster, 1, &Progress::default()).await.is_err());
+    assert_eq!(choose(&target, None).await.unwrap(), first);
+    assert_eq!(verified(&target, &first, false).await.blocks, 5);
+
+    (cluster.breaks_after, cluster.reads) = (None, 0.into());
+    let second = pushed(&target, &cluster, 1).await;
+    assert!(cluster.reads.into_inner() <= 81 - 16, "what was stored is not read again");
+    let checked = verified(&target, &second.manifest, false).await;
+    assert_eq!((checked.is_complete(), checked.blocks, second.pruned.unwrap().backups), (true, 81, 1));
+}
+
+#[tokio::test]
+async fn expiry_deletes_what_only_old_backups_of_the_same_cluster_need() {
+    let ((folder, target), mut cluster) = (new_target().await, Cluster::default());
+    cluster.pin(0..100, 10_000);
+    pushed(&target, &cluster, 1).await;
+    cluster.pins.clear();
+    cluster.pin(1..101, 10_000);
+    let small_change = pushed(&target, &cluster, 1).await;
+    assert!(small_change.uploaded_bytes < 25_000, "{small_change:?}");
+    assert_eq!(small_change.pruned.unwrap(), Pruned { backups: 1, freed_bytes: 0 });
+    cluster.pins.clear();
+    cluster.pin(60..101, 10_000);
+    let kept = pushed(&target, &cluster, 1).await.manifest;
+    assert!((410_000..440_000).contains(&stored_bytes(folder.path())));
+
+    let other = Cluster { id: 1, ..Cluster::default() };
+    assert_eq!(pushed(&target, &other, 1).await.pruned.unwrap().backups, 0);
+    assert!(choose(&target, None).await.unwrap_err().message.contains("several clusters"));
+    assert!(verified(&target, &kept, false).await.is_complete());
+    prune(&target, &Retention { keep: 1, cluster_id: None, thorough: true }, &Progress::default()).await.unwrap();
+    assert_eq!((stored_bytes(folder.path()), files(folder.path(), "backups").len()), (0, 3));
+}
+
+#[tokio::test]
+async fn damage_is_found_and_the_next_backup_mends_it() {
+    let ((folder, target), mut cluster) = (new_target().await, Cluster::default());
+    cluster.pin(0..10, 1000);
+    let manifest = pushed(&target, &cluster, 7).await.manifest;
+    std::fs::write(&files(folder.path(), "index")[0], "an index can be made again").unwrap();
+    assert!(verified(&target, &manifest, false).await.is_complete());
+    assert_eq!(pushed(&target, &cluster, 7).await.uploaded_bytes, 0);
+
+    let pack = &files(folder.path(), "blocks")[0];
+    let mut bytes = std::fs::read(pack).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(pack, bytes).unwrap();
+    assert_eq!(verified(&target, &manifest, true).await.damaged.into_values().collect::<Vec<_>>(), [1]);
+    assert_eq!(verified(&target, &manifest, false).await.missing.blocks, 1);
+    let refused = prune(&target, &Retention { keep: 1, cluster_id: None, thorough: true }, &Progress::default()).await;
+    assert!(refused.unwrap_err().message.contains("has lost blocks"));
+    assert!(pushed(&target, &cluster, 7).await.uploaded_bytes < 2000);
+    assert!(verified(&target, &manifest, false).await.is_complete());
+}
+
+#[tokio::test]
+async fn a_backup_that_lacks_lost_content_says_so_and_does_not_replace_the_last_complete_one() {
+    let ((_folder, target), mut cluster) = (new_target().await, Cluster::default());
+    cluster.pin(0..3, 10);
+    let complete = pushed(&target, &cluster, 1).await.manifest;
+    let (lost, never_had) = (cluster.pin(3..6, 10), cluster.pin(6..9, 10));
+    cluster.pins[2].stored = false;
+    // The first pin is lost too, but the earlier backup has it.
+    cluster.blocks.clear();
+    let second = pushed(&target, &cluster, 1).await;
+    assert_eq!((&second.missing.pins, &second.unfinished.pins), (&[lost].into(), &[never_had].into()));
+    assert_eq!(snapshots(&target).await.unwrap().0, [complete, second.manifest.clone()]);
+
+    let pins: Vec<_> =
+        Snapshot::fetch(&target, second.manifest).await.unwrap().pins().unwrap().map(Result::unwrap).collect();
+    let mut reader = Reader::open(&target).await.unwrap();
+    let (gaps, blocks) = reader.read(&pins).await.unwrap();
+    assert_eq!((gaps.blocks, blocks.try_concat().await.unwrap().into_iter().flatten().count()), (2, 4));
+}
+
+#[tokio::test]
+async fn only_one_program_changes_a_target_and_only_an_empty_folder_becomes_one() {
+    let (folder, target) = new_target().await;
+    let second = lock::locked(&target, async { Ok(push(&target, &Cluster::default(), 1, &Progress::default()).await) });
+    assert!(second.await.unwrap().unwrap_err().message.contains("is being changed by process"));
+    assert!(files(folder.path(), "locks").is_empty());
+    std::fs::remove_file(folder.path().join("pinfold-backups.json")).unwrap();
+    let refused = Target::create(folder.path().to_str().unwrap(), folder.path()).await;
+    assert!(refused.is_err_and(|error| error.message.contains("contains other files")));
+    let refused = Target::check_name("s3://id:hunter2@bucket/x").unwrap_err();
+    assert!(!refused.message.contains("hunter2"), "{refused}");
+}

@@ -1,0 +1,228 @@
+//! Tests backups that contain the content, in a folder and on a server with the API of S3.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use ctl::local::cluster::Ipfs;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::content;
+use pinfold_tests::kubo_node::KuboNode;
+use pinfold_tests::needs::{Need, are_met};
+use pinfold_tests::s3_server::{BUCKET, S3Server, SECRET_KEY};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::space::{EMBEDDED, upload};
+use crate::users::{self, BOB};
+
+const FILES: u64 = 100;
+const FILE_BYTES: usize = 300_000;
+
+/// A target, with the environment variables that it needs.
+struct Target(String, Vec<(&'static str, String)>);
+
+impl Target {
+    fn folder(parent: &Path) -> Target {
+        Target(parent.join("target").to_str().unwrap().to_owned(), Vec::new())
+    }
+
+    fn command(&self, cluster: &TestCluster, verb: &str, more: &[&str]) -> Command {
+        let mut command = Command::new(TestCluster::ctl());
+        command.args(["--host", &cluster.peer(0).api, "--enc", "json", "backup", verb, &self.0]).args(more);
+        command.envs(self.1.clone()).stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    /// Runs `ctl backup <verb>`, and returns what it has printed.
+    async fn try_run(&self, cluster: &TestCluster, verb: &str, more: &[&str]) -> Result<String, String> {
+        let output = tokio::time::timeout(TIMEOUT, self.command(cluster, verb, more).output()).await.unwrap().unwrap();
+        let out = String::from_utf8(output.stdout).unwrap();
+        if output.status.success() { Ok(out) } else { Err(out + &String::from_utf8_lossy(&output.stderr)) }
+    }
+
+    async fn run(&self, cluster: &TestCluster, verb: &str, more: &[&str]) -> Value {
+        serde_json::from_str(&self.try_run(cluster, verb, more).await.unwrap()).unwrap()
+    }
+
+    fn packs(&self) -> Vec<PathBuf> {
+        let files = std::fs::read_dir(Path::new(&self.0).join("blocks")).unwrap().map(|file| file.unwrap().path());
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "car")).collect()
+    }
+}
+
+async fn add_folder(cluster: &TestCluster, folder: &Path) -> String {
+    let arguments = ["add", "-r", "-Q", "--wait", "--name", "site", "--metadata", "team=web", folder.to_str().unwrap()];
+    cluster.ctl_prints(0, &arguments).await.trim().to_owned()
+}
+
+async fn cat(cluster: &TestCluster, at: usize, path: &str) -> Vec<u8> {
+    let output =
+        Command::new(TestCluster::ctl()).args(["--host", &cluster.peer(at).api, "cat", path]).output().await.unwrap();
+    assert!(output.status.success(), "{path}: {}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}
+
+/// The pins, without what depends on the cluster.
+async fn pins(cluster: &TestCluster) -> Vec<Value> {
+    let mut pins: Vec<Value> = cluster.rest(0).get("/allocations?consistent=true").await.lines();
+    pins.iter_mut().for_each(|pin| drop(pin["allocations"].take()));
+    pins
+}
+
+async fn check_the_loss_of_all_peers(target: Target, ipfs: fn() -> Ipfs) {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |number: u64| folder.path().join(number.to_string());
+    (0..FILES).for_each(|number| std::fs::write(file(number), content::bytes(number, FILE_BYTES)).unwrap());
+    let cluster = TestCluster::start_with(2, ipfs(), Vec::new()).await;
+    add_folder(&cluster, folder.path()).await;
+    let single =
+        upload(&cluster, "replication-min=1&replication-max=1&expire-in=100h", "single.txt", b"one copy").await;
+    let first = target.run(&cluster, "push", &[]).await["uploaded"].as_f64().unwrap();
+    assert!(first > (FILES as usize * FILE_BYTES) as f64);
+
+    std::fs::write(file(0), content::bytes(FILES, FILE_BYTES)).unwrap();
+    let root = add_folder(&cluster, folder.path()).await;
+    let second = target.run(&cluster, "push", &[]).await["uploaded"].as_f64().unwrap();
+    assert!((0.009..0.012).contains(&(second / first)), "{second} of {first} bytes for a change of 1 %");
+    assert_eq!(target.run(&cluster, "verify", &[]).await["complete"], true);
+    assert!(target.try_run(&cluster, "pins", &[]).await.unwrap().contains(&root));
+    let before = pins(&cluster).await;
+    drop(cluster);
+
+    let cluster = TestCluster::start_with(2, ipfs(), Vec::new()).await;
+    assert_eq!(target.run(&cluster, "restore", &[&single]).await["pins"], 1);
+    assert_eq!(cat(&cluster, 1, &single).await, b"one copy");
+    let restored = target.run(&cluster, "restore", &[]).await;
+    assert_eq!((&restored["pins"], &restored["skipped"]), (&json!(2), &json!(1)), "{restored}");
+    assert_eq!(pins(&cluster).await, before);
+    for number in 0..FILES {
+        assert!(
+            cat(&cluster, number as usize % 2, &format!("{root}/{number}")).await
+                == std::fs::read(file(number)).unwrap()
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_on_s3_brings_back_every_file_after_the_loss_of_all_peers() {
+    if are_met("a_backup_on_s3_brings_back_every_file_after_the_loss_of_all_peers", &[Need::Seaweed]) {
+        let server = S3Server::start().await;
+        check_the_loss_of_all_peers(Target(format!("s3://{BUCKET}/site"), server.variables()), || EMBEDDED).await;
+
+        let cluster = TestCluster::start(1).await;
+        let mut variables = server.variables();
+        variables.push(("AWS_SECRET_ACCESS_KEY", format!("{SECRET_KEY}!")));
+        let error = Target(format!("s3://{BUCKET}/site"), variables).try_run(&cluster, "ls", &[]).await.unwrap_err();
+        assert!(error.contains("AWS_") && !error.contains(SECRET_KEY), "{error}");
+        let error =
+            Target(format!("s3://key:{SECRET_KEY}@{BUCKET}"), server.variables()).try_run(&cluster, "push", &[]).await;
+        assert!(!error.unwrap_err().contains(SECRET_KEY));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_in_a_folder_brings_back_every_file_of_kubo_and_kubo_reads_it() {
+    if are_met("a_backup_in_a_folder_brings_back_every_file_of_kubo_and_kubo_reads_it", &[Need::Kubo]) {
+        let folder = tempfile::tempdir().unwrap();
+        check_the_loss_of_all_peers(Target::folder(folder.path()), || Ipfs::StartKubo).await;
+
+        let (kubo, other) = (KuboNode::start(None, &[], None).await, KuboNode::start(None, &[], None).await);
+        for pack in Target::folder(folder.path()).packs() {
+            kubo.run(&["dag", "import", "--pin-roots=false", pack.to_str().unwrap()]).await;
+        }
+        let data = content::bytes(5, FILE_BYTES);
+        assert!(kubo.try_run(&["cat", "--offline", &other.add(&data).await]).await.unwrap() == data);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interruptions_and_damage_are_overcome_and_old_backups_expire() {
+    let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let target = Target::folder(folder.path());
+    let old = upload(&cluster, "", "old", &content::bytes(1, 3_000_000)).await;
+    target.run(&cluster, "push", &[]).await;
+    let old_packs = target.packs();
+
+    cluster.ctl_prints(0, &["pin", "rm", &old]).await;
+    upload(&cluster, "", "new", &content::bytes(2, 150_000_000)).await;
+    let mut pushing = target.command(&cluster, "push", &[]).stdout(Stdio::null()).spawn().unwrap();
+    eventually("a further pack", || async { (target.packs().len() > old_packs.len()).then_some(()) }).await;
+    pushing.kill().await.unwrap();
+    assert_eq!(target.run(&cluster, "verify", &[]).await["complete"], true);
+    let resumed = target.run(&cluster, "push", &[]).await;
+    assert!(resumed["uploaded"].as_u64().unwrap() <= 151_000_000, "{resumed}");
+
+    for pack in target.packs().into_iter().filter(|pack| !old_packs.contains(pack)) {
+        let mut bytes = std::fs::read(&pack).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle..middle + 8].copy_from_slice(b"damaged!");
+        std::fs::write(pack, bytes).unwrap();
+    }
+    assert!(target.try_run(&cluster, "verify", &["--repair"]).await.unwrap_err().contains("\"complete\": false"));
+    target.run(&cluster, "push", &["--keep", "1"]).await;
+    assert_eq!(target.run(&cluster, "verify", &[]).await["complete"], true);
+    target.run(&cluster, "prune", &[]).await;
+    assert!(old_packs.iter().all(|pack| !pack.exists()), "only the expired backup needed these");
+    assert_eq!(target.run(&cluster, "verify", &[]).await["complete"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_with_their_pins_and_quotas_come_back() {
+    let (cluster, folder) = (users::start(1).await, tempfile::tempdir().unwrap());
+    let (target, ann) = (Target::folder(folder.path()), ["--basic-auth", "ann:ann-password"]);
+    users::as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "1GB"], "").await;
+    let as_bob = ["--basic-auth", "bob:bob-password", "add", "-Q", "-"];
+    let cid = users::ctl(&cluster, 0, &as_bob, "of bob").await;
+    let request = |line: &str| pinfold_test_http::Request::line(line).header("Authorization", BOB);
+    let object =
+        request("POST /pins").body("application/json", json!({"cid": cid.trim(), "name": "object"}).to_string());
+    let object = object.send(&cluster.port(0, "api.pinsvcapi")).await.unwrap().json();
+    assert!(target.try_run(&cluster, "push", &as_bob[..2]).await.is_err(), "a backup contains the pins of all users");
+    target.run(&cluster, "push", &ann).await;
+    drop(cluster);
+
+    let cluster = TestCluster::start(1).await;
+    target.run(&cluster, "restore", &[]).await;
+    eventually("the users", || async { (cluster.rest(0).get("/id").await.status == 401).then_some(()) }).await;
+    let usage = request("GET /usage").send(&cluster.peer(0).api).await.unwrap().json();
+    assert_eq!(
+        (&usage["users"][0]["pins"], &usage["users"][0]["quota"]),
+        (&json!(1), &json!(1_000_000_000)),
+        "{usage}"
+    );
+    let line = format!("GET /pins/{}", object["requestid"].as_str().unwrap());
+    let restored = request(&line).send(&cluster.port(0, "api.pinsvcapi")).await.unwrap().json();
+    assert_eq!(restored["pin"], object["pin"], "{restored}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_backs_up_on_a_schedule_and_says_when_the_last_good_backup_is_too_old() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let settings = vec![("backup.target", json!(target.0)), ("backup.target_interval", json!("2s"))];
+    let cluster = TestCluster::start_with(1, EMBEDDED, settings).await;
+    let cid = upload(&cluster, "", "file", b"on a schedule").await;
+    let has_pin = || async { target.try_run(&cluster, "pins", &[]).await.ok().filter(|pins| pins.contains(&cid)) };
+    eventually("a backup with the pin", has_pin).await;
+
+    // The pins of a backup without content can be listed while the peer runs.
+    let name = cluster.ctl_json(0, &["backup", "create"]).await["path"].as_str().unwrap().to_owned();
+    let mut export = Command::new(pinfold_tests::cluster::programs().path("consensus-svc").unwrap());
+    let export = export.env("IPFS_CLUSTER_PATH", &cluster.peer(0).folder).args(["state", "export", "--from", &name]);
+    let output = export.output().await.unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains(&cid), "{output:?}");
+
+    // A file in the place of the folder makes all further backups fail.
+    eventually("the target is replaced", || async {
+        let _ = std::fs::remove_dir_all(&target.0);
+        std::fs::write(&target.0, "").ok()
+    })
+    .await;
+    eventually("a warning", || async {
+        let report = cluster.run_ctl(0, &["--enc", "json", "doctor"]).await.1;
+        let findings: Value = serde_json::from_str(&report).ok()?;
+        let is_warning = |finding: &Value| finding["kind"] == "content-backup";
+        findings["findings"].as_array()?.iter().any(is_warning).then_some(())
+    })
+    .await;
+}
