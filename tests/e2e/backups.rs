@@ -8,10 +8,12 @@ use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::content;
 use pinfold_tests::kubo_node::KuboNode;
 use pinfold_tests::needs::{Need, are_met};
-use pinfold_tests::s3_server::{BUCKET, S3Server, SECRET_KEY};
+use pinfold_tests::s3_server::{ACCESS_KEY, BUCKET, S3Server, SECRET_KEY};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
+use crate::doctor::unpack;
+use crate::joining::join_with_variables;
 use crate::space::{EMBEDDED, upload};
 use crate::users::{self, BOB};
 
@@ -117,6 +119,31 @@ async fn a_backup_on_s3_brings_back_every_file_after_the_loss_of_all_peers() {
         let error =
             Target(format!("s3://key:{SECRET_KEY}@{BUCKET}"), server.variables()).try_run(&cluster, "push", &[]).await;
         assert!(!error.unwrap_err().contains(SECRET_KEY));
+        check_a_schedule_on_s3(&cluster, &server).await;
+    }
+}
+
+/// The credentials must be in no file of the peer, and in no bundle.
+async fn check_a_schedule_on_s3(cluster: &TestCluster, server: &S3Server) {
+    let target = Target(format!("s3://{BUCKET}/scheduled"), server.variables());
+    let cid = upload(cluster, "", "file", b"on a schedule").await;
+    let setting = format!("backup.target={}", target.0);
+    let arguments = ["--set", &setting, "--set", "logging.folder=logs", "--set", "backup.target_interval=2s"];
+    let peer = join_with_variables(cluster, &arguments, server.variables()).await;
+    let has_pin = || async { target.try_run(cluster, "pins", &[]).await.ok().filter(|pins| pins.contains(&cid)) };
+    eventually("a backup with the pin", has_pin).await;
+
+    let (bundle, unpacked) = (peer.folder.join("bundle.tar.gz"), tempfile::tempdir().unwrap());
+    let mut command = Command::new(TestCluster::ctl());
+    command.arg("--config").arg(&peer.folder).args(["debug", "bundle", "--output"]).arg(&bundle);
+    let output = command.envs(server.variables()).output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mut files = unpack(&bundle, unpacked.path());
+    for name in ["service.json", "logs/api-gateway.log"] {
+        files.push((name.to_owned(), std::fs::read_to_string(peer.folder.join(name)).unwrap()));
+    }
+    for (name, text) in files {
+        assert!(!text.contains(SECRET_KEY) && !text.contains(ACCESS_KEY), "{name}");
     }
 }
 
@@ -142,6 +169,8 @@ async fn interruptions_and_damage_are_overcome_and_old_backups_expire() {
     let old = upload(&cluster, "", "old", &content::bytes(1, 3_000_000)).await;
     target.run(&cluster, "push", &[]).await;
     let old_packs = target.packs();
+    let mistyped = Target(format!("{}s", target.0), Vec::new()).try_run(&cluster, "restore", &[]).await.unwrap_err();
+    assert!(mistyped.contains("does not exist"), "{mistyped}");
 
     cluster.ctl_prints(0, &["pin", "rm", &old]).await;
     upload(&cluster, "", "new", &content::bytes(2, 150_000_000)).await;

@@ -205,7 +205,7 @@ async fn unsuitable_settings_of_kubo_are_found() {
 }
 
 /// Unpacks the bundle with `tar`. Returns the names and contents of all files.
-fn unpack(bundle: &Path, folder: &Path) -> Vec<(String, String)> {
+pub fn unpack(bundle: &Path, folder: &Path) -> Vec<(String, String)> {
     let unpacked = std::process::Command::new("tar").arg("-xzf").arg(bundle).arg("-C").arg(folder).status().unwrap();
     assert!(unpacked.success());
     let mut files = Vec::new();

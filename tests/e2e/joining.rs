@@ -1,6 +1,6 @@
 //! Tests `ctl peers invite`, and the commands with which a new machine uses the invitation.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use pinfold_common::config::{Args, File};
@@ -23,21 +23,30 @@ fn ctl(folder: &Path) -> Command {
 pub struct Joined {
     _processes: ProcessTree,
     _folder: tempfile::TempDir,
+    pub folder: PathBuf,
     pub id: String,
 }
 
 /// Lets a new machine join, with these arguments of `ctl join`.
 pub async fn join(cluster: &TestCluster, arguments: &[&str]) -> Joined {
+    join_with_variables(cluster, arguments, Vec::new()).await
+}
+
+pub async fn join_with_variables(cluster: &TestCluster, arguments: &[&str], variables: Vec<(&str, String)>) -> Joined {
     let command =
         cluster.ctl_prints(0, &["--config", cluster.peer(0).folder.to_str().unwrap(), "peers", "invite"]).await;
     let outer = tempfile::tempdir().unwrap();
     let folder = outer.path().join("peer");
     let mut join = ctl(&folder);
-    join.args(command.split_whitespace().skip(1)).arg("--offline").args(arguments).envs(free_addresses());
+    join.args(command.split_whitespace().skip(1))
+        .arg("--offline")
+        .args(arguments)
+        .envs(free_addresses())
+        .envs(variables);
     let processes = ProcessTree::spawn(&mut join);
     wait_for_peers(cluster, cluster.len() + 1).await;
     let id = pinfold_common::identity::Identity::load(&folder).unwrap().peer_id.to_string();
-    Joined { _processes: processes, _folder: outer, id }
+    Joined { _processes: processes, _folder: outer, folder, id }
 }
 
 fn configuration(folder: &Path) -> File {

@@ -99,6 +99,13 @@ pub async fn run(global: &Global, command: Backup) -> Outcome {
         Backup::Prune { target, keep } => stored::prune(encoding, &target, keep).await,
         Backup::Restore(arguments) => {
             let target = arguments.backup.to_string_lossy().into_owned();
+            // A mistyped target must not be taken for a backup of the pinset, which needs a stopped peer.
+            if target.contains('/')
+                && !Target::is_named_by(&target)
+                && matches!(arguments.backup.try_exists(), Ok(false))
+            {
+                return Err(Failure::local("restoring", format_args!("the folder {target} does not exist")));
+            }
             if !Target::is_named_by(&target) && arguments.cids.is_empty() && arguments.name.is_none() {
                 return pinset::restore(global, &arguments);
             }
