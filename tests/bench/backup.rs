@@ -43,7 +43,7 @@ async fn compare(report: &mut Report, name: &str, folder: &Path) -> Result<(), B
 
     let cluster = start_with(folder.join("old"), 1, Vec::new()).await?;
     let pushed = async {
-        ctl(&cluster, folder, &["add", "-r", "--cid-version=1", "--wait", "source"]).await?;
+        ctl(&cluster, folder, &["add", "-r", "-Q", "--cid-version=1", "--wait", "source"]).await?;
         let first = timed(ctl(&cluster, folder, &["backup", "push", "target"])).await?;
         Ok::<_, BenchError>((first, timed(ctl(&cluster, folder, &["backup", "push", "target"])).await?))
     };

@@ -234,8 +234,12 @@ impl Person {
         self.tab.wait_for_text("4 peers").await;
         self.look("peers").await;
         self.tab.click("See the plan").await;
-        self.tab.wait_for_text("not included").await;
+        self.tab.wait_for_text("excluded: unavailable").await;
         self.look("rebalance").await;
+        self.open("space").await;
+        self.tab.wait_for_text("Largest pins").await;
+        self.look("space").await;
+        self.open("peers/rebalance").await;
         self.tab.click("Back to the peers").await;
         self.tab.click("Invite a peer").await;
         self.tab.wait_for_text("ctl peers invite").await;

@@ -73,6 +73,8 @@ async fn a_drained_peer_is_not_removed_with_the_only_copy_of_an_upload() {
         sender.send(Ok(Bytes::from(stored::file(&slow_pieces[..1499])))).await.unwrap();
         eventually("the first blocks", || async {
             tokio::time::sleep(Duration::from_secs(1)).await;
+            assert!(!sender.is_closed(), "the upload has ended");
+            assert!(!stored::has_all(cluster.peer(0), &[0]), "the upload goes to the wrong peer");
             stored::has_all(cluster.peer(1), &[0]).then_some(())
         })
         .await;

@@ -41,8 +41,8 @@ const MAPS: &[&str] = &[
     "peer_map",
 ];
 
-/// Keys that only Pinfold has, at the end of each object in `peer_map`.
-const EXTRA: &[(&str, &[&str])] = &[("peer_map", &["reason", "next_try"])];
+/// Keys that only Pinfold has, at the end of each object that has the first key: a status in `peer_map`, and a peer.
+const EXTRA: &[(&str, &[&str])] = &[("attempt_count", &["reason", "next_try"]), ("cluster_peers", &["disk"])];
 
 /// Lists that may have different lengths, each with the reason.
 const LENGTH_VARIES: &[(&str, &str)] = &[
@@ -155,7 +155,7 @@ fn map(
 }
 
 fn object(path: &str, expected: &Map<String, Value>, actual: &Map<String, Value>, mismatches: &mut Vec<String>) {
-    let extra = EXTRA.iter().find(|(within, _)| path.contains(&format!(".{within}.")));
+    let extra = EXTRA.iter().find(|(known, _)| expected.contains_key(*known));
     let allowed = extra.map(|(_, keys)| *keys).unwrap_or_default();
     let keys: Vec<&String> = actual.keys().collect();
     let surplus = keys.iter().rev().take_while(|key| allowed.contains(&key.as_str())).count();
