@@ -91,7 +91,9 @@ impl TestCluster {
         if let Err(error) = this.cluster.wait_ready(TIMEOUT, |_, _| {}).await {
             panic!("{error}\n{}", this.logs());
         }
-        this.wait_for_metrics().await;
+        // This metric is valid even if the disk is full. A peer publishes its free space at the same time, unless its node
+        // is still starting.
+        this.wait_for_metric(PINQUEUE).await;
         if std::env::var_os("PINFOLD_KEEP").is_some() {
             let kept = this._folder.take().map(tempfile::TempDir::keep);
             eprintln!("kept: {kept:?}");
@@ -99,14 +101,12 @@ impl TestCluster {
         this
     }
 
-    /// Waits until every monitor has metrics of all peers. Before that, a pin may get fewer copies than its maximum.
-    async fn wait_for_metrics(&self) {
+    /// Waits until every monitor has this metric of all peers. Before that, a pin may get fewer copies than its maximum.
+    pub async fn wait_for_metric(&self, name: &str) {
         for peer in &self.cluster.peers {
             let client = monitor::monitor_client::MonitorClient::new(internal_channel(peer, ServiceKind::Monitor));
             eventually("the metrics of all peers", || async {
-                // Wait for a metric that is valid even if the disk is full. A peer publishes its free space at the same
-                // time, unless its Kubo node is still starting.
-                let call = monitor::LatestMetricsCall { name: PINQUEUE.to_owned() };
+                let call = monitor::LatestMetricsCall { name: name.to_owned() };
                 let known = client.clone().latest_metrics(call).await.ok()?.into_inner().metrics;
                 (known.len() == self.len()).then_some(())
             })

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
+use pinfold_common::metric::FREESPACE;
 use pinfold_test_http::{Client, Request};
 use pinfold_tests::cluster::{TestCluster, eventually};
 use pinfold_tests::needs::{Need, are_met};
@@ -66,6 +67,7 @@ async fn a_removal_hashes_the_remaining_copy_of_a_pin_that_does_not_move() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_peer_is_not_removed_with_the_only_copy_of_an_upload() {
     let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
+    cluster.wait_for_metric(FREESPACE).await;
     let (slow_pieces, local_pieces): (Vec<u64>, Vec<u64>) = ((0..1500).collect(), (2000..3500).collect());
     let (client, target) = (Client::new(&cluster.peer(0).api), format!("/add?{AS_PIECES}&{}", only_on(&cluster, 1)));
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
