@@ -35,10 +35,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".pinfold.api.v1.AddRequest.data")
         .bytes(".pinfold.api.v1.ReadBlocksReply.data")
         .bytes(".pinfold.api.v1.RestoredBlock.data")
+        .bytes(".pinfold.api.v1.VersionBlock.data")
         .bytes(".pinfold.consensus.v1.AppendRequest.entries")
         .bytes(".pinfold.consensus.v1.ListReply.pins")
         .bytes(".pinfold.consensus.v1.SnapshotChunk.data")
         // Few log entries have these large fields, and many entries are in memory at once.
+        .boxed(".pinfold.storage.v1.SetName.value")
         .boxed(".pinfold.storage.v1.Put.object")
         .boxed(".pinfold.storage.v1.Put.replaced")
         .boxed(".pinfold.storage.v1.Put.predecessor")

@@ -102,7 +102,7 @@ impl Schedule {
 impl Source for Cluster {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
         const WHAT: &str = "export the pinset";
-        let request = ExportCall { consistent: true, objects: true, accounts: true };
+        let request = ExportCall { consistent: true, objects: true, accounts: true, name_keys: false };
         let replies = call(WHAT, EXPORT_DEADLINE, self.streams().state().export(request)).await?;
         let cluster_id = self.view().peerset.cluster_id.clone();
         Ok(replies

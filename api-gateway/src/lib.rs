@@ -14,6 +14,7 @@ mod certificates;
 mod cluster;
 mod config;
 mod index;
+mod lists;
 mod metric_help;
 mod operations;
 
@@ -27,6 +28,7 @@ use pinfold_common::optional_port::{IPFS_PROXY, OptionalPort, PINNING_API};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::tls::ServiceKind;
+use pinfold_common::workers::Worker;
 use pinfold_common::{Result, server, telemetry};
 use pinfold_doctor::Doctor;
 use pinfold_http::serve_metrics;
@@ -41,6 +43,7 @@ use self::index::{Index, Sources};
 use self::operations::Operations;
 
 pub use config::Config;
+pub use lists::ListReader;
 pub use operations::add;
 
 /// After a start, clients wait at most this long until the gateway knows the users of the cluster.
@@ -97,8 +100,11 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
     };
     let indexing = index.run(config.folder.clone(), sources, shutdown.clone());
     tasks.spawn(essential("index", indexing, shutdown.clone()));
+    let names = cluster.follow_names(shutdown.clone());
+    let lists = lists::Lists { operations: apis.operations.clone(), names: names.clone(), worker: apis.lists.clone() };
+    tasks.spawn(essential("lists", lists.run(shutdown.clone()), shutdown.clone()));
     if let Some(acme) = config.acme.clone() {
-        let renewing = certificates::keep_valid(acme, shutdown.clone());
+        let renewing = certificates::keep_all_valid(acme, names.clone(), shutdown.clone());
         tasks.spawn(essential("certificate renewal", renewing, shutdown.clone()));
     }
     if let Some(schedule) = config.backups.clone() {
@@ -151,6 +157,9 @@ fn connect(config: &Config, shutdown: &Shutdown) -> (Arc<Cluster>, Arc<Accounts>
 
 /// The public APIs, each for its own port. They share users and operations.
 struct Apis {
+    operations: Operations,
+    /// The worker that shares and mirrors lists of pins.
+    lists: Worker,
     rest_and_grpc: RestAndGrpc,
     /// `None` if this API is off.
     pinning: Option<Pinning>,
@@ -179,6 +188,8 @@ impl Apis {
         let doctor = Doctor::new(config.file.clone(), Channels::new(config.tls.clone()));
         let operations = Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor);
         let operations = operations.with_workers(config.backups.iter().map(|schedule| schedule.worker.clone()));
+        let lists = Worker::in_one_step("lists", "pin");
+        let operations = operations.with_workers([lists.clone()]);
         let credentials = credentials_of(&config.rest);
         let pinning = config.pinning.as_ref().map(|(port, browsers)| {
             let access_control = access_control(&credentials_of(port), browsers);
@@ -189,8 +200,8 @@ impl Apis {
             Proxy::new(proxy, operations.clone(), access_control, config.is_traced)
         });
         let access_control = Arc::new(access_control(&credentials, &config.browsers));
-        let rest_and_grpc = RestAndGrpc::new(config, operations, access_control, shutdown)?;
-        Ok(Apis { rest_and_grpc, pinning, proxy })
+        let rest_and_grpc = RestAndGrpc::new(config, operations.clone(), access_control, shutdown)?;
+        Ok(Apis { operations, lists, rest_and_grpc, pinning, proxy })
     }
 }
 

@@ -17,13 +17,18 @@ use crate::files::{PRIVATE, read_small, write_atomically};
 pub const CHALLENGE_PROTOCOL: &[u8] = b"acme-tls/1";
 
 const FOLDER: &str = "gateway/acme";
+const DOMAINS: &str = "domains";
 /// Maximum length of a folder name that is derived from the URL of a certificate authority.
 const MAX_NAME: usize = 100;
 const MAX_PROBLEM_BYTES: u64 = 64 * 1024;
 
 /// The folder with the files that belong to one certificate authority.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AcmeFiles(PathBuf);
+pub struct AcmeFiles {
+    /// Has the files that all certificates share.
+    authority: PathBuf,
+    folder: PathBuf,
+}
 
 impl AcmeFiles {
     /// `directory` is the ACME URL of the certificate authority. Each authority has its own folder, so that
@@ -31,31 +36,43 @@ impl AcmeFiles {
     pub fn new(peer_folder: &Path, directory: &str) -> AcmeFiles {
         let url = directory.trim_start_matches("https://").chars().take(MAX_NAME);
         let name: String = url.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
-        AcmeFiles(peer_folder.join(FOLDER).join(name))
+        let folder = peer_folder.join(FOLDER).join(name);
+        AcmeFiles { authority: folder.clone(), folder }
+    }
+
+    /// The files for a domain of a name. It has a certificate of its own, because it may lead to another peer.
+    pub fn of_domain(&self, domain: &str) -> AcmeFiles {
+        AcmeFiles { authority: self.authority.clone(), folder: self.authority.join(DOMAINS).join(domain) }
+    }
+
+    /// The domains of names that have files.
+    pub fn domains(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(self.authority.join(DOMAINS)).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
     pub fn folder(&self) -> &Path {
-        &self.0
+        &self.folder
     }
 
     /// Path of the certificate chain and its key. Both are in one file, so that they always belong together.
     pub fn certificate(&self) -> PathBuf {
-        self.0.join("certificate.pem")
+        self.folder.join("certificate.pem")
     }
 
     /// Path of the credentials for this peer's account at the certificate authority.
     pub fn account(&self) -> PathBuf {
-        self.0.join("account.json")
+        self.authority.join("account.json")
     }
 
     /// Path of the certificate and key that prove control over a domain. The file exists only while the certificate
     /// authority checks the domain.
     pub fn challenge(&self) -> PathBuf {
-        self.0.join("challenge.pem")
+        self.authority.join("challenge.pem")
     }
 
     fn problem_file(&self) -> PathBuf {
-        self.0.join("problem.json")
+        self.folder.join("problem.json")
     }
 
     /// Returns the current certificate. `None` if there is none, or if the certificate or its key is damaged.

@@ -8,7 +8,7 @@ use pinfold_proto::types::PinObject;
 use crate::factors::Factors;
 use crate::json::PinJson;
 use crate::json_objects::Objects;
-use crate::pin::{MAX_NAME_BYTES, MAX_OWNERS, MAX_USER_BYTES, Pin, PinOptions, PinType, check_depth};
+use crate::pin::{MAX_NAME_BYTES, MAX_OWNERS, Pin, PinOptions, PinType, check_depth, is_owner};
 use crate::{Error, Result};
 
 /// Maximum size of one JSON object in an export. A valid pin is much smaller.
@@ -80,7 +80,7 @@ pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
     let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, defaults)?;
     (options.replication_factor_min, options.replication_factor_max) = (factors.min, factors.max);
     check_depth(pin.kind, pin.max_depth)?;
-    if pin.owners.len() > MAX_OWNERS + 1 || pin.owners.iter().any(|owner| owner.len() > MAX_USER_BYTES) {
+    if pin.owners.len() > MAX_OWNERS + 1 || pin.owners.iter().any(|owner| !is_owner(owner)) {
         return Err(Error::invalid("owners: too many or too long"));
     }
     if pin.file_name.len() > MAX_NAME_BYTES {

@@ -85,10 +85,27 @@ pub fn user_name(name: &str) -> &str {
     if name.is_empty() { "(no user)" } else { name }
 }
 
+/// Says whether other IPFS nodes can fetch from a node.
+pub fn reachability(ipfs: &types::IpfsId) -> &'static str {
+    match (ipfs.public, ipfs.reachable, ipfs.cut_off) {
+        (false, ..) => "this peer is not public, so it serves nobody else",
+        (true, true, _) => "others can reach this peer",
+        (true, false, true) => {
+            "others cannot reach this peer, so it only stores; to serve, open its IPFS port, as `ctl doctor` explains"
+        }
+        (true, false, false) => "it is not known yet whether others can reach this peer",
+    }
+}
+
+/// Describes the owner of a pin, which is a user or a name.
+pub fn owner(owner: &str) -> String {
+    crate::pin_owner::holding_name(owner).map_or_else(|| user_name(owner).to_owned(), |name| format!("name {name}"))
+}
+
 /// The first owners of a pin, and its requests to the Pinning Service API.
 pub fn owners(pin: &types::Pin) -> String {
     const MAX_NAMED: usize = 3;
-    let mut parts: Vec<String> = pin.owners.iter().take(MAX_NAMED).map(|name| user_name(name).to_owned()).collect();
+    let mut parts: Vec<String> = pin.owners.iter().take(MAX_NAMED).map(|name| owner(name)).collect();
     parts.extend(pin.owners.len().checked_sub(MAX_NAMED).filter(|more| *more > 0).map(|more| format!("{more} more")));
     parts.extend((pin.objects > 0).then(|| count(pin.objects, "pin request")));
     parts.join(", ")

@@ -310,10 +310,15 @@ pub fn check_metadata<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> 
     Ok(())
 }
 
+/// Whether a text is short enough for the owner of a pin, which is a user or one of the user's names.
+pub fn is_owner(owner: &str) -> bool {
+    crate::pin_owner::fits(owner, MAX_USER_BYTES)
+}
+
 /// Checks the name of the user who sent a request, because the name is stored with the pin.
 pub fn check_requester(requester: Option<types::Requester>) -> Result<Option<types::Requester>> {
     match &requester {
-        Some(types::Requester { user, .. }) if user.is_empty() || user.len() > MAX_USER_BYTES => {
+        Some(types::Requester { user, .. }) if user.is_empty() || !is_owner(user) => {
             Err(Error::invalid(format!("requester: the user name must have 1 to {MAX_USER_BYTES} bytes")))
         }
         Some(_) | None => Ok(requester),

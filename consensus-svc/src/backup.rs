@@ -2,7 +2,8 @@
 //!
 //! A backup is a folder with these files:
 //!
-//! - `state.db`: the pinset, the peerset, the settings, the users and the tokens, all as of the same log entry;
+//! - `state.db`: the pinset, the peerset, the settings, the names, the users and the tokens, all as of the same log
+//!   entry;
 //! - `service.json`: the configuration, without secrets unless `--with-keys` was given;
 //! - `identity.json`: the private key, only with `--with-keys`;
 //! - `manifest.json`: the checksums of the other files, written last.
@@ -59,7 +60,7 @@ pub enum Origin {
 pub async fn create(config: &Config, state: &State, keys: Keys, origin: Origin) -> Result<types::Backup> {
     let copy = state.copy().await?;
     if keys == Keys::Without {
-        copy.remove_session_key().await?;
+        copy.remove_secrets().await?;
     }
     let facts = state.facts();
     let created = Timestamp::now();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use pinfold_common::Result;
 use pinfold_common::pin::known_size;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_proto::connector::holdings_reply::Answer;
+
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use tokio::time::{Instant, sleep};
@@ -19,10 +19,11 @@ use tokio::time::{Instant, sleep};
 use crate::changes;
 use crate::cluster::{Cluster, unreadable};
 use crate::coordinator::Draft;
-use crate::holdings::{self, Proof};
+use crate::copies::{self, is_holder};
+use crate::holdings;
 use crate::pinset::owners::Requests;
 use crate::pinset::{PeerTable, versions};
-use crate::repin::plan::{Holders, factors};
+use crate::repin::plan::Holders;
 
 /// Number of pins read at once.
 const PAGE: usize = 500;
@@ -33,8 +34,6 @@ const ROUND_PAUSE_FACTOR: u32 = 50;
 /// After each page, pause for this many times its duration, so that client requests are not delayed.
 const PAGE_PAUSE_FACTOR: u32 = 3;
 const MAX_PAGE_PAUSE: Duration = Duration::from_secs(1);
-/// Number of copies that a successor needs if it is pinned on all peers, provided that so many are available.
-const COPIES_IF_EVERYWHERE: usize = 2;
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
@@ -146,11 +145,9 @@ impl Round<'_> {
         let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
         let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
         let found: BTreeMap<Vec<u8>, types::Pin> = found.into_iter().collect();
-        let everywhere = self.holders.live().count().clamp(1, COPIES_IF_EVERYWHERE);
-        let needed = |pin: &types::Pin| factors(pin).map_or(everywhere, |(min, _)| min);
         let mut complete = HashSet::new();
         for group in found.values().collect::<Vec<_>>().chunks(PAGE) {
-            let confirmed = self.with_copies(group.to_vec(), needed).await;
+            let confirmed = copies::with_minimum(self.cluster, self.peers, group.to_vec(), &mut self.silent).await;
             complete.extend(confirmed.into_iter().map(|pin| pin.cid.as_slice()));
         }
         for pin in pins {
@@ -163,34 +160,6 @@ impl Round<'_> {
         }
         Ok(())
     }
-
-    /// Returns the pins for which at least `needed` holders confirm a copy. Asks one holder after the other.
-    async fn with_copies<'p>(
-        &mut self,
-        pins: Vec<&'p types::Pin>,
-        needed: impl Fn(&types::Pin) -> usize,
-    ) -> Vec<&'p types::Pin> {
-        self.has_work |= !pins.is_empty();
-        let mut missing: Vec<usize> = pins.iter().map(|pin| needed(pin)).collect();
-        for peer in self.peers.storing().map(|row| &row.peer_id) {
-            let open: Vec<usize> =
-                (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at], peer)).collect();
-            if open.is_empty() || !self.may_ask(peer) {
-                continue;
-            }
-            let about: Vec<&types::Pin> = open.iter().map(|at| pins[*at]).collect();
-            let Ok(answers) = holdings::ask(self.cluster, self.peers, peer, &about, Proof::Pinned).await else {
-                self.silent.insert(peer.clone());
-                continue;
-            };
-            open.into_iter().zip(answers).for_each(|(at, answer)| missing[at] -= usize::from(answer == Answer::Held));
-        }
-        pins.into_iter().zip(missing).filter_map(|(pin, missing)| (missing == 0).then_some(pin)).collect()
-    }
-}
-
-fn is_holder(pin: &types::Pin, peer: &Vec<u8>) -> bool {
-    factors(pin).is_none() || pin.allocations.contains(peer) || pin.leaving.contains(peer)
 }
 
 /// Pins without blocks have a known size, and cannot be lost.

@@ -17,6 +17,7 @@ mod completion;
 pub mod config;
 pub mod contacts;
 pub mod coordinator;
+mod copies;
 pub mod error;
 pub mod expiry;
 pub mod grpc;
@@ -24,6 +25,7 @@ pub mod holdings;
 pub mod log_levels;
 pub mod membership;
 mod metric_help;
+mod names;
 pub mod offline;
 pub mod pinset;
 pub mod raft;
@@ -331,7 +333,9 @@ async fn serve_member(
     let coordinator = Coordinator::start(cluster.clone(), allocator.clone(), end.clone());
     let backups = Worker::in_one_step("backups", "pin");
     let state_check = Worker::in_one_step("state-check", "pin");
+    let names = Arc::new(names::Registry::new(cluster.clone(), coordinator.clone()));
     let services = grpc::Services {
+        names: names.clone(),
         workers: vec![backups.clone(), state_check.clone()],
         cluster: cluster.clone(),
         coordinator,
@@ -365,6 +369,7 @@ async fn serve_member(
     tasks.spawn(essential("contact reports", contacts::report(cluster.clone(), repin.clone(), stop()), stop()));
     tasks.spawn(essential("expiry", expiry::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("completion", completion::run(cluster.clone(), stop()), stop()));
+    tasks.spawn(essential("names", names.run(stop()), stop()));
     tasks.spawn(essential("usage records", space::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));

@@ -217,6 +217,11 @@ impl Client {
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
+    pub fn names(&self) -> api::names_client::NamesClient<Authorized> {
+        api::names_client::NamesClient::with_interceptor(self.channel.clone(), self.credentials.clone())
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
     pub fn add(&self) -> api::add_client::AddClient<Authorized> {
         api::add_client::AddClient::with_interceptor(self.channel.clone(), self.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)

@@ -6,7 +6,6 @@ pub mod cli;
 pub mod client;
 pub mod commands;
 pub mod content;
-pub mod filter;
 pub mod local;
 pub mod output;
 pub mod peer_names;

@@ -63,6 +63,7 @@ impl State {
             notice: self.notices().join("; "),
             public: id.is_some_and(|id| id.audience != Audience::Cluster),
             cut_off: id.is_some_and(|id| id.audience == Audience::CutOff),
+            reachable: id.is_some_and(|id| id.audience == Audience::Reachable),
         }
     }
 

@@ -14,6 +14,7 @@ mod informer;
 pub mod kubo;
 mod leases;
 mod metric_help;
+mod names;
 mod network;
 pub mod node;
 mod providers;
@@ -28,7 +29,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_gateway::Denylist;
-use ipfs_node::{EmbeddedConfig, EmbeddedNode};
+use ipfs_network::Mode;
+use ipfs_network::names::{Names, Records};
+use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reader, Sources};
 use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::channel::Channels;
 use pinfold_common::peerset::PeersHandle;
@@ -36,12 +39,13 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::tls::ServiceKind;
+use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result, files, server, telemetry};
 use pinfold_http::serve_metrics;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use gateway::{GatewayPorts, Holders};
+use gateway::{BesideKubo, GatewayPorts, Holders};
 use kubo::KuboNode;
 use network::Participant;
 use node::{IpfsNode, PeerExchange};
@@ -75,22 +79,46 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     let file = folder.join(PEERSET_FILE);
     let peers = PeersHandle::follow(channels.clone(), own, config.consensus.clone(), file, shutdown.clone());
     let others = Arc::new(PeerExchange::new(channels.clone(), peers.clone()));
+    let holders = Holders::new(channels.clone(), peers.clone());
+    let names = || {
+        pinfold_common::names::follow(
+            channels.to(ServiceKind::Consensus, &own, &config.consensus),
+            false,
+            shutdown.clone(),
+        )
+    };
+    let mut serving: JoinSet<()> = JoinSet::new();
     match config.backend.clone() {
         Backend::Kubo(kubo) => {
-            let node = KuboNode::with_peers(kubo, vec![others])
+            let node = KuboNode::with_peers(kubo, vec![others.clone()])
                 .map_err(|error| Error::from(error).context("ipfs_connector.ipfshttp.node_multiaddress"))?;
-            run_with(config, listeners, Arc::new(node), None, channels, peers, shutdown).await
+            let node = Arc::new(node);
+            if let Some(ports) = gateway {
+                let source = BesideKubo {
+                    kubo: node.clone(),
+                    peers: Arc::new(Sources::new(vec![others]).for_reader(Reader::Stranger)),
+                    holders,
+                };
+                let records = Records { routers: config.routers.clone(), network: None };
+                let (denylist, gateway) = ports.prepare(source, records, names(), shutdown.clone()).await?;
+                serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
+                serving.spawn(finite("denylists", denylist.watch(shutdown.clone()), shutdown.clone()));
+            }
+            let ran = run_with(config, listeners, node, None, channels, peers, shutdown.clone()).await;
+            shutdown.trigger();
+            while serving.join_next().await.is_some() {}
+            ran
         }
         Backend::Embedded(embedded) => {
             let embedded = EmbeddedConfig { routers: config.routers.clone(), shutdown: shutdown.clone(), ..embedded };
             let node = EmbeddedNode::open(embedded, vec![others.clone()]).await?;
-            let mut serving: JoinSet<()> = JoinSet::new();
+            let names = gateway.is_some().then(names);
             let running = async {
-                let denylist = match gateway {
-                    Some(ports) => {
-                        let holders = Holders::new(channels.clone(), peers.clone());
-                        let (denylist, gateway) =
-                            ports.prepare(node.clone(), config.routers.clone(), holders, shutdown.clone()).await?;
+                let denylist = match gateway.zip(names) {
+                    Some((ports, names)) => {
+                        let records = Records { routers: config.routers.clone(), network: node.network().cloned() };
+                        let source = ports.source(node.clone(), holders);
+                        let (denylist, gateway) = ports.prepare(source, records, names, shutdown.clone()).await?;
                         serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
                         denylist
                     }
@@ -172,6 +200,22 @@ async fn run_with(
         channels: channels.clone(),
         consensus: config.consensus.clone(),
     };
+    let records =
+        Records { routers: config.routers.clone(), network: node.embedded().and_then(EmbeddedNode::network).cloned() };
+    let is_public = records.network.as_ref().is_some_and(|network| network.config().mode == Mode::Public);
+    let consensus = channels.to(ServiceKind::Consensus, &own, &config.consensus);
+    let names = pinfold_common::names::follow(consensus.clone(), is_public, shutdown.clone());
+    let resolver = Arc::new(Names::without_cache(records.clone()));
+    let checker = (!config.tracker.is_witness).then(|| names::checker::Checker {
+        names: names.clone(),
+        resolver: resolver.clone(),
+        node: node.clone(),
+        consensus: consensus.clone(),
+    });
+    let ipns = is_public.then(|| {
+        let worker = Worker::in_one_step("ipns", "record").startable();
+        names::publisher::Publisher { names, records, peers: peers.clone(), consensus, worker }
+    });
     let follower = follow::Follower {
         store: store.clone(),
         queue: queue.clone(),
@@ -220,6 +264,7 @@ async fn run_with(
         changed_statuses: grpc::ChangedStatuses::default(),
         node: node.clone(),
         health: health.clone(),
+        gateway_url: config.gateway.as_ref().map(|gateway| gateway.url.clone()),
         gateway_addresses: config
             .gateway
             .iter()
@@ -227,6 +272,8 @@ async fn run_with(
             .map(ToString::to_string)
             .collect(),
         routers: config.routers,
+        resolver,
+        workers: node.workers().into_iter().chain(ipns.iter().map(|ipns| ipns.worker.clone())).collect(),
         trigger,
         peername: config.peername,
         shutdown: shutdown.clone(),
@@ -245,6 +292,18 @@ async fn run_with(
     }
     if let Some(network) = network {
         tasks.spawn(essential("IPFS network", network, stop()));
+    }
+    if let Some(checker) = checker {
+        let end = stop();
+        tasks.spawn(essential(
+            "followed names",
+            async move { end.race(checker.run()).await.unwrap_or_default() },
+            stop(),
+        ));
+    }
+    if let Some(ipns) = ipns {
+        let end = stop();
+        tasks.spawn(essential("IPNS", async move { end.race(ipns.run()).await.unwrap_or_default() }, stop()));
     }
     let gc_watch = tracker::gc_mode::watch(node, health, stop());
     tasks.spawn(essential("GC watch", gc_watch, stop()));

@@ -100,6 +100,7 @@ pub fn truncate_ipfs(ipfs: IpfsId) -> IpfsId {
         notice: truncate(ipfs.notice, MAX_TEXT_BYTES),
         public: ipfs.public,
         cut_off: ipfs.cut_off,
+        reachable: ipfs.reachable,
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::process::Command;
 
 /// The commands that this test runs, in this order.
-const EXAMPLES: [&str; 12] = [
+const EXAMPLES: [&str; 13] = [
     "ctl add --wait hello.txt",
     "ctl backup create",
     "ctl state export -f pinset.jsonl",
@@ -17,6 +17,7 @@ const EXAMPLES: [&str; 12] = [
     "ctl cat QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA",
     "ctl pin verify QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA",
     "ctl add -r site",
+    "ctl publish blog site",
     "ctl add picture.jpg",
     "ctl health metrics freespace",
     "ctl peers invite",

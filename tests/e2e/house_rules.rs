@@ -163,7 +163,7 @@ fn modules_of_the_gateway_depend_downwards() {
 fn operations_that_change_something_are_in_the_audit_log() {
     const RESTRICTED: [&str; 3] =
         ["require(Permission::Pin)?", "require(Permission::Admin)?", "require_admin_or_self("];
-    const READING: [&str; 3] = ["users", "tokens", "usage"];
+    const READING: [&str; 4] = ["users", "tokens", "usage", "may_touch_key"];
     let mut recorded = 0;
     for (file, text) in rust_files("api-gateway/src/operations").iter().filter(|(file, _)| !file.contains("tests")) {
         for function in code_of(file, text).split("fn ").skip(1) {
@@ -212,13 +212,13 @@ fn libraries_are_used_only_in_their_modules() {
             "reqwest",
             &[
                 "ipfs-connector/src/kubo/",
-                "ipfs/gateway/src/names.rs",
                 "lib/base/src/http_client.rs",
                 "lib/backup/",
                 "ipfs/network/",
                 "api-gateway/src/certificates/",
                 "common/src/config/",
                 "ctl/src/commands/add",
+                "ctl/src/commands/gateway.rs",
                 "ctl/src/commands/import/",
             ],
         ),

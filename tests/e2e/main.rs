@@ -26,6 +26,7 @@ mod kubo;
 mod logs;
 mod metrics;
 mod migration;
+mod names;
 mod network;
 mod original_programs;
 mod peers;

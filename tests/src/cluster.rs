@@ -144,6 +144,10 @@ impl TestCluster {
         api::cluster_client::ClusterClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
+    pub fn names(&self, index: usize) -> api::names_client::NamesClient<Channel> {
+        api::names_client::NamesClient::new(self.peer(index).channel().expect("a channel"))
+    }
+
     pub fn repin(&self, index: usize) -> api::repin_client::RepinClient<Channel> {
         let channel = self.peer(index).channel().expect("a channel");
         api::repin_client::RepinClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)

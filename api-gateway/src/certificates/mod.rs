@@ -8,17 +8,22 @@ mod http_client;
 mod order;
 mod schedule;
 
+use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::acme::{AcmeProblem, StoredCertificate};
 use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
+use pinfold_common::names::NamesView;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 pub use config::AcmeConfig;
 use failure::Failure;
@@ -31,8 +36,46 @@ const ATTEMPT_DEADLINE: Duration = Duration::from_secs(15 * 60);
 const PORTS_DEADLINE: Duration = Duration::from_secs(60);
 const PORTS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Obtains and renews the certificate until `shutdown`. After a failure, the previous certificate stays in use.
-pub async fn keep_valid(config: AcmeConfig, shutdown: Shutdown) {
+/// Keeps the certificate of the configured domains valid, and one for each domain of a name, until `shutdown`.
+pub async fn keep_all_valid(config: AcmeConfig, mut names: NamesView, shutdown: Shutdown) {
+    let turn = Arc::new(Mutex::new(()));
+    let of_names = async {
+        let mut renewals: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
+        while names.changed().await.is_ok() {
+            let known = names.borrow().clone().unwrap_or_default();
+            let domains: Vec<&String> =
+                known.iter().flat_map(|name| &name.domains).filter(|domain| !config.domains.contains(domain)).collect();
+            renewals.retain(|domain, _| domains.contains(&domain));
+            // Valid certificates stay, because a peer that catches up may not know their names yet.
+            for files in config
+                .files
+                .domains()
+                .iter()
+                .filter(|domain| !domains.contains(domain))
+                .map(|domain| config.files.of_domain(domain))
+            {
+                if files.stored().is_none_or(|stored| stored.valid_until < Timestamp::now().seconds) {
+                    let _ = std::fs::remove_dir_all(files.folder());
+                }
+            }
+            for domain in domains {
+                renewals.entry(domain.clone()).or_insert_with(|| {
+                    let own = AcmeConfig {
+                        domains: vec![domain.clone()],
+                        files: config.files.of_domain(domain),
+                        ..config.clone()
+                    };
+                    AbortOnDropHandle::new(tokio::spawn(keep_valid(own, turn.clone(), shutdown.clone())))
+                });
+            }
+        }
+    };
+    tokio::join!(keep_valid(config.clone(), turn.clone(), shutdown.clone()), shutdown.race(of_names));
+}
+
+/// Obtains and renews one certificate until `shutdown`. After a failure, the previous certificate stays in use. Attempts
+/// take turns, because they share the file that answers the certificate authority.
+async fn keep_valid(config: AcmeConfig, turn: Arc<Mutex<()>>, shutdown: Shutdown) {
     let domains = config.domains.join(", ");
     let mut failures = 0;
     // A restart resets the pause between attempts, except for the minimum that the certificate authority requires.
@@ -47,6 +90,7 @@ pub async fn keep_valid(config: AcmeConfig, shutdown: Shutdown) {
         }
         let attempted = async {
             wait_until_due(stored.as_ref(), problem.as_ref(), failures).await;
+            let _turn = turn.lock().await;
             attempt(&config).await
         };
         match shutdown.race(attempted).await {

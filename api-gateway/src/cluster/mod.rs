@@ -3,6 +3,7 @@
 //! without enough copies.
 
 pub mod fanout;
+mod names;
 mod pin_stream;
 mod streams;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, traced};
 use pinfold_common::peerset::{PeerInfo, PeersHandle, View};
+use pinfold_common::pin::PinRequest;
 use pinfold_common::secret::Secrets;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
@@ -282,6 +284,16 @@ impl Cluster {
         Ok(reply)
     }
 
+    /// Fails with the first request that fails.
+    pub async fn pin_all(&self, requests: Vec<PinRequest>) -> Result<()> {
+        let requests = requests.into_iter().map(Into::into).collect();
+        let reply = self.pin_many(consensus::PinManyCall { requests, request_key: Vec::new() }).await?;
+        reply.results.into_iter().try_for_each(|result| match result.result {
+            Some(consensus::pin_result::Result::Failure(failure)) => Err(failure.into()),
+            Some(consensus::pin_result::Result::Pin(_)) | None => Ok(()),
+        })
+    }
+
     pub async fn unpin(&self, request: consensus::UnpinCall) -> Result<consensus::PinReply> {
         let reply = call("unpin", WRITE_DEADLINE, self.pins().unpin(traced(request))).await?;
         self.note_index(reply.index);
@@ -349,7 +361,7 @@ pub fn pins_of(reply: consensus::ListReply) -> Result<Vec<types::Pin>> {
 
 /// Converts a part of an export from consensus-svc to the form of the public API.
 pub fn public_export(reply: consensus::ExportReply, cluster_id: &[u8]) -> pinfold_proto::api::ExportReply {
-    let consensus::ExportReply { pins, index, total, objects, total_objects, accounts } = reply;
+    let consensus::ExportReply { pins, index, total, objects, total_objects, accounts, names } = reply;
     pinfold_proto::api::ExportReply {
         pins,
         index,
@@ -357,6 +369,7 @@ pub fn public_export(reply: consensus::ExportReply, cluster_id: &[u8]) -> pinfol
         objects,
         total_objects,
         accounts,
+        names,
         cluster_id: cluster_id.to_vec(),
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use pinfold_common::names::payer;
 use pinfold_common::pin::{MAX_NAME_BYTES, check_metadata};
 use pinfold_common::pin::{known_size, label};
 use pinfold_common::status::{Filter, TrackerStatus};
@@ -116,7 +117,7 @@ impl Query {
             && self.names.iter().all(|wanted| {
                 wanted.matches(if let NameMatch::Label(_) = wanted { label_of(entry) } else { name(entry) })
             })
-            && self.owner.as_ref().is_none_or(|owner| owners(entry).contains(owner))
+            && self.owner.as_ref().is_none_or(|owner| owners(entry).iter().any(|own| payer(own) == owner))
             && self.min_bytes.is_none_or(|min| size(entry).is_some_and(|size| size >= min))
             && self.max_bytes.is_none_or(|max| size(entry).is_some_and(|size| size <= max))
             && self.metadata.iter().all(|wanted| metadata(entry).contains(wanted))
@@ -210,7 +211,7 @@ pub fn terms_of(entry: &IndexedPin) -> BTreeSet<i64> {
         .iter()
         .map(metadata_term)
         .chain(statuses)
-        .chain(owners(entry).iter().map(|owner| owner_term(owner)))
+        .chain(owners(entry).iter().map(|owner| owner_term(payer(owner))))
         .collect()
 }
 

@@ -114,6 +114,9 @@ impl Operations {
     pub async fn export(&self, user: &User, request: ExportCall) -> Result<BoxStream<'static, Result<ExportReply>>> {
         const WHAT: &str = "export the pinset";
         user.require(if request.accounts { Permission::Admin } else { Permission::Read })?;
+        if request.accounts && request.name_keys {
+            audit::started(user, "export the keys of the names", &audit::WHOLE);
+        }
         let request = ExportCall { objects: user.require(Permission::Admin).is_ok(), ..request };
         let replies = call(WHAT, COPY_DEADLINE, self.cluster.streams().state().export(request)).await?;
         Ok(replies.map(|reply| reply.map_err(|status| explain_call(WHAT, status))).boxed())

@@ -8,6 +8,7 @@ mod health;
 mod invitation;
 mod ipfs_path;
 mod maintenance;
+mod names;
 mod node;
 mod objects;
 mod peers;

@@ -1,6 +1,7 @@
 //! Lists removed pins, brings them back, and removes pins for good.
 
 use pinfold_common::channel::call;
+use pinfold_common::names::payer;
 use pinfold_common::pin::{Pin, PinOptions, PinRequest};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
@@ -64,7 +65,9 @@ impl Operations {
             return Err(Error::rejected("the pin has been purged, so it cannot be restored"));
         }
         let stored = removal.pin.unwrap_or_default();
-        let (owners, pin) = (stored.owners.clone(), Pin::try_from(stored)?);
+        // An old version of a name goes to the user, because the name no longer needs it.
+        let owners: Vec<String> = stored.owners.iter().map(|owner| payer(owner).to_owned()).collect();
+        let pin = Pin::try_from(stored)?;
         let expire_at = Some(pin.options.expire_at).filter(|time| *time > Timestamp::now()).unwrap_or_default();
         let request = PinRequest {
             max_depth: pin.max_depth,
@@ -97,7 +100,7 @@ impl Operations {
         };
         let Some(removal) = self.removal(user, cid).await?.filter(|removal| !removal.purged) else { return Err(error) };
         // Otherwise, anybody could take away the chance of others to undo their mistake.
-        if removal.pin.iter().flat_map(|pin| &pin.owners).any(|owner| owner != user.name()) {
+        if removal.pin.iter().flat_map(|pin| &pin.owners).any(|owner| payer(owner) != user.name()) {
             user.require(Permission::Admin)?;
         }
         // Only a pin can be purged.

@@ -11,7 +11,7 @@ use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::pin_object::PinObjectLine;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
-use pinfold_proto::consensus::{PinManyCall, pin_result};
+use pinfold_proto::consensus::change_name_call;
 use pinfold_proto::{api, types};
 
 use super::add::{self, AddContext, AddParams};
@@ -76,7 +76,7 @@ impl Operations {
             requester: user.requester(),
             ..PinRequest::new(*cid)
         };
-        self.pin_all(params.saved.iter().map(request).collect()).await
+        self.cluster.pin_all(params.saved.iter().map(request).collect()).await
     }
 
     pub async fn restore_records(&self, user: &User, request: api::RestoreRecordsRequest) -> Result<()> {
@@ -95,7 +95,7 @@ impl Operations {
             let cid = cid_from_bytes(&saved.cid)?;
             // One request can name each CID only once.
             if !cids.insert(cid) {
-                self.pin_all(std::mem::take(&mut batch)).await?;
+                self.cluster.pin_all(std::mem::take(&mut batch)).await?;
                 cids = HashSet::from([cid]);
             }
             let kept = types::Kept {
@@ -108,19 +108,16 @@ impl Operations {
             let object = types::ObjectRequest { saved: Some(saved), without_owners, ..types::ObjectRequest::default() };
             batch.push(PinRequest { kept, object: Some(object), requester: user.requester(), ..PinRequest::new(cid) });
         }
-        self.pin_all(batch).await?;
+        self.cluster.pin_all(batch).await?;
+        for name in request.names {
+            let label = name.name.clone();
+            let restored = self.cluster.change_name(user.requester(), change_name_call::Change::Restore(name)).await;
+            audit::record(user, "restore a name", &label, &restored);
+            restored?;
+        }
         let Some(accounts) = request.accounts else { return Ok(()) };
         let restored = self.change_accounts(Change::Restore(accounts)).await;
         audit::record(user, "restore users", &audit::WHOLE, &restored);
         restored
-    }
-
-    async fn pin_all(&self, requests: Vec<PinRequest>) -> Result<()> {
-        let requests = requests.into_iter().map(Into::into).collect();
-        let reply = self.cluster.pin_many(PinManyCall { requests, request_key: Vec::new() }).await?;
-        reply.results.into_iter().try_for_each(|result| match result.result {
-            Some(pin_result::Result::Failure(failure)) => Err(failure.into()),
-            Some(pin_result::Result::Pin(_)) | None => Ok(()),
-        })
     }
 }

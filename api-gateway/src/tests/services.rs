@@ -454,6 +454,10 @@ impl Node for Connector {
         Ok(Response::new(connector::DialReply {}))
     }
 
+    async fn look_up(&self, _: Request<connector::ResolveCall>) -> Result<Response<types::Resolution>, Status> {
+        Err(Status::unimplemented("look_up"))
+    }
+
     async fn find_providers(&self, _: Request<connector::FindProvidersCall>) -> Answer<types::Providers> {
         Ok(Response::new(types::Providers::default()))
     }

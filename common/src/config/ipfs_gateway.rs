@@ -24,10 +24,10 @@ pub struct IpfsGateway {
 
 impl File {
     /// Returns the addresses of the gateway. `None` if it has no listen address, or if the IPFS node is Kubo, which has
-    /// its own gateway.
+    /// its own gateway, and this one has not been asked for.
     pub fn ipfs_gateway(&self) -> Result<Option<IpfsGateway>> {
         let listen = self.multiaddrs(LISTEN)?;
-        if listen.is_empty() || self.string("ipfs.backend")? != "embedded" {
+        if listen.is_empty() || self.string("ipfs.backend")? != "embedded" && !self.bool("ipfs.gateway.with_kubo")? {
             return Ok(None);
         }
         let (scheme, own) = match self.port_certificate("ipfs.gateway")? {

@@ -1,5 +1,5 @@
 //! Creates `service.json` for `ctl init`. In an existing configuration, Pinfold changes only the cluster secret
-//! (see `secret`).
+//! (see `secret`), and the settings of `ctl mirror`.
 
 use std::path::Path;
 
@@ -26,7 +26,18 @@ pub fn defaults() -> Value {
 
 /// Writes a new configuration. Overwrites an existing configuration, so the caller must ask the user first.
 pub fn write_new(folder: &Path, overrides: Overrides) -> Result<()> {
-    let mut tree = defaults();
+    write(folder, defaults(), overrides)
+}
+
+/// Changes some keys of an existing configuration.
+pub fn update(folder: &Path, overrides: Overrides) -> Result<()> {
+    let path = folder.join(FILE_NAME);
+    let unreadable = |error: &dyn std::fmt::Display| Error::invalid(format!("read {}: {error}", path.display()));
+    let text = crate::text::read_to_string(&path).map_err(|error| unreadable(&error))?;
+    write(folder, serde_json::from_str(&text).map_err(|error| unreadable(&error))?, overrides)
+}
+
+fn write(folder: &Path, mut tree: Value, overrides: Overrides) -> Result<()> {
     for (path, value) in overrides {
         let key = Key::find(path).ok_or_else(|| Error::internal(format!("{path}: no such key")))?;
         insert(&mut tree, path, typed(key, value)?);

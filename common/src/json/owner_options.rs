@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use pinfold_proto::types::OwnerOptions;
 
-use crate::pin::MAX_USER_BYTES;
+use crate::pin::is_owner;
 use crate::{Error, Result, ids};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl OwnerOptionsJson {
     }
 
     pub fn to_proto(&self) -> Result<OwnerOptions> {
-        if self.user.len() > MAX_USER_BYTES {
+        if !is_owner(&self.user) {
             return Err(Error::invalid("owner_options: a user name is too long"));
         }
         let successor = self.successor.as_deref().map(ids::parse_cid).transpose();

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use pinfold_common::names::payer;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::{monitor, storage, types};
@@ -97,7 +98,7 @@ impl Decider {
         let facts = self.cluster.state.facts();
         let is_limited = |item: &Item| {
             let requester = open[item.job].job.work.requester(item.offset);
-            requester.is_some_and(|requester| quotas::limited(&facts.accounts, &requester.user).is_some())
+            requester.is_some_and(|requester| quotas::limited(&facts.accounts, payer(&requester.user)).is_some())
         };
         let quota_turn = if items.iter().any(is_limited) { Some(self.quota_turn.lock().await) } else { None };
         let now = Timestamp::now();
@@ -383,7 +384,9 @@ fn propose_item(
             }
             if !is_restore {
                 let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
-                ledger.admit(owners::name_of(request.requester.as_ref()), &mut draft, object_users)?;
+                ledger.admit(payer(owners::name_of(request.requester.as_ref())), &mut draft, object_users)?;
+                draft.pin.metered |=
+                    draft.pin.objects == 0 && pinset::names::size_limit(&facts.names, &draft.pin.owners).is_some();
             }
             put(draft)
         }
@@ -404,7 +407,7 @@ fn propose_item(
             let existing_pin = rows.pins.get(cid).ok_or_else(Error::not_in_pinset)?;
             let cids = rules::unpin(existing_pin)?;
             let mut requests = Requests::of(existing_pin);
-            requests.unpin(existing_pin, requester.as_ref(), successor)?;
+            requests.unpin(existing_pin, requester.as_ref(), successor, &facts.names)?;
             if requests.is_empty() {
                 return Ok(Proposal::Unpin {
                     cids,

@@ -245,7 +245,7 @@ impl Coordinator {
     }
 
     /// Refuses writes in follower mode, with the message of IPFS Cluster.
-    fn check_writable(&self) -> Result<()> {
+    pub fn check_writable(&self) -> Result<()> {
         if self.cluster.config.follower_mode {
             return Err(Error::rejected(
                 "this peer is configured to be in follower mode. Write operations are disabled",

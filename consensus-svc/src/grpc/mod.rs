@@ -6,6 +6,7 @@ mod forward;
 mod joining;
 mod logs;
 mod membership;
+mod names;
 mod objects;
 mod peers;
 mod pin_stream;
@@ -25,6 +26,8 @@ use pinfold_proto::consensus::accounts_server::AccountsServer;
 use pinfold_proto::consensus::forward_server::ForwardServer;
 use pinfold_proto::consensus::logs_server::LogsServer;
 use pinfold_proto::consensus::membership_server::MembershipServer;
+use pinfold_proto::consensus::names_forward_server::NamesForwardServer;
+use pinfold_proto::consensus::names_server::NamesServer;
 use pinfold_proto::consensus::peers_server::PeersServer;
 use pinfold_proto::consensus::pin_objects_server::PinObjectsServer;
 use pinfold_proto::consensus::pin_stream_server::PinStreamServer;
@@ -44,6 +47,7 @@ use crate::cluster::Cluster;
 use crate::coordinator::{Answer, Coordinator};
 use crate::log_levels::LogLevels;
 use crate::membership::{Membership, SecretRotation};
+use crate::names::Registry;
 use crate::raft;
 use crate::repin::Repin;
 use crate::space::meter::Meter;
@@ -65,6 +69,7 @@ pub struct Services {
     pub membership: Arc<Membership>,
     pub repin: Arc<Repin>,
     pub meter: Arc<Meter>,
+    pub names: Arc<Registry>,
     pub secret: Arc<SecretRotation>,
     pub log_levels: LogLevels,
     pub workers: Vec<Worker>,
@@ -92,6 +97,8 @@ impl Services {
             .add_service(LogsServer::new(self.clone()))
             .add_service(with_size_limits!(SpaceServer::new(self.clone())))
             .add_service(with_size_limits!(SpaceForwardServer::new(self.clone())))
+            .add_service(with_size_limits!(NamesServer::new(self.clone())))
+            .add_service(with_size_limits!(NamesForwardServer::new(self.clone())))
             .add_service(SecretServer::new(self.clone()))
             .add_service(process::service(&self.cluster.config.raft_folder, self.workers.clone()))
             .add_service(SecretForwardServer::new(self.clone()))

@@ -135,6 +135,11 @@ async fn send_state(mut reading: Reading, call: ExportCall, replies: &Replies) -
         let types::Accounts { users, tokens, .. } = reading.accounts().await.map_err(failed)?;
         let accounts = Some(types::Accounts { users, tokens, ..types::Accounts::default() });
         send(replies, ExportReply { index, total, total_objects, accounts, ..ExportReply::default() }).await?;
+        let names = reading.names().await.map_err(failed)?;
+        let names = names.values().filter(|name| !name.removed).map(|name| crate::names::shown(name, call.name_keys));
+        for names in changes::group_by_size(names.map(|name| (name.encoded_len(), name))) {
+            send(replies, ExportReply { index, total, total_objects, names, ..ExportReply::default() }).await?;
+        }
     }
     if !call.objects {
         return Ok(());

@@ -22,6 +22,7 @@ use super::{ImportArgs, io_failed, parse_peers};
 use crate::config::Config;
 use crate::error::Result;
 use crate::membership::{CLUSTER_ID_BYTES, founder_node_id};
+use crate::pinset::names::Names;
 use crate::pinset::versions;
 use crate::repin::plan::AWAITED;
 use crate::state_folder::{Replacement, StateFolder, has_data};
@@ -42,7 +43,7 @@ const TERM: u64 = 1;
 
 pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) -> Result<()> {
     let overrides = Overrides::of(config, arguments)?;
-    let (accounts, old_pins) = existing(folder).await?;
+    let (accounts, names, old_pins) = existing(folder).await?;
     let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
     let mut stdin = io::stdin().lock();
     let question = "The pinset (state) of this peer will be replaced. Continue? [y/n]:";
@@ -52,7 +53,7 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     }
     let replacement = Replacement::begin(folder.path())?;
     let mut initial = new_cluster(config, LogId { term: TERM, node: 0, index: PINS_INDEX }, 1);
-    initial.accounts = accounts;
+    (initial.accounts, initial.names) = (accounts, names);
     let name = path.unwrap_or(Path::new("stdin"));
     let filled = match path {
         Some(path) => {
@@ -88,9 +89,9 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     Ok(())
 }
 
-/// Returns the users and tokens of the old state, and its number of pins. The new state keeps the users, because without
+/// Returns the users, tokens and names of the old state, and its number of pins. The new state keeps the users, because without
 /// them, everyone may use the API.
-async fn existing(folder: &StateFolder) -> Result<(Arc<types::Accounts>, u64)> {
+async fn existing(folder: &StateFolder) -> Result<(Arc<types::Accounts>, Arc<Names>, u64)> {
     if !has_data(folder.path())? {
         return Ok(Default::default());
     }
@@ -99,13 +100,16 @@ async fn existing(folder: &StateFolder) -> Result<(Arc<types::Accounts>, u64)> {
             // The log of the new cluster starts again at a low index. If the accounts kept their old revision, a later
             // change could get the same number, and gateways would miss that change.
             let accounts = types::Accounts { revision: PINS_INDEX, ..state.facts().accounts.as_ref().clone() };
-            let pins = state.pin_count();
+            let renumbered = |name: &Arc<types::Name>| {
+                (name.name.clone(), Arc::new(types::Name { revision: PINS_INDEX, ..name.as_ref().clone() }))
+            };
+            let (names, pins) = (state.facts().names.values().map(renumbered).collect(), state.pin_count());
             state.close().await;
-            Ok((Arc::new(accounts), pins))
+            Ok((Arc::new(accounts), Arc::new(names), pins))
         }
         // Continue without the users and tokens, because an import must also work if the old state is damaged.
         Err(error) => {
-            eprintln!("warning: the users and tokens of the old state are lost: {error}");
+            eprintln!("warning: the users, tokens and names of the old state are lost: {error}");
             Ok(Default::default())
         }
     }
@@ -142,6 +146,7 @@ pub fn new_cluster(config: &Config, applied: LogId, lineage: u64) -> InitialStat
         membership,
         settings: versions::settings_of_new_state(),
         accounts: Default::default(),
+        names: Default::default(),
     }
 }
 

@@ -8,6 +8,7 @@
 //! a command. `apply` only checks that the pins and peers have not changed since then.
 
 mod keys;
+pub mod names;
 mod objects;
 mod outcome;
 pub mod owners;
@@ -78,6 +79,8 @@ pub struct Dirty {
     pub settings: BTreeSet<String>,
     /// Whether `View::accounts` changed.
     pub accounts: bool,
+    /// Changed names. If `View::names` does not contain one, its stored row must be deleted.
+    pub names: BTreeSet<String>,
     /// Ranges of timestamps. For each range, all stored request keys outside of it must be deleted before `keys` is
     /// written.
     pub prune_keys: Vec<KeyRange>,
@@ -102,6 +105,8 @@ pub struct View {
     pub settings: BTreeMap<String, String>,
     /// The users and tokens of the APIs. Always loaded.
     pub accounts: Arc<types::Accounts>,
+    /// All names. Always loaded.
+    pub names: Arc<names::Names>,
     /// Loaded outcomes by request key. `None`: the key is unknown.
     pub keys: HashMap<Vec<u8>, Option<storage::StoredOutcome>>,
     /// The ID of the cluster. Empty until the command `Found` is applied.
@@ -183,6 +188,7 @@ pub fn cids_of(command: &storage::Command) -> Vec<&[u8]> {
             | Kind::Remove(_)
             | Kind::Setting(_)
             | Kind::SetAccounts(_)
+            | Kind::SetName(_)
             | Kind::Found(_)
             | Kind::RequireVersion(_),
         )
@@ -219,6 +225,7 @@ pub fn keys_of(command: &storage::Command) -> BTreeSet<&[u8]> {
             | Kind::Remove(_)
             | Kind::Setting(_)
             | Kind::SetAccounts(_)
+            | Kind::SetName(_)
             | Kind::Found(_)
             | Kind::RequireVersion(_),
         )
@@ -258,6 +265,7 @@ pub fn apply(view: &mut View, index: u64, command: &storage::Command) -> Result<
         Kind::Found(found) => Ok(peers::found(view, index, found)),
         Kind::Setting(setting) => Ok(change_setting(view, setting)),
         Kind::SetAccounts(change) => Ok(set_accounts(view, index, change)),
+        Kind::SetName(change) => Ok(names::set(view, index, change)),
         Kind::RequireVersion(require) => versions::require(view, index, require),
     }
 }

@@ -27,6 +27,8 @@ pub enum Refusal {
     NotPending,
     /// The users or tokens have changed since they were read. The leader then decides again.
     AccountsChanged,
+    /// The name has changed since it was read.
+    NameChanged,
     /// The release of this peer lacks features that the cluster uses.
     TooOld,
     /// Some members have a lower minor wire version than the required one.

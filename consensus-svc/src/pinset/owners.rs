@@ -5,13 +5,16 @@
 //!
 //! Each owner's copies, mode and expiry are kept as requested, and the pin gets the strongest combination of them. Only
 //! an administrator can change the requests of others. A request without authentication has an empty user name. A pin
-//! with neither owners nor objects comes from such a request.
+//! with neither owners nor objects comes from such a request. Names are owners too, on behalf of their users.
 
 use std::collections::BTreeMap;
 
+use pinfold_common::names::{holding_name, payer};
 use pinfold_common::pin::{MAX_ORIGINS, PinMode};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::{OwnerOptions, Pin, PinObject, PinOptions, Requester};
+
+use super::names::{Names, needing};
 
 /// Unit tests have a limit that they can reach.
 const MAX_OWNERS: usize = if cfg!(test) { 32 } else { pinfold_common::pin::MAX_OWNERS };
@@ -101,13 +104,12 @@ impl Requests {
     /// The maximum number of copies that each user has asked for, or -1 for all peers. `object_users` are the users of
     /// the pin objects.
     pub fn copies_by_user(self, object_users: &[String]) -> BTreeMap<String, i32> {
-        let mut copies: BTreeMap<String, i32> =
-            self.owners.into_iter().map(|entry| (entry.user, entry.replication_factor_max)).collect();
-        if let Some(wanted) = self.objects.map(|entry| entry.replication_factor_max) {
-            for user in object_users {
-                let own = copies.entry(user.clone()).or_insert(wanted);
-                *own = if *own == -1 || wanted == -1 { -1 } else { wanted.max(*own) };
-            }
+        let of_objects = self.objects.iter().flat_map(|entry| object_users.iter().map(move |user| (user, entry)));
+        let mut copies = BTreeMap::new();
+        for (owner, entry) in self.owners.iter().map(|entry| (&entry.user, entry)).chain(of_objects) {
+            let wanted = entry.replication_factor_max;
+            let own = copies.entry(payer(owner).to_owned()).or_insert(wanted);
+            *own = if *own == -1 || wanted == -1 { -1 } else { wanted.max(*own) };
         }
         copies
     }
@@ -144,21 +146,33 @@ impl Requests {
         }
     }
 
-    /// Gives all owners this expiry time. Only administrators may do this.
+    /// Gives all owners except for names this expiry time. Only administrators may do this.
     pub fn override_expiry(&mut self, seconds: i64) {
-        self.owners.iter_mut().for_each(|entry| entry.expire_at_seconds = seconds);
+        let users = self.owners.iter_mut().filter(|entry| holding_name(&entry.user).is_none());
+        users.for_each(|entry| entry.expire_at_seconds = seconds);
     }
 
     /// Removes the requester from the owners, or all owners if the requester is an administrator. With a `successor`,
-    /// they stay until the pin with this CID is complete.
-    pub fn unpin(&mut self, pin: &Pin, requester: Option<&Requester>, successor: &[u8]) -> Result<()> {
+    /// they stay until the pin with this CID is complete. Names that need the pin stay in any case.
+    pub fn unpin(&mut self, pin: &Pin, requester: Option<&Requester>, successor: &[u8], names: &Names) -> Result<()> {
         if self.owners.is_empty() {
             return Err(Error::new(
                 Code::PermissionDenied,
                 format!("the pin belongs to {} objects of the Pinning Service API; remove them there", pin.objects),
             ));
         }
-        let is_removed = |entry: &OwnerOptions| restricted_user(requester).is_none_or(|user| entry.user == user);
+        let is_own = |entry: &OwnerOptions| {
+            restricted_user(requester).is_none_or(|user| entry.user == user || payer(&entry.user) == user)
+        };
+        let is_removed = |entry: &OwnerOptions| is_own(entry) && needing(names, &entry.user, &pin.cid).is_none();
+        let name =
+            self.owners.iter().filter(|entry| is_own(entry)).find_map(|entry| needing(names, &entry.user, &pin.cid));
+        if let Some(name) = name.map(|name| &name.name).filter(|_| !self.owners.iter().any(is_removed)) {
+            return Err(Error::rejected(format!(
+                "the pin is a version of the name {name}; remove it with `ctl name rm {name}`, or keep fewer versions \
+                 with `ctl name set {name} --keep 1`"
+            )));
+        }
         if !self.owners.iter().any(is_removed) {
             return Err(Error::new(
                 Code::PermissionDenied,

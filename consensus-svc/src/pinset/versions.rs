@@ -31,7 +31,7 @@ pub const PIN_OBJECTS: u32 = 1;
 /// Minor version of the field `Accounts.ended_sessions`.
 const ENDED_SESSIONS: u32 = 1;
 
-/// Minor version of `MarkStored`, `Put.predecessor`, the fields of `Pin` from `owner_options` on, `Unpin.user`,
+/// Minor version of `MarkStored`, `SetName`, `Put.predecessor`, the fields of `Pin` from `owner_options` on, `Unpin.user`,
 /// `Unpin.purge`, `Peer.witness`, and the limits of users.
 pub const CONTENT: u32 = 2;
 
@@ -52,7 +52,7 @@ fn has_content_fields(put: &storage::Put) -> bool {
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
-        Kind::MarkStored(_) => CONTENT,
+        Kind::MarkStored(_) | Kind::SetName(_) => CONTENT,
         Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| peer.witness) => CONTENT,
         Kind::SetAccounts(change)
             if change

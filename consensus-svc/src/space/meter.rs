@@ -7,7 +7,9 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pinfold_common::Result;
+use pinfold_common::size::size_text;
+use pinfold_common::{Code, Error, Result};
+
 use pinfold_common::pin::known_size;
 use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
@@ -16,6 +18,7 @@ use pinfold_proto::storage::{MarkStored, Stored};
 
 use crate::cluster::{Cluster, unreadable};
 use crate::coordinator::quotas::{limited, over_quota};
+use crate::pinset::names::size_limit;
 use crate::pinset::owners::Requests;
 use crate::pinset::tally::{Subject, charged_bytes, counted_copies};
 
@@ -126,7 +129,15 @@ impl Meter {
                 None => verdict = verdict.or_else(|| Some(Err(over_quota(&name, quota, used, needed)))),
             }
         }
-        let verdict = verdict.unwrap_or(Ok(UNLIMITED));
+        let mut verdict = verdict.unwrap_or(Ok(UNLIMITED));
+        if let Some(limit) = size_limit(&facts.names, &pin.owners).filter(|_| pin.objects == 0) {
+            verdict = verdict.and_then(|allowed| match limit.checked_sub(bytes) {
+                Some(_) => Ok(AllowanceReply { report_at_bytes: allowed.report_at_bytes.min(limit) }),
+                None => {
+                    Err(Error::new(Code::OverQuota, format!("the content exceeds its limit of {}", size_text(limit))))
+                }
+            });
+        }
         // What a refused fetch has stored counts too, until its pin is removed.
         let measured = report.complete && verdict.is_ok();
         if measured || growth > 0 {

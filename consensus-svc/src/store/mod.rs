@@ -105,7 +105,7 @@ impl Stores {
         let replaced = tokio::task::spawn_blocking(move || state::replace(&folder, file.as_deref()));
         let state::Replaced { damaged, state: earlier } = replaced.await.map_err(|_| Error::Closed)??;
         if let Some(earlier) = earlier
-            && let Err(error) = state::rescue_session_key(&damaged, &earlier).await
+            && let Err(error) = state::rescue_secrets(&damaged, &earlier).await
         {
             tracing::warn!(%error, "lost the key that signs tokens: users may have to log in again");
         }

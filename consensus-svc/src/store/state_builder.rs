@@ -32,6 +32,7 @@ pub struct InitialState {
     pub membership: Membership,
     pub settings: BTreeMap<String, String>,
     pub accounts: Arc<types::Accounts>,
+    pub names: Arc<crate::pinset::names::Names>,
 }
 
 pub struct StateBuilder {
@@ -116,6 +117,7 @@ impl StateBuilder {
             peers,
             settings: initial.settings.clone(),
             accounts: initial.accounts.clone(),
+            names: initial.names.clone(),
             last_object: self.last_object,
             ..View::default()
         };

@@ -208,7 +208,7 @@ async fn an_export_during_writes_has_exactly_the_pins_of_one_log_entry() {
     let exporting = async {
         let mut stream = peer
             .state()
-            .export(ExportCall { consistent: true, objects: false, accounts: false })
+            .export(ExportCall { consistent: true, objects: false, accounts: false, name_keys: false })
             .await
             .unwrap()
             .into_inner();

@@ -10,6 +10,7 @@ mod daemon;
 mod debug;
 mod doctor;
 mod export;
+mod gateway;
 mod get;
 mod health;
 mod id;
@@ -21,14 +22,18 @@ mod join;
 mod log;
 mod ls;
 mod migrate;
+mod mirror;
+mod name;
 pub mod original;
 mod peers;
 mod pin;
 mod program;
+mod publish;
 mod rebalance;
 mod recover;
 mod repin;
 mod secret;
+mod share;
 mod state;
 mod status;
 mod token;
@@ -130,6 +135,10 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Usage => usage::run(&Client::connect(&global).await?, encoding).await,
         Command::Repin(command) => repin::run(&Client::connect(&global).await?, encoding, command).await,
         Command::Add(arguments) => add::run(&Client::connect(&global).await?, encoding, *arguments).await,
+        Command::Publish(arguments) => publish::run(&Client::connect(&global).await?, encoding, *arguments).await,
+        Command::Name(command) => name::run(&Client::connect(&global).await?, encoding, command).await,
+        Command::Share(arguments) => share::run(&Client::connect(&global).await?, encoding, arguments).await,
+        Command::Mirror(arguments) => mirror::run(&global, arguments).await,
         Command::Get(arguments) => get::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Cat { path } => cat::run(&Client::connect(&global).await?, &path).await,
         Command::Ls { path } => ls::run(&Client::connect(&global).await?, encoding, &path).await,
@@ -140,6 +149,7 @@ async fn dispatch(cli: Cli) -> Outcome {
             let existing = command.existing_pin();
             let done = match command {
                 PinCommand::Add(add) => pin::add::run(&client, encoding, add).await,
+                PinCommand::Follow(follow) => pin::follow::run(&client, encoding, follow).await,
                 PinCommand::Rm(rm) => pin::rm::run(&client, encoding, rm).await,
                 PinCommand::Restore(restore) => pin::removed::restore(&client, encoding, restore).await,
                 PinCommand::Set(set) => pin::set::run(&client, encoding, set).await,

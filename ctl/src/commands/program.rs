@@ -27,12 +27,16 @@ use super::ipfs::Ipfs;
 use super::join::Join;
 use super::log::Log;
 use super::migrate::arguments::Migrate;
+use super::mirror::Mirror;
+use super::name::NameCommand;
 use super::peers::Peers;
 use super::pin::PinArguments;
+use super::publish::Publish;
 use super::rebalance::Rebalance;
 use super::recover::Recover;
 use super::repin::Repin;
 use super::secret::Secret;
+use super::share::Share;
 use super::state::State;
 use super::status::Status;
 use super::token::Token;
@@ -196,6 +200,24 @@ pub enum Command {
     ///
     /// If the content is already pinned, only the options that you specify are changed.
     Add(Box<Add>),
+    /// Point a name to a new version of a website or other content.
+    ///
+    /// The name moves only when the version has its minimum of complete copies. Every peer's gateway serves it at
+    /// <name>.localhost, and a public cluster publishes it with IPNS. Only what has changed is sent.
+    Publish(Box<Publish>),
+    /// List, change and remove names, and go back to an earlier version
+    #[command(subcommand)]
+    Name(NameCommand),
+    /// Publish a list of pins that volunteers can mirror, and keep it current.
+    ///
+    /// The list has only CIDs and sizes: no names, metadata or owners. A filter does not hide the other pins, because a
+    /// public cluster serves and announces all of them. To stop sharing, use `ctl name rm`.
+    Share(Share),
+    /// Give some disk space to the content that another cluster shares.
+    ///
+    /// Runs a public peer of its own, which needs no secret and no open port, and can change nothing in that cluster. If
+    /// the list does not fit, the mirror keeps a part of it. Everybody on IPFS can see what it stores.
+    Mirror(Mirror),
     /// Download a file or a folder from the cluster.
     ///
     /// You can contact any peer, even if the content is stored on others. `ctl` verifies that every block matches its

@@ -30,7 +30,7 @@ pub struct StateExport {
 
 /// Writes a snapshot of the pinset in the format of `consensus-svc state export`: one JSON object per line.
 pub async fn export(client: &Client, arguments: StateExport) -> Outcome {
-    let request = api::ExportRequest { consistent: arguments.consistent, accounts: false };
+    let request = api::ExportRequest { consistent: arguments.consistent, accounts: false, name_keys: false };
     let stream = client.state().export(request).await?.into_inner();
     let Some(path) = arguments.file else {
         let mut out = BufWriter::new(std::io::stdout().lock());

@@ -23,7 +23,7 @@ use crate::local::{LocalError, Programs};
 use crate::output;
 
 /// Maximum time until all peers are ready. A start usually takes about a second.
-const READY_DEADLINE: Duration = Duration::from_secs(120);
+pub const READY_DEADLINE: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Up {
@@ -99,7 +99,7 @@ pub async fn run(arguments: Up) -> Outcome {
 }
 
 /// The first signal stops the cluster cleanly. The second one kills all service processes and exits.
-fn stop_on_signals(shutdown: &Shutdown) -> std::io::Result<()> {
+pub fn stop_on_signals(shutdown: &Shutdown) -> std::io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

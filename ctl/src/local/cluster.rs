@@ -314,7 +314,11 @@ async fn start_kubos(options: &Options, folders: &[PathBuf], on_message: &Messag
         let file = File::load(&Args { folder: Some(folder.clone()), ..Args::default() })?;
         // Kubo's gateway uses the address that is configured for the gateway of an embedded node. It stays off
         // if there is none, because the default is the same for all peers.
-        let gateway = if file.is_present(IPFS_GATEWAY) { file.strings(IPFS_GATEWAY)? } else { Vec::new() };
+        let gateway = if file.is_present(IPFS_GATEWAY) && file.ipfs_gateway()?.is_none() {
+            file.strings(IPFS_GATEWAY)?
+        } else {
+            Vec::new()
+        };
         kubo::init(&program, &repo, &kubo::Addresses { rpc_port, swarm_port, gateway }).await?;
         let logs = folder.join("logs");
         std::fs::create_dir_all(&logs).map_err(|error| LocalError::new(format!("{}: {error}", logs.display())))?;

@@ -18,6 +18,8 @@ const SECTION: &str = "ipfs.gateway";
 pub struct GatewayConfig {
     pub http: HttpConfig,
     pub port: OptionalPort,
+    /// What users are told.
+    pub url: String,
     pub options: Options,
     /// Where the gateway looks for blocks that are not on this peer's disk.
     pub reach: Reach,
@@ -27,7 +29,7 @@ pub struct GatewayConfig {
 }
 
 impl GatewayConfig {
-    /// Returns `None` if the gateway is off, or if the IPFS node is Kubo.
+    /// Returns `None` if the gateway is off.
     pub fn from_file(file: &File) -> Result<Option<GatewayConfig>> {
         let Some(gateway) = file.ipfs_gateway()? else { return Ok(None) };
         let subdomain_hosts = file.strings("ipfs.gateway.subdomain_hosts")?;
@@ -40,6 +42,9 @@ impl GatewayConfig {
         }
         let reach = match file.string("ipfs.gateway.content")?.as_str() {
             "pinned" => Reach::Cluster,
+            "any" if file.string("ipfs.backend")? == "kubo" => {
+                return Err(Error::invalid("ipfs.gateway.content: `any` needs the embedded node"));
+            }
             "any" => Reach::Everywhere { max_outside_bytes: file.uint("ipfs.gateway.max_fetched_bytes")? },
             other => return Err(Error::invalid(format!("ipfs.gateway.content: {other:?} is neither pinned nor any"))),
         };
@@ -54,7 +59,7 @@ impl GatewayConfig {
             announced: gateway.announced,
         };
         let port = OptionalPort::of(file, IPFS_GATEWAY)?;
-        Ok(Some(GatewayConfig { http, port, options, reach, addresses: gateway.addresses }))
+        Ok(Some(GatewayConfig { http, port, url: gateway.url, options, reach, addresses: gateway.addresses }))
     }
 }
 

@@ -1,21 +1,32 @@
-//! Runs the IPFS gateway (`ipfs-gateway`) on its port, with the embedded node and the other peers as its sources.
+//! Runs the IPFS gateway (`ipfs-gateway`) on its port, with the IPFS node and the other peers as its sources.
 
 mod config;
 mod holders;
+mod kubo;
+
+use std::time::Duration;
 
 use async_trait::async_trait;
 use http::{Request, Response};
-use ipfs_gateway::{Denylist, Gateway, Neighbour, PROBE, Search, Source};
-use ipfs_network::routers::Routers;
+use ipfs_gateway::{Denylist, Gateway, Neighbour, PROBE, Search, Site, Source};
+use ipfs_network::names::Records;
+
 use ipfs_node::{EmbeddedNode, Reach, Reader};
+use pinfold_common::ids::{cid_from_bytes, peer_from_bytes, peer_id_base36};
 use pinfold_common::memory::ReaderMemory;
+use pinfold_common::names::{NamesView, current};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Cid, PeerId, Result};
 use pinfold_http::{Body, CloseConnection, Handler, bind, serve};
+use pinfold_proto::types::Name;
 use tokio::net::TcpListener;
 
 pub use config::{GatewayConfig, denylists};
 pub use holders::Holders;
+pub use kubo::BesideKubo;
+
+/// After a start, visitors wait at most this long until the gateway knows the names of the cluster.
+const NAMES_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The open ports of the gateway.
 pub struct GatewayPorts {
@@ -29,19 +40,44 @@ impl GatewayPorts {
         Ok(GatewayPorts { config, listeners })
     }
 
-    /// Returns the denylist of the gateway, and the task that serves requests until `shutdown`. `routers` are asked for
-    /// the records of IPNS names.
+    /// The embedded node as the source of this gateway.
+    pub fn source(&self, node: EmbeddedNode, holders: Holders) -> impl ipfs_gateway::Node + use<> {
+        ClusterNode { node, reach: self.config.reach, holders }
+    }
+
+    /// Returns the denylist of the gateway, and the task that serves requests until `shutdown`.
     pub async fn prepare(
         self,
-        node: EmbeddedNode,
-        routers: Option<Routers>,
-        holders: Holders,
+        node: impl ipfs_gateway::Node,
+        records: Records,
+        mut names: NamesView,
         shutdown: Shutdown,
     ) -> Result<(Denylist, impl Future<Output = Result<()>>)> {
         let GatewayPorts { config, listeners } = self;
-        let gateway = Gateway::new(config.options, ClusterNode { node, reach: config.reach, holders }, routers).await?;
-        Ok((gateway.denylist(), async move { serve(&config.http, listeners, Port(gateway), shutdown).await }))
+
+        let gateway = Gateway::new(config.options, node, records).await?;
+        Ok((gateway.denylist(), async move {
+            shutdown
+                .race(tokio::time::timeout(NAMES_DEADLINE, async { names.wait_for(Option::is_some).await.is_ok() }))
+                .await;
+            let following = async {
+                loop {
+                    let known = names.borrow_and_update().clone().unwrap_or_default();
+                    gateway.set_sites(known.iter().filter_map(site));
+                    if names.changed().await.is_err() {
+                        return;
+                    }
+                }
+            };
+            tokio::join!(biased; shutdown.race(following), serve(&config.http, listeners, Port(gateway.clone()), shutdown.clone())).1
+        }))
     }
+}
+
+fn site(name: &Name) -> Option<Site> {
+    let key = peer_from_bytes(&name.id).ok().map(|id| peer_id_base36(&id));
+    let names = name.domains.iter().cloned().chain(key).collect();
+    Some(Site { label: name.name.clone(), names, root: cid_from_bytes(current(name)).ok()? })
 }
 
 #[derive(Clone)]
@@ -67,8 +103,8 @@ struct ClusterNode {
 
 #[async_trait]
 impl ipfs_gateway::Node for ClusterNode {
-    fn id(&self) -> PeerId {
-        self.node.node_id().peer_id
+    async fn id(&self) -> Result<PeerId> {
+        Ok(self.node.node_id().peer_id)
     }
 
     fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {

@@ -38,7 +38,11 @@ pub struct Shared {
     pub health: Health,
     /// Multiaddresses at which other IPFS nodes reach the IPFS gateway of this peer. Empty if there is no gateway.
     pub gateway_addresses: Vec<String>,
+    /// `None` if there is no gateway besides Kubo's own.
+    pub gateway_url: Option<String>,
     pub routers: Option<Routers>,
+    pub resolver: Arc<ipfs_network::names::Names>,
+    pub workers: Vec<pinfold_common::workers::Worker>,
     pub trigger: Trigger,
     pub peername: String,
     pub shutdown: Shutdown,
@@ -48,7 +52,7 @@ pub struct Shared {
 pub fn routes(shared: Shared, folder: &Path) -> Routes {
     let shared = Arc::new(shared);
     Routes::new(NodeServer::new(node::NodeService(shared.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES))
-        .add_service(process::service(folder, shared.node.workers()))
+        .add_service(process::service(folder, shared.workers.clone()))
         .add_service(
             TrackerServer::new(tracker::TrackerService(shared.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES)

@@ -15,7 +15,7 @@ use pinfold_proto::connector::{
     DialCall, DialReply, FindProvidersCall, ForwardCall, ForwardReply, ForwardReplyHead, NodeStatusCall,
     NodeStatusReply, ResolveCall, ResolveReply, SwarmCall, SwarmConnection, SwarmReply, forward_call, forward_reply,
 };
-use pinfold_proto::types::{KeyValue, Providers};
+use pinfold_proto::types::{KeyValue, Providers, Resolution};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
@@ -57,6 +57,10 @@ impl Node for NodeService {
         }
         let cid = self.0.node.resolve(&path).await.map_err(ConnectorError::from)?;
         Ok(Response::new(ResolveReply { cid: cid.to_bytes() }))
+    }
+
+    async fn look_up(&self, request: Request<ResolveCall>) -> Result<Response<Resolution>, Status> {
+        Ok(Response::new(crate::names::look_up(&self.0.resolver, &request.into_inner().path).await?))
     }
 
     async fn find_providers(&self, request: Request<FindProvidersCall>) -> Result<Response<Providers>, Status> {

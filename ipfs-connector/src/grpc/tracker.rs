@@ -128,7 +128,10 @@ impl Tracker for TrackerService {
             version: VERSION.to_owned(),
             ipfs: Some(self.0.health.current().to_proto()),
             backend: self.0.node.name().to_owned(),
-            gateway: self.0.node.gateway().await.unwrap_or_default(),
+            gateway: match &self.0.gateway_url {
+                Some(url) => url.clone(),
+                None => self.0.node.gateway().await.unwrap_or_default(),
+            },
         }))
     }
 

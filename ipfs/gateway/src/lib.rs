@@ -14,7 +14,7 @@ mod escape;
 mod etag;
 mod format;
 mod media_type;
-mod names;
+
 mod node;
 mod pages;
 mod range;
@@ -28,28 +28,37 @@ mod tests;
 mod trustless;
 mod web;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use ipfs_network::routers::Routers;
-use pinfold_base::Result;
+use ipfs_network::names::{Names, Records};
 use pinfold_base::memory::MemoryLimit;
 use pinfold_base::shutdown::Shutdown;
+use pinfold_base::{Cid, Result};
 
-use self::names::Names;
 use self::reply::{Failure, Reply};
 
 pub use config::Options;
 pub use denylist::Rules as DenylistRules;
 pub use denylist::{Denylist, check_denylists};
-pub use names::BY_DNS;
+pub use ipfs_network::names::BY_DNS;
 pub use node::{Neighbour, Node, Search, Source};
 pub use redirects::find as find_redirect;
 
 /// An empty identity CID, with which clients check whether a gateway works.
 pub const PROBE: &str = "/ipfs/bafkqaaa";
+
+/// A website whose content can change while the gateway runs.
+pub struct Site {
+    /// Its subdomain of `localhost` and of the subdomain hosts.
+    pub label: String,
+    /// Its domains in lower case, and its IPNS name in base36.
+    pub names: Vec<String>,
+    pub root: Cid,
+}
 
 /// Answers requests. Clones share the node.
 #[derive(Clone)]
@@ -65,10 +74,10 @@ struct Shared {
 }
 
 impl Gateway {
-    /// Reads the denylists. `routers` are asked for the records of IPNS names.
-    pub async fn new(config: Options, node: impl Node, routers: Option<Routers>) -> Result<Gateway> {
+    /// Reads the denylists.
+    pub async fn new(config: Options, node: impl Node, records: Records) -> Result<Gateway> {
         let denylist = Denylist::load(config.denylists.clone()).await?;
-        let names = Names::new(config.sites.clone(), routers);
+        let names = Names::new(config.sites.clone(), records);
         let (node, memory) = (Box::new(node), MemoryLimit::default());
         Ok(Gateway(Arc::new(Shared { node, config, denylist, names, memory })))
     }
@@ -76,6 +85,21 @@ impl Gateway {
     /// The owner of the gateway has to [watch](Denylist::watch) the lists.
     pub fn denylist(&self) -> Denylist {
         self.0.denylist.clone()
+    }
+
+    /// Replaces the websites that are not in the configuration.
+    pub fn set_sites(&self, sites: impl IntoIterator<Item = Site>) {
+        let gateways: Vec<String> =
+            self.0.config.subdomain_hosts.iter().map(|host| address::without_port(host).to_ascii_lowercase()).collect();
+        let (mut subdomains, mut others) = (BTreeMap::new(), BTreeMap::new());
+        for Site { label, names, root } in sites {
+            let hosts = gateways.iter().map(String::as_str).chain(["localhost"]);
+            subdomains.extend(hosts.map(|host| (format!("{label}.{host}"), root)));
+            others.extend(names.into_iter().map(|name| (name, root)));
+        }
+        subdomains.append(&mut others);
+        subdomains.retain(|host, _| !gateways.contains(host));
+        self.0.names.set_own(subdomains);
     }
 
     /// Answers a request. The gateway triggers `disconnect` if the client reads too slowly while memory is short.

@@ -13,7 +13,7 @@ use pinfold_base::{Cid, PeerId, Result};
 
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
-    fn id(&self) -> PeerId;
+    async fn id(&self) -> Result<PeerId>;
 
     /// Returns the blocks of the DAG below `root`. Blocks in use count towards the limit of `memory`.
     fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source;

@@ -126,6 +126,12 @@ pub struct Failure {
     pub message: String,
 }
 
+impl From<ipfs_network::names::Failure> for Failure {
+    fn from(failure: ipfs_network::names::Failure) -> Failure {
+        Failure::new(failure.status, failure.message)
+    }
+}
+
 impl Failure {
     pub fn new(status: StatusCode, message: impl Into<String>) -> Failure {
         Failure { status, message: message.into() }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
-use ipfs_network::routers::PrivateProviders;
+use ipfs_network::routers::{PrivateProviders, Routers};
 use ipfs_node::{Block, EmbeddedConfig, NodeError, PinAdd, PinEvent};
 use ipfs_node::{EmbeddedNode, Reach};
 use ipfs_unixfs::car::CarReader;
@@ -43,8 +43,8 @@ struct Alone(EmbeddedNode);
 
 #[async_trait::async_trait]
 impl crate::Node for Alone {
-    fn id(&self) -> PeerId {
-        self.0.node_id().peer_id
+    async fn id(&self) -> Result<PeerId> {
+        Ok(self.0.node_id().peer_id)
     }
 
     fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {
@@ -80,7 +80,7 @@ impl Fixture {
         std::fs::write(&list, rules).unwrap();
         let config =
             Options { denylists: vec![list], subdomain_hosts: vec!["localhost".to_owned()], ..Options::default() };
-        Fixture { gateway: Gateway::new(config, Alone(node.clone()), None).await.unwrap(), node, folder }
+        Fixture { gateway: Gateway::new(config, Alone(node.clone()), Records::default()).await.unwrap(), node, folder }
     }
 
     async fn put(&self, blocks: Vec<ipfs_unixfs::Block>) {
@@ -344,7 +344,7 @@ async fn a_blocked_path_is_refused_under_every_url() {
     let mut fixture = Fixture::with_denylist(&format!("/ipfs/{site}/page\n")).await;
     store(&fixture).await;
     let sites = [("a.example".to_owned(), format!("/ipfs/{site}"))].into();
-    Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, None);
+    Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, Records::default());
     for path in ["/page", "/missing"] {
         assert_eq!(fixture.get(path, &[("host", "a.example")]).await.status, StatusCode::GONE, "{path}");
     }
@@ -373,7 +373,7 @@ async fn a_new_root_changes_the_tag_of_the_car_file_of_a_website() {
     for other in ["new", "old"] {
         let root = fixture.directory(&[(other, &file), ("site", &file)]).await.cid;
         let sites = [("a.example".to_owned(), format!("/ipfs/{root}/site"))].into();
-        Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, None);
+        Arc::get_mut(&mut fixture.gateway.0).unwrap().names = Names::new(sites, Records::default());
         let answer = fixture.get("/?format=car", &[("host", "a.example")]).await;
         assert_eq!(answer.status, StatusCode::OK);
         tags.push(answer.header("etag").to_owned());
@@ -384,7 +384,7 @@ async fn a_new_root_changes_the_tag_of_the_car_file_of_a_website() {
 #[tokio::test]
 async fn an_unreachable_router_is_reported_with_the_cause() {
     let routers = Routers::new(&["http://127.0.0.1:1".to_owned()], PrivateProviders::Use).unwrap();
-    let names = Names::new(Default::default(), routers);
+    let names = Names::new(Default::default(), Records { routers, network: None });
     let failure = names.resolve(&PeerId::random().to_string()).await.unwrap_err();
     assert!(failure.message.contains("127.0.0.1: Connection refused"), "{}", failure.message);
 }

@@ -1,10 +1,10 @@
-//! Verifies IPNS records (<https://specs.ipfs.tech/ipns/ipns-record/>). Such a record says to which content a key
+//! Signs and verifies IPNS records (<https://specs.ipfs.tech/ipns/ipns-record/>). Such a record says to which content a key
 //! refers, and is signed by the owner of the key. This module does no I/O.
 
 use std::time::Duration;
 
 use ipld_core::ipld::Ipld;
-use libp2p_identity::PublicKey;
+use libp2p_identity::{Keypair, PublicKey};
 use pinfold_base::PeerId;
 use pinfold_base::ids::{IDENTITY, cid_from_bytes};
 use pinfold_base::time::Timestamp;
@@ -53,6 +53,42 @@ pub struct Record {
 }
 
 impl Record {
+    /// The record has signatures of both versions, because old software knows only the first one.
+    pub fn sign(
+        key: &Keypair,
+        value: String,
+        sequence: u64,
+        ttl: Duration,
+        expiry: Timestamp,
+    ) -> Result<Record, String> {
+        let (validity, ttl_nanos) =
+            (expiry.to_string().into_bytes(), u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX));
+        let data = ipld_core::ipld!({
+            "Value": value.as_bytes().to_vec(), "Validity": validity.clone(), "ValidityType": EXPIRY, "Sequence": sequence,
+            "TTL": ttl_nanos,
+        });
+        let data = serde_ipld_dagcbor::to_vec(&data).map_err(|error| error.to_string())?;
+        let sign = |parts: &[&[u8]]| key.sign(&parts.concat()).map(Some).map_err(|error| error.to_string());
+        let is_in_name = public_key(&key.public().to_peer_id(), None).is_ok();
+        let entry = Entry {
+            signature_v1: sign(&[value.as_bytes(), &validity, b"EOL"])?,
+            signature_v2: sign(&[SIGNED_PREFIX, &data])?,
+            value: Some(value.as_bytes().to_vec()),
+            validity_type: Some(0),
+            validity: Some(validity),
+            sequence: Some(sequence),
+            ttl: Some(ttl_nanos),
+            public_key: (!is_in_name).then(|| key.public().encode_protobuf()),
+            data: Some(data),
+        };
+        Ok(Record { value, sequence, ttl, expiry, bytes: entry.encode_to_vec() })
+    }
+
+    /// Of two records for one name, the one with the higher rank counts.
+    pub fn rank(&self) -> (u64, Timestamp) {
+        (self.sequence, self.expiry)
+    }
+
     pub fn verify(name: &PeerId, bytes: Vec<u8>, now: Timestamp) -> Result<Record, String> {
         if bytes.len() > MAX_BYTES {
             return Err(format!("the record has {} bytes, at most {MAX_BYTES} are allowed", bytes.len()));
@@ -143,7 +179,6 @@ impl Values {
 #[cfg(test)]
 mod tests {
     use ipld_core::ipld;
-    use libp2p_identity::Keypair;
 
     use super::*;
 
@@ -157,6 +192,16 @@ mod tests {
         let data = serde_ipld_dagcbor::to_vec(&data).unwrap();
         let signature = key.sign(&[SIGNED_PREFIX, &data].concat()).unwrap();
         Entry { signature_v2: Some(signature), data: Some(data), ..Entry::default() }
+    }
+
+    #[test]
+    fn signed_records_are_valid_with_short_and_long_keys() {
+        for key in [Keypair::generate_ed25519(), Keypair::generate_ecdsa()] {
+            let expiry = Timestamp::from_seconds(NOW.seconds + 10);
+            let record =
+                Record::sign(&key, "/ipfs/bafkqaaa".to_owned(), 1 << 41, Duration::from_secs(60), expiry).unwrap();
+            assert_eq!(Record::verify(&key.public().to_peer_id(), record.bytes.clone(), NOW), Ok(record));
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod dht;
 mod error;
 pub mod exchange;
 pub mod ipns;
+pub mod names;
 mod network;
 pub mod routers;
 pub mod swarm;

@@ -154,6 +154,10 @@ impl Network {
         self.known_servers() > 0 || !self.0.config.bootstrap.is_empty()
     }
 
+    pub(crate) fn dht(&self) -> &Dht {
+        &self.0.dht
+    }
+
     /// Bitswap as a source of blocks.
     pub fn exchange(&self) -> Arc<dyn BlockExchange> {
         Arc::new(self.0.fetcher.clone())

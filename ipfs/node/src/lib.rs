@@ -270,6 +270,7 @@ impl EmbeddedNode {
         let audience = match network.filter(|network| network.config().mode == Mode::Public) {
             None => Audience::Cluster,
             Some(network) if network.swarm().addresses.is_cut_off() => Audience::CutOff,
+            Some(network) if network.swarm().addresses.is_reachable() == Some(true) => Audience::Reachable,
             Some(_) => Audience::Everybody,
         };
         NodeId { peer_id, addresses, agent: AGENT.to_owned(), audience }

@@ -59,6 +59,8 @@ pub enum Audience {
     #[default]
     Cluster,
     Everybody,
+    /// The node is public, and others have connected to it.
+    Reachable,
     /// The node is public, but nobody can connect to it.
     CutOff,
 }

@@ -1,4 +1,4 @@
-//! The pinset of one moment in a target: a manifest, an export of the pins, and the users.
+//! The pinset of one moment in a target: a manifest, an export of the pins, the users and the names.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read as _, Seek as _, Write as _};
@@ -14,7 +14,7 @@ use pinfold_common::pin::Pin;
 use pinfold_common::pin_object::PinObjectLine;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
-use pinfold_proto::api::ExportReply;
+use pinfold_proto::api::{ExportReply, ListNamesReply};
 use pinfold_proto::types::Accounts;
 use prost::Message as _;
 use ring::digest::{Context, SHA256};
@@ -27,6 +27,7 @@ pub const FOLDER: &str = "backups";
 const MANIFEST: &str = ".json";
 const PINSET: &str = ".pinset.jsonl";
 const USERS: &str = ".users.pb";
+const NAMES: &str = ".names.pb";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -44,6 +45,14 @@ pub struct Manifest {
     pub unfinished_blocks: u64,
     pub pinset_sha256: String,
     pub users_sha256: String,
+    #[serde(default)]
+    pub names: u64,
+    /// Whether the names include their private keys.
+    #[serde(default)]
+    pub with_keys: bool,
+    /// Empty if there are no names.
+    #[serde(default)]
+    pub names_sha256: String,
 }
 
 impl Manifest {
@@ -56,6 +65,7 @@ impl Manifest {
 pub struct Snapshot {
     pub manifest: Manifest,
     pub accounts: Accounts,
+    pub names: ListNamesReply,
     pinset: File,
 }
 
@@ -119,13 +129,14 @@ impl Snapshot {
         let mut manifest = Manifest { name, created, ..Manifest::default() };
         let mut file = BufWriter::new(tempfile::tempfile_in(&target.scratch).map_err(failed)?);
         let (mut writer, mut hash, mut accounts) = (PinWriter::default(), Context::new(&SHA256), None);
-        let (mut objects, mut expected) = (0, (0, 0));
+        let (mut objects, mut expected, mut names) = (0, (0, 0), ListNamesReply::default());
         while let Some(reply) = export.try_next().await? {
             let mut lines = Vec::new();
             for pin in &reply.pins {
                 writer.append(&mut lines, pin, PinSource::Export)?;
                 (manifest.pins, manifest.size) = (manifest.pins + 1, manifest.size.saturating_add(pin.size_bytes));
             }
+            names.names.extend(reply.names);
             objects += reply.objects.len() as u64;
             reply.objects.into_iter().try_for_each(|object| PinObjectLine::append(&mut lines, object))?;
             hash.update(&lines);
@@ -140,7 +151,17 @@ impl Snapshot {
         }
         manifest.pinset_sha256 = hex::encode(hash.finish());
         manifest.users_sha256 = hex::encode(crate::sha256(&accounts.encode_to_vec()));
-        Ok(Snapshot { manifest, accounts, pinset: file.into_inner().map_err(|error| failed(error.into_error()))? })
+        (manifest.names, manifest.with_keys) =
+            (names.names.len() as u64, names.names.iter().any(|name| !name.key.is_empty()));
+        if manifest.names > 0 {
+            manifest.names_sha256 = hex::encode(crate::sha256(&names.encode_to_vec()));
+        }
+        Ok(Snapshot {
+            manifest,
+            accounts,
+            names,
+            pinset: file.into_inner().map_err(|error| failed(error.into_error()))?,
+        })
     }
 
     /// The manifest comes last, because it makes the snapshot exist.
@@ -155,6 +176,9 @@ impl Snapshot {
         }
         upload.shutdown().await.map_err(target.failed("write the pinset"))?;
         target.put(&path(name, USERS), self.accounts.encode_to_vec().into()).await?;
+        if self.manifest.names > 0 {
+            target.put(&path(name, NAMES), self.names.encode_to_vec().into()).await?;
+        }
         let manifest = serde_json::to_vec_pretty(&self.manifest).map_err(|error| Error::internal(error.to_string()))?;
         target.put(&path(name, MANIFEST), manifest.into()).await
     }
@@ -176,7 +200,15 @@ impl Snapshot {
         let users =
             target.get(&users_path).await?.filter(|bytes| hex::encode(crate::sha256(bytes)) == manifest.users_sha256);
         let accounts = users.and_then(|bytes| Accounts::decode(bytes).ok()).ok_or_else(|| damaged(&users_path))?;
-        Ok(Snapshot { manifest, accounts, pinset })
+        let (names_path, mut names) = (path(&manifest.name, NAMES), ListNamesReply::default());
+        if manifest.names > 0 {
+            let bytes = target
+                .get(&names_path)
+                .await?
+                .filter(|bytes| hex::encode(crate::sha256(bytes)) == manifest.names_sha256);
+            names = bytes.and_then(|bytes| ListNamesReply::decode(bytes).ok()).ok_or_else(|| damaged(&names_path))?;
+        }
+        Ok(Snapshot { manifest, accounts, names, pinset })
     }
 
     /// The pins in CID order, and then the pin objects, the oldest first.

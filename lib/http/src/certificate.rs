@@ -1,5 +1,6 @@
 //! The TLS certificate of a public port. A renewed certificate is loaded automatically, without a restart.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ pub fn acceptor(section: &'static str, source: &PortCertificate, shutdown: Shutd
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let port = Arc::new(Port {
         current: RwLock::new(Arc::new(first(section, source, &provider)?)),
+        of_domains: RwLock::new(load_domains(source, &provider)),
         section,
         source: source.clone(),
         provider: provider.clone(),
@@ -59,6 +61,8 @@ pub(crate) fn check(section: &str, source: &PortCertificate) -> Result<()> {
 struct Port {
     /// The certificate for new connections.
     current: RwLock<Arc<CertifiedKey>>,
+    /// The certificates for the domains of names.
+    of_domains: RwLock<HashMap<String, Arc<CertifiedKey>>>,
     section: &'static str,
     source: PortCertificate,
     provider: Arc<CryptoProvider>,
@@ -72,7 +76,12 @@ impl ResolvesServerCert for Port {
             PortCertificate::Acme(files) if is_check => {
                 read_challenge(&files.challenge(), &self.provider).map(Arc::new)
             }
-            PortCertificate::Acme(_) | PortCertificate::Files { .. } => Some(self.current.read().clone()),
+            PortCertificate::Acme(_) | PortCertificate::Files { .. } => {
+                let own = client
+                    .server_name()
+                    .and_then(|name| self.of_domains.read().get(&name.to_ascii_lowercase()).cloned());
+                Some(own.unwrap_or_else(|| self.current.read().clone()))
+            }
         }
     }
 }
@@ -128,6 +137,16 @@ fn load(section: &str, source: &PortCertificate, provider: &CryptoProvider) -> R
     Ok(Some(loaded))
 }
 
+/// Leaves out damaged certificates, which `api-gateway` replaces.
+fn load_domains(source: &PortCertificate, provider: &CryptoProvider) -> HashMap<String, Arc<CertifiedKey>> {
+    let PortCertificate::Acme(files) = source else { return HashMap::new() };
+    let load = |domain: String| {
+        let path = files.of_domain(&domain).certificate();
+        Some((domain, Arc::new(read(&path, &path, provider).ok()?)))
+    };
+    files.domains().into_iter().filter_map(load).collect()
+}
+
 /// Reads the certificate and key that prove control over a domain to the certificate authority. The certificate has an
 /// extension that rustls does not know, so this function cannot check whether the key belongs to the certificate.
 fn read_challenge(path: &Path, provider: &CryptoProvider) -> Option<CertifiedKey> {
@@ -166,7 +185,11 @@ async fn reload(port: Arc<Port>, shutdown: Shutdown) {
     let mut last_error = None;
     while shutdown.race(tokio::time::sleep(RELOAD_INTERVAL)).await.is_some() {
         let reading = port.clone();
-        let loading = tokio::task::spawn_blocking(move || load(section, &reading.source, &reading.provider));
+        let loading = tokio::task::spawn_blocking(move || {
+            let of_domains = load_domains(&reading.source, &reading.provider);
+            *reading.of_domains.write() = of_domains;
+            load(section, &reading.source, &reading.provider)
+        });
         let loaded = loading.await.unwrap_or_else(|error| Err(Error::internal(error.to_string())));
         match loaded {
             Ok(new) => {

@@ -102,6 +102,28 @@ async fn a_certificate_is_obtained_renewed_and_used_by_all_public_ports() {
     assert_eq!((answer.status, answer.header("location")), (308, vec![location.as_str()]));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_domain_of_a_name_gets_a_certificate_without_a_restart() {
+    if !needs::are_met("a_domain_of_a_name_gets_a_certificate_without_a_restart", &[Need::Pebble]) {
+        return;
+    }
+    let port = Ports::free().unwrap().ipfs_gateway;
+    let pebble = Pebble::new(port).await;
+    let (_server, root) = pebble.start(LONG).await;
+    let settings = vec![
+        ("ipfs.gateway.http_listen_multiaddress", json!(format!("/ip4/0.0.0.0/tcp/{port}"))),
+        ("tls.acme_domains", json!([DOMAINS[0]])),
+        ("tls.acme_directory", json!(pebble.directory())),
+        ("tls.acme_ca_file", json!(pebble.ca_file())),
+    ];
+    let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, settings).await;
+    let own = eventually("the certificate of the peer", || certificate(port, DOMAINS[0], &root)).await;
+    assert_eq!(certificate(port, DOMAINS[1], &root).await, None);
+    crate::names::publish(&cluster, 0, "1", &["--domain", DOMAINS[1]]).await;
+    assert_ne!(eventually("the certificate of the name", || certificate(port, DOMAINS[1], &root)).await, own);
+    assert_eq!(certificate(port, DOMAINS[0], &root).await, Some(own));
+}
+
 /// The names and permissions of all files in a folder and its subfolders.
 fn walk(folder: &std::path::Path) -> Vec<(String, u32)> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());

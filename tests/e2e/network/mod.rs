@@ -1,7 +1,9 @@
 //! The embedded node on the IPFS network, with stock Kubo and Helia as the other nodes.
 
 mod fetching;
+mod mirrors;
 mod mixed;
+mod names;
 mod publishing;
 mod setting;
 

@@ -87,6 +87,7 @@ fn params(options: api::AddOptions) -> Result<AddParams> {
     let (pin, kept) = pin_options(options.pin.unwrap_or_default())?;
     let profile = Profile::parse(&options.profile)?;
     Ok(AddParams {
+        holder: None,
         expected_bytes: options.expected_bytes,
         saved: Default::default(),
         profile,

@@ -4,6 +4,7 @@ mod accounts;
 mod add;
 mod cluster;
 mod content;
+mod names;
 mod pins;
 mod repin;
 mod state;
@@ -25,6 +26,7 @@ use pinfold_proto::api::accounts_server::AccountsServer;
 use pinfold_proto::api::add_server::AddServer;
 use pinfold_proto::api::cluster_server::ClusterServer;
 use pinfold_proto::api::content_server::ContentServer;
+use pinfold_proto::api::names_server::NamesServer;
 use pinfold_proto::api::pins_server::PinsServer;
 use pinfold_proto::api::repin_server::RepinServer;
 use pinfold_proto::api::state_server::StateServer;
@@ -168,12 +170,13 @@ fn mark_undecodable_as_invalid<B>(mut response: Response<B>) -> Response<B> {
 }
 
 /// The services that clients can discover by reflection. `DESCRIPTORS` also contains the internal services.
-const PUBLIC_SERVICES: [&str; 7] = [
+const PUBLIC_SERVICES: [&str; 8] = [
     "pinfold.api.v1.Accounts",
     "pinfold.api.v1.Cluster",
     "pinfold.api.v1.Pins",
     "pinfold.api.v1.Add",
     "pinfold.api.v1.Content",
+    "pinfold.api.v1.Names",
     "pinfold.api.v1.Repin",
     "pinfold.api.v1.State",
 ];
@@ -192,6 +195,7 @@ fn routes(operations: &Operations, access_control: &Arc<AccessControl>, shutdown
         .add_service(state_service.max_decoding_message_size(MAX_MESSAGE_BYTES))
         .add_service(add_service.max_decoding_message_size(MAX_MESSAGE_BYTES))
         .add_service(repin_service.max_decoding_message_size(MAX_MESSAGE_BYTES))
+        .add_service(NamesServer::new(names::NamesApi(operations.clone())))
         .add_service(ContentServer::new(content::ContentApi(operations.clone())))
         .add_service(AccountsServer::new(accounts::AccountsApi(operations.clone(), access_control.clone())))
         .add_service(health);

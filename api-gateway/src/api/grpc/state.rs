@@ -20,8 +20,8 @@ impl state_server::State for StateApi {
 
     async fn export(&self, request: Request<api::ExportRequest>) -> Result<Response<Self::ExportStream>, Status> {
         let user = user_of(&request)?;
-        let api::ExportRequest { consistent, accounts } = request.into_inner();
-        let call = ExportCall { consistent, accounts, ..ExportCall::default() };
+        let api::ExportRequest { consistent, accounts, name_keys } = request.into_inner();
+        let call = ExportCall { consistent, accounts, name_keys, ..ExportCall::default() };
         let cluster_id = self.0.members(&user)?.peerset.cluster_id.clone();
         let replies = self.0.export(&user, call).await?.map(move |reply| Ok(public_export(reply?, &cluster_id)));
         Ok(Response::new(replies.boxed()))

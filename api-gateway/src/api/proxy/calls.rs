@@ -21,7 +21,11 @@ pub enum Command {
     FilesStat,
     Get,
     Id,
+    KeyGen,
+    KeyList,
     Ls,
+    NamePublish,
+    NameResolve,
     PinAdd,
     PinLs,
     PinRm,
@@ -66,6 +70,8 @@ enum Scope {
     Cluster,
     /// Calls that any IPFS node can answer. If this peer has a Kubo node, the proxy forwards them to Kubo.
     Node,
+    /// Calls about the names of the cluster. If this peer has a Kubo node, they concern its own keys instead.
+    Names,
 }
 
 const fn cluster(name: &'static str, permission: Permission, command: Command) -> Entry {
@@ -76,7 +82,11 @@ const fn node(name: &'static str, command: Command) -> Entry {
     Entry { name, permission: Permission::Read, scope: Scope::Node, command }
 }
 
-pub static CALLS: [Entry; 30] = [
+const fn names(name: &'static str, permission: Permission, command: Command) -> Entry {
+    Entry { name, permission, scope: Scope::Names, command }
+}
+
+pub static CALLS: [Entry; 35] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -88,6 +98,11 @@ pub static CALLS: [Entry; 30] = [
     cluster("pin/verify", Permission::Read, Command::PinVerify),
     cluster("repo/gc", Permission::Admin, Command::RepoGc),
     cluster("repo/stat", Permission::Read, Command::RepoStat),
+    names("key/gen", Permission::Pin, Command::KeyGen),
+    names("key/list", Permission::Read, Command::KeyList),
+    names("key/ls", Permission::Read, Command::KeyList),
+    names("name/publish", Permission::Pin, Command::NamePublish),
+    names("name/resolve", Permission::Read, Command::NameResolve),
     node("block/get", Command::BlockGet),
     node("block/stat", Command::BlockStat),
     node("cat", Command::Cat),
@@ -154,13 +169,11 @@ pub enum Refused {
 
 /// Decides which program answers a call, and which permission the call needs.
 pub fn route(name: &str, kind: NodeKind, allowed: &[String]) -> Result<(Route, Permission), Refused> {
-    if let Some(entry) = CALLS.iter().find(|entry| entry.name == name) {
-        let route = match (entry.scope, kind) {
-            (Scope::Node, NodeKind::Kubo) => Route::Kubo,
-            (Scope::Cluster, NodeKind::Kubo | NodeKind::Embedded) | (Scope::Node, NodeKind::Embedded) => {
-                Route::Own(entry.command)
-            }
-        };
+    if let Some(entry) =
+        CALLS.iter().find(|entry| entry.name == name && (entry.scope, kind) != (Scope::Names, NodeKind::Kubo))
+    {
+        let route =
+            if (entry.scope, kind) == (Scope::Node, NodeKind::Kubo) { Route::Kubo } else { Route::Own(entry.command) };
         return Ok((route, entry.permission));
     }
     match kind {

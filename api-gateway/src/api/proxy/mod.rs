@@ -11,6 +11,7 @@ mod dag;
 mod files;
 mod indirect;
 mod ls;
+mod names;
 mod node;
 mod options;
 mod pin_list;
@@ -191,7 +192,11 @@ impl Call<'_> {
             Command::FilesStat => self.files_stat().await,
             Command::Get => self.get().await,
             Command::Id => self.id().await,
+            Command::KeyGen => self.key_gen().await,
+            Command::KeyList => self.key_list().await,
             Command::Ls => self.ls().await,
+            Command::NamePublish => self.name_publish().await,
+            Command::NameResolve => self.name_resolve().await,
             Command::PinAdd => self.pin_add().await,
             Command::PinLs => self.pin_ls().await,
             Command::PinRm => self.pin_rm().await,

@@ -104,6 +104,20 @@ const fn of_command(command: Command) -> &'static [Definition] {
             "output" | "o" Text WithoutEffect, "progress" | "p" Bool WithoutEffect,
         ],
         Command::Id => options!["peerid-base" Text Obeyed, "format" | "f" Text WithoutEffect],
+        Command::KeyGen => {
+            options!["ipns-base" Text Obeyed, "type" | "t" Text Obeyed, "size" | "s" Integer WithoutEffect]
+        }
+        Command::KeyList => options!["ipns-base" Text Obeyed, "l" Bool WithoutEffect],
+        // The cluster renews its records for as long as the name exists, and they always have both signatures.
+        Command::NamePublish => options![
+            "ipns-base" Text Obeyed, "key" | "k" Text Obeyed, "ttl" Text Obeyed, "sequence" Integer Refused,
+            "allow-delegated" Bool WithoutEffect, "allow-offline" Bool WithoutEffect, "lifetime" | "t" Text WithoutEffect,
+            "quieter" | "Q" Bool WithoutEffect, "resolve" Bool WithoutEffect, "v1compat" Bool WithoutEffect,
+        ],
+        Command::NameResolve => options![
+            "recursive" | "r" Bool Obeyed, "dht-record-count" | "dhtrc" Integer WithoutEffect,
+            "dht-timeout" | "dhtt" Text WithoutEffect, "nocache" | "n" Bool WithoutEffect, "stream" | "s" Bool WithoutEffect,
+        ],
         Command::Ls => options![
             "resolve-type" Bool Obeyed, "size" Bool Obeyed, "stream" | "s" Bool Obeyed,
             "headers" | "v" Bool WithoutEffect, "human" | "H" Bool WithoutEffect, "long" | "l" Bool WithoutEffect,

@@ -5,6 +5,7 @@
 mod add;
 mod events;
 mod monitor;
+mod names;
 mod openapi;
 mod paths;
 mod peers;
@@ -141,6 +142,12 @@ impl Call<'_> {
             Route::Token => self.token().await,
             Route::Search => self.search().await,
             Route::Usage => self.usage().await,
+            Route::Names => self.names().await,
+            Route::Name { name } => self.name(name).await,
+            Route::Publish { name } => self.publish(name, body).await,
+            Route::Rollback { name } => self.roll_back(name).await,
+            Route::ConfigureName { name } => self.configure_name(name).await,
+            Route::RemoveName { name } => self.remove_name(name).await,
             Route::Events => self.events().await,
             Route::OpenApi => Ok(openapi::document()),
         }

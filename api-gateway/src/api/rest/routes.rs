@@ -53,6 +53,22 @@ pub enum Route<'a> {
     Token,
     Search,
     Usage,
+    Names,
+    Name {
+        name: &'a str,
+    },
+    Publish {
+        name: &'a str,
+    },
+    Rollback {
+        name: &'a str,
+    },
+    ConfigureName {
+        name: &'a str,
+    },
+    RemoveName {
+        name: &'a str,
+    },
     Events,
     OpenApi,
 }
@@ -123,6 +139,20 @@ const CONDITIONS: &[&str] = &[
     "max-size",
     "sort",
 ];
+const NAME_SETTINGS: &[&str] = &[
+    "keep",
+    "replication-min",
+    "replication-max",
+    "ttl",
+    "add-domain",
+    "remove-domain",
+    "follow",
+    "max-size",
+    "interval",
+    "share",
+    "filter",
+    "approve",
+];
 const PAGE: &[&str] = &["after", "limit"];
 const LOCAL: &[&str] = &["local"];
 const WAIT: &[&str] = &["wait"];
@@ -156,7 +186,7 @@ const fn delete(
     Entry { method: Method::DELETE, pattern, permission, parameters, route }
 }
 
-pub static ROUTES: [Entry; 32] = [
+pub static ROUTES: [Entry; 38] = [
     get("/id", READ, &[], |_| Route::Id),
     get("/version", READ, &[], |_| Route::Version),
     get("/health", None, &[], |_| Route::Health),
@@ -187,6 +217,14 @@ pub static ROUTES: [Entry; 32] = [
     post("/token", READ, &[], |_| Route::Token),
     get("/search", READ, &[CONDITIONS, PAGE], |_| Route::Search),
     get("/usage", READ, &[], |_| Route::Usage),
+    get("/names", READ, &[], |_| Route::Names),
+    get("/names/{name}", READ, &[], |name| Route::Name { name }),
+    post("/names/{name}", PIN, &[&["cid", "if-current", "format", "wrap-with-directory"], WAIT], |name| {
+        Route::Publish { name }
+    }),
+    delete("/names/{name}", PIN, &[], |name| Route::RemoveName { name }),
+    post("/names/{name}/rollback", PIN, &[&["version"], WAIT], |name| Route::Rollback { name }),
+    post("/names/{name}/settings", PIN, &[NAME_SETTINGS], |name| Route::ConfigureName { name }),
     get("/events", READ, &[&["after"]], |_| Route::Events),
     get("/openapi.json", READ, &[], |_| Route::OpenApi),
 ];

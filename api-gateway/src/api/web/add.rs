@@ -6,7 +6,7 @@ use axum::body::Body;
 use http::HeaderMap;
 use maud::{Markup, html};
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::types::Kept;
 use tokio::sync::oneshot;
@@ -34,7 +34,7 @@ pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
         div.columns {
             section.card aria-labelledby="files" {
                 h2 id="files" { "Files and folders" }
-                (upload_form(visitor, &options))
+                (upload_form(visitor, &format!("{ROOT}add"), "Add files", &options))
             }
             section.card aria-labelledby="cid" {
                 h2 id="cid" { "Content that is already on IPFS" }
@@ -50,16 +50,16 @@ pub fn short_form(visitor: &Visitor) -> Markup {
     html! {
         section.card id="add" aria-labelledby="add-heading" data-keep {
             h2 id="add-heading" { a href={ (ROOT) "add" } { "Add content" } }
-            (upload_form(visitor, &html! {}))
+            (upload_form(visitor, &format!("{ROOT}add"), "Add files", &html! {}))
             (cid_form(visitor, &html! {}))
         }
     }
 }
 
 /// The fields come before the files, because the files are processed while they arrive.
-fn upload_form(visitor: &Visitor, options: &Markup) -> Markup {
+pub fn upload_form(visitor: &Visitor, action: &str, label: &str, options: &Markup) -> Markup {
     html! {
-        form.fields.upload method="post" action={ (ROOT) "add" } enctype="multipart/form-data" {
+        form.fields.upload method="post" action=(action) enctype="multipart/form-data" {
             (token(visitor))
             (options)
             label.check data-fallback {
@@ -78,7 +78,7 @@ fn upload_form(visitor: &Visitor, options: &Markup) -> Markup {
             p.chosen role="status" hidden {}
             progress max="1" value="0" aria-label="Upload" hidden {}
             div.actions {
-                button.primary { "Add files" }
+                button.primary { (label) }
                 button type="button" data-cancel hidden { "Cancel" }
             }
         }
@@ -98,20 +98,34 @@ fn cid_form(visitor: &Visitor, options: &Markup) -> Markup {
 
 /// Adds the files of a form. Responds when the content is stored and pinned.
 pub async fn upload(web: &Arc<Web>, visitor: &Visitor, headers: &HeaderMap, body: Body) -> Result<Answer> {
+    let root = receive(web, visitor, headers, body, |form| std::future::ready(params(&form))).await?;
+    Ok(redirect(&format!("{ROOT}pins/{root}?done=added")))
+}
+
+/// Stores the files of an [`upload_form`], and returns their root. `params` is called once the form has been checked.
+pub async fn receive<F>(
+    web: &Arc<Web>,
+    visitor: &Visitor,
+    headers: &HeaderMap,
+    body: Body,
+    params: impl FnOnce(Form) -> F + Send + 'static,
+) -> Result<Cid>
+where
+    F: Future<Output = Result<AddParams>> + Send,
+{
     let boundary = multipart::boundary(headers)?;
     let (sender, form) = oneshot::channel::<Result<Form>>();
     let expected = visitor.form_token.clone();
     let params = async move {
         let form = form.await.map_err(|_| Error::invalid("the form is incomplete"))??;
         check_form(&expected, form.get("token"))?;
-        params(&form)
+        params(form).await
     };
     let read = |inputs| multipart::feed_form(body, boundary, inputs, sender);
     let mut running = web.operations.start_add(visitor.user.clone(), params, read);
     // Ignore the events, because the browser itself shows the progress of the upload.
     while running.events.recv().await.is_some() {}
-    let root = running.finish().await?.root;
-    Ok(redirect(&format!("{ROOT}pins/{root}?done=added")))
+    Ok(running.finish().await?.root)
 }
 
 fn params(form: &Form) -> Result<AddParams> {

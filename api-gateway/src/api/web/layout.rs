@@ -14,6 +14,7 @@ use super::visitor::Visitor;
 pub enum Section {
     Overview,
     Pins,
+    Names,
     Peers,
     Space,
     Activity,
@@ -23,9 +24,10 @@ pub enum Section {
 }
 
 /// The sections in the navigation, with their paths below [`ROOT`].
-const SECTIONS: [(Section, &str, &str); 6] = [
+const SECTIONS: [(Section, &str, &str); 7] = [
     (Section::Overview, "", "Overview"),
     (Section::Pins, "pins", "Pins"),
+    (Section::Names, "names", "Names"),
     (Section::Peers, "peers", "Peers"),
     (Section::Space, "space", "Space"),
     (Section::Activity, "activity", "Activity"),
@@ -52,7 +54,10 @@ pub struct Content {
 
 /// Messages about completed actions. After an action, the browser is redirected to a page whose address names the
 /// message. Reloading that page does not repeat the action.
-const NOTICES: [(&str, &str); 21] = [
+const NOTICES: [(&str, &str); 24] = [
+    ("published", "Published. The name points to the new version."),
+    ("publishing", "The name moves when the new version has enough complete copies."),
+    ("name-removed", "The name has been removed, and its versions are unpinned."),
     ("restored", "The pin is back. The peers now check their copies."),
     ("added", "Added. The content is stored and pinned."),
     ("pinned", "Pinned. The peers now fetch the content."),

@@ -12,6 +12,7 @@ mod controls;
 mod cookies;
 mod layout;
 mod live;
+mod names;
 mod observed;
 mod overview;
 mod peer;
@@ -167,6 +168,8 @@ impl Web {
             Page::ChangeMany => pins::show_many(self, visitor, query).await,
             Page::Removed => pins::show_removed(self, visitor, query).await,
             Page::Add => add::show(self, visitor),
+            Page::Names => names::show_list(self, visitor).await,
+            Page::Name { name } => names::show(self, visitor, name).await,
             Page::Peers => peers::show(self, visitor).await,
             Page::Peer { peer } => peer::show(self, visitor, peer).await,
             Page::RemovePeer { peer } => peer::show_removal(self, visitor, peer),
@@ -184,6 +187,9 @@ impl Web {
         if action == Action::Upload {
             return add::upload(self, visitor, head.headers(), body).await;
         }
+        if let Action::Publish { name } = action {
+            return names::upload(self, visitor, name, head.headers(), body).await;
+        }
         let text = read_form(body).await?;
         let form = Query::parse(Some(&text));
         visitor.check_form(form.get("token"))?;
@@ -191,7 +197,9 @@ impl Web {
         match action {
             Action::LogOut => Ok(self.log_out(&visitor.user).await),
             // Uploads are handled at the start of this function, because they contain files.
-            Action::Upload => Err(Error::internal("an upload was handled like a form without files")),
+            Action::Upload | Action::Publish { .. } => {
+                Err(Error::internal("an upload was handled like a form without files"))
+            }
             Action::Pin => pins::pin_content(self, visitor, &form).await,
             Action::ChangePin { cid } => pins::change(self, visitor, cid, &form).await,
             Action::RetryPin { cid } => pins::retry(self, visitor, cid).await,
@@ -201,6 +209,10 @@ impl Web {
             Action::DrainPeer { peer } => peer::drain(self, visitor, peer, peer::Service::End).await,
             Action::KeepPeer { peer } => peer::drain(self, visitor, peer, peer::Service::Continue).await,
             Action::RemovePeer { peer } => peer::remove(self, visitor, peer, &form).await,
+            Action::CreateName => names::create(self, visitor, &form).await,
+            Action::Rollback { name } => names::roll_back(self, visitor, name, &form).await,
+            Action::ApproveList { name } => names::approve(self, visitor, name, &form).await,
+            Action::RemoveName { name } => names::remove(self, visitor, name, &form).await,
             Action::Invite => peers::invite(self, visitor).await.map(page),
             Action::Rebalance => peers::rebalance(self, visitor, &form).await,
             Action::Repairs => activity::change_repairs(self, visitor, &form).await,

@@ -13,6 +13,7 @@ mod sink;
 mod target;
 mod tree;
 mod upload;
+pub mod version;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,7 +126,7 @@ impl AddContext {
         AddContext { target, own, stall_deadline: STALL_DEADLINE, requester: None, budget }
     }
 
-    fn for_next_upload(&self, user: &User) -> AddContext {
+    pub(super) fn for_next_upload(&self, user: &User) -> AddContext {
         AddContext { requester: user.requester(), budget: self.budget.of_next_upload(), ..self.clone() }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ipfs_unixfs::{Attributes, Chunker, CidFormat, HashFunction, Layout, Profile, Sharding};
 use pinfold_common::pin::PinOptions;
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::types::{Kept, Pin};
+use pinfold_proto::types::{Kept, Pin, Requester};
 
 /// The format of an upload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -95,6 +95,8 @@ pub struct AddParams {
     pub expected_bytes: u64,
     /// For a restore: the pins of the roots, as they are in the backup.
     pub saved: Arc<BTreeMap<Cid, Pin>>,
+    /// For a version of a name: the owner of the pin, in place of the user.
+    pub holder: Option<Requester>,
 }
 
 impl Default for AddParams {
@@ -126,6 +128,7 @@ impl Default for AddParams {
             request_key: Vec::new(),
             expected_bytes: 0,
             saved: Arc::default(),
+            holder: None,
         }
     }
 }

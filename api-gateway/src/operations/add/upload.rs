@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use ipfs_unixfs::{Block, Node, Verified, is_identity};
+use pinfold_common::names::payer;
 use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::consensus::uploaded_call::State;
@@ -82,8 +83,13 @@ impl<'a> Upload<'a> {
                 0 => i32::try_from(placement.holders.len()).unwrap_or(i32::MAX),
                 asked => asked,
             };
-            let user = self.context.requester.as_ref().filter(|_| self.params.saved.is_empty());
-            self.meter = user.map(|user| Meter::new(self.context.target.clone(), user.user.clone(), copies));
+            let user = self
+                .params
+                .holder
+                .as_ref()
+                .or(self.context.requester.as_ref())
+                .filter(|_| self.params.saved.is_empty());
+            self.meter = user.map(|user| Meter::new(self.context.target.clone(), payer(&user.user).to_owned(), copies));
             let sink = Sink::open(self.context, &placement.destinations, placement.min_destinations());
             self.open = Some((placement, sink));
         }
@@ -182,6 +188,11 @@ impl<'a> Upload<'a> {
         };
         let mut seen = HashSet::from([root]);
         roots.retain(|other| seen.insert(*other));
+        if self.params.holder.is_some() && !roots.is_empty() {
+            return Err(Error::invalid(
+                "a name points to one root, but the upload has several; put them into a folder",
+            ));
+        }
         if self.no_pin
             && let Some(meter) = &mut self.meter
         {
@@ -209,7 +220,7 @@ impl<'a> Upload<'a> {
             kept: self.params.kept,
             user_allocations: self.params.user_allocations.clone(),
             allocations: placement.allocations(&failed.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
-            requester: self.context.requester.clone(),
+            requester: self.params.holder.clone().or_else(|| self.context.requester.clone()),
             ..PinRequest::new(root)
         };
         let request_of = |cid: Cid| PinRequest {

@@ -440,6 +440,9 @@ pub const KEYS: &[Key] = keys! {
 
     /// Listen addresses. An empty list turns the gateway off.
     "ipfs.gateway.http_listen_multiaddress", Multiaddrs, "\"/ip4/127.0.0.1/tcp/8080\"", Shown;
+    /// Run this gateway even if the IPFS node is Kubo, whose own gateway cannot serve the names of the cluster. The two
+    /// need different ports.
+    "ipfs.gateway.with_kubo", Bool, "false", Hidden;
     /// `pinned` serves only content that peers of this cluster have. `any` also serves content that others provide on the
     /// IPFS network.
     "ipfs.gateway.content", Text, "\"pinned\"", Shown;

@@ -88,7 +88,7 @@ fn after(requests: &[PinRequest]) -> types::Pin {
 /// Returns what is left of a pin after a user has unpinned it.
 fn unpinned(pin: types::Pin, user: &str) -> Result<Option<types::Pin>> {
     let mut requests = Requests::of(&pin);
-    requests.unpin(&pin, requester(user).as_ref(), &[])?;
+    requests.unpin(&pin, requester(user).as_ref(), &[], &Default::default())?;
     Ok((!requests.is_empty()).then(|| Draft::with_requests(Arc::new(pin), &requests, &table()).pin))
 }
 
@@ -237,7 +237,7 @@ fn a_replaced_pin_stays_until_its_successor_is_complete_or_it_is_pinned_again() 
     let successor = cid(B).to_bytes();
     let mut updated = after(&[plain("ann")]);
     let mut requests = Requests::of(&updated);
-    requests.unpin(&updated, requester("ann").as_ref(), &successor).unwrap();
+    requests.unpin(&updated, requester("ann").as_ref(), &successor, &Default::default()).unwrap();
     requests.apply_to(&mut updated);
     let replaced = predecessor(&after(&[object(plain("ann"))]), "ann", &successor).unwrap();
     for (pin, survives_its_successor) in [(updated, true), (types::Pin { objects: 0, ..replaced }, false)] {

@@ -34,7 +34,7 @@ fn change(pin: &mut Option<Pin>, request: &OwnerOptions, is_unpin: bool) -> bool
     let requester = Requester { user: request.user.clone(), is_admin: false };
     if !is_unpin {
         requests.set(request.clone());
-    } else if requests.unpin(&changed, Some(&requester), &[]).is_err() {
+    } else if requests.unpin(&changed, Some(&requester), &[], &Default::default()).is_err() {
         return false;
     }
     requests.apply_to(&mut changed);

@@ -88,6 +88,9 @@ impl BulkWriter {
             self.rows.put_setting(name, Some(value)).await?;
         }
         self.rows.put_accounts(&view.accounts).await?;
+        for (name, value) in view.names.iter() {
+            self.rows.put_name(name, Some(value)).await?;
+        }
         let meta = Meta { applied: Some(applied), unlogged: 0, membership: membership.clone() };
         self.rows.commit(&meta, &view).await?;
         self.rows.load_tallies(view.pin_count).await?;

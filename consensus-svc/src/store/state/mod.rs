@@ -22,6 +22,7 @@ mod batching;
 mod bulk_writer;
 mod columns;
 mod files;
+mod names;
 mod object_search;
 mod object_tables;
 mod objects;
@@ -30,7 +31,7 @@ mod read;
 mod removals;
 mod rows;
 mod scratch_copy;
-mod session_key;
+mod secrets;
 mod snapshot;
 mod tallies;
 #[cfg(test)]
@@ -55,6 +56,7 @@ use super::readers::Readers;
 use super::recent_changes::RecentChanges;
 use super::record::{LogId, Membership, Record};
 use super::sqlite::{self, BatchStatement, Purpose};
+use crate::pinset::names::Names;
 use crate::pinset::tally::Tallies;
 use crate::pinset::{Outcome, PeerTable, View};
 pub use bulk_writer::BulkWriter;
@@ -64,7 +66,7 @@ use ops::{Batch, Op};
 pub use read::{Chunk, Digest, Holding};
 use rows::{Mode, Rows, Statements};
 pub use scratch_copy::ScratchCopy;
-pub use session_key::rescue as rescue_session_key;
+pub use secrets::rescue as rescue_secrets;
 pub use snapshot::{IncomingSnapshot, Reading, ReplacedState, StateSnapshot};
 pub use tallies::ObjectUsers;
 use writer::Writer;
@@ -95,6 +97,7 @@ pub struct Facts {
     pub peers: PeerTable,
     pub settings: BTreeMap<String, String>,
     pub accounts: Arc<types::Accounts>,
+    pub names: Arc<Names>,
 }
 
 impl Facts {
@@ -105,6 +108,7 @@ impl Facts {
             peers: view.peers.clone(),
             settings: view.settings.clone(),
             accounts: view.accounts.clone(),
+            names: view.names.clone(),
         }
     }
 }

@@ -12,6 +12,7 @@ use sqlx::{Arguments as _, AssertSqlSafe, Row};
 
 use super::Meta;
 use super::object_tables::{ObjectStatements, create_pin_objects};
+use crate::pinset::names::Names;
 use crate::pinset::{KeyRange, PeerTable, View, versions};
 use crate::store::checkpointer::Checkpointer;
 use crate::store::checksum;
@@ -41,6 +42,7 @@ macro_rules! create_tallies {
         "
         CREATE TABLE tallies (name BLOB PRIMARY KEY, v BLOB NOT NULL, sum INTEGER) WITHOUT ROWID;
         CREATE INDEX pin_objects_by_cid_and_user ON pin_objects (cid, user);
+    CREATE TABLE names (name TEXT PRIMARY KEY, v BLOB NOT NULL, sum INTEGER);
         PRAGMA user_version = 6;
         "
     };
@@ -720,6 +722,7 @@ pub async fn load_status(connection: &mut SqliteConnection) -> Result<(View, Met
     }
     versions::check_settings(&view.settings).map_err(Error::Newer)?;
     view.accounts = Arc::new(load_accounts(connection).await?);
+    view.names = Arc::new(load_names(connection).await?);
     let membership = membership.map_or_else(Membership::default, |stored| Membership {
         log_id: stored.log_id.as_ref().map(LogId::from_proto),
         membership: Arc::new(stored.membership.unwrap_or_default()),
@@ -728,6 +731,15 @@ pub async fn load_status(connection: &mut SqliteConnection) -> Result<(View, Met
     let applied =
         applied.map(|storage::Applied { leader, index, .. }| LogId::from_proto(&storage::LogId { leader, index }));
     Ok((view, Meta { applied, unlogged, membership }))
+}
+
+pub async fn load_names(connection: &mut SqliteConnection) -> Result<Names> {
+    let rows = sqlx::query("SELECT v, sum FROM names").fetch_all(connection).await.map_err(Error::sqlite(LOADING))?;
+    let entry = |row| {
+        let name: types::Name = decode(value(row, "a name")?, "a name")?;
+        Ok((name.name.clone(), Arc::new(name)))
+    };
+    rows.iter().map(entry).collect()
 }
 
 pub async fn load_accounts(connection: &mut SqliteConnection) -> Result<types::Accounts> {

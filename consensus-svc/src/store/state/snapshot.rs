@@ -68,6 +68,10 @@ impl Reading {
         objects::count(&mut self.connection, None).await.map_err(Error::sqlite("read a copy of the state"))
     }
 
+    pub async fn names(&mut self) -> Result<crate::pinset::names::Names> {
+        super::rows::load_names(&mut self.connection).await
+    }
+
     pub async fn accounts(&mut self) -> Result<types::Accounts> {
         super::rows::load_accounts(&mut self.connection).await
     }

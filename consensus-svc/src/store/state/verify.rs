@@ -19,7 +19,8 @@ const VERIFYING: &str = "verify the state";
 const ROWS_PER_QUERY: i64 = 2000;
 /// Small tables, for which SQLite looks up every row in every index. Large tables are compared with their indexes by
 /// hashes instead.
-const SMALL_TABLES: [&str; 8] = [
+const SMALL_TABLES: [&str; 9] = [
+    "PRAGMA integrity_check(names)",
     "PRAGMA integrity_check(accounts)",
     "PRAGMA integrity_check(keys)",
     "PRAGMA integrity_check(holders)",

@@ -316,6 +316,9 @@ impl Writer {
         for name in &dirty.settings {
             self.rows.put_setting(name, self.view.settings.get(name).map(String::as_str)).await?;
         }
+        for name in &dirty.names {
+            self.rows.put_name(name, self.view.names.get(name)).await?;
+        }
         if dirty.accounts {
             self.rows.put_accounts(&self.view.accounts).await?;
         }
@@ -330,6 +333,7 @@ impl Writer {
         let has_facts = !dirty.peers.is_empty()
             || !dirty.settings.is_empty()
             || dirty.accounts
+            || !dirty.names.is_empty()
             || facts.cluster_id != self.view.cluster_id
             || facts.lineage != self.view.lineage
             || facts.peers.index != self.view.peers.index;

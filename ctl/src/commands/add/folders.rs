@@ -14,13 +14,13 @@ use crate::client::{Failure, Outcome};
 /// Maximum nesting depth of folders, in case mounts or links form a loop.
 const MAX_DEPTH: usize = 128;
 
-pub(super) struct Walk {
+pub struct Walk {
     pub options: Files,
     ignored: Gitignore,
 }
 
 /// A file, folder or link.
-pub(super) struct Found {
+pub struct Found {
     pub path: PathBuf,
     /// The path below the argument of the command. Empty for the argument itself.
     pub below: PathBuf,
@@ -72,6 +72,6 @@ impl Walk {
     }
 }
 
-pub(super) fn failed(path: &Path, error: impl ToString) -> Failure {
+pub fn failed(path: &Path, error: impl ToString) -> Failure {
     Failure::local(format!("reading {}", path.display()), error)
 }

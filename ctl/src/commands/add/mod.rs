@@ -1,8 +1,8 @@
 //! `ctl add <path or URL>…`: streams files, folders and URLs to the gateway, and shows the progress.
 
 pub mod arguments;
-mod folders;
-mod gateway;
+pub mod folders;
+
 mod sources;
 
 use futures::{StreamExt as _, stream};
@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use self::folders::Walk;
 use self::sources::{read_all, sources, total_size};
+use super::gateway;
 use super::pin::{options, request_key, user_allocations};
 use super::wait::{self, Target};
 use crate::cli::Encoding;

@@ -70,6 +70,9 @@ pub struct BackupPush {
     /// Raise an alert whenever the last good backup is older than this, such as 2d; 0 for never [default: unchanged]
     #[arg(long, value_name = "DURATION", value_parser = cli::duration)]
     pub alert_after: Option<Duration>,
+    /// Include the private keys of the names. Whoever can read the target can then publish under them
+    #[arg(long)]
+    pub with_keys: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]

@@ -15,8 +15,8 @@ use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupCreate {
-    /// Include the cluster secret, the passwords in service.json and the peer's private key. Protect such a backup like
-    /// a password
+    /// Include the cluster secret, the passwords in service.json, and the private keys of the peer and of the names.
+    /// Protect such a backup like a password
     #[arg(long)]
     pub with_keys: bool,
 }
@@ -28,11 +28,11 @@ pub async fn create(client: &Client, encoding: Encoding, arguments: BackupCreate
     output::note(match backup.with_keys {
         true => {
             "the backup contains the cluster secret, the credentials and this peer's private key: anyone who can read \
-             it can join the cluster and impersonate this peer"
+             it can join the cluster, impersonate this peer and publish under its names"
         }
         false => {
             "the backup contains no keys; to restore this peer with the same identity, also keep service.json and \
-             identity.json"
+             identity.json, and for the IPNS names the output of `ctl name key export`"
         }
     });
     Ok(())

@@ -21,7 +21,10 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// The peer copies its whole state before it exports it.
 const EXPORT_DEADLINE: Duration = Duration::from_secs(600);
 
-struct Api<'a>(&'a Client);
+struct Api<'a> {
+    client: &'a Client,
+    name_keys: bool,
+}
 
 /// Each message of the stream has a deadline.
 fn messages<T: Send + 'static>(what: &'static str, replies: tonic::Streaming<T>) -> BoxStream<'static, Result<T>> {
@@ -37,8 +40,8 @@ fn messages<T: Send + 'static>(what: &'static str, replies: tonic::Streaming<T>)
 impl Source for Api<'_> {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
         const WHAT: &str = "export the pinset";
-        let request = api::ExportRequest { consistent: true, accounts: true };
-        Ok(messages(WHAT, call(WHAT, EXPORT_DEADLINE, self.0.state().export(request)).await?))
+        let request = api::ExportRequest { consistent: true, accounts: true, name_keys: self.name_keys };
+        Ok(messages(WHAT, call(WHAT, EXPORT_DEADLINE, self.client.state().export(request)).await?))
     }
 
     async fn blocks(&self, cids: Vec<Cid>, peer: &[u8]) -> Result<BoxStream<'static, Result<Verified>>> {
@@ -48,14 +51,14 @@ impl Source for Api<'_> {
             first_peer: peer.to_vec(),
             root: Vec::new(),
         };
-        let replies = messages(WHAT, call(WHAT, DEADLINE, self.0.content().read_blocks(request)).await?);
+        let replies = messages(WHAT, call(WHAT, DEADLINE, self.client.content().read_blocks(request)).await?);
         let check = |(reply, cid): (Result<api::ReadBlocksReply>, Cid)| Ok(Verified::check(cid, reply?.data)?);
         Ok(replies.zip(stream::iter(cids)).map(check).boxed())
     }
 
     async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {
         let request = api::GetRequest { cid: cid.to_vec(), consistent: true };
-        match call("read the pinset", DEADLINE, self.0.pins().get(request)).await {
+        match call("read the pinset", DEADLINE, self.client.pins().get(request)).await {
             Err(error) if error.code == Code::NotFound => Ok(false),
             found => found.map(|_| true),
         }
@@ -67,7 +70,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
     let max_age_seconds = arguments.alert_after.map(|age| age.as_secs());
     client.state().record_backup(types::RecordBackupCall { good_seconds: 0, max_age_seconds }).await?;
     let target = Target::create(&arguments.target, &std::env::temp_dir()).await.map_err(failed)?;
-    let (source, progress) = (Api(client), Progress::default());
+    let (source, progress) = (Api { client, name_keys: arguments.with_keys }, Progress::default());
     let pushing = pinfold_backup::push(&target, &source, arguments.keep as usize, &progress);
     let pushed =
         with_bar(encoding, None, &progress, pushing).await.map_err(|error| Failure::local("backing up", error))?;
@@ -92,6 +95,11 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
         }
     }
     note_unfinished(&pushed.unfinished);
+    if manifest.names > 0 && !arguments.with_keys {
+        output::note(
+            "the backup lacks the IPNS keys of the names; use --with-keys, or keep them with `ctl name key export`",
+        );
+    }
     if !manifest.is_complete() {
         let why = format!(
             "the backup is incomplete, because no available peer has {}; see `ctl health`",

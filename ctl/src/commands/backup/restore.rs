@@ -98,6 +98,9 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     restore.pins(window).await?;
     restore.bar.finish_and_clear();
     restore.objects(&mut snapshot, &cids).await?;
+    if !is_chosen {
+        restore_names(client, snapshot.names.names).await?;
+    }
     let users = if is_chosen { 0 } else { restore_users(client, snapshot.accounts).await? };
     restore.report(encoding, &name, users)
 }
@@ -225,7 +228,10 @@ impl Restore<'_> {
         let mut objects = Vec::new();
         let mut owned = BTreeSet::new();
         let send = async |objects| {
-            self.client.state().restore_records(api::RestoreRecordsRequest { objects, accounts: None }).await
+            self.client
+                .state()
+                .restore_records(api::RestoreRecordsRequest { objects, ..api::RestoreRecordsRequest::default() })
+                .await
         };
         for entry in snapshot.entries().map_err(failed)? {
             match entry.map_err(failed)? {
@@ -298,6 +304,22 @@ impl Restore<'_> {
     }
 }
 
+async fn restore_names(client: &Client, names: Vec<types::Name>) -> Outcome {
+    for names in names.chunks(20) {
+        client
+            .state()
+            .restore_records(api::RestoreRecordsRequest {
+                names: names.to_vec(),
+                ..api::RestoreRecordsRequest::default()
+            })
+            .await?;
+    }
+    if names.iter().any(|name| !name.id.is_empty() && name.key.is_empty()) {
+        output::note("the backup lacks the IPNS keys of the names; bring them back with `ctl name key import`");
+    }
+    Ok(())
+}
+
 /// This comes last, because all later requests need credentials. Returns the number of restored users.
 async fn restore_users(client: &Client, accounts: types::Accounts) -> Outcome<usize> {
     let users = accounts.users.len();
@@ -306,7 +328,10 @@ async fn restore_users(client: &Client, accounts: types::Accounts) -> Outcome<us
     }
     match client
         .state()
-        .restore_records(api::RestoreRecordsRequest { objects: Vec::new(), accounts: Some(accounts) })
+        .restore_records(api::RestoreRecordsRequest {
+            accounts: Some(accounts),
+            ..api::RestoreRecordsRequest::default()
+        })
         .await
         .map_err(Failure::from)
     {

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use pinfold_common::names;
 use pinfold_common::status::{TrackerStatus, explanation, reason_name};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, ids, pin};
@@ -15,6 +16,9 @@ use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output::{self, count, one_line, size_text};
+
+/// Maximum number of names whose last look-up is shown.
+const MAX_NAMES: usize = 3;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinExplain {
@@ -33,7 +37,19 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinExplain) -> 
         Err(status) if status.code() == tonic::Code::NotFound => None,
         Err(status) => return Err(status.into()),
     };
-    let explanation = Explanation { outside, ..Explanation::new(&info, entry.as_ref())? };
+    let mut explanation = Explanation { outside, ..Explanation::new(&info, entry.as_ref())? };
+    for name in entry.iter().flat_map(|pin| &pin.owners).filter_map(|owner| names::holding_name(owner)).take(MAX_NAMES)
+    {
+        if let Some(following) = client
+            .names()
+            .get(api::NameRequest { name: name.to_owned() })
+            .await
+            .ok()
+            .and_then(|name| name.into_inner().following)
+        {
+            explanation.summary += &format!(" {}", names::text::following(&following, Timestamp::now()));
+        }
+    }
     match encoding {
         Encoding::Json => output::print_json(&explanation),
         Encoding::Text => output::print(&explanation.text(Timestamp::now())),
@@ -196,7 +212,12 @@ fn summary(entry: Option<&types::Pin>, pinned: usize) -> String {
         pin::PinMode::Recursive => "recursively",
         pin::PinMode::Direct => "as a single block",
     };
-    let owners: Vec<&str> = entry.owners.iter().map(String::as_str).filter(|owner| !owner.is_empty()).collect();
+    let owners: Vec<String> = entry
+        .owners
+        .iter()
+        .filter(|owner| !owner.is_empty())
+        .map(|owner| pinfold_common::phrases::owner(owner))
+        .collect();
     let owners = if owners.is_empty() { String::new() } else { format!(" Pinned by {}.", owners.join(", ")) };
     let objects = match entry.objects {
         0 => String::new(),

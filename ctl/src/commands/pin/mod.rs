@@ -4,6 +4,7 @@ pub mod add;
 pub mod bulk;
 pub mod conditions;
 pub mod explain;
+pub mod follow;
 mod list_file;
 pub mod ls;
 pub mod options;
@@ -61,6 +62,10 @@ pub enum PinCommand {
     /// If the CID is already pinned, only the options that you specify change. To clear an option, use --name "",
     /// --expire-in never, --origins "" or --clear-metadata.
     Add(PinAdd),
+    /// Keep whatever somebody else's IPNS name or domain points to.
+    ///
+    /// The old version is unpinned only when the new one is complete. If the name does not resolve, nothing changes.
+    Follow(follow::PinFollow),
     /// Unpin a CID, a path, or all pins that match --filter
     Rm(PinRm),
     /// Bring back a pin that was removed or has expired, with its name and options.
@@ -99,7 +104,7 @@ impl PinCommand {
     /// The CID of the pin that the command needs.
     pub fn existing_pin(&self) -> Option<Cid> {
         match self {
-            PinCommand::Add(_) | PinCommand::Set(_) | PinCommand::Restore(_) => None,
+            PinCommand::Add(_) | PinCommand::Follow(_) | PinCommand::Set(_) | PinCommand::Restore(_) => None,
             PinCommand::Rm(rm) => to_cid(rm.target.as_deref()?).ok(),
             PinCommand::Update(update) => Some(update.existing.0),
             PinCommand::Move(relocation) => Some(relocation.cid.0),

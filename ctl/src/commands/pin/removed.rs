@@ -14,8 +14,8 @@ use super::print_result;
 use crate::cli::{self, CidArg, Encoding};
 use crate::client::{Client, Outcome};
 use crate::commands::wait::Target;
-use crate::filter::Condition;
 use crate::output::{self, List};
+use pinfold_common::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("many").multiple(true))]

@@ -11,8 +11,8 @@ use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinResult;
 use crate::commands::wait::Target;
-use crate::filter::Condition;
 use crate::output;
+use pinfold_common::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinRm {

@@ -7,7 +7,7 @@ use super::change;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinOptions;
-use crate::filter::Condition;
+use pinfold_common::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinSet {

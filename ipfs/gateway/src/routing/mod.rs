@@ -92,13 +92,13 @@ async fn providers(shared: &Shared, client: &Client, cid: &Cid) -> Result<Vec<Re
     let mut records: Vec<Record> = holders.collect();
     if has_block || !records.is_empty() {
         let at = if has_block { 0 } else { records.len() };
-        records.insert(at, own_record(shared, client));
+        records.insert(at, own_record(shared, client).await?);
     }
     Ok(records)
 }
 
 async fn peers(shared: &Shared, client: &Client, id: &PeerId) -> Result<Vec<Record>, Failure> {
-    let own = own_record(shared, client);
+    let own = own_record(shared, client).await?;
     if own.id == *id {
         return Ok(vec![own]);
     }
@@ -106,8 +106,8 @@ async fn peers(shared: &Shared, client: &Client, id: &PeerId) -> Result<Vec<Reco
     Ok(others.filter(|record| record.id == *id).collect())
 }
 
-fn own_record(shared: &Shared, client: &Client) -> Record {
-    let id = shared.node.id();
+async fn own_record(shared: &Shared, client: &Client) -> Result<Record, Failure> {
+    let id = shared.node.id().await.map_err(|error| Failure::new(StatusCode::BAD_GATEWAY, error.message))?;
     let announced = shared.config.announced.iter().filter(|address| client.reached_at.as_ref() != Some(*address));
-    Record { id, addresses: client.reached_at.iter().chain(announced).cloned().collect() }
+    Ok(Record { id, addresses: client.reached_at.iter().chain(announced).cloned().collect() })
 }

@@ -10,6 +10,8 @@ use crate::swarm::relay::Node;
 use crate::swarm::{Contact, Trust};
 use crate::wire::{Field, fields};
 
+pub const PUT_VALUE: i32 = 0;
+pub const GET_VALUE: i32 = 1;
 pub const ADD_PROVIDER: i32 = 2;
 pub const GET_PROVIDERS: i32 = 3;
 pub const FIND_NODE: i32 = 4;
@@ -23,13 +25,24 @@ pub struct Request {
     pub kind: i32,
     #[prost(bytes, tag = 2)]
     pub key: Vec<u8>,
+    #[prost(message, optional, tag = 3)]
+    pub record: Option<Stored>,
     #[prost(message, optional, tag = 9)]
     pub provider: Option<Node>,
 }
 
+/// A value with its key.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Stored {
+    #[prost(bytes, tag = 1)]
+    pub key: Vec<u8>,
+    #[prost(bytes, tag = 2)]
+    pub value: Vec<u8>,
+}
+
 impl Request {
     pub fn new(kind: i32, key: Vec<u8>) -> Request {
-        Request { kind, key, provider: None }
+        Request { kind, key, record: None, provider: None }
     }
 }
 
@@ -40,6 +53,7 @@ pub struct Reply {
     /// The servers that are closest to the key, as far as the sender knows.
     pub closer: Vec<Contact>,
     pub providers: Vec<Contact>,
+    pub value: Option<Vec<u8>>,
 }
 
 impl Reply {
@@ -50,6 +64,10 @@ impl Reply {
             let (list, node) = match field {
                 (1, Field::Number(kind)) => {
                     reply.kind = i32::try_from(kind).unwrap_or_default();
+                    continue;
+                }
+                (3, Field::Bytes(record)) => {
+                    reply.value = Stored::decode(record).ok().map(|record| record.value);
                     continue;
                 }
                 (8, Field::Bytes(node)) => (&mut reply.closer, node),

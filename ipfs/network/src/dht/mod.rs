@@ -1,4 +1,4 @@
-//! A client of the DHT. It looks up providers and nodes, and sends provider records. It stores nothing for others.
+//! A client of the DHT. It looks up providers, nodes and names, and sends records. It stores nothing for others.
 
 mod look_up;
 pub mod message;
@@ -21,7 +21,7 @@ use prost::Message as _;
 use tokio::sync::Semaphore;
 
 use self::look_up::{Servers, look_up};
-use self::message::{ADD_PROVIDER, FIND_NODE, GET_PROVIDERS, Reply, Request};
+use self::message::{ADD_PROVIDER, FIND_NODE, GET_PROVIDERS, GET_VALUE, PUT_VALUE, Reply, Request, Stored};
 use self::table::Table;
 use crate::swarm::relay::Node;
 use crate::swarm::{Connection, Contact, Stream, Swarm, Trust, ip_of};
@@ -115,6 +115,23 @@ impl Dht {
         self.checked(look_up(self, &request, |reply| reply.providers.drain(..).for_each(&mut report)).await).map(drop)
     }
 
+    /// Reports the values that servers have for a key. They have not been verified.
+    pub async fn get_value(&self, key: Vec<u8>, mut report: impl FnMut(Vec<u8>) + Send) -> Result<()> {
+        let (_turn, request) = (self.look_ups.acquire().await, Request::new(GET_VALUE, key));
+        self.checked(look_up(self, &request, |reply| reply.value.take().into_iter().for_each(&mut report)).await)
+            .map(drop)
+    }
+
+    /// Sends a value to the servers that are closest to its key. Fails unless one of them accepts it.
+    pub async fn put_value(&self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
+        let servers = self.closest(key.clone()).await?.servers;
+        let request = Request { record: Some(Stored { key: key.clone(), value }), ..Request::new(PUT_VALUE, key) };
+        let replies =
+            futures::future::join_all(servers.iter().take(CLOSEST).map(|server| self.ask(server, &request))).await;
+        let refused = || FetchError::Down("no server of the DHT has accepted the record".to_owned());
+        replies.into_iter().flatten().next().map(drop).ok_or_else(refused)
+    }
+
     /// Finds the addresses of a node. The look-up connects to the node if it can.
     pub async fn find_node(&self, peer: PeerId) -> Option<Contact> {
         let (_turn, mut addresses) = (self.look_ups.acquire().await, Vec::new());
@@ -138,6 +155,7 @@ impl Dht {
         let mut record = Request {
             kind: ADD_PROVIDER,
             key: Vec::new(),
+            record: None,
             provider: Some(Node { id: self.swarm.own.to_bytes(), addresses }),
         };
         within(REQUEST_DEADLINE + RECORD_TIME.mul_f64(keys.len() as f64), async {

@@ -110,7 +110,13 @@ async fn peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerStatus
 /// The CID, and buttons that open the content or copy a link.
 fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Timestamp) -> Markup {
     let link = gateway.map(|gateway| format!("{gateway}/ipfs/{cid}"));
-    let owners = pin.map(|pin| pin.owners.iter().filter(|owner| !owner.is_empty()).cloned().collect::<Vec<_>>());
+    let owners = pin.map(|pin| {
+        pin.owners
+            .iter()
+            .filter(|owner| !owner.is_empty())
+            .map(|owner| pinfold_common::phrases::owner(owner))
+            .collect::<Vec<_>>()
+    });
     let owners = owners.unwrap_or_default().join(", ");
     html! {
         p.lead {

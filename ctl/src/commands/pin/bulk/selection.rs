@@ -3,7 +3,7 @@
 use pinfold_proto::{api, types};
 
 use crate::client::{Client, Outcome};
-use crate::filter::Condition;
+use pinfold_common::pin_filter::Condition;
 
 pub struct Selection {
     pins: tonic::Streaming<api::ListReply>,

@@ -1,29 +1,27 @@
-//! Resolves names to content. IPNS names are keys, whose records come from delegated routers. Domains are resolved with
-//! DNSLink or the configuration.
+//! Resolves names to content. IPNS names are keys, whose records come from delegated routers and the DHT. Domains are
+//! resolved with DNSLink or the configuration.
+
+mod records;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use futures::stream::{FuturesUnordered, StreamExt as _};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
-use http::{StatusCode, header};
-use ipfs_network::ipns::{MAX_BYTES, Record};
-use ipfs_network::routers::{ANSWER_DEADLINE, Routers};
+use http::StatusCode;
 use moka::sync::Cache;
+use parking_lot::RwLock;
 use pinfold_base::content_address::Content;
-use pinfold_base::error::root_cause;
 use pinfold_base::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
 use pinfold_base::time::Timestamp;
 use pinfold_base::{Cid, PeerId};
-use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
-use super::address::without_port;
-use super::reply::Failure;
+use crate::ipns::Record;
+
+pub use records::Records;
 
 /// Maximum length of a chain of names that refer to each other.
 const MAX_STEPS: usize = 8;
@@ -37,20 +35,32 @@ const FAILURE_TTL: Duration = Duration::from_secs(10);
 const MAX_CACHED: u64 = 1024;
 /// Maximum number of look-ups of IPNS records that run at the same time. Further look-ups wait.
 const PARALLEL_LOOK_UPS: usize = 16;
-/// Maximum time for which a look-up waits before it starts. It exceeds the time after which the routers time out.
+/// Maximum time for which a look-up waits before it starts.
 const QUEUE_DEADLINE: Duration = Duration::from_secs(40);
-/// Maximum time to wait for a newer record from other routers after the first one has arrived.
-const NEWER_DEADLINE: Duration = Duration::from_secs(5);
-const RECORD_TYPE: &str = "application/vnd.ipfs.ipns-record";
 /// Value in the configuration for a website whose content path is in DNS.
 pub const BY_DNS: &str = "dnslink";
+
+/// Why a name has no content, with the status that a gateway answers.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    pub status: StatusCode,
+    pub message: String,
+}
+
+impl Failure {
+    fn new(status: StatusCode, message: impl Into<String>) -> Failure {
+        Failure { status, message: message.into() }
+    }
+}
 
 pub struct Names {
     /// The content path of each domain in the configuration.
     sites: BTreeMap<String, String>,
-    routers: Option<Routers>,
+    /// The content of the domains and of the keys, in base36, that the owner of this node publishes.
+    own: RwLock<BTreeMap<String, Cid>>,
+    records: Records,
     dns: Option<TokioResolver>,
-    cache: Cache<PeerId, CachedAnswer>,
+    cache: Option<Cache<PeerId, CachedAnswer>>,
     look_ups: Semaphore,
 }
 
@@ -69,31 +79,50 @@ pub struct Named {
     pub path: Vec<String>,
     /// How long the answer may be cached, if known.
     pub ttl: Option<Duration>,
+    /// The first key on the way to the content, with the sequence number of its record.
+    pub signer: Option<(PeerId, u64)>,
 }
 
 impl Names {
-    pub fn new(sites: BTreeMap<String, String>, routers: Option<Routers>) -> Names {
+    pub fn new(sites: BTreeMap<String, String>, records: Records) -> Names {
         let dns = TokioResolver::builder_tokio().and_then(|builder| builder.build());
         Names {
             sites,
-            routers,
+            own: RwLock::default(),
+            records,
             dns: dns.inspect_err(|error| tracing::warn!(%error, "cannot read the DNS settings; DNSLink is off")).ok(),
-            cache: Cache::builder().max_capacity(MAX_CACHED).time_to_live(MAX_TTL).build(),
+            cache: Some(Cache::builder().max_capacity(MAX_CACHED).time_to_live(MAX_TTL).build()),
             look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
         }
     }
 
-    /// Whether the configuration maps this host to a website.
-    pub fn is_site(&self, host: &str) -> bool {
-        self.sites.contains_key(&without_port(host).to_ascii_lowercase())
+    /// Every look-up asks the routers and the DHT again.
+    pub fn without_cache(records: Records) -> Names {
+        Names { cache: None, ..Names::new(BTreeMap::new(), records) }
+    }
+
+    /// Sets the names that need no look-up. The sites of the configuration take precedence.
+    pub fn set_own(&self, mut own: BTreeMap<String, Cid>) {
+        own.retain(|name, _| !self.sites.contains_key(name));
+        *self.own.write() = own;
+    }
+
+    /// Whether this domain, in lower case, is that of a website.
+    pub fn is_site(&self, domain: &str) -> bool {
+        self.sites.contains_key(domain) || domain.contains('.') && self.own.read().contains_key(domain)
     }
 
     pub async fn resolve(&self, name: &str) -> Result<Named, Failure> {
-        let (mut name, mut path, mut ttl) = (name.to_owned(), Vec::new(), None);
+        let (mut name, mut path, mut ttl, mut signer) = (name.to_owned(), Vec::new(), None, None);
         for _ in 0..MAX_STEPS {
+            let spelling = key_of(&name).map_or_else(|| name.to_ascii_lowercase(), |key| peer_id_base36(&key));
+            if let Some(cid) = self.own.read().get(&spelling).copied() {
+                return Ok(Named { cid, path, ttl, signer });
+            }
             let (value, value_ttl) = match key_of(&name) {
                 Some(key) => {
                     let record = self.record(&key).await?;
+                    signer = signer.or(Some((key, record.sequence)));
                     (record.value.clone(), Some(record.max_age(Timestamp::now())))
                 }
                 None => self.domain(&name).await?,
@@ -105,7 +134,7 @@ impl Names {
             let (namespace, root) = segments.next().zip(segments.next()).ok_or_else(invalid)?;
             path = segments.chain(path).collect();
             match namespace.as_str() {
-                "ipfs" => return Ok(Named { cid: parse_cid(&root).map_err(|_| invalid())?, path, ttl }),
+                "ipfs" => return Ok(Named { cid: parse_cid(&root).map_err(|_| invalid())?, path, ttl, signer }),
                 "ipns" => name = root,
                 _ => return Err(invalid()),
             }
@@ -120,7 +149,7 @@ impl Names {
     pub async fn record_of(&self, name: &str) -> Result<Arc<Record>, Failure> {
         match key_of(name) {
             Some(key) => self.record(&key).await,
-            None => Err(Failure::invalid(format!("{name} is a domain, which has no IPNS record"))),
+            None => Err(Failure::new(StatusCode::BAD_REQUEST, format!("{name} is a domain, which has no IPNS record"))),
         }
     }
 
@@ -138,74 +167,25 @@ impl Names {
         if let Some(answer) = self.cached(key) {
             return answer;
         }
-        let answer = self.ask_routers(key).await;
+        let failure = |status, why: &str| Failure::new(status, format!("resolve {}: {why}", peer_id_base36(key)));
+        let answer = match self.records.newest(key).await {
+            Ok(Some(record)) => Ok(Arc::new(record)),
+            Ok(None) if self.records.has_sources() => Err(failure(StatusCode::NOT_FOUND, "no router has a record")),
+            Ok(None) => Err(failure(StatusCode::NOT_FOUND, "this peer uses neither routers nor the DHT")),
+            Err(problem) => Err(failure(StatusCode::BAD_GATEWAY, &problem)),
+        };
         let ttl = match &answer {
             Ok(record) => record.max_age(Timestamp::now()).min(MAX_TTL),
             Err(_) => FAILURE_TTL,
         };
-        self.cache.insert(*key, CachedAnswer { answer: answer.clone(), expires_at: Instant::now() + ttl });
+        if let Some(cache) = &self.cache {
+            cache.insert(*key, CachedAnswer { answer: answer.clone(), expires_at: Instant::now() + ttl });
+        }
         answer
     }
 
     fn cached(&self, key: &PeerId) -> Option<Result<Arc<Record>, Failure>> {
-        self.cache.get(key).filter(|cached| cached.expires_at > Instant::now()).map(|cached| cached.answer)
-    }
-
-    /// Asks all delegated routers for the record of a key, and returns the newest one.
-    async fn ask_routers(&self, key: &PeerId) -> Result<Arc<Record>, Failure> {
-        let (mut newest, mut problem): (Option<Record>, _) = (None, None);
-        let mut answers = FuturesUnordered::new();
-        if let Some(routers) = &self.routers {
-            for router in routers.urls() {
-                answers.push(async move { (router, Names::ask(routers.router_client(), router, key).await) });
-            }
-        }
-        let mut deadline = Instant::now() + QUEUE_DEADLINE;
-        while let Ok(Some((router, answer))) = timeout_at(deadline, answers.next()).await {
-            match answer {
-                Ok(Some(record))
-                    if newest
-                        .as_ref()
-                        .is_none_or(|other| (other.sequence, other.expiry) < (record.sequence, record.expiry)) =>
-                {
-                    deadline = deadline.min(Instant::now() + NEWER_DEADLINE);
-                    newest = Some(record);
-                }
-                Ok(_) => {}
-                Err(error) => problem = Some(format!("{}: {error}", router.host_str().unwrap_or_default())),
-            }
-        }
-        let name = peer_id_base36(key);
-        newest.map(Arc::new).ok_or_else(|| match problem {
-            Some(problem) => Failure::new(StatusCode::BAD_GATEWAY, format!("resolve {name}: {problem}")),
-            None => Failure::new(StatusCode::NOT_FOUND, format!("resolve {name}: no router has a record")),
-        })
-    }
-
-    /// Asks a delegated router for a record, and verifies it.
-    async fn ask(client: &Client, router: &Url, key: &PeerId) -> Result<Option<Record>, String> {
-        let text = |error: reqwest::Error| root_cause(&error).to_string();
-        let mut url = router.clone();
-        url.set_path(&format!("{}/routing/v1/ipns/{}", router.path().trim_end_matches('/'), peer_id_base36(key)));
-        let request = client.get(url).header(header::ACCEPT, RECORD_TYPE).timeout(ANSWER_DEADLINE);
-        let mut response = request.send().await.map_err(text)?;
-        let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        match response.status() {
-            StatusCode::OK if media_type.is_some_and(|value| value.starts_with(RECORD_TYPE)) => {}
-            // According to the specification, any other media type means that there is no record.
-            StatusCode::OK | StatusCode::NOT_FOUND => return Ok(None),
-            // Some routers do not support IPNS records.
-            StatusCode::BAD_REQUEST | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED => return Ok(None),
-            status => return Err(format!("answered {status}")),
-        }
-        let mut bytes = BytesMut::new();
-        while let Some(chunk) = response.chunk().await.map_err(text)? {
-            bytes.extend_from_slice(&chunk);
-            if bytes.len() > MAX_BYTES {
-                break;
-            }
-        }
-        Record::verify(key, bytes.to_vec(), Timestamp::now()).map(Some)
+        self.cache.as_ref()?.get(key).filter(|cached| cached.expires_at > Instant::now()).map(|cached| cached.answer)
     }
 
     /// The content path of a domain.
@@ -261,14 +241,17 @@ fn key_of(name: &str) -> Option<PeerId> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use ipfs_network::routers::PrivateProviders;
+    use crate::routers::{PrivateProviders, Routers};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     use super::*;
 
     fn names(router: String) -> Names {
-        Names::new(BTreeMap::new(), Routers::new(&[router], PrivateProviders::Use).unwrap())
+        Names::new(
+            BTreeMap::new(),
+            Records { routers: Routers::new(&[router], PrivateProviders::Use).unwrap(), network: None },
+        )
     }
 
     #[tokio::test]

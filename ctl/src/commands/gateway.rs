@@ -14,13 +14,16 @@ const PROBE: &str = "/ipfs/bafkqaaa?format=raw";
 
 /// Prints the URL at which the content can be opened in a browser. Prints nothing if no gateway answers.
 pub async fn show_url(client: &Client, root: &Cid) {
-    let Ok(Ok(peer)) = tokio::time::timeout(DEADLINE, client.cluster().id(IdRequest {})).await else {
-        return;
-    };
-    let Some(gateway) = gateway_url::as_seen_from(&client.host, &peer.into_inner().gateway) else { return };
-    if is_open(&gateway).await {
+    if let Some(gateway) = url(client).await {
         output::note(format_args!("open it at {gateway}/ipfs/{root}"));
     }
+}
+
+/// The URL of the contacted peer's gateway, if it answers.
+pub async fn url(client: &Client) -> Option<String> {
+    let peer = tokio::time::timeout(DEADLINE, client.cluster().id(IdRequest {})).await.ok()?.ok()?;
+    let gateway = gateway_url::as_seen_from(&client.host, &peer.into_inner().gateway)?;
+    is_open(&gateway).await.then_some(gateway)
 }
 
 /// Whether a gateway answers at this URL. A firewall or a container may make it unreachable.

@@ -1,0 +1,122 @@
+//! Handles calls about IPNS names. Each key of Kubo is a name of the cluster.
+
+use cid::multibase;
+use pinfold_common::content_address::to_path;
+use pinfold_common::ids::{parse_cid, peer_from_bytes, peer_id_base36};
+use pinfold_common::names::text;
+use pinfold_common::time::parse_duration;
+use pinfold_common::{Error, Result};
+use pinfold_proto::types::configure_name::Existence;
+use pinfold_proto::types::{ConfigureName, Name, PublishName};
+use serde_json::{Value, json};
+
+use super::Call;
+use super::cid_text::base_of_name;
+use super::respond::{self, Answer};
+use crate::operations::MAX_WAIT;
+
+/// The key that Kubo uses by default.
+const DEFAULT_KEY: &str = "self";
+
+impl Call<'_> {
+    pub(super) async fn key_gen(&self) -> Result<Answer> {
+        if !matches!(self.query.get("type"), "" | "ed25519") {
+            return Err(Error::invalid(
+                "parameter type: the cluster creates only ed25519 keys; import others with `ctl name key import`",
+            ));
+        }
+        self.id_text(&Name::default())?;
+        let request = ConfigureName {
+            name: self.argument()?.to_owned(),
+            existence: Existence::MustBeNew.into(),
+            ..ConfigureName::default()
+        };
+        Ok(respond::json(&self.key_json(&self.operations.configure_name(&self.user, request).await?)?))
+    }
+
+    pub(super) async fn key_list(&self) -> Result<Answer> {
+        let names = self.operations.names(&self.user).await?;
+        let keys =
+            names.iter().filter(|name| name.has_key).map(|name| self.key_json(name)).collect::<Result<Vec<_>>>()?;
+        Ok(respond::json(&json!({ "Keys": keys })))
+    }
+
+    /// Answers when the name has moved.
+    pub(super) async fn name_publish(&self) -> Result<Answer> {
+        let path = to_path(self.argument()?)?;
+        if path.starts_with("/ipns/") {
+            return Err(Error::invalid(
+                "a name of the cluster points to content; to keep what another name points to, use `ctl pin follow`",
+            ));
+        }
+        self.id_text(&Name::default())?;
+        let (cid, label) = (self.operations.resolve(&self.user, &path).await?, self.name_of_key().await?);
+        if !self.query.get("ttl").is_empty() {
+            let ttl = parse_duration(self.query.get("ttl")).map_err(|error| error.context("parameter ttl invalid"))?;
+            let ttl_seconds = Some(u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX).max(1));
+            self.operations
+                .configure_name(
+                    &self.user,
+                    ConfigureName { name: label.clone(), ttl_seconds, ..ConfigureName::default() },
+                )
+                .await?;
+        }
+        let name = self
+            .operations
+            .publish(&self.user, PublishName { name: label, cid: cid.to_bytes(), if_current: None })
+            .await?;
+        let name = self.operations.until_moved(name, MAX_WAIT).await?;
+        if name.pending.as_ref().is_some_and(|pending| pending.cid == cid.to_bytes()) {
+            return Err(Error::outcome_unknown(format!(
+                "{cid} has too few complete copies yet; the name moves when it has enough"
+            )));
+        }
+        Ok(respond::json(&json!({ "Name": self.id_text(&name)?, "Value": format!("/ipfs/{cid}") })))
+    }
+
+    pub(super) async fn name_resolve(&self) -> Result<Answer> {
+        if !self.query.flag("recursive", true)? {
+            return Err(Error::invalid("parameter recursive: the cluster always resolves a name to its content"));
+        }
+        let name = match self.arguments.as_slice() {
+            [] => text::link(&self.operations.name(&self.user, DEFAULT_KEY).await?).unwrap_or_default(),
+            _ => self.argument()?.to_owned(),
+        };
+        let path = if name.contains('/') { name } else { format!("/ipns/{name}") };
+        Ok(respond::json(&json!({ "Path": self.operations.look_up(&self.user, &path).await? })))
+    }
+
+    /// As in Kubo, a key can be given by its name or its ID, and only the default one need not be created first.
+    async fn name_of_key(&self) -> Result<String> {
+        let key = self.query.get("key");
+        if matches!(key, "" | DEFAULT_KEY) {
+            return Ok(DEFAULT_KEY.to_owned());
+        }
+        let id = pinfold_common::ids::parse_peer_id(key).ok().map(|id| id.to_bytes());
+        let found = self
+            .operations
+            .names(&self.user)
+            .await?
+            .into_iter()
+            .find(|name| name.has_key && (name.name == key || Some(&name.id) == id.as_ref()));
+        found.map(|name| name.name).ok_or_else(|| Error::not_found("no key by the given name was found"))
+    }
+
+    fn key_json(&self, name: &Name) -> Result<Value> {
+        Ok(json!({ "Name": name.name, "Id": self.id_text(name)? }))
+    }
+
+    /// Formats the ID of a name as `ipns-base` demands. That option is checked even if the name has no ID.
+    fn id_text(&self, name: &Name) -> Result<String> {
+        let base = match self.query.get("ipns-base") {
+            "b58mh" | "v0" => None,
+            "" => Some(multibase::Base::Base36Lower),
+            other => Some(base_of_name(other)?),
+        };
+        Ok(match (peer_from_bytes(&name.id), base) {
+            (Err(_), _) => String::new(),
+            (Ok(id), None) => id.to_string(),
+            (Ok(id), Some(base)) => multibase::encode(base, parse_cid(&peer_id_base36(&id))?.to_bytes()),
+        })
+    }
+}

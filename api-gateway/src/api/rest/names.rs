@@ -1,0 +1,116 @@
+//! Handlers of `/names`.
+
+use std::future::ready;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::StatusCode;
+use pinfold_common::content_address::to_cid;
+use pinfold_common::names::{parse_condition, text};
+use pinfold_common::size::parse_size;
+use pinfold_common::time::parse_duration;
+use pinfold_common::{Error, Result};
+use pinfold_proto::types::{ConfigureName, Following, Name, PublishName, Sharing};
+use tokio::sync::oneshot;
+
+use super::Call;
+use super::respond::{self, Answer};
+use crate::api::multipart;
+use crate::operations::add::{AddParams, Format};
+
+impl Call<'_> {
+    pub(super) async fn names(&self) -> Result<Answer> {
+        let names: Vec<_> = self.rest.operations.names(&self.user).await?.iter().map(text::to_json).collect();
+        Ok(respond::json(&serde_json::json!({ "names": names })))
+    }
+
+    pub(super) async fn name(&self, name: &str) -> Result<Answer> {
+        Ok(respond::json(&text::to_json(&self.rest.operations.name(&self.user, name).await?)))
+    }
+
+    pub(super) async fn publish(&self, name: &str, body: Body) -> Result<Answer> {
+        let (operations, wait) = (&self.rest.operations, self.parsed("wait", parse_duration)?);
+        let request = PublishName {
+            name: name.to_owned(),
+            cid: Vec::new(),
+            if_current: self.parsed("if-current", parse_condition)?,
+        };
+        if let Some(cid) = self.parsed("cid", to_cid)? {
+            return self
+                .moved(operations.publish(&self.user, PublishName { cid: cid.to_bytes(), ..request }).await?, wait)
+                .await;
+        }
+        let boundary = multipart::boundary(&self.parts.headers)
+            .map_err(|error| error.context("send files, or the parameter cid"))?;
+        let params = AddParams {
+            format: Format::parse(self.query.get("format"))?,
+            wrap_with_directory: self.query.flag("wrap-with-directory", false)?,
+            expected_bytes: http_body::Body::size_hint(&body).lower(),
+            ..operations.version_params(&self.user, &request).await?
+        };
+        let read = |inputs| multipart::feed(body, boundary, inputs, oneshot::channel().0);
+        let mut running = operations.start_add(self.user.clone(), ready(Ok(params)), read);
+        while running.events.recv().await.is_some() {}
+        let root = running.finish().await?.root;
+        self.moved(operations.publish_upload(&self.user, request, &root).await?, wait).await
+    }
+
+    pub(super) async fn roll_back(&self, name: &str) -> Result<Answer> {
+        let wait = self.parsed("wait", parse_duration)?;
+        self.moved(self.rest.operations.roll_back(&self.user, name, self.query.count("version")?).await?, wait).await
+    }
+
+    /// Answers with status 202 while a version is pending.
+    async fn moved(&self, name: Name, wait: Option<Duration>) -> Result<Answer> {
+        let name = self.rest.operations.until_moved(name, wait.unwrap_or_default()).await?;
+        let mut answer = respond::json(&text::to_json(&name));
+        *answer.status_mut() = if name.pending.is_some() { StatusCode::ACCEPTED } else { StatusCode::OK };
+        Ok(answer)
+    }
+
+    pub(super) async fn configure_name(&self, name: &str) -> Result<Answer> {
+        let all = |parameter: &str| {
+            self.query
+                .pairs()
+                .filter(|(key, value)| *key == parameter && !value.is_empty())
+                .map(|(_, value)| value.to_owned())
+                .collect()
+        };
+        let seconds = |text: &str| Ok(u32::try_from(parse_duration(text)?.as_secs()).unwrap_or(u32::MAX));
+        let following = Following {
+            path: self.query.get("follow").to_owned(),
+            max_size_bytes: self.parsed("max-size", parse_size)?.unwrap_or(0),
+            interval_seconds: self.parsed("interval", seconds)?.unwrap_or(0),
+            ..Following::default()
+        };
+        let sharing = Sharing { filters: all("filter") };
+        let request = ConfigureName {
+            name: name.to_owned(),
+            keep: self.parsed("keep", integer)?,
+            replication_factor_min: self.parsed("replication-min", integer)?,
+            replication_factor_max: self.parsed("replication-max", integer)?,
+            ttl_seconds: self.parsed("ttl", seconds)?,
+            add_domains: all("add-domain"),
+            remove_domains: all("remove-domain"),
+            following: Some(following).filter(|following| *following != Following::default()),
+            sharing: self.query.flag("share", false)?.then_some(sharing),
+            approve_list: self.parsed("approve", to_cid)?.map(|cid| cid.to_bytes()).unwrap_or_default(),
+            ..ConfigureName::default()
+        };
+        Ok(respond::json(&text::to_json(&self.rest.operations.configure_name(&self.user, request).await?)))
+    }
+
+    pub(super) async fn remove_name(&self, name: &str) -> Result<Answer> {
+        self.rest.operations.remove_name(&self.user, name).await.map(|()| respond::no_content())
+    }
+
+    /// `None` if the parameter is missing or empty.
+    fn parsed<T>(&self, parameter: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Option<T>> {
+        let text = Some(self.query.get(parameter)).filter(|text| !text.is_empty());
+        text.map(parse).transpose().map_err(|error| error.context(format!("parameter {parameter} invalid")))
+    }
+}
+
+fn integer<T: std::str::FromStr>(text: &str) -> Result<T> {
+    text.parse().map_err(|_| Error::invalid("not a number in the allowed range"))
+}

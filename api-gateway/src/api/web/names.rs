@@ -1,0 +1,210 @@
+//! The pages of the names: their list, and the versions of one name, on which a folder can be dropped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::HeaderMap;
+use maud::{Markup, html};
+use pinfold_common::Result;
+use pinfold_common::names::{current, text};
+use pinfold_common::phrases::{count, reachability};
+use pinfold_common::query::Query;
+use pinfold_common::time::Timestamp;
+use pinfold_proto::Permission;
+use pinfold_proto::types::configure_name::Existence;
+use pinfold_proto::types::{ConfigureName, MirrorPart, Name, NameVersion, PublishName};
+
+use super::Web;
+use super::add::{receive, upload_form};
+use super::controls::{Tone, bar, button, button_for, confirmation, input, require_confirmation, tag, token};
+use super::layout::{Content, Pace, Section};
+use super::respond::{Answer, redirect};
+use super::routes::ROOT;
+use super::text::{sentence, short, size, time};
+use super::visitor::Visitor;
+use crate::operations::add::AddParams;
+
+/// The answer to a form waits this long for the name to move. Afterwards, the page shows the pending version.
+const MOVE_DEADLINE: Duration = Duration::from_secs(3);
+
+fn page_of(name: &str) -> String {
+    format!("{ROOT}names/{name}")
+}
+
+pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
+    let (names, now) = (web.operations.names(&visitor.user).await?, Timestamp::now());
+    let markup = html! {
+        h1 { "Names" }
+        p.lead { "A name moves to a new version only when that version is stored safely." }
+        @if names.is_empty() { p.empty { "There are no names yet." } } @else {
+            section.card {
+                table {
+                    thead { tr { th scope="col" { "Name" } th scope="col" { "Kind" } th scope="col" { "Version" } th.wide scope="col" { "Changed" } } }
+                    tbody {
+                        @for name in &names {
+                            tr {
+                                th scope="row" { a href=(page_of(&name.name)) { (name.name) } }
+                                td { (text::kind(name)) }
+                                td {
+                                    @if let Some(current) = name.versions.first() { (current.number) " " }
+                                    @if name.pending.is_some() { (tag(Tone::Plain, "new one pending")) " " }
+                                    @if text::has_problem(name) { (tag(Tone::Warning, "needs attention")) }
+                                }
+                                td.wide { @if let Some(at) = name.versions.first().and_then(|current| current.time) { (time(at.into(), now)) } }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+        @if visitor.may(Permission::Pin) {
+            section.card id="new" aria-labelledby="new-heading" data-keep {
+                h2 id="new-heading" { "New name" }
+                form.fields method="post" action={ (ROOT) "names" } {
+                    (token(visitor))
+                    (input("Name, such as my-blog", "name", &[("required", ""), ("autocomplete", "off"), ("autocapitalize", "none")]))
+                    div.actions { button.primary { "Create" } }
+                }
+            }
+        }
+    };
+    Ok(Content { title: "Names".to_owned(), section: Section::Names, pace: Pace::Always, markup })
+}
+
+pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> {
+    let (name, now, page) = (web.operations.name(&visitor.user, label).await?, Timestamp::now(), page_of(label));
+    let url = web.observed.gateway(&web.operations, visitor).await.and_then(|gateway| text::url(&name, &gateway));
+    let may_change =
+        visitor.may(Permission::Admin) || visitor.may(Permission::Pin) && visitor.user.name() == name.owner;
+    let may_publish = may_change && pinfold_common::names::check_published(&name).is_ok();
+    let mirror = match name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()) {
+        Some(part) => mirror(web, visitor, &page, part).await,
+        None => html! {},
+    };
+    let markup = html! {
+        h1 { (name.name) }
+        @if let Some(following) = &name.following { p.lead { (text::following(following, now)) } }
+        @if let Some(link) = text::link(&name) { p.lead { code { (link) } " " button.quiet type="button" data-copy=(link) hidden { "Copy" } } }
+        @if !name.domains.is_empty() { p { "Also at " (name.domains.join(", ")) "." } }
+        @if let Some(url) = url.filter(|_| !name.versions.is_empty()) { div.actions { a.button href=(url) { "Open" } } }
+        @for warning in text::warnings(&name) { p.notice.bad { (warning) } }
+        (mirror)
+        @if may_publish {
+            section.card id="publish" aria-labelledby="publish-heading" data-keep {
+                h2 id="publish-heading" { "Publish a new version" }
+                (upload_form(visitor, &format!("{page}/publish"), "Publish", &html! {}))
+            }
+        }
+        @if name.versions.is_empty() && name.pending.is_none() { p.empty { "There is no version yet." } } @else {
+            section.card id="versions" {
+                table {
+                    thead { tr { th scope="col" { "Version" } th.wide scope="col" { "Content" } th scope="col" { "Published" } th scope="col" { "State" } } }
+                    tbody {
+                        @if let Some(pending) = &name.pending { (row(pending, now, tag(Tone::Warning, "waits for its copies"))) }
+                        @for (at, version) in name.versions.iter().enumerate() {
+                            (row(version, now, html! {
+                                @if at == 0 { (tag(Tone::Good, "current")) } @else if !version.kept { span.soft { "unpinned" } }
+                                @if may_publish && version.kept && (version.cid != current(&name) || at == 0 && name.pending.is_some()) {
+                                    @let number = version.number.to_string();
+                                    " " (button_for(visitor, &format!("{page}/rollback"), "Go back", &format!("to version {number}"), "", &[("version", &number)]))
+                                }
+                            }))
+                        }
+                    }
+                }
+            }
+        }
+        @if may_change {
+            details id="remove" data-keep {
+                summary { "Remove this name" }
+                form.fields method="post" action={ (page) "/remove" } {
+                    (token(visitor))
+                    (confirmation("Unpin its versions, and delete its IPNS key for good"))
+                    div.actions { button.danger { "Remove" } }
+                }
+            }
+        }
+    };
+    Ok(Content { title: name.name, section: Section::Names, pace: Pace::Always, markup })
+}
+
+fn row(version: &NameVersion, now: Timestamp, state: Markup) -> Markup {
+    let cid = text::cid(&version.cid);
+    html! {
+        tr {
+            th scope="row" { a href={ (ROOT) "pins/" (cid) } { "Version " (version.number) } }
+            td.wide { code { (short(&cid)) } @if version.size_bytes > 0 { " " (size(version.size_bytes)) } }
+            td { (time(version.time.unwrap_or_default().into(), now)) @if !version.user.is_empty() { " by " (version.user) } }
+            td { (state) }
+        }
+    }
+}
+
+async fn mirror(web: &Web, visitor: &Visitor, page: &str, part: &MirrorPart) -> Markup {
+    let (summary, own) = tokio::join!(web.operations.summary(&visitor.user), web.operations.id(&visitor.user));
+    let missing = summary.ok().filter(|summary| summary.pins_error.is_empty()).map(|summary| summary.under_replicated);
+    html! {
+        section.card id="mirror" aria-labelledby="mirror-heading" {
+            h2 id="mirror-heading" { "This mirror" }
+            p { (text::part(part)) (bar(part.bytes, part.list_bytes, Tone::Plain)) }
+            @if let Some(complete) = missing.map(|missing| part.pins.saturating_sub(missing)) {
+                p { "Has fetched " (count(complete, "pin")) "." (bar(complete, part.pins, Tone::Plain)) }
+            }
+            @if let Some(ipfs) = own.ok().and_then(|own| own.ipfs) { p { (sentence(reachability(&ipfs))) } }
+            @if part.held_removals > 0 && visitor.may(Permission::Admin) {
+                (button(visitor, &format!("{page}/approve"), &format!("Remove {}", count(part.held_removals, "pin")), "danger", &[("list", &text::cid(&part.list))]))
+            }
+        }
+    }
+}
+
+pub async fn create(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<Answer> {
+    let request = ConfigureName {
+        name: form.get("name").trim().to_owned(),
+        existence: Existence::MustBeNew.into(),
+        ..ConfigureName::default()
+    };
+    Ok(redirect(&page_of(&web.operations.configure_name(&visitor.user, request).await?.name)))
+}
+
+pub async fn upload(web: &Arc<Web>, visitor: &Visitor, name: &str, headers: &HeaderMap, body: Body) -> Result<Answer> {
+    let request = PublishName { name: name.to_owned(), ..PublishName::default() };
+    let (operations, user, asked) = (web.operations.clone(), visitor.user.clone(), request.clone());
+    let params = move |form: crate::api::multipart::Form| async move {
+        Ok(AddParams { wrap_with_directory: form.is_wrapped(), ..operations.version_params(&user, &asked).await? })
+    };
+    let root = receive(web, visitor, headers, body, params).await?;
+    published(web, web.operations.publish_upload(&visitor.user, request, &root).await?).await
+}
+
+pub async fn roll_back(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
+    published(web, web.operations.roll_back(&visitor.user, name, form.count("version")?).await?).await
+}
+
+async fn published(web: &Web, name: Name) -> Result<Answer> {
+    let name = web.operations.until_moved(name, MOVE_DEADLINE).await?;
+    Ok(redirect(&format!(
+        "{}?done={}",
+        page_of(&name.name),
+        if name.pending.is_some() { "publishing" } else { "published" }
+    )))
+}
+
+pub async fn approve(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
+    let approve_list = pinfold_common::ids::parse_cid(form.get("list"))?.to_bytes();
+    let request = ConfigureName {
+        name: name.to_owned(),
+        existence: Existence::MustExist.into(),
+        approve_list,
+        ..ConfigureName::default()
+    };
+    web.operations.configure_name(&visitor.user, request).await?;
+    Ok(redirect(&format!("{}?done=approving", page_of(name))))
+}
+
+pub async fn remove(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
+    require_confirmation(form.get("confirm"))?;
+    web.operations.remove_name(&visitor.user, name).await?;
+    Ok(redirect(&format!("{ROOT}names?done=name-removed")))
+}

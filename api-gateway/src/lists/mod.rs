@@ -1,0 +1,127 @@
+//! Lists of pins for mirrors. On the peer that leads, [`share`] writes the lists of this cluster, and [`mirror`] pins its
+//! part of the lists of others. Both compare the whole pinset with the list, so they can be interrupted at any time.
+
+mod choice;
+mod format;
+mod mirror;
+mod pinset;
+mod share;
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use pinfold_common::names::{NamesView, current};
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::time::Timestamp;
+use pinfold_common::workers::Worker;
+use pinfold_proto::consensus::Consistency;
+use pinfold_proto::types::Name;
+use tokio::time::{Instant, sleep};
+
+use crate::operations::Operations;
+
+pub use format::Reader as ListReader;
+
+const TICK: Duration = Duration::from_millis(500);
+/// While a list keeps changing or failing, the pause doubles up to this limit.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// The pause after a round is at least this many times as long as the round, up to [`MAX_REST`].
+const REST_FACTOR: u32 = 10;
+const MAX_REST: Duration = Duration::from_secs(600);
+/// A shared list is not replaced for this long while it waits for its copies.
+const PENDING_SECONDS: u64 = 60;
+/// A mirror compares its pins with an unchanged list at this interval.
+const MIRROR_SECONDS: i64 = 3600;
+/// The binary CID of the empty block.
+const ANY_CID: [u8; 4] = [1, 0x55, 0, 0];
+
+pub struct Lists {
+    pub operations: Operations,
+    pub names: NamesView,
+    pub worker: Worker,
+}
+
+/// The last round for one name.
+struct Round {
+    /// What its result depends on. `None` if it has failed.
+    input: Option<Input>,
+    pause: Duration,
+    next: Instant,
+}
+
+#[derive(PartialEq)]
+enum Input {
+    Share { log_index: u64 },
+    Mirror { list: Vec<u8>, approved: Vec<u8>, space_bytes: u64, period: i64 },
+}
+
+impl Lists {
+    pub async fn run(self, shutdown: Shutdown) {
+        let work = async {
+            let mut rounds: HashMap<String, Round> = HashMap::new();
+            loop {
+                sleep(TICK).await;
+                let cluster = &self.operations.cluster;
+                let names = self
+                    .names
+                    .borrow()
+                    .clone()
+                    .filter(|_| cluster.view().leader == Some(cluster.own))
+                    .unwrap_or_default();
+                rounds.retain(|label, _| names.iter().any(|name| name.name == *label && !is_fresh_mirror(name)));
+                for name in names.iter() {
+                    let last = rounds.get(&name.name);
+                    if last.is_none_or(|last| last.next <= Instant::now())
+                        && let Some(input) = self.input(name).await
+                        && last.is_none_or(|last| last.input.as_ref() != Some(&input))
+                    {
+                        let round = self.round(name, &names, input, last.map_or(TICK, |last| last.pause)).await;
+                        rounds.insert(name.name.clone(), round);
+                    }
+                }
+            }
+        };
+        shutdown.race(work).await;
+    }
+
+    /// `None` if there is nothing to do for this name.
+    async fn input(&self, name: &Name) -> Option<Input> {
+        let now = Timestamp::now().seconds;
+        if let Some(mirroring) = name.mirroring.as_ref().filter(|_| !name.versions.is_empty()) {
+            let (list, approved) = (current(name).to_vec(), mirroring.approved.clone());
+            return Some(Input::Mirror {
+                list,
+                approved,
+                space_bytes: mirroring.space_bytes,
+                period: now / MIRROR_SECONDS,
+            });
+        }
+        let is_waiting = name
+            .pending
+            .as_ref()
+            .and_then(|pending| pending.time)
+            .is_some_and(|since| now.abs_diff(since.seconds) < PENDING_SECONDS);
+        name.sharing.as_ref().filter(|_| !is_waiting)?;
+        Some(Input::Share {
+            log_index: self.operations.cluster.get(ANY_CID.to_vec(), Consistency::Local).await.ok()?.index,
+        })
+    }
+
+    async fn round(&self, name: &Name, all: &[Name], input: Input, last_pause: Duration) -> Round {
+        let (run, started) = (self.worker.begin().await, Instant::now());
+        let is_busy = match input {
+            Input::Share { .. } => share::update(&self.operations, name, all, &run).await,
+            Input::Mirror { .. } => mirror::update(&self.operations, name, &run).await.map(|()| false),
+        };
+        let is_busy = is_busy.map_err(|error| error.context(format!("the list {}", name.name)));
+        run.finish(&is_busy);
+        let pause = if is_busy == Ok(false) { TICK } else { (last_pause * 2).min(MAX_PAUSE) };
+        let next = Instant::now() + pause.max((started.elapsed() * REST_FACTOR).min(MAX_REST));
+        Round { input: is_busy.ok().map(|_| input), pause, next }
+    }
+}
+
+/// Whether the name is a mirror that waits for its first list. It may have been removed and created again.
+fn is_fresh_mirror(name: &Name) -> bool {
+    name.mirroring.is_some() && name.versions.is_empty()
+}

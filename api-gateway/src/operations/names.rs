@@ -1,0 +1,169 @@
+//! Reads and changes names, and resolves those of others.
+
+use std::time::Duration;
+
+use futures::Stream;
+use pinfold_common::channel::call;
+use pinfold_common::names::{self, check_current, current, holder, text};
+use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_proto::connector::ResolveCall;
+use pinfold_proto::consensus::change_name_call::Change;
+use pinfold_proto::consensus::{ReadNamesCall, UnpinCall};
+use pinfold_proto::types::configure_name::Existence;
+use pinfold_proto::types::{ConfigureName, Name, PublishName};
+use tokio::time::{Instant, timeout_at};
+
+use super::add::AddParams;
+use super::add::version::{self, Piece};
+use super::{MAX_WAIT, Operations, Permission, audit};
+use crate::auth::User;
+use crate::cluster::RESOLVE_DEADLINE;
+
+impl Operations {
+    /// Returns all names, each with only its current version.
+    pub async fn names(&self, user: &User) -> Result<Vec<Name>> {
+        user.require(Permission::Read)?;
+        Ok(self.cluster.read_names(ReadNamesCall::default()).await?.names)
+    }
+
+    pub async fn name(&self, user: &User, name: &str) -> Result<Name> {
+        user.require(Permission::Read)?;
+        self.cluster.name(name, false).await
+    }
+
+    async fn change_name(&self, user: &User, operation: &'static str, object: String, change: Change) -> Result<Name> {
+        user.require(Permission::Pin)?;
+        let changed = self.cluster.change_name(user.requester(), change).await;
+        audit::record(user, operation, &object, &changed);
+        changed
+    }
+
+    pub async fn publish(&self, user: &User, request: PublishName) -> Result<Name> {
+        names::check_name(&request.name)?;
+        pinfold_common::ids::cid_from_bytes(&request.cid)?;
+        self.change_name(
+            user,
+            "publish",
+            format!("{} {}", request.name, text::cid(&request.cid)),
+            Change::Publish(request),
+        )
+        .await
+    }
+
+    pub async fn configure_name(&self, user: &User, request: ConfigureName) -> Result<Name> {
+        names::check_name(&request.name)?;
+        if request.key.is_some() && request.existence() != Existence::MustBeNew {
+            match self.cluster.name(&request.name, false).await {
+                // Whoever replaces the key takes the IPNS name away, so a token for deployments is not enough.
+                Ok(name) => may_touch_key(user, &name)?,
+                Err(error) if error.code == Code::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let operation = if request.key.is_some() { "set the key of a name" } else { "configure a name" };
+        self.change_name(user, operation, request.name.clone(), Change::Configure(request)).await
+    }
+
+    pub async fn remove_name(&self, user: &User, name: &str) -> Result<()> {
+        names::check_name(name)?;
+        self.change_name(user, "remove a name", name.to_owned(), Change::Remove(name.to_owned())).await.map(drop)
+    }
+
+    pub async fn export_key(&self, user: &User, name: &str) -> Result<Vec<u8>> {
+        user.require(Permission::Pin)?;
+        let name = self.cluster.name(name, true).await?;
+        let missing = || Error::not_found(format!("the name {} has no key", name.name));
+        let key = may_touch_key(user, &name)
+            .and_then(|()| Some(name.key.clone()).filter(|key| !key.is_empty()).ok_or_else(missing));
+        audit::record(user, "export the key of a name", &name.name, &key);
+        key
+    }
+
+    /// Publishes an earlier version again. The number 0 stands for the one before the newest, which may be pending.
+    pub async fn roll_back(&self, user: &User, name: &str, number: u64) -> Result<Name> {
+        let name = self.name(user, name).await?;
+        let version = match number {
+            0 => name.versions.get(usize::from(name.pending.is_none())),
+            _ => name.versions.iter().find(|version| version.number == number),
+        };
+        let label = &name.name;
+        let version = version.ok_or_else(|| {
+            Error::not_found(format!("{label} has no such earlier version; see `ctl name history {label}`"))
+        })?;
+        let if_current = name.pending.is_none().then(|| current(&name).to_vec());
+        self.publish(user, PublishName { name: label.clone(), cid: version.cid.clone(), if_current }).await
+    }
+
+    /// Returns the options for the upload of a version. Creates the name, and fails early if the user may not publish.
+    pub async fn version_params(&self, user: &User, request: &PublishName) -> Result<AddParams> {
+        let existence = if request.if_current.as_ref().is_some_and(|cid| !cid.is_empty()) {
+            Existence::MustExist
+        } else {
+            Existence::Any
+        };
+        let name =
+            ConfigureName { name: request.name.clone(), existence: existence.into(), ..ConfigureName::default() };
+        let name = self.configure_name(user, name).await?;
+        names::check_published(&name)?;
+        request.if_current.as_ref().map_or(Ok(()), |expected| check_current(&name, expected))?;
+        version::params(&self.cluster, &name).await
+    }
+
+    /// Publishes the root of an upload with [`Operations::version_params`]. If that is refused, the root is unpinned.
+    pub async fn publish_upload(&self, user: &User, request: PublishName, root: &Cid) -> Result<Name> {
+        let label = request.name.clone();
+        let published = self.publish(user, PublishName { cid: root.to_bytes(), ..request }).await;
+        if published.as_ref().is_err_and(|error| error.code == Code::Rejected)
+            && let Ok(name) = self.cluster.name(&label, false).await
+            && let Err(error) = self
+                .cluster
+                .unpin(UnpinCall { cid: root.to_bytes(), requester: Some(holder(&name)), ..UnpinCall::default() })
+                .await
+        {
+            tracing::debug!(%error, %root, "a refused version stays pinned");
+        }
+        published
+    }
+
+    /// Stores and publishes a version, whose blocks may be left out if the current version has them.
+    pub async fn upload_version(
+        &self,
+        user: &User,
+        request: PublishName,
+        pieces: impl Stream<Item = Result<Piece>>,
+    ) -> Result<Name> {
+        let params = self.version_params(user, &request).await?;
+        let root = version::store(&self.uploads.for_next_upload(user), &params, pieces).await?;
+        self.publish_upload(user, request, &root).await
+    }
+
+    /// Waits until the pending version of a name is no longer pending, but not longer than `limit`. Fails if another
+    /// version has taken its place.
+    pub async fn until_moved(&self, mut name: Name, limit: Duration) -> Result<Name> {
+        let (deadline, mut known_stamp) = (Instant::now() + limit.min(MAX_WAIT), None);
+        let Some(awaited) = name.pending.clone() else { return Ok(name) };
+        while !names::has_moved(&name, &awaited)? && Instant::now() < deadline {
+            let request = ReadNamesCall { name: name.name.clone(), known_stamp, ..ReadNamesCall::default() };
+            let Ok(reply) = timeout_at(deadline, self.cluster.read_names(request)).await else { break };
+            let mut reply = reply?;
+            (known_stamp, name) = (Some(reply.stamp), reply.names.pop().unwrap_or(name));
+        }
+        Ok(name)
+    }
+
+    /// Resolves a path that begins with `/ipns/`. The names of this cluster need no look-up.
+    pub async fn look_up(&self, user: &User, path: &str) -> Result<String> {
+        let path = names::parse_followed(path)?;
+        for name in self.names(user).await?.iter().filter(|name| !name.versions.is_empty()) {
+            if let Some(below) = text::link(name).and_then(|link| path.strip_prefix(&link)) {
+                return Ok(format!("/ipfs/{}{below}", text::cid(current(name))));
+            }
+        }
+        Ok(call("resolve the name", RESOLVE_DEADLINE, self.cluster.node().look_up(ResolveCall { path })).await?.path)
+    }
+}
+
+fn may_touch_key(user: &User, name: &Name) -> Result<()> {
+    let only = "the key of a name is only for administrators, and for its owner with a password";
+    user.require_admin_or_self(&name.owner).map_err(|error| error.context(only))
+}

@@ -1,0 +1,44 @@
+//! The private keys of IPNS names. Errors never quote a key.
+
+use libp2p_identity::Keypair;
+use rustls_pki_types::PrivatePkcs8KeyDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use crate::{Error, PeerId, Result};
+
+/// An RSA key of 8,192 bits is smaller.
+pub const MAX_BYTES: usize = 8 * 1024;
+/// What precedes the seed of an Ed25519 key in PKCS #8 (RFC 8410).
+const ED25519_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+
+/// Returns a new key in libp2p's encoding.
+pub fn generate() -> Result<Vec<u8>> {
+    encode(&Keypair::generate_ed25519())
+}
+
+fn encode(key: &Keypair) -> Result<Vec<u8>> {
+    key.to_protobuf_encoding().map_err(|_| Error::internal("cannot encode the key"))
+}
+
+pub fn decode(bytes: &[u8]) -> Result<Keypair> {
+    let key = Some(bytes)
+        .filter(|bytes| bytes.len() <= MAX_BYTES)
+        .and_then(|bytes| Keypair::from_protobuf_encoding(bytes).ok());
+    key.ok_or_else(|| Error::invalid("this is no private key as `ipfs key export` writes it by default"))
+}
+
+/// The IPNS name of a key.
+pub fn id(bytes: &[u8]) -> Result<PeerId> {
+    Ok(decode(bytes)?.public().to_peer_id())
+}
+
+/// Reads a file that `ipfs key export` has written: in its default format, or an Ed25519 key in PEM.
+pub fn from_file(bytes: Vec<u8>) -> Result<Vec<u8>> {
+    let pem =
+        crate::text::decode(&bytes).ok().and_then(|text| PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()).ok());
+    let seed = pem.and_then(|der| der.secret_pkcs8_der().strip_prefix(&ED25519_PREFIX).map(<[u8]>::to_vec));
+    match seed.and_then(|seed| Keypair::ed25519_from_bytes(seed).ok()) {
+        Some(key) => encode(&key),
+        None => decode(&bytes).map(|_| bytes),
+    }
+}

@@ -1,0 +1,164 @@
+//! What all programs know about names: their syntax, and how they own pins. See `docs/reference/names.md`.
+
+mod follow;
+pub mod key;
+pub mod text;
+
+use pinfold_proto::types::{Name, NameVersion, Requester};
+
+use crate::ids::{parse_peer_id, peer_id_base36, shorten};
+use crate::pin_owner::{PART_SUFFIX, of_name};
+use crate::{Error, Result, content_address};
+
+pub use crate::pin_owner::{holding_name, payer};
+pub use follow::{NamesView, follow};
+
+/// Maximum length of a name, which is that of a DNS label.
+pub const MAX_NAME_BYTES: usize = 63;
+const MAX_DOMAIN_BYTES: usize = 253;
+const MAX_FOLLOWED_BYTES: usize = 512;
+
+fn is_label(text: &str) -> bool {
+    (1..=MAX_NAME_BYTES).contains(&text.len())
+        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        && !text.starts_with('-')
+        && !text.ends_with('-')
+}
+
+pub fn check_name(name: &str) -> Result<()> {
+    let why = match name {
+        "ipfs" | "ipns" => "is reserved, because gateways use this subdomain".to_owned(),
+        _ if is_label(name) => return Ok(()),
+        _ => format!(
+            "must consist of 1 to {MAX_NAME_BYTES} lower-case letters, digits and inner dashes, such as my-blog"
+        ),
+    };
+    Err(Error::invalid(format!("the name {:?} {why}", shorten(name))))
+}
+
+/// Returns a domain in lower case and without a final dot.
+pub fn parse_domain(text: &str) -> Result<String> {
+    let domain = text.trim().trim_end_matches('.').to_ascii_lowercase();
+    let has_top = domain.rsplit_once('.').is_some_and(|(_, top)| top.parse::<u32>().is_err());
+    if has_top && domain.len() <= MAX_DOMAIN_BYTES && domain.split('.').all(is_label) {
+        return Ok(domain);
+    }
+    Err(Error::invalid(format!("{:?} is not a domain such as www.example.com", shorten(text))))
+}
+
+/// Parses what a name is to follow: an IPNS key or a domain, alone or in any kind of address. Returns `/ipns/…`.
+pub fn parse_followed(text: &str) -> Result<String> {
+    let (text, help) = (text.trim(), "write /ipns/<key or domain>");
+    let is_bare = parse_peer_id(text).is_ok() && !text.starts_with("Qm") || parse_domain(text).is_ok();
+    let path = content_address::to_path(text).ok().filter(|path| path.starts_with("/ipns/"));
+    let path =
+        path.or_else(|| is_bare.then(|| format!("/ipns/{text}"))).filter(|path| path.len() <= MAX_FOLLOWED_BYTES);
+    let path = path.ok_or_else(|| Error::invalid(format!("{:?} is no name that can change; {help}", shorten(text))))?;
+    let mut segments = path.split('/').filter(|segment| !segment.is_empty()).skip(1);
+    let root = segments.next().unwrap_or_default();
+    let root = parse_peer_id(root).map(|key| peer_id_base36(&key)).or_else(|_| parse_domain(root));
+    let root =
+        root.map_err(|_| Error::invalid(format!("{:?} has neither a key nor a domain; {help}", shorten(text))))?;
+    Ok(segments.fold(format!("/ipns/{root}"), |path, segment| format!("{path}/{segment}")))
+}
+
+/// Derives a name from the result of [`parse_followed`]: `/ipns/docs.ipfs.tech` becomes `docs-ipfs-tech`.
+pub fn name_for(followed: &str) -> String {
+    let letters = followed.trim_start_matches("/ipns/").chars().take(MAX_NAME_BYTES);
+    let name: String = letters.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
+    name.trim_matches('-').to_ascii_lowercase()
+}
+
+/// The owner of the pins of a name's versions.
+pub fn holder(name: &Name) -> Requester {
+    Requester { user: of_name(&name.owner, &name.name), is_admin: false }
+}
+
+/// The owner of the pins that a mirror has chosen.
+pub fn part_holder(name: &Name) -> Requester {
+    Requester { user: holder(name).user + PART_SUFFIX, is_admin: false }
+}
+
+/// The CIDs that a name keeps pinned. Some may be listed twice.
+pub fn pinned(name: &Name) -> impl Iterator<Item = &Vec<u8>> {
+    name.pending.iter().chain(name.versions.iter().filter(|version| version.kept)).map(|version| &version.cid)
+}
+
+/// Fails unless users choose the versions of the name.
+pub fn check_published(name: &Name) -> Result<()> {
+    if name.following.is_none() && name.sharing.is_none() {
+        return Ok(());
+    }
+    Err(Error::rejected(format!("{} is a {} name, whose versions the cluster chooses", name.name, text::kind(name))))
+}
+
+/// Whether a version that was pending has become current. Fails if it never will.
+pub fn has_moved(name: &Name, awaited: &NameVersion) -> Result<bool> {
+    if name.versions.iter().any(|version| version.number >= awaited.number && version.cid == awaited.cid) {
+        return Ok(true);
+    }
+    if name.pending.as_ref().is_some_and(|pending| pending.cid == awaited.cid) {
+        return Ok(false);
+    }
+    Err(Error::rejected(format!(
+        "another version of {0} has replaced this one before it was complete; see `ctl name history {0}`",
+        name.name
+    )))
+}
+
+/// Parses the condition of a deployment: a CID, or `none` for a name without a version.
+pub fn parse_condition(text: &str) -> Result<Vec<u8>> {
+    if text.trim().eq_ignore_ascii_case("none") {
+        Ok(Vec::new())
+    } else {
+        Ok(content_address::to_cid(text)?.to_bytes())
+    }
+}
+
+/// Fails unless `expected` is the CID of the current version, and no other one is pending.
+pub fn check_current(name: &Name, expected: &[u8]) -> Result<()> {
+    let state = match (&name.pending, current(name)) {
+        (None, current) if current == expected => return Ok(()),
+        (Some(pending), _) => format!("is about to point to {}", text::cid(&pending.cid)),
+        (None, []) => "has no version".to_owned(),
+        (None, current) => format!("points to {}", text::cid(current)),
+    };
+    Err(Error::rejected(format!("nothing was published, because the name {} {state}", name.name)))
+}
+
+/// The CID of the current version. Empty if there is none.
+pub fn current(name: &Name) -> &[u8] {
+    name.versions.first().map_or(&[], |version| &version.cid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "k51qzi5uqu5dlvj2baxnqndepeb86cbk3ng7n3i46uzyxzyqj2xjonzllnv0v8";
+
+    #[test]
+    fn names_are_dns_labels() {
+        for good in ["blog", "my-blog2", KEY] {
+            assert_eq!(check_name(good), Ok(()));
+        }
+        for bad in ["", "Blog", "a.b", "a:b", "-a", "a-", "ipfs", "blög", &"a".repeat(64)] {
+            assert!(check_name(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_followed_name_may_be_written_in_any_form() {
+        let id = parse_peer_id(KEY).unwrap();
+        for text in [KEY.to_owned(), id.to_string(), format!("ipns://{KEY}/"), format!("https://{KEY}.ipns.dweb.link")]
+        {
+            assert_eq!(parse_followed(&text), Ok(format!("/ipns/{KEY}")), "{text}");
+        }
+        assert_eq!(parse_followed("Docs.IPFS.tech.").unwrap(), "/ipns/docs.ipfs.tech");
+        assert_eq!(name_for(&parse_followed("/ipns/docs.ipfs.tech/How To/").unwrap()), "docs-ipfs-tech-how-to");
+        for bad in ["", "/ipns/", "/ipns/blog", "bafkqaaa", "QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA", "1.2.3.4"]
+        {
+            assert!(parse_followed(bad).is_err(), "{bad}");
+        }
+    }
+}

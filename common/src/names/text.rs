@@ -1,0 +1,111 @@
+//! Describes names to people and programs, in the same way in `ctl`, the REST API and the web page.
+
+use pinfold_proto::types::{Following, MirrorPart, Name, NameVersion, Time};
+use serde_json::{Value, json};
+
+use crate::ids::{cid_from_bytes, peer_from_bytes, peer_id_base36};
+use crate::phrases::{count, relative_text};
+use crate::size::{number_text, size_text};
+use crate::time::Timestamp;
+
+pub fn cid(bytes: &[u8]) -> String {
+    cid_from_bytes(bytes).map(|cid| cid.to_string()).unwrap_or_default()
+}
+
+/// Returns `/ipns/<key>`. `None` if the name follows another one.
+pub fn link(name: &Name) -> Option<String> {
+    Some(format!("/ipns/{}", peer_id_base36(&peer_from_bytes(&name.id).ok()?)))
+}
+
+/// The URL of a name at a gateway. `None` if the gateway is reached by an IP address, which has no subdomains.
+pub fn url(name: &Name, gateway: &str) -> Option<String> {
+    let (scheme, authority) = gateway.split_once("://")?;
+    let (host, port) = authority.rfind(':').map_or((authority, ""), |at| authority.split_at(at));
+    match (host, name.domains.first(), link(name)) {
+        ("localhost", ..) => Some(format!("{scheme}://{}.localhost{port}/", name.name)),
+        (_, Some(domain), _) => Some(format!("{scheme}://{domain}{port}/")),
+        (_, None, link) => link.map(|link| format!("{gateway}{link}/")),
+    }
+}
+
+pub fn kind(name: &Name) -> &'static str {
+    match (&name.mirroring, &name.following, &name.sharing) {
+        (Some(_), ..) => "mirror",
+        (None, Some(_), _) => "followed",
+        (None, None, Some(_)) => "shared list",
+        (None, None, None) => "published",
+    }
+}
+
+pub fn ago(time: Option<Time>, now: Timestamp) -> String {
+    time.map_or("never".to_owned(), |time| relative_text((time.seconds - now.seconds).min(-1).saturating_mul(1000)))
+}
+
+/// Says when a followed name was last checked, and what came of it.
+pub fn following(following: &Following, now: Timestamp) -> String {
+    let (path, checked) = (&following.path, ago(following.checked, now));
+    match (following.checked, following.problem.as_str()) {
+        (None, _) => format!("Follows {path}, which has not been checked yet."),
+        (Some(_), "") => format!("Follows {path}, last checked {checked}."),
+        (Some(_), problem) => format!("Follows {path}, last checked {checked}: {problem}. Nothing was unpinned."),
+    }
+}
+
+pub fn part(part: &MirrorPart) -> String {
+    let (own, all) = (size_text(part.bytes), size_text(part.list_bytes));
+    format!("Keeps {} of {}, with {own} of {all}.", number_text(part.pins), count(part.list_pins, "pin"))
+}
+
+pub fn has_problem(name: &Name) -> bool {
+    !warnings(name).is_empty() || name.following.as_ref().is_some_and(|following| !following.problem.is_empty())
+}
+
+/// What the owner of a name should know or do, in sentences.
+pub fn warnings(name: &Name) -> Vec<String> {
+    let (label, mut warnings) = (&name.name, Vec::new());
+    if !name.id.is_empty() && !name.has_key {
+        warnings.push(format!(
+            "The IPNS key is missing, because the backup had no keys. Run `ctl name key import {label} <file>`, or `ctl \
+             name key renew {label}` for a new IPNS name."
+        ));
+    }
+    let Some(part) = name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()) else { return warnings };
+    if part.held_removals > 0 {
+        let pins = count(part.held_removals, "pin");
+        warnings.push(format!("The list would remove {pins}. They stay until you run `ctl name approve {label}`."));
+    }
+    warnings.extend((!part.problem.is_empty()).then(|| format!("The list is not mirrored in full: {}.", part.problem)));
+    warnings
+}
+
+/// The JSON never contains the key.
+pub fn to_json(name: &Name) -> Value {
+    let time = |time: Option<Time>| time.map(|time| Timestamp::from(time).truncated());
+    let version = |version: &NameVersion| {
+        json!({
+            "version": version.number, "cid": cid(&version.cid), "time": time(version.time), "user": version.user,
+            "size": version.size_bytes, "kept": version.kept,
+        })
+    };
+    let following = name.following.as_ref().map(|following| {
+        json!({
+            "path": following.path, "max_size": following.max_size_bytes, "interval": following.interval_seconds,
+            "checked": time(following.checked), "resolved": time(following.resolved), "problem": following.problem,
+        })
+    });
+    let mirror = name.mirroring.as_ref().map(|mirroring| {
+        let part = mirroring.part.clone().unwrap_or_default();
+        json!({
+            "space": mirroring.space_bytes, "list_pins": part.list_pins, "list_size": part.list_bytes, "pins": part.pins,
+            "size": part.bytes, "held_removals": part.held_removals, "problem": part.problem,
+        })
+    });
+    json!({
+        "name": name.name, "owner": name.owner, "cid": name.versions.first().map(|current| cid(&current.cid)),
+        "pending": name.pending.as_ref().map(version), "versions": name.versions.iter().map(version).collect::<Vec<_>>(),
+        "keep": name.keep, "replication_factor_min": name.replication_factor_min,
+        "replication_factor_max": name.replication_factor_max, "domains": name.domains, "ipns": link(name),
+        "has_key": name.has_key, "sequence": name.sequence, "ttl": name.ttl_seconds, "following": following,
+        "filters": name.sharing.as_ref().map(|sharing| &sharing.filters), "mirror": mirror,
+    })
+}

@@ -1,0 +1,28 @@
+//! `pinfold.consensus.v1.Names` for the services of this peer, and `NamesForward` for members that forward to the leader.
+
+use pinfold_proto::consensus::names_forward_server::NamesForward;
+use pinfold_proto::consensus::names_server::Names;
+use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, ReadNamesCall, ReadNamesReply};
+use tonic::{Request, Response, Status};
+
+use super::Services;
+use crate::cluster::{Origin, whole};
+
+#[tonic::async_trait]
+impl Names for Services {
+    async fn read(&self, request: Request<ReadNamesCall>) -> Result<Response<ReadNamesReply>, Status> {
+        let read = self.shutdown.race(self.names.read(request.into_inner())).await;
+        Ok(Response::new(read.ok_or_else(|| pinfold_common::Error::unavailable("this peer is stopping"))??))
+    }
+
+    async fn change(&self, request: Request<ChangeNameCall>) -> Result<Response<ChangeNameReply>, Status> {
+        Ok(Response::new(self.names.change(request.into_inner(), Origin::Own).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl NamesForward for Services {
+    async fn change(&self, request: Request<ChangeNameCall>) -> Result<Response<ChangeNameReply>, Status> {
+        Ok(Response::new(self.names.change(whole(request)?, Origin::Forwarded).await?))
+    }
+}

@@ -1,0 +1,236 @@
+//! Decides how a request changes a name. Contains only pure functions.
+
+use pinfold_common::ids::{cid_from_bytes, optional_cid};
+use pinfold_common::names::{self, current, pinned};
+use pinfold_common::size::size_text;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::consensus::change_name_call::Change;
+use pinfold_proto::consensus::{Checked, Outranked};
+use pinfold_proto::types::configure_name::Existence;
+use pinfold_proto::types::{Name, NameVersion, PublishName, ReleasedVersion, Requester};
+
+use super::settings::{self, MAX_VERSIONS};
+use crate::pinset::names::Names;
+use crate::pinset::owners::{name_of, restricted_user};
+
+const MAX_NAMES: usize = 1000;
+/// Maximum number of versions that wait to be unpinned.
+const MAX_RELEASED: usize = 1000;
+const MAX_PROBLEM_BYTES: usize = 300;
+
+/// What a decision depends on.
+pub struct Context<'a> {
+    pub names: &'a Names,
+    pub requester: Option<&'a Requester>,
+    pub now: Timestamp,
+    /// A key that nobody has used.
+    pub new_key: &'a [u8],
+}
+
+pub fn subject(change: &Change) -> &str {
+    match change {
+        Change::Publish(publish) | Change::PublishList(publish) => &publish.name,
+        Change::Configure(configure) => &configure.name,
+        Change::Remove(name) => name,
+        Change::Restore(name) => &name.name,
+        Change::Checked(checked) => &checked.name,
+        Change::Outranked(outranked) => &outranked.name,
+        Change::Mirrored(mirrored) => &mirrored.name,
+    }
+}
+
+pub fn no_such_name(name: &str) -> Error {
+    Error::not_found(format!("there is no name {name:?}; see `ctl name ls`"))
+}
+
+/// Returns the name as it is after the change.
+pub fn decide(change: &Change, context: &Context) -> Result<Name> {
+    let label = subject(change);
+    names::check_name(label)?;
+    let (stored, now) = (context.names.get(label), context.now);
+    let existence = match change {
+        Change::Configure(configure) => configure.existence(),
+        Change::Publish(_) | Change::Restore(_) => Existence::Any,
+        Change::Remove(_)
+        | Change::PublishList(_)
+        | Change::Checked(_)
+        | Change::Outranked(_)
+        | Change::Mirrored(_) => Existence::MustExist,
+    };
+    let mut name = match (stored, existence) {
+        (Some(name), Existence::Any | Existence::MustBeNew) if name.removed => {
+            return Err(Error::unavailable(format!("the name {label} is still being removed; try again in a moment")));
+        }
+        (Some(_), Existence::MustBeNew) => return Err(Error::rejected(format!("the name {label} exists already"))),
+        (Some(name), Existence::Any | Existence::MustExist) if !name.removed => name.as_ref().clone(),
+        (_, Existence::MustExist) => return Err(no_such_name(label)),
+        _ if context.names.len() >= MAX_NAMES => {
+            return Err(Error::rejected(format!("there are {MAX_NAMES} names already, which is the maximum")));
+        }
+        _ => settings::new_name(label, name_of(context.requester), context.new_key)?,
+    };
+    if restricted_user(context.requester).is_some_and(|user| user != name.owner) {
+        let why = format!("the name {label} belongs to another user; only they or an administrator can change it");
+        return Err(Error::new(Code::PermissionDenied, why));
+    }
+    let before = name.clone();
+    match change {
+        Change::PublishList(_) if name.sharing.is_none() => return Err(no_such_name(label)),
+        Change::PublishList(request) => publish(&mut name, request, context)?,
+        Change::Publish(request) => {
+            names::check_published(&name).and_then(|()| publish(&mut name, request, context))?
+        }
+        Change::Configure(request) => {
+            settings::configure(&mut name, request, context.names, context.requester, context.new_key)?
+        }
+        Change::Remove(_) => {
+            name = Name {
+                name: name.name,
+                owner: name.owner,
+                revision: name.revision,
+                released: name.released,
+                removed: true,
+                ..Name::default()
+            }
+        }
+        Change::Restore(_) if stored.is_some() => {}
+        Change::Restore(saved) => {
+            name = Name { sequence: next_sequence(saved.sequence, now), ..settings::restored(saved, context.names)? }
+        }
+        Change::Checked(report) => checked(&mut name, report, now)?,
+        Change::Outranked(Outranked { own_sequence, found_sequence, .. }) if *own_sequence == name.sequence => {
+            name.sequence = next_sequence(name.sequence.max(*found_sequence), now);
+        }
+        Change::Outranked(_) => {}
+        Change::Mirrored(report) => {
+            let part = report
+                .part
+                .clone()
+                .map(|part| pinfold_proto::types::MirrorPart { problem: cut(&part.problem), ..part });
+            name.mirroring.as_mut().ok_or_else(|| no_such_name(label))?.part = part;
+        }
+    }
+    if name.ttl_seconds != before.ttl_seconds && !name.removed {
+        name.sequence = next_sequence(name.sequence, now);
+    }
+    Ok(with_releases(&before, name, now))
+}
+
+/// Sequence numbers also follow the clock, so that they go on rising after a restore from an old backup.
+fn next_sequence(sequence: u64, now: Timestamp) -> u64 {
+    sequence.saturating_add(1).max(u64::try_from(now.seconds).unwrap_or(0).saturating_mul(1000))
+}
+
+fn cut(problem: &str) -> String {
+    problem[..problem.floor_char_boundary(MAX_PROBLEM_BYTES)].to_owned()
+}
+
+fn publish(name: &mut Name, request: &PublishName, context: &Context) -> Result<()> {
+    cid_from_bytes(&request.cid)?;
+    let newest = name.pending.as_ref().map_or(current(name), |pending| &pending.cid);
+    // This may be a retry, whose condition no longer holds.
+    if newest == request.cid {
+        return Ok(());
+    }
+    if let Some(expected) = &request.if_current {
+        names::check_current(name, expected)?;
+    }
+    propose(name, &request.cid, name_of(context.requester), context.now)
+}
+
+/// Makes a CID the pending version. The current one only cancels the pending version.
+fn propose(name: &mut Name, cid: &[u8], user: &str, now: Timestamp) -> Result<()> {
+    if name.released.len() >= MAX_RELEASED {
+        return Err(Error::new(Code::Exhausted, "too many old versions wait to be unpinned; try again in a moment"));
+    }
+    name.pending = (cid != current(name)).then(|| NameVersion {
+        number: name.versions.first().map_or(0, |current| current.number).saturating_add(1),
+        cid: cid.to_vec(),
+        time: Some(now.into()),
+        user: user.to_owned(),
+        size_bytes: 0,
+        kept: true,
+    });
+    Ok(())
+}
+
+fn checked(name: &mut Name, report: &Checked, now: Timestamp) -> Result<()> {
+    let Some(following) = name.following.as_mut().filter(|following| following.path == report.path) else {
+        return Ok(());
+    };
+    let is_older =
+        !report.signer.is_empty() && report.signer == following.signer && report.sequence < following.sequence;
+    if optional_cid(&report.cid)?.is_none() || is_older {
+        // Another peer may have better ways to look up names.
+        let is_fresh =
+            |at: &pinfold_proto::types::Time| now.seconds - at.seconds < i64::from(following.interval_seconds);
+        if !following.resolved.as_ref().is_some_and(is_fresh) {
+            let older =
+                || format!("the record has the sequence number {}, after {}", report.sequence, following.sequence);
+            following.problem = if is_older { older() } else { cut(&report.problem) };
+            following.checked = Some(now.into());
+        }
+        return Ok(());
+    }
+    (following.checked, following.resolved) = (Some(now.into()), Some(now.into()));
+    if !report.signer.is_empty() {
+        (following.signer, following.sequence) = (report.signer.clone(), report.sequence);
+    }
+    if following.too_large == report.cid {
+        following.problem = too_large_text(following.max_size_bytes);
+        return Ok(());
+    }
+    following.problem.clear();
+    if name.pending.as_ref().is_some_and(|pending| pending.cid == report.cid) {
+        Ok(())
+    } else {
+        propose(name, &report.cid, "", now)
+    }
+}
+
+fn too_large_text(limit: u64) -> String {
+    format!("the new version is larger than the limit of {}", size_text(limit))
+}
+
+/// Returns a followed name after its pending version has been refused.
+pub fn refused(before: &Name, now: Timestamp) -> Name {
+    let mut name = before.clone();
+    if let Some((following, pending)) = name.following.as_mut().zip(name.pending.take()) {
+        (following.too_large, following.problem) = (pending.cid, too_large_text(following.max_size_bytes));
+    }
+    with_releases(before, name, now)
+}
+
+/// Returns a name after its pending version has become the current one.
+pub fn moved(before: &Name, size_bytes: u64, now: Timestamp) -> Name {
+    let mut name = before.clone();
+    if let Some(pending) = name.pending.take() {
+        name.versions.insert(0, NameVersion { time: Some(now.into()), size_bytes, ..pending });
+        name.sequence = next_sequence(name.sequence, now);
+    }
+    with_releases(before, name, now)
+}
+
+/// Stops keeping the versions beyond the newest ones, and notes the CIDs that the name no longer needs.
+fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
+    let mut kept: Vec<Vec<u8>> = Vec::new();
+    name.versions.truncate(MAX_VERSIONS as usize);
+    for version in &mut name.versions {
+        if version.kept && kept.len() < name.keep as usize && !kept.contains(&version.cid) {
+            kept.push(version.cid.clone());
+        }
+        version.kept = kept.contains(&version.cid);
+    }
+    kept.extend(name.pending.iter().map(|pending| pending.cid.clone()));
+    name.released.retain(|released| !kept.contains(&released.cid));
+    for cid in pinned(before).filter(|cid| !kept.contains(cid)) {
+        if name.released.iter().all(|released| released.cid != *cid) {
+            name.released.push(ReleasedVersion { cid: cid.clone(), since_seconds: now.seconds });
+        }
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests;

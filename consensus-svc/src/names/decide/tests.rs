@@ -1,0 +1,128 @@
+use std::sync::Arc;
+
+use pinfold_common::Cid;
+use pinfold_proto::types::{ConfigureName, Following};
+
+use super::*;
+
+const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
+const FOLLOWED: &str = "/ipns/example.com";
+
+fn cid(number: u8) -> Vec<u8> {
+    Cid::try_from([1, 0x55, 0, 1, number].as_slice()).unwrap().to_bytes()
+}
+
+#[derive(Default)]
+struct World {
+    names: Names,
+    user: Option<Requester>,
+    elapsed: i64,
+}
+
+impl World {
+    fn change(&mut self, change: Change) -> Result<Name> {
+        let (new_key, now) = (names::key::generate().unwrap(), Timestamp::from_seconds(NOW.seconds + self.elapsed));
+        let context = Context { names: &self.names, requester: self.user.as_ref(), now, new_key: &new_key };
+        decide(&change, &context).map(|name| self.store(name))
+    }
+
+    fn store(&mut self, name: Name) -> Name {
+        self.names.insert(name.name.clone(), Arc::new(Name { revision: 1, ..name.clone() }));
+        name
+    }
+
+    fn publish(&mut self, number: u8, if_current: Option<Vec<u8>>) -> Result<Name> {
+        self.change(Change::Publish(PublishName { name: "blog".to_owned(), cid: cid(number), if_current }))
+    }
+
+    fn complete(&mut self) -> Name {
+        self.store(moved(&self.names["blog"], 1, NOW))
+    }
+
+    fn configure(&mut self, request: ConfigureName) -> Result<Name> {
+        self.change(Change::Configure(ConfigureName { name: "blog".to_owned(), ..request }))
+    }
+
+    fn check(&mut self, cid: Vec<u8>, sequence: u64) -> Name {
+        self.elapsed += 1000;
+        let (name, path, problem) = ("blog".to_owned(), FOLLOWED.to_owned(), "no record".to_owned());
+        self.change(Change::Checked(Checked { name, path, cid, signer: vec![1], sequence, problem })).unwrap()
+    }
+}
+
+fn released(name: &Name) -> Vec<Vec<u8>> {
+    name.released.iter().map(|released| released.cid.clone()).collect()
+}
+
+#[test]
+fn a_version_is_released_only_when_newer_ones_are_complete() {
+    let mut world = World::default();
+    for number in 1..=3 {
+        world.publish(number, None).unwrap();
+        world.complete();
+    }
+    let waiting = world.publish(4, None).unwrap();
+    assert_eq!((current(&waiting), waiting.released.len()), (cid(3).as_slice(), 0));
+    assert_eq!(released(&world.publish(5, None).unwrap()), [cid(4)]);
+    let name = world.complete();
+    assert_eq!((current(&name), released(&name)), (cid(5).as_slice(), vec![cid(4), cid(1)]));
+    assert!(name.sequence > waiting.sequence);
+    assert_eq!(released(&world.publish(1, None).unwrap()), [cid(4)]);
+    let removed = world.change(Change::Remove("blog".to_owned())).unwrap();
+    assert_eq!((removed.released.len(), removed.key.len()), (5, 0));
+}
+
+#[test]
+fn of_two_deployments_with_the_same_condition_one_fails() {
+    let mut world = World::default();
+    world.publish(1, Some(Vec::new())).unwrap();
+    assert!(world.publish(2, Some(Vec::new())).is_err());
+    world.complete();
+    world.publish(2, Some(cid(1))).unwrap();
+    assert!(world.publish(3, Some(cid(1))).unwrap_err().message.contains("about to point"));
+    world.complete();
+    assert!(world.publish(3, Some(cid(1))).is_err());
+    assert_eq!(world.publish(2, Some(cid(1))).unwrap().pending, None, "a retry succeeds");
+}
+
+#[test]
+fn only_the_owner_and_administrators_change_a_name() {
+    let user = |name: &str, is_admin| Some(Requester { user: name.to_owned(), is_admin });
+    let mut world = World { user: user("owner", false), ..World::default() };
+    world.publish(1, None).unwrap();
+    let domain = ConfigureName { add_domains: vec!["Example.com".to_owned()], ..ConfigureName::default() };
+    assert_eq!(world.configure(domain.clone()).unwrap_err().code, Code::PermissionDenied);
+    world.user = user("other", false);
+    assert_eq!(world.publish(2, None).unwrap_err().code, Code::PermissionDenied);
+    world.user = user("admin", true);
+    let name = world.configure(domain.clone()).unwrap();
+    assert_eq!((name.owner.as_str(), name.domains), ("owner", vec!["example.com".to_owned()]));
+    assert!(world.change(Change::Configure(ConfigureName { name: "shop".to_owned(), ..domain })).is_err());
+}
+
+#[test]
+fn a_failed_look_up_or_an_older_record_unpins_nothing() {
+    let mut world = World::default();
+    let following = Some(Following { path: FOLLOWED.to_owned(), ..Following::default() });
+    world.configure(ConfigureName { following, ..ConfigureName::default() }).unwrap();
+    world.check(cid(1), 5);
+    world.complete();
+    for (cid_found, sequence, problem) in [(Vec::new(), 5, "no record"), (cid(2), 4, "sequence number 4")] {
+        let name = world.check(cid_found, sequence);
+        assert_eq!((pinned(&name).collect::<Vec<_>>(), name.released.len()), (vec![&cid(1)], 0));
+        assert!(name.following.unwrap().problem.contains(problem));
+    }
+    assert!(world.check(cid(2), 6).released.is_empty());
+    assert_eq!(released(&world.complete()), [cid(1)]);
+    assert!(world.publish(3, None).is_err());
+}
+
+#[test]
+fn sequence_numbers_rise_above_a_published_record() {
+    let mut world = World::default();
+    world.publish(1, None).unwrap();
+    let own_sequence = world.complete().sequence;
+    let report = Change::Outranked(Outranked { name: "blog".to_owned(), own_sequence, found_sequence: 1 << 60 });
+    assert_eq!(world.change(report.clone()).unwrap().sequence, (1 << 60) + 1);
+    assert_eq!(world.change(report).unwrap().sequence, (1 << 60) + 1, "a peer that lags changes nothing");
+}

@@ -1,0 +1,200 @@
+//! Names that point to the newest complete version of some content. A version is pinned before the name lists it, and
+//! unpinned only after the name has let go of it. In between, nobody can unpin it.
+//!
+//! [`decide`] and [`settings`] compute the new state of a name, and [`upkeep`] moves names on the leader.
+
+mod decide;
+mod settings;
+mod upkeep;
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::names::{current, holder, key, pinned};
+use pinfold_common::pin::{PinOptions, PinRequest, check_requester};
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::consensus::change_name_call::Change;
+use pinfold_proto::consensus::names_forward_client::NamesForwardClient;
+use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, Checked, ReadNamesCall, ReadNamesReply};
+use pinfold_proto::storage::SetName;
+use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::types::{Name, Requester};
+
+use self::decide::{Context, decide, no_such_name, subject};
+use crate::cluster::{Cluster, Earlier, FORWARD_DEADLINE, Origin, Route, unreadable, with_size};
+use crate::coordinator::{Coordinator, single};
+use crate::pinset::names::Names;
+use crate::pinset::{Outcome, versions};
+use crate::store::Facts;
+
+/// Maximum time for which a reader waits for a change.
+const WATCH_TIME: Duration = Duration::from_secs(10);
+
+pub struct Registry {
+    cluster: Arc<Cluster>,
+    coordinator: Coordinator,
+    /// Locked while a name or one of its pins changes, so that no release overtakes a new version with the same CID.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// Returns a name as clients see it.
+pub fn shown(name: &Name, with_key: bool) -> Name {
+    let key = if with_key { name.key.clone() } else { Vec::new() };
+    Name { key, has_key: !name.key.is_empty(), released: Vec::new(), ..name.clone() }
+}
+
+fn stamp(facts: &Facts) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    facts.cluster_id.hash(&mut hasher);
+    facts.names.values().for_each(|name| (&name.name, name.revision).hash(&mut hasher));
+    hasher.finish()
+}
+
+impl Registry {
+    pub fn new(cluster: Arc<Cluster>, coordinator: Coordinator) -> Registry {
+        Registry { cluster, coordinator, turn: tokio::sync::Mutex::default() }
+    }
+
+    fn names(&self) -> Arc<Names> {
+        self.cluster.state.facts().names.clone()
+    }
+
+    pub async fn read(&self, request: ReadNamesCall) -> Result<ReadNamesReply> {
+        self.cluster.wait_applied(request.min_index).await?;
+        let mut facts = self.cluster.state.watch_facts();
+        let is_news = |facts: &Arc<Facts>| request.known_stamp != Some(stamp(facts));
+        drop(tokio::time::timeout(WATCH_TIME, facts.wait_for(is_news)).await);
+        let facts = facts.borrow().clone();
+        let mut all = facts.names.values().filter(|name| !name.removed);
+        let names = match request.name.as_str() {
+            _ if !is_news(&facts) => Vec::new(),
+            "" => all
+                .map(|name| Name {
+                    versions: name.versions.iter().take(1).cloned().collect(),
+                    ..shown(name, request.with_keys)
+                })
+                .collect(),
+            label => {
+                let found = all
+                    .find(|name| name.name == label)
+                    .ok_or_else(|| no_such_name(&pinfold_common::ids::shorten(label)))?;
+                vec![shown(found, request.with_keys)]
+            }
+        };
+        Ok(ReadNamesReply { names, stamp: stamp(&facts) })
+    }
+
+    /// A follower forwards the request to the leader. It is repeated if the leader changes.
+    pub async fn change(&self, request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
+        let change = request.change.as_ref().ok_or_else(|| Error::invalid("change: missing"))?;
+        let requester = check_requester(request.requester.clone())?;
+        if matches!(change, Change::Publish(_) | Change::Configure(_) | Change::Remove(_) | Change::Restore(_)) {
+            self.coordinator.check_writable()?;
+            let facts = self.cluster.state.facts();
+            versions::check_members(&facts.settings, &facts.peers, versions::CONTENT)?;
+            if requester.is_none() && !facts.accounts.users.is_empty() {
+                return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
+            }
+        }
+        let (request, requester) = (&request, requester.as_ref());
+        let attempt = |route, earlier| async move {
+            let changed = match route {
+                Route::Local { term } => self.change_as_leader(term, change, requester).await,
+                Route::Remote(leader) => {
+                    let mut client = NamesForwardClient::new(self.cluster.consensus_channel(&leader)?)
+                        .max_decoding_message_size(MAX_MESSAGE_BYTES);
+                    call("ask the leader to change a name", FORWARD_DEADLINE, client.change(with_size(request.clone())))
+                        .await
+                }
+            };
+            match changed {
+                Err(error)
+                    if error.code == Code::NotFound
+                        && earlier == Earlier::Unknown
+                        && matches!(change, Change::Remove(_)) =>
+                {
+                    Ok(ChangeNameReply::default())
+                }
+                changed => changed,
+            }
+        };
+        self.cluster.at_leader(origin, attempt).await
+    }
+
+    async fn change_as_leader(
+        &self,
+        term: u64,
+        change: &Change,
+        requester: Option<&Requester>,
+    ) -> Result<ChangeNameReply> {
+        let _turn = self.turn.lock().await;
+        // A refusal is right only if this peer still leads, and knows all earlier changes.
+        let read_index = self.cluster.raft.read_index_in_term(term).await?;
+        self.cluster.wait_applied(read_index).await?;
+        let (names, new_key) = (self.names(), key::generate()?);
+        let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key };
+        let (before, mut after) = (names.get(subject(change)).map(Arc::as_ref), decide(change, &context)?);
+        match (self.pin_changes(before, &after).await, change) {
+            (Ok(()), _) => {}
+            // The owner has to learn why the name stays behind, for example because of a quota.
+            (Err(error), Change::Checked(report)) => {
+                let problem = format!("cannot pin the new version: {error}");
+                after = decide(&Change::Checked(Checked { cid: Vec::new(), problem, ..report.clone() }), &context)?;
+            }
+            (Err(error), _) => return Err(error),
+        }
+        let mut index = if before == Some(&after) { read_index } else { self.commit(term, &after).await? };
+        if after.removed {
+            // If this fails, the upkeep finishes the removal.
+            index = self.release(term, &after.name).await.unwrap_or(index).max(index);
+        }
+        Ok(ChangeNameReply { name: Some(shown(&after, false)), index })
+    }
+
+    /// Pins the versions that are new, or all of them if the number of copies has changed.
+    async fn pin_changes(&self, before: Option<&Name>, after: &Name) -> Result<()> {
+        let factors = |name: &Name| (name.replication_factor_min, name.replication_factor_max);
+        let is_pinned = |cid: &Vec<u8>| {
+            before.is_some_and(|before| factors(before) == factors(after) && pinned(before).any(|own| own == cid))
+        };
+        for cid in pinned(after).filter(|cid| !is_pinned(cid)) {
+            self.pin(after, cid).await?;
+        }
+        Ok(())
+    }
+
+    /// The holders of the current version are preferred, because they have most of the blocks.
+    async fn pin(&self, name: &Name, cid: &[u8]) -> Result<()> {
+        let previous = self.cluster.state.get(current(name)).await.map_err(unreadable)?;
+        let options = PinOptions {
+            name: name.name.clone(),
+            replication_factor_min: name.replication_factor_min,
+            replication_factor_max: name.replication_factor_max,
+            ..PinOptions::default()
+        };
+        let request = PinRequest { options, requester: Some(holder(name)), ..PinRequest::new(cid_from_bytes(cid)?) };
+        let mut request = pinfold_proto::types::PinRequest::from(request);
+        request.user_allocations = previous.map(|pin| pin.allocations).unwrap_or_default();
+        single(self.coordinator.pin(vec![request], Vec::new(), Origin::Forwarded).await?).map(drop)
+    }
+
+    /// Writes a name whose revision is that of its previous state. Returns the log index.
+    async fn commit(&self, term: u64, name: &Name) -> Result<u64> {
+        let is_gone = name.removed && name.released.is_empty();
+        let value = (!is_gone).then(|| Box::new(name.clone()));
+        let command = SetName { name: name.name.clone(), expected_revision: name.revision, value };
+        match self.cluster.propose(term, Kind::SetName(command)).await? {
+            (index, Outcome::Done) => self
+                .cluster
+                .wait_applied(index)
+                .await
+                .map(|()| index)
+                .map_err(|error| Error::outcome_unknown(error.message)),
+            _ => Err(Error::unavailable(format!("the name {} has changed in the meantime", name.name))),
+        }
+    }
+}

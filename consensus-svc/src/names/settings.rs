@@ -1,0 +1,178 @@
+//! The settings of names, with their defaults and limits. Contains only pure functions.
+
+use pinfold_common::factors::Factors;
+use pinfold_common::ids::{cid_from_bytes, optional_cid, peer_from_bytes};
+use pinfold_common::names::{current, key, parse_domain, parse_followed, text};
+use pinfold_common::pin::MAX_USER_BYTES;
+use pinfold_common::pin_filter::Condition;
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::types::{ConfigureName, Following, Name, Requester};
+use prost::Message as _;
+
+use crate::pinset::names::Names;
+use crate::pinset::owners::restricted_user;
+
+/// Number of versions in the history.
+pub const MAX_VERSIONS: u32 = 50;
+const DEFAULT_KEEP: u32 = 3;
+/// Lists change often, and a mirror must still find the one that it has resolved.
+const KEPT_LISTS: u32 = 10;
+const DEFAULT_TTL_SECONDS: u32 = 60;
+const DEFAULT_INTERVAL_SECONDS: u32 = 300;
+const MAX_SECONDS: u32 = 24 * 3600;
+/// For all names together. Each domain needs a certificate.
+const MAX_DOMAINS: usize = 100;
+const MAX_FILTER_BYTES: usize = 1024;
+/// Maximum size of a name from a backup.
+const MAX_SAVED_BYTES: usize = 64 * 1024;
+
+pub fn new_name(name: &str, owner: &str, key: &[u8]) -> Result<Name> {
+    Ok(Name {
+        name: name.to_owned(),
+        owner: owner.to_owned(),
+        keep: DEFAULT_KEEP,
+        ttl_seconds: DEFAULT_TTL_SECONDS,
+        id: key::id(key)?.to_bytes(),
+        key: key.to_vec(),
+        ..Name::default()
+    })
+}
+
+pub fn configure(
+    name: &mut Name,
+    request: &ConfigureName,
+    others: &Names,
+    requester: Option<&Requester>,
+    new_key: &[u8],
+) -> Result<()> {
+    let needs_admin =
+        !request.add_domains.is_empty() || request.sharing.is_some() || request.mirror_space_bytes.is_some();
+    if needs_admin && restricted_user(requester).is_some() {
+        return Err(Error::new(
+            Code::PermissionDenied,
+            "only administrators can add domains, share pins and mirror them",
+        ));
+    }
+    set_source(name, request)?;
+    name.keep = request.keep.unwrap_or(name.keep);
+    name.ttl_seconds = request.ttl_seconds.unwrap_or(name.ttl_seconds);
+    name.replication_factor_min = request.replication_factor_min.unwrap_or(name.replication_factor_min);
+    name.replication_factor_max = request.replication_factor_max.unwrap_or(name.replication_factor_max);
+    for domain in &request.remove_domains {
+        let domain = parse_domain(domain)?;
+        name.domains.retain(|own| *own != domain);
+    }
+    for domain in &request.add_domains {
+        name.domains.push(parse_domain(domain)?);
+    }
+    name.domains.sort();
+    name.domains.dedup();
+    if let Some(key) = &request.key {
+        if name.following.is_some() {
+            return Err(Error::rejected(format!("{} follows another name, so it has no key", name.name)));
+        }
+        name.key = if key.is_empty() { new_key.to_vec() } else { key.clone() };
+        name.id = key::id(&name.key)?.to_bytes();
+    }
+    if optional_cid(&request.approve_list)?.is_some() {
+        let no_mirror = Error::rejected(format!("{} is no mirror", name.name));
+        name.mirroring.as_mut().ok_or(no_mirror)?.approved.clone_from(&request.approve_list);
+    }
+    check(name, others)
+}
+
+/// Sets where the versions come from. A name keeps its kind, so that nobody replaces a website by mistake.
+fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
+    let kind = (request.following.is_some(), request.sharing.is_some(), request.mirror_space_bytes.is_some());
+    match kind {
+        (false, false, false) => return Ok(()),
+        (true, false, _) | (false, true, false) => {}
+        _ => return Err(Error::invalid("a name can either follow another one, also as a mirror, or share pins")),
+    }
+    let is_new = name.revision == 0;
+    if !is_new && kind != (name.following.is_some(), name.sharing.is_some(), name.mirroring.is_some()) {
+        return Err(Error::rejected(format!(
+            "{} exists as a {} name; choose another name",
+            name.name,
+            text::kind(name)
+        )));
+    }
+    name.sharing.clone_from(&request.sharing);
+    if is_new {
+        name.keep = if request.sharing.is_some() { KEPT_LISTS } else { 1 };
+    }
+    let Some(asked) = &request.following else { return Ok(()) };
+    let path = parse_followed(&asked.path)?;
+    let old = name.following.take().unwrap_or_default();
+    if !is_new && old.path != path {
+        return Err(Error::rejected(format!("{} follows {} already; choose another name", name.name, old.path)));
+    }
+    let interval_seconds = if asked.interval_seconds == 0 { DEFAULT_INTERVAL_SECONDS } else { asked.interval_seconds };
+    let max_size_bytes = asked.max_size_bytes;
+    // Without `resolved`, the next look-up is due.
+    name.following =
+        Some(Following { path, interval_seconds, max_size_bytes, resolved: None, too_large: Vec::new(), ..old });
+    (name.id, name.key) = Default::default();
+
+    if let Some(space_bytes) = request.mirror_space_bytes {
+        let list = current(name).to_vec();
+        let mirroring = name.mirroring.get_or_insert_default();
+        // The operator wants the removals that less space demands.
+        if space_bytes < mirroring.space_bytes && mirroring.part.as_ref().is_some_and(|part| part.held_removals == 0) {
+            mirroring.approved = list;
+        }
+        mirroring.space_bytes = space_bytes;
+    }
+    Ok(())
+}
+
+fn check(name: &Name, all: &Names) -> Result<()> {
+    let in_range = |what: &str, value: u32, max: u32| match (1..=max).contains(&value) {
+        true => Ok(()),
+        false => Err(Error::invalid(format!("{what}: {value} is not between 1 and {max}"))),
+    };
+    in_range("keep", name.keep, MAX_VERSIONS)?;
+    in_range("the TTL in seconds", name.ttl_seconds, MAX_SECONDS)?;
+    if let Some(following) = &name.following {
+        in_range("the interval in seconds", following.interval_seconds, MAX_SECONDS)?;
+    }
+    if name.replication_factor_min != 0 && name.replication_factor_max != 0 {
+        Factors::new(name.replication_factor_min, name.replication_factor_max, Factors { min: -1, max: -1 })?;
+    }
+    let filters = name.sharing.iter().flat_map(|sharing| &sharing.filters);
+    if filters.clone().map(|filter| filter.len() + 1).sum::<usize>() > MAX_FILTER_BYTES {
+        return Err(Error::invalid(format!("filters: more than {MAX_FILTER_BYTES} bytes")));
+    }
+    for filter in filters {
+        filter.parse::<Condition>().map_err(|why| Error::invalid(why).context("filters"))?;
+    }
+    let others = all.values().filter(|other| other.name != name.name);
+    if others.clone().map(|other| other.domains.len()).sum::<usize>() + name.domains.len() > MAX_DOMAINS {
+        return Err(Error::rejected(format!("all names together can have at most {MAX_DOMAINS} domains")));
+    }
+    for other in others {
+        if let Some(domain) = other.domains.iter().find(|domain| name.domains.contains(domain)) {
+            return Err(Error::rejected(format!("the name {} has the domain {domain} already", other.name)));
+        }
+        if !name.id.is_empty() && other.id == name.id {
+            return Err(Error::rejected(format!("the name {} has this key already", other.name)));
+        }
+    }
+    Ok(())
+}
+
+/// Checks a name from a backup.
+pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
+    let name = Name { revision: 0, released: Vec::new(), removed: false, has_key: false, ..saved.clone() };
+    if name.encoded_len() > MAX_SAVED_BYTES || name.owner.len() > MAX_USER_BYTES || name.owner.contains(':') {
+        return Err(Error::invalid(format!("the name {} is too large, or has an invalid owner", name.name)));
+    }
+    name.versions.iter().chain(&name.pending).try_for_each(|version| cid_from_bytes(&version.cid).map(drop))?;
+    if !name.key.is_empty() && key::id(&name.key)? != peer_from_bytes(&name.id)? {
+        return Err(Error::invalid(format!("the name {} has the key of another one", name.name)));
+    }
+    if let Some(domain) = name.domains.iter().find(|domain| parse_domain(domain).as_ref() != Ok(domain)) {
+        return Err(Error::invalid(format!("{domain:?} is no domain in lower case")));
+    }
+    check(&name, others).map(|()| name)
+}

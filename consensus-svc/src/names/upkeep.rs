@@ -1,0 +1,130 @@
+//! The leader's duties for names: it moves a name when the pending version is complete, unpins released versions, and
+//! pins versions that are missing from the pinset. A new leader needs nothing from the old one.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pinfold_common::backoff::Backoff;
+use pinfold_common::names::{holder, pinned};
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Code, Result};
+use pinfold_proto::consensus::UnpinCall;
+use pinfold_proto::types::{Name, Pin, ReleasedVersion};
+use tokio::time::timeout;
+
+use super::{Registry, decide};
+use crate::cluster::{Origin, unreadable};
+use crate::copies;
+
+/// Time for which a released version stays pinned, for running downloads and for peers that lag.
+const RELEASE_DELAY_SECONDS: u64 = 30;
+/// Limits of the pause between two rounds. A change of the names ends it.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+impl Registry {
+    /// Runs until `shutdown`.
+    pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        let work = async {
+            let (mut facts, mut backoff) = (self.cluster.state.watch_facts(), Backoff::new(MIN_PAUSE, MAX_PAUSE));
+            // The revision of each name whose versions have been found in the pinset.
+            let mut verified: HashMap<String, u64> = HashMap::new();
+            loop {
+                if let Ok(Ok(())) = timeout(backoff.pause(), facts.changed()).await {
+                    backoff.reset();
+                }
+                let Some(term) = self.cluster.leading_term() else { continue };
+                let names = self.names();
+                verified.retain(|label, revision| names.get(label).is_some_and(|name| name.revision == *revision));
+                for name in names.values() {
+                    match self.tend(term, name, verified.contains_key(&name.name)).await {
+                        Ok(()) => drop(verified.insert(name.name.clone(), name.revision)),
+                        Err(error) => {
+                            tracing::debug!(%error, name = name.name, "cannot update the pins of a name; retrying")
+                        }
+                    }
+                }
+                if let Err(error) = self.advance(term).await {
+                    tracing::debug!(%error, "cannot move the names; retrying");
+                }
+            }
+        };
+        shutdown.race(work).await;
+    }
+
+    async fn tend(&self, term: u64, name: &Name, is_verified: bool) -> Result<()> {
+        if name.released.iter().any(|released| is_due(name, released)) {
+            let _turn = self.turn.lock().await;
+            self.release(term, &name.name).await?;
+        }
+        if is_verified {
+            return Ok(());
+        }
+        let _turn = self.turn.lock().await;
+        let Some(name) = self.names().get(&name.name).cloned() else { return Ok(()) };
+        for cid in pinned(&name) {
+            let pin = self.cluster.state.get(cid).await.map_err(unreadable)?;
+            if !pin.is_some_and(|pin| pin.owners.contains(&holder(&name).user)) {
+                self.pin(&name, cid).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Unpins the released versions that are due, and returns the log index. The caller has the turn.
+    pub(super) async fn release(&self, term: u64, label: &str) -> Result<u64> {
+        let Some(mut name) = self.names().get(label).map(|name| name.as_ref().clone()) else { return Ok(0) };
+        let due: Vec<ReleasedVersion>;
+        (due, name.released) = name.released.iter().cloned().partition(|released| is_due(&name, released));
+        for released in due {
+            let call = UnpinCall { cid: released.cid, requester: Some(holder(&name)), ..UnpinCall::default() };
+            match self.coordinator.unpin(call, Origin::Forwarded).await {
+                Err(error) if ![Code::NotFound, Code::PermissionDenied].contains(&error.code) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        self.commit(term, &name).await
+    }
+
+    /// Moves the names whose pending versions are complete.
+    async fn advance(&self, term: u64) -> Result<()> {
+        let facts = self.cluster.state.facts();
+        let mut waiting: Vec<(&Name, Pin)> = Vec::new();
+        for name in facts.names.values() {
+            let Some(pending) = &name.pending else { continue };
+            waiting.extend(
+                self.cluster.state.get(&pending.cid).await.map_err(unreadable)?.map(|pin| (name.as_ref(), pin)),
+            );
+        }
+        let pins = waiting.iter().map(|(_, pin)| pin).collect();
+        let mut silent = HashSet::new();
+        let complete = copies::with_minimum(&self.cluster, &facts.peers, pins, &mut silent).await;
+        for (name, pin) in &waiting {
+            let limit = name.following.as_ref().map_or(0, |following| following.max_size_bytes);
+            let is_complete = complete.iter().any(|other| other.cid == pin.cid);
+            let size = match is_complete && !pin.measured {
+                true => copies::size_of(&self.cluster, &facts.peers, pin, &silent).await,
+                false => Some(pin.size_bytes),
+            };
+            let after = match size {
+                Some(size) if limit > 0 && size > limit => decide::refused(name, Timestamp::now()),
+                Some(size) if is_complete => decide::moved(name, size, Timestamp::now()),
+                None if limit == 0 => decide::moved(name, 0, Timestamp::now()),
+                Some(_) | None => continue,
+            };
+            let _turn = self.turn.lock().await;
+            self.commit(term, &after).await?;
+            if after.versions != name.versions {
+                tracing::info!(name = name.name, cid = pinfold_common::names::text::cid(&pin.cid), "a name has moved");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A time in the future counts too, because the clock of an earlier leader may have been wrong.
+fn is_due(name: &Name, released: &ReleasedVersion) -> bool {
+    name.removed || Timestamp::now().seconds.abs_diff(released.since_seconds) >= RELEASE_DELAY_SECONDS
+}

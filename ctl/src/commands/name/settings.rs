@@ -1,0 +1,45 @@
+//! The settings of a name, for all commands that create or change one.
+
+use std::time::Duration;
+
+use pinfold_proto::types::ConfigureName;
+
+use crate::cli;
+
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
+pub struct Settings {
+    /// Number of versions that stay pinned [default: 3, or 1 for a followed name]
+    #[arg(long, value_name = "N")]
+    pub keep: Option<u32>,
+    /// Number of copies of each version; 0 for the configured default, -1 for a copy on every peer
+    #[arg(long, allow_negative_numbers = true, value_name = "N", conflicts_with_all = ["replication_min", "replication_max"])]
+    pub replication: Option<i32>,
+    /// Minimum number of copies, which a version needs before the name moves
+    #[arg(long, allow_negative_numbers = true, value_name = "N")]
+    pub replication_min: Option<i32>,
+    /// Maximum number of copies
+    #[arg(long, allow_negative_numbers = true, value_name = "N")]
+    pub replication_max: Option<i32>,
+    /// Also serve the name at this domain; repeatable, and only for administrators
+    #[arg(long)]
+    pub domain: Vec<String>,
+}
+
+impl Settings {
+    pub fn request(&self, name: &str) -> ConfigureName {
+        ConfigureName {
+            name: name.to_owned(),
+            keep: self.keep,
+            replication_factor_min: self.replication.or(self.replication_min),
+            replication_factor_max: self.replication.or(self.replication_max),
+            add_domains: self.domain.clone(),
+            ..ConfigureName::default()
+        }
+    }
+}
+
+/// Parses a duration of whole seconds.
+pub fn seconds(text: &str) -> Result<u32, String> {
+    let seconds = u32::try_from(Duration::as_secs(&cli::duration(text)?)).unwrap_or(u32::MAX);
+    Some(seconds).filter(|seconds| *seconds > 0).ok_or_else(|| "must be at least 1s".to_owned())
+}

@@ -1,0 +1,91 @@
+//! `ctl name ls` and `ctl name history`.
+
+use pinfold_common::names::text;
+use pinfold_common::phrases::{copies, user_name};
+use pinfold_common::time::Timestamp;
+use pinfold_proto::api::{ListNamesRequest, NameRequest};
+use pinfold_proto::types::{Name, NameVersion};
+
+use crate::cli::Encoding;
+use crate::client::{Client, Outcome};
+use crate::output::{self, Cell, Table, Tone, count, size_text};
+
+pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
+    let names = client.names().list(ListNamesRequest {}).await?.into_inner().names;
+    if encoding == Encoding::Json {
+        return output::print_all_json(&names.iter().map(text::to_json).collect::<Vec<_>>());
+    }
+    if names.is_empty() {
+        output::note("there are no names; create one with `ctl publish <name> <folder>`");
+    }
+    let mut table = Table::new(&["NAME", "KIND", "VERSION", "CID", "CHANGED", "NOTE"]);
+    for name in &names {
+        let current = name.versions.first().cloned().unwrap_or_default();
+        let note = match (text::has_problem(name), &name.pending) {
+            (true, _) => Cell::new(format!("see `ctl name history {}`", name.name), Tone::Bad),
+            (false, Some(pending)) => format!("version {} is pending", pending.number).into(),
+            (false, None) => name.domains.join(", ").into(),
+        };
+        let (number, changed) = (current.number.to_string(), text::ago(current.time, Timestamp::now()));
+        table.add(vec![
+            (&name.name).into(),
+            text::kind(name).into(),
+            number.into(),
+            text::cid(&current.cid).into(),
+            changed.into(),
+            note,
+        ])?;
+    }
+    table.finish()
+}
+
+pub async fn history(client: &Client, encoding: Encoding, name: String) -> Outcome {
+    let name = client.names().get(NameRequest { name }).await?.into_inner();
+    describe(encoding, &name)?;
+    if encoding == Encoding::Json || name.versions.is_empty() && name.pending.is_none() {
+        return Ok(());
+    }
+    output::print("\n")?;
+    let mut table = Table::new(&["VERSION", "CID", "SIZE", "PUBLISHED", "STATE"]);
+    let state = |(at, version): (usize, &NameVersion)| match (at, version.kept) {
+        (0, _) => "current",
+        (_, true) => "pinned",
+        (_, false) => "unpinned",
+    };
+    let earlier = name.versions.iter().zip(name.versions.iter().enumerate().map(state));
+    for (version, state) in name.pending.iter().map(|pending| (pending, "pending")).chain(earlier) {
+        let size = if version.size_bytes == 0 { "-".to_owned() } else { size_text(version.size_bytes) };
+        let by = if version.user.is_empty() { String::new() } else { format!(" by {}", version.user) };
+        let published = text::ago(version.time, Timestamp::now()) + &by;
+        table.add(vec![
+            version.number.to_string().into(),
+            text::cid(&version.cid).into(),
+            size.into(),
+            published.into(),
+            state.into(),
+        ])?;
+    }
+    table.finish()
+}
+
+/// Prints the settings and the problems of a name.
+pub fn describe(encoding: Encoding, name: &Name) -> Outcome {
+    if encoding == Encoding::Json {
+        return output::print_json(&text::to_json(name));
+    }
+    let (min, max) = (name.replication_factor_min, name.replication_factor_max);
+    let each = if min == 0 || max == 0 { String::new() } else { format!(", each with {}", copies(min, max)) };
+    let owner =
+        if name.owner.is_empty() { String::new() } else { format!(" belongs to {}, and", user_name(&name.owner)) };
+    let mut lines = vec![format!("{}{owner} keeps {}{each}.", name.name, count(name.keep, "version"))];
+    lines.extend(text::link(name).map(|link| format!("IPNS name: {link}")));
+    lines.extend((!name.domains.is_empty()).then(|| format!("Domains: {}", name.domains.join(", "))));
+    lines.extend(name.sharing.as_ref().map(|sharing| match sharing.filters.as_slice() {
+        [] => "Lists all pins.".to_owned(),
+        filters => format!("Lists the pins with {}.", filters.join(" and ")),
+    }));
+    lines.extend(name.following.as_ref().map(|following| text::following(following, Timestamp::now())));
+    lines.extend(name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()).map(text::part));
+    lines.extend(text::warnings(name));
+    output::print(&lines.iter().map(|line| output::one_line(line) + "\n").collect::<String>())
+}

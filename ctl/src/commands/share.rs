@@ -1,0 +1,48 @@
+//! `ctl share <name>`: publishes a list of pins for mirrors.
+
+use pinfold_common::names::text;
+use pinfold_common::pin_filter::Condition;
+use pinfold_proto::api::PeersRequest;
+use pinfold_proto::types::{ConfigureName, Sharing};
+
+use crate::cli::Encoding;
+use crate::client::{Client, Outcome};
+use crate::output;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Share {
+    /// Name of the list. If it exists, it gets the new filters and keeps its link
+    pub name: String,
+    /// List only pins with name=PATTERN or meta.<key>=PATTERN, where * stands for any text; repeatable
+    #[arg(long, value_name = "CONDITION", value_parser = checked)]
+    pub filter: Vec<String>,
+}
+
+fn checked(text: &str) -> Result<String, String> {
+    text.parse::<Condition>().map(|_| text.to_owned())
+}
+
+pub async fn run(client: &Client, encoding: Encoding, arguments: Share) -> Outcome {
+    let request = ConfigureName {
+        name: arguments.name,
+        sharing: Some(Sharing { filters: arguments.filter }),
+        ..ConfigureName::default()
+    };
+    let name = client.names().configure(request).await?.into_inner();
+    let link = text::link(&name).unwrap_or_default();
+    match encoding {
+        Encoding::Json => output::print_json(&text::to_json(&name))?,
+        Encoding::Text => output::print(&format!("{link}\n"))?,
+    }
+    let mut peers = client.cluster().peers(PeersRequest {}).await?.into_inner();
+    while let Some(peer) = peers.message().await? {
+        if peer.ipfs.is_some_and(|ipfs| ipfs.public) {
+            output::note(format_args!("volunteers run: ctl mirror {link} --space 200GB"));
+            return Ok(());
+        }
+    }
+    output::note(
+        "warning: mirrors cannot find the list until a peer has an embedded node with ipfs.embedded.network set to public",
+    );
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Kubo and the other peers as the source of the gateway. Kubo is asked only for what it has on its disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::{StreamExt as _, stream};
+use ipfs_gateway::{Neighbour, Search, Source};
+use ipfs_network::exchange::Want;
+use ipfs_node::Sources;
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::content::BlockSource;
+use pinfold_common::memory::ReaderMemory;
+use pinfold_common::{Cid, Error, PeerId, Result};
+
+use super::holders::Holders;
+use crate::node::IpfsNode;
+
+/// Timeout for fetching one block.
+const BLOCK_DEADLINE: Duration = Duration::from_secs(30);
+/// Number of blocks of one reader that are fetched in parallel.
+const PARALLEL_FETCHES: usize = 8;
+
+pub struct BesideKubo {
+    pub kubo: Arc<dyn IpfsNode>,
+    pub peers: Arc<Sources>,
+    pub holders: Holders,
+}
+
+#[async_trait]
+impl ipfs_gateway::Node for BesideKubo {
+    async fn id(&self) -> Result<PeerId> {
+        Ok(self.kubo.id().await?.peer_id)
+    }
+
+    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {
+        let peers = (search == Search::AllSources).then(|| self.peers.clone());
+        Source::new(Blocks { kubo: self.kubo.clone(), peers, root, memory })
+    }
+
+    async fn has_block(&self, cid: &Cid) -> Result<bool> {
+        Ok(self.kubo.get_block_local(cid).await?.is_some())
+    }
+
+    async fn neighbours(&self, cid: Option<&Cid>) -> Vec<Neighbour> {
+        self.holders.ask(cid).await
+    }
+}
+
+#[derive(Clone)]
+struct Blocks {
+    kubo: Arc<dyn IpfsNode>,
+    peers: Option<Arc<Sources>>,
+    root: Cid,
+    memory: ReaderMemory,
+}
+
+impl Blocks {
+    /// If Kubo is down, the other peers may still have the block.
+    async fn block(&self, cid: Cid) -> Result<Verified> {
+        let data = match (self.kubo.get_block_local(&cid).await.ok().flatten(), &self.peers) {
+            (Some(data), _) => data,
+            (None, Some(peers)) => peers.fetch(Want { cid, root: self.root }, BLOCK_DEADLINE).await?.into_data(),
+            (None, None) => return Err(Error::not_found(format!("block {cid}: not on this node's disk"))),
+        };
+        Ok(Verified::unchanged(cid, self.memory.hold(data)))
+    }
+}
+
+impl BlockSource for Blocks {
+    async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
+        let (mut fetches, mut blocks) =
+            (stream::iter(cids).map(|cid| self.block(cid)).buffered(PARALLEL_FETCHES), Vec::new());
+        while let Some(block) = fetches.next().await {
+            match block {
+                Ok(block) => blocks.push(block),
+                Err(error) if blocks.is_empty() => return Err(error),
+                Err(_) => break,
+            }
+        }
+        Ok(blocks)
+    }
+
+    fn memory(&self) -> ReaderMemory {
+        self.memory.clone()
+    }
+}

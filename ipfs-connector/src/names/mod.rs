@@ -1,0 +1,47 @@
+//! Connects the names of the cluster to the outside: [`publisher`] sends their IPNS records, and [`checker`] looks up the
+//! names that they follow. Both run on every peer that can, so that no peer has to take over from another.
+
+pub mod checker;
+pub mod publisher;
+
+use std::time::Duration;
+
+use ipfs_network::names::Names;
+use pinfold_common::channel::call;
+use pinfold_common::ids::shorten;
+use pinfold_common::{Error, Result};
+use pinfold_proto::consensus::ChangeNameCall;
+use pinfold_proto::consensus::change_name_call::Change;
+use pinfold_proto::consensus::names_client::NamesClient;
+use pinfold_proto::types::Resolution;
+use tonic::transport::Channel;
+
+const REPORT_DEADLINE: Duration = Duration::from_secs(30);
+/// Number of names that are published or checked at the same time.
+const PARALLEL_NAMES: usize = 8;
+/// Interval at which the names are searched for work.
+const TICK: Duration = Duration::from_millis(250);
+
+/// Resolves a path that begins with `/ipns/` to one that begins with `/ipfs/`.
+pub async fn look_up(names: &Names, path: &str) -> Result<Resolution> {
+    let rest = path
+        .strip_prefix("/ipns/")
+        .ok_or_else(|| Error::invalid(format!("{:?} does not begin with /ipns/", shorten(path))))?;
+    let mut segments = rest.split('/').filter(|segment| !segment.is_empty());
+    let named = names.resolve(segments.next().unwrap_or_default()).await.map_err(|failure| match failure.status {
+        http::StatusCode::NOT_FOUND => Error::not_found(failure.message),
+        _ => Error::unavailable(failure.message),
+    })?;
+    let (signer, sequence) = named.signer.map(|(key, sequence)| (key.to_bytes(), sequence)).unwrap_or_default();
+    let below = named.path.iter().map(String::as_str).chain(segments);
+    Ok(Resolution {
+        path: below.fold(format!("/ipfs/{}", named.cid), |path, name| format!("{path}/{name}")),
+        signer,
+        sequence,
+    })
+}
+
+async fn report(consensus: &Channel, change: Change) -> Result<()> {
+    let request = ChangeNameCall { requester: None, change: Some(change) };
+    call("report about a name", REPORT_DEADLINE, NamesClient::new(consensus.clone()).change(request)).await.map(drop)
+}

@@ -1,0 +1,136 @@
+//! Reads and writes IPNS records, at the delegated routers and in the DHT.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use http::{StatusCode, header};
+use pinfold_base::PeerId;
+use pinfold_base::error::root_cause;
+use pinfold_base::ids::peer_id_base36;
+use pinfold_base::time::Timestamp;
+use reqwest::{Client, Url};
+use tokio::time::{Instant, timeout_at};
+
+use crate::Network;
+use crate::ipns::{MAX_BYTES, Record};
+use crate::routers::{ANSWER_DEADLINE, Routers};
+
+/// It exceeds the times after which the routers and the DHT give up.
+const DEADLINE: Duration = Duration::from_secs(50);
+/// Maximum time to wait for a newer record from other sources after the first one has arrived.
+const NEWER_DEADLINE: Duration = Duration::from_secs(5);
+const RECORD_TYPE: &str = "application/vnd.ipfs.ipns-record";
+
+#[derive(Clone, Default)]
+pub struct Records {
+    pub routers: Option<Routers>,
+    pub network: Option<Network>,
+}
+
+fn dht_key(key: &PeerId) -> Vec<u8> {
+    [b"/ipns/".as_slice(), &key.to_bytes()].concat()
+}
+
+fn url_of(router: &Url, key: &PeerId) -> Url {
+    let mut url = router.clone();
+    url.set_path(&format!("{}/routing/v1/ipns/{}", router.path().trim_end_matches('/'), peer_id_base36(key)));
+    url
+}
+
+fn at(router: &Url) -> impl Fn(String) -> String {
+    move |problem| format!("{}: {problem}", router.host_str().unwrap_or_default())
+}
+
+impl Records {
+    /// Whether there is any place that could have a record.
+    pub fn has_sources(&self) -> bool {
+        self.routers.is_some() || self.dht().is_some()
+    }
+
+    fn dht(&self) -> Option<&crate::dht::Dht> {
+        self.network.as_ref().filter(|network| network.has_dht()).map(Network::dht)
+    }
+
+    fn routers(&self) -> impl Iterator<Item = (&Client, &Url)> {
+        self.routers.iter().flat_map(|routers| routers.urls().iter().map(|url| (routers.router_client(), url)))
+    }
+
+    /// Returns the newest valid record. Fails if there is none, and a source has not answered.
+    pub async fn newest(&self, key: &PeerId) -> Result<Option<Record>, String> {
+        let mut answers: FuturesUnordered<BoxFuture<Result<Option<Record>, String>>> = FuturesUnordered::new();
+        for (client, router) in self.routers() {
+            answers.push(async move { ask(client, router, key).await.map_err(at(router)) }.boxed());
+        }
+        answers.extend(self.dht().map(|dht| {
+            async move {
+                let mut newest: Option<Record> = None;
+                let compare = |bytes| {
+                    let found = Record::verify(key, bytes, Timestamp::now()).ok();
+                    newest = newest.take().into_iter().chain(found).max_by_key(Record::rank);
+                };
+                dht.get_value(dht_key(key), compare).await.map_err(|error| error.to_string())?;
+                Ok(newest)
+            }
+            .boxed()
+        }));
+        let (mut records, mut problem, mut deadline) = (Vec::new(), None, Instant::now() + DEADLINE);
+        while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
+            match answer {
+                Ok(Some(record)) => {
+                    deadline = deadline.min(Instant::now() + NEWER_DEADLINE);
+                    records.push(record);
+                }
+                Ok(None) => {}
+                Err(error) => problem = Some(error),
+            }
+        }
+        match (records.into_iter().max_by_key(Record::rank), problem) {
+            (None, Some(problem)) => Err(problem),
+            (newest, _) => Ok(newest),
+        }
+    }
+
+    /// Sends a record to the DHT and to all routers. It has to reach the DHT or, if there is none, one router.
+    pub async fn publish(&self, key: &PeerId, record: &Record) -> Result<(), String> {
+        let to_routers = join_all(self.routers().map(|(client, router)| async move {
+            let request =
+                client.put(url_of(router, key)).header(header::CONTENT_TYPE, RECORD_TYPE).timeout(ANSWER_DEADLINE);
+            let response =
+                request.body(record.bytes.clone()).send().await.and_then(reqwest::Response::error_for_status);
+            response.map(drop).map_err(|error| root_cause(&error).to_string()).map_err(at(router))
+        }));
+        let to_dht = async {
+            Some(self.dht()?.put_value(dht_key(key), record.bytes.clone()).await.map_err(|error| error.to_string()))
+        };
+        let (routers, dht) = tokio::join!(to_routers, to_dht);
+        dht.or_else(|| routers.into_iter().reduce(Result::or))
+            .unwrap_or_else(|| Err("there is neither a DHT nor a router".to_owned()))
+    }
+}
+
+/// Asks a delegated router for a record, and verifies it.
+async fn ask(client: &Client, router: &Url, key: &PeerId) -> Result<Option<Record>, String> {
+    let text = |error: reqwest::Error| root_cause(&error).to_string();
+    let request = client.get(url_of(router, key)).header(header::ACCEPT, RECORD_TYPE).timeout(ANSWER_DEADLINE);
+    let mut response = request.send().await.map_err(text)?;
+    let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    match response.status() {
+        StatusCode::OK if media_type.is_some_and(|value| value.starts_with(RECORD_TYPE)) => {}
+        // According to the specification, any other media type means that there is no record.
+        StatusCode::OK | StatusCode::NOT_FOUND => return Ok(None),
+        // Some routers do not support IPNS records.
+        StatusCode::BAD_REQUEST | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED => return Ok(None),
+        status => return Err(format!("answered {status}")),
+    }
+    let mut bytes = BytesMut::new();
+    while let Some(chunk) = response.chunk().await.map_err(text)? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() > MAX_BYTES {
+            break;
+        }
+    }
+    Record::verify(key, bytes.to_vec(), Timestamp::now()).map(Some)
+}

@@ -1,0 +1,26 @@
+//! Lists the blocks of a DAG without reading its leaves.
+
+use std::collections::HashSet;
+
+use pinfold_base::Cid;
+
+use super::{BlockSource, ReadError};
+use crate::{is_leaf, stored_links};
+
+/// Number of blocks that are requested together.
+const BLOCKS_AT_ONCE: usize = 64;
+
+/// Returns the binary CIDs of the blocks below `root`, and of `root` itself. It stops when it has about `limit` of them.
+pub async fn inventory<S: BlockSource>(source: &S, root: Cid, limit: usize) -> Result<HashSet<Vec<u8>>, ReadError> {
+    let (mut found, mut unread) = (HashSet::from([root.to_bytes()]), vec![root]);
+    unread.retain(|cid| !is_leaf(cid));
+    while !unread.is_empty() && found.len() < limit {
+        let blocks = source.blocks(unread.iter().rev().take(BLOCKS_AT_ONCE).copied().collect()).await?;
+        unread.truncate(unread.len().saturating_sub(blocks.len().max(1)));
+        for block in blocks {
+            let links = stored_links(block.cid(), block.data())?;
+            unread.extend(links.into_iter().filter(|link| found.insert(link.to_bytes()) && !is_leaf(link)));
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,54 @@
+//! Names that point to the newest complete version. `network::names` tests them on the IPFS network.
+
+mod apis;
+mod keys;
+mod serving;
+mod versions;
+
+use std::path::Path;
+
+use pinfold_test_http::{Reply, Request};
+use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::sources::root;
+use serde_json::Value;
+
+/// Writes a site whose first page has this text.
+pub fn write_site(folder: &Path, text: &str) {
+    std::fs::create_dir_all(folder.join("pages/empty")).unwrap();
+    std::fs::write(folder.join("index.html"), text).unwrap();
+    std::fs::write(folder.join("pages/about.html"), format!("about {text}")).unwrap();
+}
+
+/// Publishes such a site as `blog`, and returns its CID.
+pub async fn publish(cluster: &TestCluster, at: usize, text: &str, options: &[&str]) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    write_site(folder.path(), text);
+    let name = cluster.ctl_json(at, &[&["publish", "blog", folder.path().to_str().unwrap()], options].concat()).await;
+    name["cid"].as_str().unwrap().to_owned()
+}
+
+pub async fn state(cluster: &TestCluster, at: usize, name: &str) -> Value {
+    cluster.rest(at).get(&format!("/names/{name}")).await.json()
+}
+
+/// The commands in the `sh` blocks of a guide.
+pub fn guide_commands(guide: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(root().join("docs/guides").join(guide)).unwrap();
+    text.split("```sh\n")
+        .skip(1)
+        .flat_map(|block| block.split("```").next().unwrap().lines())
+        .map(str::to_owned)
+        .collect()
+}
+
+async fn visit(gateway: &str, host: &str, path: &str) -> Reply {
+    Request::new("GET", path).header("Host", host).send(gateway).await.unwrap()
+}
+
+async fn serves(cluster: &TestCluster, at: usize, host: &str, text: &str) {
+    let gateway = cluster.port(at, "ipfs.gateway");
+    eventually(&format!("{text:?} at {host}"), || async {
+        (visit(&gateway, host, "/").await.text() == text).then_some(())
+    })
+    .await;
+}
