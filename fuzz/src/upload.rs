@@ -28,7 +28,7 @@ impl Target for Blocks {
         Err(Error::internal("uploads with `no_pin` are not pinned"))
     }
 
-    async fn allocate(&self, _: &PinOptions, _: &[PeerId]) -> Result<Allocation> {
+    async fn allocate(&self, _: &PinOptions, _: &[PeerId], _: u64) -> Result<Allocation> {
         Ok(Allocation { peers: vec![PeerId::random()], everywhere: false, replication_factor_min: 1 })
     }
 

@@ -32,12 +32,12 @@ fn params(query: &Query) -> Result<AddParams> {
 
 fn input(line: &[u8]) -> Option<Input> {
     let (kind, rest) = line.split_first()?;
-    let path = || clean_name(&String::from_utf8_lossy(rest)).ok();
+    let path = || clean_name(rest).ok();
     let attributes = Attributes::default();
     Some(match kind {
         b'd' => Input::Directory { path: path()?, attributes },
         b'f' => Input::File { path: path()?, attributes },
-        b'l' => Input::Symlink { path: path()?, target: String::from_utf8_lossy(rest).into_owned(), attributes },
+        b'l' => Input::Symlink { path: path()?, target: rest.into(), attributes },
         b'+' => Input::Data(Bytes::copy_from_slice(rest)),
         b'.' => Input::EndOfFile,
         _ => return None,

@@ -89,7 +89,7 @@ pub fn check_published(name: &Name) -> Result<()> {
     if name.following.is_none() && name.sharing.is_none() {
         return Ok(());
     }
-    Err(Error::rejected(format!("{} is a {} name, whose versions the cluster chooses", name.name, text::kind(name))))
+    Err(Error::rejected(format!("the cluster itself chooses the versions of {} ({})", name.name, text::kind(name))))
 }
 
 /// Whether a version that was pending has become current. Fails if it never will.

@@ -92,7 +92,7 @@ fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
     let is_new = name.revision == 0;
     if !is_new && kind != (name.following.is_some(), name.sharing.is_some(), name.mirroring.is_some()) {
         return Err(Error::rejected(format!(
-            "{} exists as a {} name; choose another name",
+            "{} exists already ({}); choose another name",
             name.name,
             text::kind(name)
         )));

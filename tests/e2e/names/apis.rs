@@ -20,7 +20,7 @@ async fn users_publish_over_rest_within_their_quotas() {
     assert_eq!((&first["owner"], &first["versions"][0]["user"]), (&json!("bob"), &json!("bob")));
     let first = first["cid"].as_str().unwrap();
     assert_eq!(send(BOB, upload(&format!("if-current={first}"), b"2")).await.status, 200);
-    assert!(send(BOB, upload(&format!("if-current={first}"), b"3")).await.text().contains("nothing was published"));
+    assert_eq!(send(BOB, upload(&format!("if-current={first}"), b"3")).await.status, 409);
     serves(&cluster, 0, "blog.localhost", "2").await;
 
     assert_eq!(send(EVE, upload("", b"mine")).await.status, 403);

@@ -9,7 +9,7 @@ use pinfold_common::content_address::to_cid;
 use pinfold_common::names::{parse_condition, text};
 use pinfold_common::size::parse_size;
 use pinfold_common::time::parse_duration;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::{ConfigureName, Following, Name, PublishName, Sharing};
 use tokio::sync::oneshot;
 
@@ -113,4 +113,9 @@ impl Call<'_> {
 
 fn integer<T: std::str::FromStr>(text: &str) -> Result<T> {
     text.parse().map_err(|_| Error::invalid("not a number in the allowed range"))
+}
+
+/// A request that the state of the name rules out gets status 409.
+pub(super) fn conflict(error: Error) -> Result<Answer> {
+    if error.code == Code::Rejected { Ok(respond::error_with_status(&error, StatusCode::CONFLICT)) } else { Err(error) }
 }

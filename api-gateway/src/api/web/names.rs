@@ -104,7 +104,7 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
                         @if let Some(pending) = &name.pending { (row(pending, now, tag(Tone::Warning, "waits for its copies"))) }
                         @for (at, version) in name.versions.iter().enumerate() {
                             (row(version, now, html! {
-                                @if at == 0 { (tag(Tone::Good, "current")) } @else if !version.kept { span.soft { "unpinned" } }
+                                @if at == 0 { (tag(Tone::Good, "current")) } @else if version.cid == current(&name) { span.soft { "as the current one" } } @else if !version.kept { span.soft { "unpinned" } }
                                 @if may_publish && version.kept && (version.cid != current(&name) || at == 0 && name.pending.is_some()) {
                                     @let number = version.number.to_string();
                                     " " (button_for(visitor, &format!("{page}/rollback"), "Go back", &format!("to version {number}"), "", &[("version", &number)]))

@@ -77,7 +77,7 @@ pub fn describe(encoding: Encoding, name: &Name) -> Outcome {
     let each = if min == 0 || max == 0 { String::new() } else { format!(", each with {}", copies(min, max)) };
     let owner =
         if name.owner.is_empty() { String::new() } else { format!(" belongs to {}, and", user_name(&name.owner)) };
-    let mut lines = vec![format!("{}{owner} keeps {}{each}.", name.name, count(name.keep, "version"))];
+    let mut lines = vec![format!("{}{owner} keeps up to {}{each}.", name.name, count(name.keep, "version"))];
     lines.extend(text::link(name).map(|link| format!("IPNS name: {link}")));
     lines.extend((!name.domains.is_empty()).then(|| format!("Domains: {}", name.domains.join(", "))));
     lines.extend(name.sharing.as_ref().map(|sharing| match sharing.filters.as_slice() {

@@ -12,6 +12,8 @@ use crate::client::{Client, Failure, Outcome};
 use crate::commands::gateway;
 use crate::{output, progress};
 
+/// The same as for `--wait`.
+const EXIT_TIMED_OUT: u8 = 62;
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
@@ -32,8 +34,10 @@ impl Waiting {
             let (bar, mut is_explained) = (progress::items(encoding, "complete copies"), false);
             while !has_moved(&name, awaited).map_err(Failure::Api)? {
                 if !self.wait_timeout.is_zero() && started.elapsed() >= self.wait_timeout {
-                    bar.suspend(|| output::note("the version stays pending, and the name moves when it is complete"));
-                    return Err(Failure::WaitTimedOut);
+                    bar.suspend(|| {
+                        output::note("timed out: the version stays pending, and the name moves when it is complete")
+                    });
+                    return Err(Failure::Exit(EXIT_TIMED_OUT));
                 }
                 tokio::time::sleep((started.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE)).await;
                 name = client.names().get(NameRequest { name: name.name }).await?.into_inner();
@@ -43,7 +47,7 @@ impl Waiting {
                     if let Some(problem) = problem.filter(|_| !std::mem::replace(&mut is_explained, true)) {
                         bar.suspend(|| {
                             output::note(format_args!(
-                                "{problem}; still waiting, see `ctl pin explain {}`",
+                                "{problem} Still waiting; see `ctl pin explain {}`",
                                 text::cid(&awaited.cid)
                             ))
                         });

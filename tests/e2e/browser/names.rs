@@ -1,0 +1,43 @@
+//! Tests the pages of the names in a real browser.
+
+use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::needs::{self, Need};
+
+use super::person::Person;
+use crate::names::write_site;
+
+const TEST: &str = "a_folder_is_dropped_on_a_name_and_rolled_back";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
+    if !needs::are_met(TEST, &[Need::Chromium]) {
+        return;
+    }
+    let (cluster, folder) = (TestCluster::start(2).await, tempfile::tempdir().unwrap());
+    let (mut person, site) = (Person::new(&cluster, TEST).await, folder.path().join("site"));
+    person.open("names").await;
+    person.tab.fill("Name, such as my-blog", "blog").await;
+    person.tab.click("Create").await;
+    person.tab.wait_for_text("There is no version yet").await;
+    for (number, text) in [(1, "The first edition"), (2, "The second edition")] {
+        write_site(&site, text);
+        person.open("names/blog").await;
+        person.tab.drop_file(".drop", &site).await;
+        person.tab.wait_for_text("2 files").await;
+        person.tab.click("Publish").await;
+        person
+            .tab
+            .wait_for(&format!(
+                "document.querySelector('#versions tbody tr')?.innerText.match(/Version {number}[^]*current/) != null"
+            ))
+            .await;
+    }
+    person.look("name").await;
+    person.tab.click("Go back").await;
+    person.tab.wait_for_text("as the current one").await;
+    person.open("names").await;
+    person.look("names").await;
+    person.open("names/blog").await;
+    person.tab.click("Open").await;
+    person.tab.wait_for_text("The first edition").await;
+}
