@@ -39,5 +39,5 @@ async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
     person.look("names").await;
     person.open("names/blog").await;
     person.tab.click("Open").await;
-    person.tab.wait_for_text("The first edition").await;
+    person.tab.wait_for("document.body.innerText.includes('The first edition')").await;
 }

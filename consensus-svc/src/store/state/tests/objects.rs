@@ -234,6 +234,7 @@ async fn a_state_of_an_older_format_is_read_and_migrated() {
     let downgrade = "
         DROP TRIGGER pin_object_added;
         DROP TRIGGER pin_object_removed;
+        DROP TABLE names;
         DROP TABLE removals;
         DROP TABLE tallies;
         DROP TABLE pin_objects;
