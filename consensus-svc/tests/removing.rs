@@ -158,6 +158,21 @@ async fn a_removal_can_be_requested_repeatedly_until_the_peer_is_removed() {
     tokio::join!(repeat(), repeat(), repeat());
 }
 
+/// Two of four voters are no majority, so the removal must not be reported before the voters are three.
+#[tokio::test(flavor = "multi_thread")]
+async fn another_peer_may_stop_as_soon_as_a_removal_is_reported() {
+    let (_cluster, mut peers) = Cluster::started(4).await;
+    sees(&peers[0], 4).await;
+    let first = leader(&peers).await;
+    let mut gone = peers.remove(first);
+    let is_reported =
+        async { while !order(&peers[0], &gone).await.is_ok_and(|departure| departure.phase() == Phase::Removed) {} };
+    tokio::time::timeout(Duration::from_secs(60), is_reported).await.expect("the removal is reported");
+    peers[2].stop().await.unwrap();
+    stops_as_removed(&mut gone).await;
+    until("a pin is accepted", || async { pin(&peers[0], 1).await.is_ok() }).await;
+}
+
 /// If re-pinning is disabled, a peer that has the only copy of a pin can be removed only with `force`. Pins with
 /// another copy do not prevent the removal.
 // guarantees: F16, F21

@@ -54,9 +54,21 @@ pub async fn remove(membership: &Membership, request: RemovePeerCall, origin: Or
     };
     match origin {
         Origin::Forwarded => Ok(ordered),
-        Origin::Own if ordered.node_id == 0 => Ok(ordered),
+        Origin::Own if ordered.node_id == 0 => match unfinished_removal(cluster, &ordered.peer_id) {
+            Some(node_id) => wait_for_removal(membership, Departure { node_id, ..ordered }, wait).await,
+            None => Ok(ordered),
+        },
         Origin::Own => wait_for_removal(membership, ordered, wait).await,
     }
+}
+
+/// Returns the node of a peer that has left the peerset, but not yet Raft's configuration.
+fn unfinished_removal(cluster: &Cluster, peer_id: &[u8]) -> Option<u64> {
+    let facts = cluster.state.facts();
+    let status = cluster.raft.status();
+    let status = status.borrow();
+    let mut removed = facts.peers.rows.values().filter(|row| row.peer_id == peer_id && row.state() == State::Removed);
+    removed.find(|row| status.is_member(row.node_id)).map(|row| row.node_id)
 }
 
 /// Waits briefly until this peer has applied the leader's change, so that the client can see the change here. The time
@@ -160,6 +172,12 @@ async fn wait_for_removal(membership: &Membership, ordered: Departure, wait: Dur
         let is_out = !status.borrow_and_update().is_member(ordered.node_id) || ordered.node_id == cluster.node_id;
         if (is_removed && is_out) || Instant::now() >= deadline {
             let mut seen = departure(membership, ordered.node_id, &ordered.peer_id).await?;
+            if seen.phase() == Phase::Removed && !is_out {
+                // Its vote still counts as missing, so the caller must not stop another peer yet.
+                seen.set_phase(Phase::Drained);
+                seen.removing = true;
+                seen.waits_for = "the other peers have not confirmed the new list of voters yet".to_owned();
+            }
             if seen.waits_for.is_empty() && seen.phase() != Phase::Removed {
                 seen.waits_for = ordered.waits_for;
             }
