@@ -27,6 +27,15 @@ async fn users_publish_over_rest_within_their_quotas() {
     for line in ["DELETE /names/blog", "POST /names/blog/rollback", &format!("DELETE /pins/{first}")] {
         assert_eq!(send(EVE, Request::line(line)).await.status, 403, "{line}");
     }
+    let proxy = cluster.port(0, "api.ipfsproxy");
+    let publishing = format!("name/publish?arg={first}&key=blog");
+    for call in ["key/gen?arg=shop", "key/list", "name/resolve?arg=blog", &publishing] {
+        let anonymous = Request::line(&format!("POST /api/v0/{call}")).send(&proxy).await.unwrap();
+        assert_eq!(anonymous.status, 401, "{call}");
+    }
+    let foreign = Request::line(&format!("POST /api/v0/{publishing}")).header("Authorization", EVE);
+    assert_ne!(foreign.send(&proxy).await.unwrap().status, 200);
+    assert_ne!(send(BOB, Request::line("GET /names/blog")).await.json()["cid"].as_str().unwrap(), first);
     let domain = || Request::line("POST /names/blog/settings?add-domain=blog.example");
     assert_eq!((send(BOB, domain()).await.status, send(ANN, domain()).await.status), (403, 200));
     assert_eq!(send(BOB, Request::line("POST /names/blog/rollback?wait=1m")).await.json()["cid"], first);

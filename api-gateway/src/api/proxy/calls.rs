@@ -245,4 +245,11 @@ mod tests {
             assert_eq!(split_argument(path), (path, None));
         }
     }
+
+    #[test]
+    fn readers_cannot_change_the_names_of_an_embedded_node() {
+        let needed = |call| route(call, NodeKind::Embedded, &[]).map(|(_, permission)| permission);
+        assert_eq!(["key/gen", "name/publish"].map(needed), [Ok(Permission::Pin), Ok(Permission::Pin)]);
+        assert_eq!(["key/list", "name/resolve"].map(needed), [Ok(Permission::Read), Ok(Permission::Read)]);
+    }
 }
