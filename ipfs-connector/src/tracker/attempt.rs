@@ -65,11 +65,7 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
             (_, Err(error)) => Outcome::Refused(error.to_string()),
             (Operation::Pin, Ok(cid)) => {
                 worker.trigger.hit();
-                let index = item.revision.max(*worker.store.position().borrow());
                 let outcome = pin(&worker, &item, cid, &mut fetched).await.unwrap_or_else(|refusal| refusal);
-                if outcome == Outcome::Pinned && has_former_holders(&item) {
-                    worker.hashed.record(&item.cid, index);
-                }
                 worker.trigger.hit();
                 outcome
             }

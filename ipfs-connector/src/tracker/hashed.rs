@@ -1,5 +1,7 @@
 //! Remembers which copies were hashed recently. Before other peers delete their copies of a pin, this peer must have
 //! hashed its own. After a restart, it hashes the copy again.
+//!
+//! A finished pin is no such proof, because the embedded node skips the blocks that it has for other pins.
 
 use std::time::Duration;
 

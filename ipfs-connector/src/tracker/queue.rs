@@ -155,11 +155,11 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
     let sizes = Sizes::new(node.clone(), shutdown.clone());
     let (sender, messages) = mpsc::channel(MESSAGE_QUEUE);
     let running = RunningAttempts::new(store.status_changes().clone());
-    let (hashed, wanted) = (Hashed::default(), WantedBlocks::default());
+    let wanted = WantedBlocks::default();
     let queue = Queue {
         messages: sender.clone(),
         running: running.clone(),
-        hashed: hashed.clone(),
+        hashed: Hashed::default(),
         wanted: wanted.clone(),
         sizes: sizes.clone(),
     };
@@ -176,7 +176,6 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         pin_list,
         look_ups,
         running,
-        hashed,
         wanted,
         sizes,
         consensus,

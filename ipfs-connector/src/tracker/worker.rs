@@ -10,7 +10,6 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::transport::Channel;
 
 use super::causes::Causes;
-use super::hashed::Hashed;
 use super::pin_list_cache::PinListCache;
 use super::running::RunningAttempts;
 use super::scheduler::{Event, PauseReason};
@@ -47,7 +46,6 @@ pub struct Worker {
     /// Limits the number of concurrent requests that ask the node whether a CID is pinned.
     pub look_ups: Semaphore,
     pub running: RunningAttempts,
-    pub hashed: Hashed,
     pub wanted: WantedBlocks,
     pub sizes: Sizes,
     /// The connection to this peer's consensus-svc.

@@ -62,6 +62,21 @@ async fn a_removal_hashes_the_remaining_copy_of_a_pin_that_does_not_move() {
     }
 }
 
+// guarantees: P5
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_hashes_the_blocks_that_the_new_holder_has_for_another_pin() {
+    let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
+    cluster.wait_for_metric(FREESPACE).await;
+    let staying = upload(&cluster, 0, &only_on(&cluster, 0), &[1, 2]).await;
+    let moving = upload(&cluster, 0, &only_on(&cluster, 1), &[2, 3]).await;
+    for cid in [&staying, &moving] {
+        settled(&cluster, 0, cid, 1).await;
+    }
+    assert!(stored::damage(cluster.peer(0), 2, Damage::FlipBit));
+    remove(&cluster, 1).await;
+    assert!(stored::has_all(cluster.peer(0), &[2, 3]));
+}
+
 /// The uploads are large, so that a removal that does not wait for them ends before they are copied.
 // guarantees: P5
 #[tokio::test(flavor = "multi_thread")]
@@ -71,8 +86,10 @@ async fn a_drained_peer_is_not_removed_with_the_only_copy_of_an_upload() {
     let (slow_pieces, local_pieces): (Vec<u64>, Vec<u64>) = ((0..1500).collect(), (2000..3500).collect());
     let (client, target) = (Client::new(&cluster.peer(0).api), format!("/add?{AS_PIECES}&{}", only_on(&cluster, 1)));
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
+    // This takes seconds, and the server does not wait that long for the head of a request.
+    let first_part = Bytes::from(stored::file(&slow_pieces[..1499]));
     let send_and_drain = async {
-        sender.send(Ok(Bytes::from(stored::file(&slow_pieces[..1499])))).await.unwrap();
+        sender.send(Ok(first_part)).await.unwrap();
         eventually("the first blocks", || async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             assert!(!sender.is_closed(), "the upload has ended");
@@ -99,6 +116,8 @@ async fn an_updated_pin_stays_until_the_new_version_has_arrived() {
     let cluster = TestCluster::start_with(1, EMBEDDED, without_retries()).await;
     let old = upload(&cluster, 0, "", &[1, 2]).await;
     let new = upload(&cluster, 0, "", &[1, 3]).await;
+    // Until the node has pinned an upload, its lease keeps the blocks, and they would not be hashed a second time.
+    settled(&cluster, 0, &new, 1).await;
     cluster.ctl_prints(0, &["pin", "rm", "--wait", &new]).await;
     assert!(stored::damage(cluster.peer(0), 3, Damage::Delete));
 
