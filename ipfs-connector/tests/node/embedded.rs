@@ -538,3 +538,28 @@ async fn a_wide_folder_is_pinned_and_kept() {
     node.pin_rm(&root.cid).await.unwrap();
     assert_eq!(gc(&node).await.len(), blocks.len());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pin_does_not_finish_over_damage_that_was_found_meanwhile() {
+    let (folders, blocks) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), tree(1, 1));
+    let source = open(&folders[0], Vec::new()).await;
+    put(&source, &blocks).await;
+    let exchange = Arc::new(NodeExchange { allowed: Arc::new(Semaphore::new(1)), ..NodeExchange::new(source) });
+    let config = EmbeddedConfig { pin_timeout: Duration::from_secs(120), ..config(&folders[1]) };
+    let node = EmbeddedNode::open(config, vec![exchange.clone()]).await.unwrap();
+    let healing = node.workers().into_iter().find(|worker| worker.name() == "healing").unwrap();
+    healing.change(Change::Pause(Duration::from_secs(600))).unwrap();
+    let damage_root = async {
+        // Links are followed when their block is on disk.
+        while exchange.requests.load(Ordering::SeqCst) < 2 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        damage(&folders[1], &blocks[0], false).await;
+        assert!(!has(&node, &blocks[0]).await);
+        exchange.allowed.add_permits(100);
+    };
+    let (pinned, ()) = tokio::join!(pin(&node, blocks[0].cid, PinMode::Recursive), damage_root);
+    assert!(pinned.unwrap_err().to_string().contains("damaged on disk"));
+    pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
+    assert_eq!(count_here(&node, &blocks).await, blocks.len());
+}

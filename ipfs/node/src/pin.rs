@@ -58,7 +58,12 @@ async fn pin(
                 .map(|found| PinProgress { blocks: found.blocks, bytes: found.bytes }),
             None => None,
         };
-        Fill::new(inner, cid, mode, earlier, rate, report).run(roots).await?
+        let progress = Fill::new(inner, cid, mode, earlier, rate, report).run(roots).await?;
+        // Damage is reported only for finished pins, and may have been found after the block had arrived.
+        if store.has_damage() && store.contents(&cid, u32::MAX).await?.is_some_and(|found| found.lacking > 0) {
+            return Err(NodeError::Other("a block was damaged on disk while the others were fetched".to_owned()));
+        }
+        progress
     };
     match store.pin_done(&cid, mode).await? {
         true => Ok(progress),

@@ -185,8 +185,10 @@ impl Store {
         Ok(blocks)
     }
 
-    /// Saves the small blocks that can still be read from a damaged database, and deletes it.
+    /// Saves the small blocks that can still be read from a damaged database. Deletes it only if it could be read to
+    /// its end, because it may hold the only copies, and other tools may get them out.
     async fn salvage(&self, path: &Path, released_at: i64, run: &mut Run) -> Result<()> {
+        let mut is_read = false;
         // With this setting, SQLite uses as much of the file as it can.
         if let Ok(mut old) = pinfold_sqlite::options(path, 512).pragma("writable_schema", "on").connect().await {
             let (mut after, mut skip) = (0_i64, 1_i64);
@@ -195,6 +197,7 @@ impl Store {
                 let rows = sqlx::query_as(query).bind(after).bind(AT_ONCE as i64).fetch(&mut old).take(AT_ONCE);
                 let rows: Vec<sqlx::Result<(i64, i64, Vec<u8>)>> = rows.collect().await;
                 if rows.is_empty() {
+                    is_read = true;
                     break;
                 }
                 let before = after;
@@ -215,12 +218,24 @@ impl Store {
             }
             let _ = old.close().await;
         }
-        let delete = async {
-            Ok([path.with_extension("db-wal"), path.to_owned()]
-                .iter()
-                .try_for_each(|path| present(fs::remove_file(path)).map(drop))?)
+        let kept =
+            path.with_file_name(format!("unreadable-{}-{}", now(), path.file_name().unwrap_or_default().display()));
+        let put_away = async {
+            for extension in ["db-wal", "db"] {
+                let file = path.with_extension(extension);
+                present(if is_read {
+                    fs::remove_file(file)
+                } else {
+                    fs::rename(file, kept.with_extension(extension))
+                })?;
+            }
+            Ok(())
         };
-        self.shared.run("delete the damaged index", delete).await
+        self.shared.run("put away the damaged index", put_away).await?;
+        if !is_read {
+            tracing::error!(file = %kept.display(), "cannot read all small blocks of the damaged index; delete it when `ctl health` shows no lost pins");
+        }
+        Ok(())
     }
 
     /// Gives some pins of format 1 their links. Returns false if there are no more.

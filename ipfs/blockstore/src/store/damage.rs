@@ -60,6 +60,11 @@ impl Store {
         self.shared.has_unrecorded_damage.load(Ordering::Relaxed)
     }
 
+    /// Whether any block is known to be damaged.
+    pub fn has_damage(&self) -> bool {
+        self.shared.totals.lock().damaged > 0
+    }
+
     /// Whether so many blocks are damaged that the whole disk may be failing.
     pub fn has_much_damage(&self) -> bool {
         self.shared.totals.lock().damaged > MAX_DAMAGED

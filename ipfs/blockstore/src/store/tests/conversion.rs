@@ -144,3 +144,18 @@ async fn a_damaged_page_of_the_index_costs_only_the_blocks_on_it() {
     });
     assert!((470..501).contains(&left.await));
 }
+
+#[tokio::test]
+async fn an_index_that_cannot_be_opened_is_kept_with_its_blocks() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    pin(&store, &tree(0, 500)).await;
+    store.close().await;
+    let path = folder.path().join("store.db");
+    fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0xff; 16], 0).unwrap();
+    let damaged = fs::read(path).unwrap();
+    adopt(&open(&folder).await).await;
+    let files = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap());
+    let mut kept = files.filter(|file| file.file_name().to_string_lossy().starts_with("unreadable-"));
+    assert!(kept.any(|file| fs::read(file.path()).unwrap() == damaged));
+}
