@@ -9,7 +9,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
 use pinfold_backup::{Progress, Source, Target};
 use pinfold_common::channel::{call, explain_call};
-use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
@@ -114,6 +114,12 @@ impl Source for Cluster {
     async fn blocks(&self, cids: Vec<Cid>, peer: &[u8]) -> Result<BoxStream<'static, Result<Verified>>> {
         let blocks = fanout::read_blocks(self, cids, peer_from_bytes(peer).unwrap_or(self.own), None).await?;
         Ok(blocks.map_ok(|(_, block)| block).boxed())
+    }
+
+    async fn status(&self, cid: &[u8]) -> Result<Vec<api::PeerStatus>> {
+        Ok(fanout::status_one(self, &cid_from_bytes(cid)?, fanout::Scope::AllPeers, fanout::Asked::Holders)
+            .await?
+            .peers)
     }
 
     async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {

@@ -14,6 +14,7 @@ use tokio::process::Command;
 
 use crate::doctor::unpack;
 use crate::joining::join_with_variables;
+use crate::pinning::settled;
 use crate::space::{EMBEDDED, upload};
 use crate::users::{self, BOB};
 
@@ -94,6 +95,8 @@ async fn check_the_loss_of_all_peers(target: Target, ipfs: fn() -> Ipfs) {
     let cluster = TestCluster::start_with(2, ipfs(), Vec::new()).await;
     assert_eq!(target.run(&cluster, "restore", &[&single]).await["pins"], 1);
     assert_eq!(cat(&cluster, 1, &single).await, b"one copy");
+    // A restore skips a pin only when its copy counts as complete.
+    settled(&cluster, 0, &single, 1).await;
     let restored = target.run(&cluster, "restore", &[]).await;
     assert_eq!((&restored["pins"], &restored["skipped"]), (&json!(2), &json!(1)), "{restored}");
     assert_eq!(pins(&cluster).await, before);
@@ -254,4 +257,25 @@ async fn a_peer_backs_up_on_a_schedule_and_says_when_the_last_good_backup_is_too
         findings["findings"].as_array()?.iter().any(is_warning).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_that_was_waiting_for_its_successor_is_restored_for_good() {
+    let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let (target, old) = (Target::folder(folder.path()), upload(&cluster, "no-pin=true", "old", b"old").await);
+    let request = async |path: &str, cid: &str| {
+        let request =
+            pinfold_test_http::Request::new("POST", path).body("application/json", json!({"cid": cid}).to_string());
+        let reply = request.send(&cluster.port(0, "api.pinsvcapi")).await.unwrap();
+        format!("/pins/{}", reply.json()["requestid"].as_str().unwrap())
+    };
+    request(&request("/pins", &old).await, &content::absent_cid(1).to_string()).await;
+    target.run(&cluster, "push", &[]).await;
+    drop(cluster);
+
+    let cluster = TestCluster::start(1).await;
+    target.run(&cluster, "restore", &[&old]).await;
+    let request = pinfold_proto::api::GetRequest { cid: old.parse::<cid::Cid>().unwrap().to_bytes(), consistent: true };
+    let pin = cluster.pins(0).get(request).await.unwrap().into_inner().pin.unwrap();
+    assert!(pin.owner_options.iter().all(|owner| owner.successor.is_empty()), "{pin:?}");
 }

@@ -374,7 +374,7 @@ fn propose_item(
                 let cid = &object.replaced_cid;
                 let pin = rows.pin_of_object(object.replaced_id, cid, request.requester.as_ref())?;
                 let user = rows.objects.get(&object.replaced_id).map_or("", |object| object.user.as_str());
-                draft.predecessor = rules::predecessor(pin, user, &draft.pin.cid);
+                draft.predecessor = rules::predecessor(pin, user, &draft.pin.cid, now.seconds);
                 draft.replaced = Some(storage::Unpin {
                     cid: cid.clone(),
                     expected_revision: pin.revision,

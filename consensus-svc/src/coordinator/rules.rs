@@ -235,6 +235,8 @@ fn restore(
             let mut pin = types::Pin::from(check_saved(Pin::try_from(saved.clone())?, context.defaults)?);
             (pin.cid, pin.revision) = (request.cid.to_bytes(), 0);
             pin.owner_options.retain(|entry| !entry.for_objects);
+            // A successor may be restored later or never, and its absence would end this pin.
+            pin.owner_options.iter_mut().for_each(|entry| (entry.successor, entry.was_object) = (Vec::new(), false));
             pin
         }
     };
@@ -263,9 +265,9 @@ fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<Vec<u8>>> {
 
 /// Returns the new version of a pin whose object `user` replaces with one for the CID `successor`. It keeps the old
 /// content until the new one is complete. `None` if the pin needs no change.
-pub fn predecessor(existing: &types::Pin, user: &str, successor: &[u8]) -> Option<types::Pin> {
+pub fn predecessor(existing: &types::Pin, user: &str, successor: &[u8], now_seconds: i64) -> Option<types::Pin> {
     let (mut pin, mut requests) = (existing.clone(), Requests::of(existing));
-    requests.keep_for_successor(user, successor);
+    requests.keep_for_successor(user, successor, now_seconds);
     requests.apply_to(&mut pin);
     (existing.cid != successor && pin != *existing).then_some(pin)
 }

@@ -18,6 +18,8 @@ use super::names::{Names, needing};
 
 /// Unit tests have a limit that they can reach.
 const MAX_OWNERS: usize = if cfg!(test) { 32 } else { pinfold_common::pin::MAX_OWNERS };
+/// A user has only one request for a pin. One that lasts this long is not given up to wait for a successor.
+const LASTING_SECONDS: i64 = 24 * 3600;
 const NOBODY: &str = "";
 
 /// Returns the name of the requester, or `None` if the requester may change the pins of all users.
@@ -188,8 +190,9 @@ impl Requests {
 
     /// Makes `user`, who replaces a pin object, an owner until the pin `successor` is complete. Does nothing if the user
     /// keeps the pin anyway.
-    pub fn keep_for_successor(&mut self, user: &str, successor: &[u8]) {
-        let stays = |entry: &OwnerOptions| entry.expire_at_seconds == 0 && entry.successor.is_empty();
+    pub fn keep_for_successor(&mut self, user: &str, successor: &[u8], now_seconds: i64) {
+        let lasts = |expiry: i64| expiry == 0 || expiry >= now_seconds + LASTING_SECONDS;
+        let stays = |entry: &OwnerOptions| lasts(entry.expire_at_seconds) && entry.successor.is_empty();
         if let Some(objects) = self.objects.clone().filter(|_| !self.of_user(user).is_some_and(stays)) {
             self.set(OwnerOptions {
                 user: user.to_owned(),

@@ -16,7 +16,7 @@ use crate::walk::{read_reached, walk};
 const WASTE: f64 = 0.25;
 
 pub struct Retention {
-    /// Number of backups to keep. The newest complete one stays in any case.
+    /// Number of backups to keep. Incomplete ones do not displace complete ones, because a schedule repeats them often.
     pub keep: usize,
     /// Only backups of this cluster expire. `None`: those of all clusters count together.
     pub cluster_id: Option<String>,
@@ -35,8 +35,10 @@ impl Retention {
     fn kept(&self, manifests: &[Manifest]) -> Vec<Manifest> {
         let counts = |manifest: &&Manifest| self.cluster_id.as_ref().is_none_or(|id| *id == manifest.cluster_id);
         let newest = || manifests.iter().rev().filter(counts);
-        let kept: Vec<&Manifest> =
-            newest().take(self.keep.max(1)).chain(newest().find(|manifest| manifest.is_complete())).collect();
+        let kept: Vec<&Manifest> = newest()
+            .take(self.keep.max(1))
+            .chain(newest().filter(|manifest| manifest.is_complete()).take(self.keep.max(1)))
+            .collect();
         manifests.iter().filter(|manifest| !counts(manifest) || kept.contains(manifest)).cloned().collect()
     }
 }

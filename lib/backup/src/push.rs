@@ -8,7 +8,8 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use ipfs_unixfs::Verified;
 use pinfold_common::{Cid, Code, Error, Result};
-use pinfold_proto::api::ExportReply;
+use pinfold_proto::api::{ExportReply, PeerStatus};
+use pinfold_proto::types::{Reason, TrackerStatus};
 
 use crate::Progress;
 use crate::catalog::{Access, Catalog, Need};
@@ -25,6 +26,8 @@ const PARALLEL_READS: usize = 4;
 /// A block is missing if it cannot be read in this many attempts.
 const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(200);
+/// How often a backup begins with a new export, because a pin that lacks blocks has changed. The last gaps count as lost.
+const ROUNDS: u32 = 3;
 
 /// The cluster from which a backup is made.
 #[async_trait::async_trait]
@@ -37,6 +40,9 @@ pub trait Source: Sync {
     async fn blocks(&self, cids: Vec<Cid>, peer: &[u8]) -> Result<BoxStream<'static, Result<Verified>>>;
 
     async fn is_pinned(&self, cid: &[u8]) -> Result<bool>;
+
+    /// The status of a pin on each peer.
+    async fn status(&self, cid: &[u8]) -> Result<Vec<PeerStatus>>;
 }
 
 #[derive(Debug)]
@@ -55,27 +61,27 @@ pub struct Pushed {
 pub async fn push(target: &Target, source: &dyn Source, keep: usize, progress: &Progress) -> Result<Pushed> {
     let work = async {
         target.remove_unfinished(PACKS);
-        let mut catalog = Catalog::load(target, Access::Write).await?;
-        let mut snapshot = Snapshot::take(target, source.export().await?).await?;
-        let mut push = Push {
-            source,
-            progress,
-            packer: Packer::new(target),
-            missing: Gaps::default(),
-            unfinished: Gaps::default(),
-            pinned: HashMap::new(),
-        };
-        // A block that both kinds of pin need must count for the stored one.
-        for were_stored in [true, false] {
-            let mut links = Links::default();
-            for pin in snapshot.pins_that(were_stored)? {
-                links.add(&mut catalog, roots(&pin?)).await?;
+        let (mut uploaded_bytes, mut round) = (0, 1);
+        let (mut snapshot, missing, unfinished) = loop {
+            let mut catalog = Catalog::load(target, Access::Write).await?;
+            let mut snapshot = Snapshot::take(target, source.export().await?).await?;
+            let mut push = Push {
+                source,
+                progress,
+                packer: Packer::new(target),
+                missing: Gaps::default(),
+                unfinished: Gaps::default(),
+                lost: HashMap::new(),
+                is_outdated: false,
+            };
+            push.add_pins(&mut catalog, &mut snapshot).await?;
+            drop(catalog);
+            uploaded_bytes += push.packer.finish().await?;
+            if !push.is_outdated || round == ROUNDS {
+                break (snapshot, push.missing, push.unfinished);
             }
-            push.walk(&mut catalog, links, were_stored).await?;
-        }
-        drop(catalog);
-        let Push { packer, missing, unfinished, .. } = push;
-        let uploaded_bytes = packer.finish().await?;
+            round += 1;
+        };
         (snapshot.manifest.missing_blocks, snapshot.manifest.unfinished_blocks) = (missing.blocks, unfinished.blocks);
         snapshot.store(target).await?;
         let retention = Retention { keep, cluster_id: Some(snapshot.manifest.cluster_id.clone()), thorough: false };
@@ -91,11 +97,25 @@ struct Push<'a> {
     packer: Packer<'a>,
     missing: Gaps,
     unfinished: Gaps,
-    /// Whether the pins that lack blocks are still in the pinset.
-    pinned: HashMap<Vec<u8>, bool>,
+    /// Whether the pins that lack blocks may once have had them.
+    lost: HashMap<Vec<u8>, bool>,
+    /// Whether one of these pins may have been removed or completed since the export.
+    is_outdated: bool,
 }
 
 impl Push<'_> {
+    async fn add_pins(&mut self, catalog: &mut Catalog, snapshot: &mut Snapshot) -> Result<()> {
+        // A block that both kinds of pin need must count for the stored one.
+        for were_stored in [true, false] {
+            let mut links = Links::default();
+            for pin in snapshot.pins_that(were_stored)? {
+                links.add(catalog, roots(&pin?)).await?;
+            }
+            self.walk(catalog, links, were_stored).await?;
+        }
+        Ok(())
+    }
+
     async fn walk(&mut self, catalog: &mut Catalog, mut links: Links, were_stored: bool) -> Result<()> {
         loop {
             links.flush(catalog).await?;
@@ -140,16 +160,23 @@ impl Push<'_> {
     }
 
     async fn note_lacking(&mut self, need: &Need, was_stored: bool) -> Result<()> {
-        if self.pinned.len() > STEP as usize {
-            self.pinned.clear();
+        if self.lost.len() > STEP as usize {
+            self.lost.clear();
         }
-        if was_stored && !self.pinned.contains_key(&need.pin) {
-            self.pinned.insert(need.pin.clone(), self.source.is_pinned(&need.pin).await?);
+        if !self.lost.contains_key(&need.pin) {
+            let is_pinned = self.source.is_pinned(&need.pin).await?;
+            // The pinset does not know at once that a pin is stored, least of all after an upgrade.
+            let is_lost = was_stored || is_pinned && self.source.status(&need.pin).await?.iter().any(may_have_had_all);
+            self.is_outdated |= is_lost && !(was_stored && is_pinned);
+            self.lost.insert(need.pin.clone(), is_lost);
         }
-        let is_lost = was_stored && self.pinned[&need.pin];
-        if is_lost { &mut self.missing } else { &mut self.unfinished }.add(need);
+        if self.lost[&need.pin] { &mut self.missing } else { &mut self.unfinished }.add(need);
         Ok(())
     }
+}
+
+fn may_have_had_all(peer: &PeerStatus) -> bool {
+    matches!(peer.status(), TrackerStatus::Pinned | TrackerStatus::ClusterError) || peer.reason() == Reason::Damaged
 }
 
 /// Returns each of these blocks, or why it cannot be read.

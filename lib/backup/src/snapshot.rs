@@ -41,7 +41,7 @@ pub struct Manifest {
     pub size: u64,
     /// Blocks of pins that the cluster had lost.
     pub missing_blocks: u64,
-    /// Blocks of pins that the cluster had never had in full, or that were removed during the backup.
+    /// Blocks of pins that the cluster had never had in full.
     pub unfinished_blocks: u64,
     pub pinset_sha256: String,
     pub users_sha256: String,

@@ -20,6 +20,10 @@ struct Cluster {
     reads: AtomicUsize,
     /// The connection breaks after this many blocks.
     breaks_after: Option<usize>,
+    /// Pins that only the next export has.
+    removed: std::sync::Mutex<Vec<types::Pin>>,
+    /// The status of every pin.
+    status: types::TrackerStatus,
 }
 
 impl Cluster {
@@ -62,7 +66,8 @@ fn varint(number: u64) -> Vec<u8> {
 #[async_trait::async_trait]
 impl Source for Cluster {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
-        let (pins, accounts) = (self.pins.clone(), Some(Default::default()));
+        let removed = std::mem::take(&mut *self.removed.lock().unwrap());
+        let (pins, accounts) = ([self.pins.clone(), removed].concat(), Some(Default::default()));
         let reply = api::ExportReply {
             total: pins.len() as u64,
             pins,
@@ -78,6 +83,10 @@ impl Source for Cluster {
         let block = self.blocks.get(&cids[0]).ok_or_else(|| Error::not_found("no peer has it"))?;
         self.reads.fetch_add(1, Ordering::Relaxed);
         Ok(stream::iter([Ok(block.clone())]).boxed())
+    }
+
+    async fn status(&self, _: &[u8]) -> Result<Vec<api::PeerStatus>> {
+        Ok(vec![api::PeerStatus { status: self.status.into(), ..Default::default() }])
     }
 
     async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {
@@ -201,4 +210,41 @@ async fn only_one_program_changes_a_target_and_only_an_empty_folder_becomes_one(
     assert!(refused.is_err_and(|error| error.message.contains("contains other files")));
     let refused = Target::check_name("s3://id:hunter2@bucket/x").unwrap_err();
     assert!(!refused.message.contains("hunter2"), "{refused}");
+}
+
+#[tokio::test]
+async fn repeated_incomplete_backups_do_not_erase_the_history() {
+    let ((_folder, target), mut cluster) = (new_target().await, Cluster::default());
+    cluster.pin(0..3, 10);
+    let complete = [pushed(&target, &cluster, 2).await.manifest, pushed(&target, &cluster, 2).await.manifest];
+    cluster.pin(3..6, 10);
+    cluster.blocks.clear();
+    for _ in 0..4 {
+        pushed(&target, &cluster, 2).await.pruned.unwrap();
+    }
+    let left = snapshots(&target).await.unwrap().0;
+    assert!(left.len() == 4 && left.starts_with(&complete), "{left:?}");
+}
+
+#[tokio::test]
+async fn a_pin_that_is_purged_during_a_backup_is_left_out() {
+    let ((_folder, target), mut cluster) = (new_target().await, Cluster::default());
+    cluster.pin(0..3, 10);
+    let purged = cluster.pin(3..6, 10);
+    cluster.blocks.remove(&purged);
+    cluster.removed = cluster.pins.split_off(1).into();
+    let manifest = pushed(&target, &cluster, 1).await.manifest;
+    assert!(manifest.is_complete() && verified(&target, &manifest, false).await.is_complete());
+    assert_eq!((manifest.pins, cluster.reads.into_inner()), (1, 4));
+}
+
+#[tokio::test]
+async fn a_pin_of_an_earlier_release_whose_holder_is_down_makes_the_backup_incomplete() {
+    let ((_folder, target), mut cluster) = (new_target().await, Cluster::default());
+    let old = cluster.pin(0..3, 10);
+    (cluster.pins[0].stored, cluster.status) = (false, types::TrackerStatus::ClusterError);
+    cluster.blocks.clear();
+    let manifest = pushed(&target, &cluster, 1).await.manifest;
+    assert!(!manifest.is_complete());
+    assert_eq!(verified(&target, &manifest, false).await.missing.pins, [old].into());
 }

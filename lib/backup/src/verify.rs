@@ -37,8 +37,15 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     let mut snapshot = Snapshot::fetch(target, manifest).await?;
     snapshot.entries()?.try_for_each(|entry| entry.map(drop))?;
     let mut catalog = Catalog::load(target, Access::Read).await?;
-    let missing = walk(&mut catalog, snapshot.pins_that(true)?).await?;
-    let unfinished = walk(&mut catalog, snapshot.pins_that(false)?).await?;
+    let mut missing = walk(&mut catalog, snapshot.pins_that(true)?).await?;
+    let mut unfinished = walk(&mut catalog, snapshot.pins_that(false)?).await?;
+    // The manifest also knows of lost pins that the pinset had not recorded as stored.
+    if missing.blocks == 0
+        && !snapshot.manifest.is_complete()
+        && unfinished.blocks > snapshot.manifest.unfinished_blocks
+    {
+        missing = std::mem::take(&mut unfinished);
+    }
     let mut verified = Verified { missing, unfinished, ..Verified::default() };
     let names: Vec<String> = catalog.packs.iter().map(|pack| pack.name.clone()).collect();
     let mut damaged = HashSet::new();

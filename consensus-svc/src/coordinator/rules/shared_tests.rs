@@ -239,7 +239,7 @@ fn a_replaced_pin_stays_until_its_successor_is_complete_or_it_is_pinned_again() 
     let mut requests = Requests::of(&updated);
     requests.unpin(&updated, requester("ann").as_ref(), &successor, &Default::default()).unwrap();
     requests.apply_to(&mut updated);
-    let replaced = predecessor(&after(&[object(plain("ann"))]), "ann", &successor).unwrap();
+    let replaced = predecessor(&after(&[object(plain("ann"))]), "ann", &successor, 0).unwrap();
     for (pin, survives_its_successor) in [(updated, true), (types::Pin { objects: 0, ..replaced }, false)] {
         let mut requests = Requests::of(&pin);
         requests.forget_successors(|cid| cid == successor);

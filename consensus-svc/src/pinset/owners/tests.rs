@@ -91,3 +91,15 @@ proptest! {
         prop_assert_eq!(options(pin), options(fresh));
     }
 }
+
+#[test]
+fn replacing_an_object_leaves_a_lasting_request_of_the_same_user() {
+    let own = OwnerOptions { user: "ann".to_owned(), expire_at_seconds: 365 * 24 * 3600, ..OwnerOptions::default() };
+    let mut requests = Requests::default();
+    requests.set(own.clone());
+    requests.add_object(OwnerOptions::default());
+    requests.keep_for_successor("ann", b"new", 0);
+    assert_eq!(requests.of_user("ann"), Some(&own));
+    requests.keep_for_successor("ann", b"new", own.expire_at_seconds - 60);
+    assert_eq!(requests.of_user("ann").unwrap().successor, b"new");
+}

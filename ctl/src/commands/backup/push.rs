@@ -56,6 +56,11 @@ impl Source for Api<'_> {
         Ok(replies.zip(stream::iter(cids)).map(check).boxed())
     }
 
+    async fn status(&self, cid: &[u8]) -> Result<Vec<api::PeerStatus>> {
+        let request = api::StatusRequest { cid: cid.to_vec(), local: false, former_holders: false };
+        Ok(call("read the status of a pin", DEADLINE, self.client.pins().status(request)).await?.peers)
+    }
+
     async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {
         let request = api::GetRequest { cid: cid.to_vec(), consistent: true };
         match call("read the pinset", DEADLINE, self.client.pins().get(request)).await {
