@@ -24,6 +24,13 @@ pub fn choose(mut pins: Vec<(u64, u64)>, mut budget: u64) -> Vec<(u64, u64)> {
     pins
 }
 
+/// Spares those of the `unwanted` pins that fit into `free_bytes`, and returns whether there are any.
+pub fn spare<T>(unwanted: &mut Vec<(T, u64)>, mut free_bytes: u64) -> bool {
+    let before = unwanted.len();
+    unwanted.retain(|(_, size)| free_bytes.checked_sub(*size).inspect(|left| free_bytes = *left).is_none());
+    unwanted.len() < before
+}
+
 /// What a new list would do to the complete pins of a mirror.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loss {
@@ -82,6 +89,13 @@ mod tests {
         let space = before.iter().copied().map(size).sum::<u64>() / 5;
         let (before, after) = (part(0, &before, space), part(0, &after, space));
         assert!(before.difference(&after).count() < before.len() / 20);
+    }
+
+    #[test]
+    fn old_pins_are_spared_only_as_far_as_they_fit() {
+        let mut unwanted = vec![('a', 6), ('b', 6), ('c', 4)];
+        assert!(!spare(&mut unwanted, 3) && spare(&mut unwanted, 10));
+        assert_eq!(unwanted, [('b', 6)]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Makes the pins of a mirror equal to its part of a list. A list that cannot be read in full removes nothing.
 
+use std::collections::HashSet;
+
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::EntityKind;
@@ -15,7 +17,7 @@ use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{Mirrored, UnpinCall};
 use pinfold_proto::types::{MirrorPart, Name};
 
-use super::choice::{Loss, budget, choose, rank};
+use super::choice::{Loss, budget, choose, rank, spare};
 use super::format::{Entry, Reader, not_a_list};
 use super::pinset::pins;
 use crate::auth::User;
@@ -30,8 +32,8 @@ const PARALLEL_UNPINS: usize = 32;
 /// Time for which removals count towards a mass removal.
 const RECENT_SECONDS: u64 = 24 * 3600;
 
-/// Records the result in the name, also after a failure.
-pub async fn update(operations: &Operations, name: &Name, run: &Run) -> Result<()> {
+/// Records the result in the name, also after a failure. Returns whether old pins wait until the new ones are complete.
+pub async fn update(operations: &Operations, name: &Name, run: &Run) -> Result<bool> {
     let before = name.mirroring.as_ref().and_then(|mirroring| mirroring.part.clone());
     let mut mirror = Mirror {
         operations,
@@ -59,8 +61,11 @@ struct Mirror<'a> {
 }
 
 impl Mirror<'_> {
-    async fn update(&mut self, run: &Run) -> Result<()> {
+    async fn update(&mut self, run: &Run) -> Result<bool> {
         let (mirroring, holder) = (self.name.mirroring.clone().unwrap_or_default(), part_holder(self.name).user);
+        // Spared pins would count beside their successors, so the same list is not judged again.
+        let is_accepted =
+            self.part.list == current(self.name) && self.part.held_removals == 0 && self.part.problem.is_empty();
         let (file_bytes, mut entries) = self.read_list().await?;
         let mut listed: Vec<(u64, u64)> = Vec::new();
         while let Some(entry) = entries.try_next().await? {
@@ -87,6 +92,8 @@ impl Mirror<'_> {
             Loss { recently_removed_pins: self.part.recent_removals, new_bytes: self.part.bytes, ..Loss::default() };
         let (mut is_pinned, mut unwanted, mut unfinished, mut unwanted_bytes) =
             (vec![false; chosen.len()], Vec::new(), Vec::new(), 0);
+        let (free_bytes, mut lacking_bytes) = (room.saturating_sub(self.part.bytes), self.part.bytes);
+        let mut direct = HashSet::new();
         let mut pins = pins(self.operations).await?;
         while let Some(pin) = pins.try_next().await? {
             if !pin.owners.contains(&holder) {
@@ -96,40 +103,48 @@ impl Mirror<'_> {
                 (loss.pins, loss.bytes) = (loss.pins + 1, loss.bytes.saturating_add(pin.size_bytes));
             }
             match place(&self.own, &pin.cid) {
-                Some(at) => (is_pinned[at], room) = (true, room.saturating_sub(chosen[at].1)),
+                Some(at) => {
+                    (is_pinned[at], room) = (true, room.saturating_sub(chosen[at].1));
+                    lacking_bytes = lacking_bytes.saturating_sub(if pin.stored { chosen[at].1 } else { 0 });
+                    direct.extend((PinMode::of_depth(pin.max_depth) == PinMode::Direct).then_some(at));
+                }
                 None if pin.stored => {
                     unwanted_bytes += pin.size_bytes;
-                    unwanted.push(pin.cid);
+                    unwanted.push((pin.cid, pin.size_bytes));
                 }
                 None => unfinished.push(pin.cid),
             }
         }
         loss.removed_pins = unwanted.len() as u64;
         self.part.held_removals = 0;
+        let mut is_waiting = false;
         if mirroring.approved == self.part.list {
             self.part.recent_removals = 0;
-        } else if loss.needs_approval() {
+        } else if !is_accepted && loss.needs_approval() {
             (self.part.held_removals, room) = (loss.removed_pins, room.saturating_sub(unwanted_bytes));
             unwanted.clear();
         } else {
-            self.part.recent_removals += loss.removed_pins;
+            // Any new pin may be the successor of an old one.
+            is_waiting = lacking_bytes > 0 && spare(&mut unwanted, free_bytes);
+            self.part.recent_removals += unwanted.len() as u64;
         }
-        unwanted.append(&mut unfinished);
-        stream::iter(unwanted).map(Ok).try_for_each_concurrent(PARALLEL_UNPINS, |cid| self.unpin(cid)).await?;
+        let removed: Vec<Vec<u8>> = unwanted.into_iter().map(|(cid, _)| cid).chain(unfinished).collect();
+        stream::iter(removed).map(Ok).try_for_each_concurrent(PARALLEL_UNPINS, |cid| self.unpin(cid)).await?;
 
         let (mut entries, mut batch) = (self.read_list().await?.1, Vec::new());
         while let Some(entry) = entries.try_next().await? {
-            if let Some(at) =
-                place(&self.own, &entry.cid.to_bytes()).filter(|at| !is_pinned[*at] && chosen[*at].1 <= room)
-            {
+            let Some(at) = place(&self.own, &entry.cid.to_bytes()) else { continue };
+            if !is_pinned[at] && chosen[at].1 <= room {
                 (is_pinned[at], room) = (true, room - chosen[at].1);
+                batch.push(self.request(&entry));
+            } else if !entry.is_direct && direct.remove(&at) {
                 batch.push(self.request(&entry));
             }
             if batch.len() == PINS_AT_ONCE {
                 self.operations.cluster.pin_all(std::mem::take(&mut batch)).await?;
             }
         }
-        self.operations.cluster.pin_all(batch).await
+        self.operations.cluster.pin_all(batch).await.map(|()| is_waiting)
     }
 
     /// Returns the size of the list's file, and its entries.

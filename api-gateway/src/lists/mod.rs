@@ -43,7 +43,7 @@ pub struct Lists {
 
 /// The last round for one name.
 struct Round {
-    /// What its result depends on. `None` if it has failed.
+    /// What its result depends on. `None` if it must be repeated.
     input: Option<Input>,
     pause: Duration,
     next: Instant,
@@ -111,13 +111,14 @@ impl Lists {
         let (run, started) = (self.worker.begin().await, Instant::now());
         let is_busy = match input {
             Input::Share { .. } => share::update(&self.operations, name, all, &run).await,
-            Input::Mirror { .. } => mirror::update(&self.operations, name, &run).await.map(|()| false),
+            Input::Mirror { .. } => mirror::update(&self.operations, name, &run).await,
         };
         let is_busy = is_busy.map_err(|error| error.context(format!("the list {}", name.name)));
         run.finish(&is_busy);
         let pause = if is_busy == Ok(false) { TICK } else { (last_pause * 2).min(MAX_PAUSE) };
         let next = Instant::now() + pause.max((started.elapsed() * REST_FACTOR).min(MAX_REST));
-        Round { input: is_busy.ok().map(|_| input), pause, next }
+        let is_done = is_busy.is_ok_and(|is_busy| !is_busy || matches!(input, Input::Share { .. }));
+        Round { input: is_done.then_some(input), pause, next }
     }
 }
 

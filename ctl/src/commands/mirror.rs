@@ -95,7 +95,7 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
         client.names().configure(request).await?;
         let (page, api) = (peer.url(), &peer.api);
         output::print(&format!(
-            "This mirror stores up to {} in {}, and offers it to everybody on IPFS.\nWeb page: {page}/ui/names/{NAME}\n\
+            "This mirror stores up to {} in {}, and offers it to everybody on IPFS.\nWeb page: {page}ui/names/{NAME}\n\
              For other commands: export PINFOLD_HOST={api}\nCtrl-C stops the mirror.\n",
             size_text(arguments.space),
             cluster.options.folder.display()

@@ -79,6 +79,7 @@ async fn a_mirror_serves_its_part_after_the_cluster_is_gone() {
 
     let mut running = start("10MB");
     says("fetched 17 of 17 pins").await;
+    says("http://localhost:9094/ui/names/mirror").await;
     says("others can reach this peer").await;
     let part = held().await;
     assert!(rest.get("/ui/names/mirror").await.text().contains("Keeps 17 of 30 pins"));
@@ -114,4 +115,41 @@ async fn a_mirror_serves_its_part_after_the_cluster_is_gone() {
         (rest.get("/names/mirror").await.parse::<Value>()["mirror"]["held_removals"] == 0).then_some(())
     })
     .await;
+}
+
+// guarantees: P5
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_keeps_an_old_version_until_it_has_the_new_one() {
+    let name = "network::mirrors::a_mirror_keeps_an_old_version_until_it_has_the_new_one";
+    let Some(internet) = Internet::enter(name, &[Need::Kubo]) else { return };
+    let servers = dht(&internet, 2).await;
+    let source = &servers[1];
+    let list = async |line: String| {
+        source.run(&["name", "publish", &source.add(format!("pinfold-list 1\n{line}\n").as_bytes()).await]).await
+    };
+    let (folder, old) = (tempfile::tempdir().unwrap(), source.add(&bytes(1, PIN_BYTES)).await);
+    list(format!("{old} 100 direct")).await;
+    let mut mirror = Command::new(TestCluster::ctl());
+    mirror.args(["mirror", &format!("/ipns/{}", source.id), "--space=100MB", "--interval=1s", "--set=ipfs.routers=[]"]);
+    mirror.arg(format!("--set=ipfs.embedded.bootstrap={}", json!([source.address().await])));
+    let _running = pinfold_tests::process::ProcessTree::spawn(mirror.current_dir(&folder).stdin(Stdio::null()));
+    let rest = Rest::new("127.0.0.1:9094");
+    let until = async |cid: &str, condition: fn(Value) -> bool| {
+        eventually(cid, || async {
+            condition(rest.send(&format!("GET /allocations/{cid}")).await.ok()?.json()).then_some(())
+        })
+        .await;
+    };
+    until(&old, |pin| pin["mode"] == "direct").await;
+    list(format!("{old} {PIN_BYTES}")).await;
+    until(&old, |pin| pin["size"].as_u64() > Some(PIN_BYTES as u64)).await;
+
+    let file = folder.path().join("new");
+    std::fs::write(&file, bytes(2, PIN_BYTES)).unwrap();
+    let new = source.run(&["add", "-Q", "--only-hash", file.to_str().unwrap()]).await;
+    list(format!("{new} {PIN_BYTES}")).await;
+    until(&new, |pin| pin["mode"] == "recursive").await;
+    assert!(rest.allocations().await.contains_key(&old));
+    assert_eq!(rest.add("", "new", &bytes(2, PIN_BYTES)).await.status, 200);
+    until(&old, |pin| pin["code"] == 404).await;
 }
