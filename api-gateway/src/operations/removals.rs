@@ -80,7 +80,13 @@ impl Operations {
         if user.require(Permission::Admin).is_ok() && owners.iter().any(|owner| !owner.is_empty()) {
             requesters = owners
                 .into_iter()
-                .map(|user| (!user.is_empty()).then_some(types::Requester { user, is_admin: false }))
+                .map(|owner| {
+                    if owner.is_empty() {
+                        user.requester()
+                    } else {
+                        Some(types::Requester { user: owner, is_admin: false })
+                    }
+                })
                 .collect();
         }
         let mut reply = PinReply::default();
@@ -100,7 +106,14 @@ impl Operations {
         };
         let Some(removal) = self.removal(user, cid).await?.filter(|removal| !removal.purged) else { return Err(error) };
         // Otherwise, anybody could take away the chance of others to undo their mistake.
-        if removal.pin.iter().flat_map(|pin| &pin.owners).any(|owner| payer(owner) != user.name()) {
+        let owners = removal.pin.map(|pin| pin.owners).unwrap_or_default();
+        // Pins of the Pinning Service API have no owners.
+        let is_own = if owners.is_empty() {
+            removal.user == user.name()
+        } else {
+            owners.iter().all(|owner| payer(owner) == user.name())
+        };
+        if !is_own {
             user.require(Permission::Admin)?;
         }
         // Only a pin can be purged.

@@ -227,6 +227,9 @@ impl Person {
         self.tab.click("Unpin them").await;
         self.tab.wait_for_text(&format!("Done: {REPORTS} pins changed.")).await;
         assert_eq!(names(cluster).await, ["100 % plain.txt", "film.webm", "holiday", "lost film"]);
+        self.open("pins/removed").await;
+        self.tab.wait_for_text("Restore").await;
+        self.look("removed").await;
     }
 
     async fn changes_peers(&mut self) {

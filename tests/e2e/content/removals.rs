@@ -47,7 +47,9 @@ async fn removed_content_is_hidden_until_its_pin_is_restored() {
         (&pin["name"], &pin["metadata"]["year"], &pin["replication_factor_max"]),
         (&json!("thesis"), &json!("2026"), &json!(1))
     );
-    assert_eq!((gateway_status(&cluster, 0, &cid).await, gateway_status(&cluster, 1, &cid).await), (200, 200));
+    for at in 0..2 {
+        eventually("the content", || async { (gateway_status(&cluster, at, &cid).await == 200).then_some(()) }).await;
+    }
     assert_eq!(removed(&cluster).await, Vec::<Value>::new());
     let never = pinfold_tests::content::absent_cid(1).to_string();
     assert_ne!(cluster.run_ctl(0, &["pin", "restore", &never]).await.0, 0);
@@ -120,6 +122,8 @@ async fn with_manual_collection_only_purged_content_goes_even_from_a_peer_that_w
     cluster.peer(2).resume().await;
     until_gone(&cluster, 2).await;
     assert_eq!(gateway_status(&cluster, 0, &removed_cid).await, 200);
+    let listed = cluster.ctl_prints(0, &["pin", "ls", "--removed"]).await;
+    assert!(listed.contains(&format!("{removed_cid} | file | REMOVED")), "an upload shows its file name: {listed}");
     let (code, _, errors) = cluster.run_ctl(0, &["pin", "restore", &secret]).await;
     assert!(code != 0 && errors.contains("purged"), "{errors}");
     let (_, advice, _) = cluster.run_ctl(0, &["doctor"]).await;

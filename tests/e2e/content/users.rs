@@ -67,3 +67,20 @@ async fn a_pin_keeps_its_copies_and_mode_until_their_user_leaves() {
     assert_eq!(send(&cluster, BOB, Request::line(&format!("DELETE /pins/{cid}"))).await.status, 200);
     assert_eq!(copies().await.unwrap().0, 1, "Eve's request is kept as she made it");
 }
+
+// guarantees: P7
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_user_purges_the_content_of_a_removed_pin_object() {
+    let cluster = users::start(1).await;
+    let (cid, service) = (upload(&cluster, BOB, "no-pin=true", "of Bob").await, cluster.port(0, "api.pinsvcapi"));
+    let as_bob = async |request: Request| request.header("Authorization", BOB).send(&service).await.unwrap();
+    let object =
+        as_bob(Request::line("POST /pins").body("application/json", format!(r#"{{"cid":"{cid}"}}"#))).await.json();
+    let removal = format!("DELETE /pins/{}", object["requestid"].as_str().unwrap());
+    assert_eq!(as_bob(Request::line(&removal)).await.status, 202);
+    for (login, is_allowed) in [("eve:eve-password", false), ("bob:bob-password", true)] {
+        let (code, _, errors) =
+            cluster.run_ctl(0, &["--basic-auth", login, "pin", "rm", "--purge", "--no-status", &cid]).await;
+        assert_eq!(code == 0, is_allowed, "{login}: {errors}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::json::PinSource;
-use pinfold_common::pin::Pin;
+use pinfold_common::pin::{Pin, label};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api;
 use pinfold_proto::types::Removal;
@@ -66,6 +66,7 @@ pub async fn list(client: &Client, encoding: Encoding) -> Outcome {
 
 fn print(list: &mut List, encoding: Encoding, removal: &Removal) -> Outcome {
     let pin = removal.pin.clone().unwrap_or_default();
+    let label = label(&pin).to_owned();
     let (cid, name) = (cid_from_bytes(&pin.cid)?.to_string(), pin.options.unwrap_or_default().name);
     let state = match (removal.purged, removal.expired) {
         (true, _) => "purged",
@@ -73,14 +74,14 @@ fn print(list: &mut List, encoding: Encoding, removal: &Removal) -> Outcome {
         (false, false) => "removed",
     };
     let (time, user) = (time_of(removal).to_string(), &removal.user);
-    let cells = || Ok([&cid, state, &name, &time, user].map(Into::into).to_vec());
+    let cells = || Ok([&cid, state, &label, &time, user].map(Into::into).to_vec());
     list.add(cells, || match encoding {
         Encoding::Json => {
             output::print_json(&json!({"cid": cid, "name": name, "state": state, "time": time, "user": user}))
         }
         Encoding::Text => output::print(&format!(
             "{cid} | {} | {} | {time} | {user}\n",
-            output::one_line(&name),
+            output::one_line(&label),
             state.to_uppercase()
         )),
     })

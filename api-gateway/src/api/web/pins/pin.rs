@@ -198,7 +198,7 @@ fn copy(peer: &PeerStatus, now: Timestamp) -> Markup {
             " " (tag(tone, text))
             small { (time(peer.timestamp.map(Timestamp::from).unwrap_or_default(), now)) }
             @if let Some(verified) = peer.verified.filter(|_| is_complete) {
-                p.soft { "Every block was verified " (time(verified.into(), now)) " or later." }
+                p.soft { "Every block was verified " (time(verified.into(), now)) "." }
             }
             @if !is_complete {
                 p { (explanation(status, peer.reason(), peer.next_try.is_some())) }

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use pinfold_common::ids::{cid_from_bytes, parse_cid};
+use pinfold_common::pin::label;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Result};
@@ -21,11 +22,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
     let now = Timestamp::now();
     let rows = page.removals.iter().filter_map(|removal| {
         let pin = removal.pin.as_ref()?;
-        Some((
-            cid_from_bytes(&pin.cid).ok()?,
-            pin.options.as_ref().map_or("", |options| options.name.as_str()),
-            removal,
-        ))
+        Some((cid_from_bytes(&pin.cid).ok()?, label(pin), removal))
     });
     let markup = html! {
         h1 { "Removed pins" }
@@ -39,7 +36,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
                     tbody {
                         @for (cid, name, removal) in rows {
                             tr {
-                                td { a href={ (ROOT) "pins/" (cid) } { @if name.is_empty() { (short(&cid.to_string())) } @else { (name) } } }
+                                th scope="row" { a href={ (ROOT) "pins/" (cid) } { @if name.is_empty() { (short(&cid.to_string())) } @else { (name) } } }
                                 td { (history(removal, now)) }
                                 td { (restore_button(visitor, &cid, removal)) }
                             }
