@@ -31,4 +31,5 @@ fi
   CARGO_TARGET_DIR=$folder/target "$cargo" build --locked --bins \
     -p ctl -p consensus-svc -p monitor-svc -p ipfs-connector -p api-gateway
 )
-PINFOLD_PREVIOUS=$folder/target/debug "$cargo" test --workspace --test e2e -- --nocapture upgrading::
+export PINFOLD_PREVIOUS=$folder/target/debug PINFOLD_PREVIOUS_SOURCE=$folder/source
+"$cargo" test --workspace --test e2e -- --nocapture upgrading::

@@ -39,40 +39,44 @@ const EXAMPLES: [Example; 3] = [
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Runs a shell command. Returns whether it succeeded, and all its output.
-async fn shell(folder: &Path, line: &str, host: &str) -> (bool, String) {
+async fn shell(folder: &Path, line: &str, variables: [(&str, &str); 2]) -> (bool, String) {
     let mut command = Command::new("sh");
-    command.args(["-c", line]).current_dir(folder).env("PINFOLD_HOST", host).kill_on_drop(true);
+    command.args(["-c", line]).current_dir(folder).envs(variables).kill_on_drop(true);
     let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await.expect("an end").unwrap();
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_clients_add_pin_and_follow_a_file() {
+    run_all(&root(), &TestCluster::start(2).await, "").await;
+}
+
+/// Runs the examples of the source tree in `source`. `token` is empty if the cluster has no users.
+pub async fn run_all(source: &Path, cluster: &TestCluster, token: &str) {
     let folder = tempfile::tempdir().unwrap();
     let examples = folder.path().join("examples");
     std::fs::create_dir(&examples).unwrap();
-    symlink(root().join("proto"), folder.path().join("proto")).unwrap();
-    let cluster = TestCluster::start(2).await;
-    let host = &cluster.peer(0).api;
+    symlink(source.join("proto"), folder.path().join("proto")).unwrap();
+    let variables = [("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", token)];
     for (number, Example { name, need, install, run }) in EXAMPLES.into_iter().enumerate() {
         let test = format!("example_in_{name}");
         if !are_met(&test, &[need]) {
             continue;
         }
         let copy = examples.join(name);
-        let original = root().join("examples").join(name);
+        let original = source.join("examples").join(name);
         let copied = Command::new("cp").arg("-r").arg(&original).arg(&copy).status().await.unwrap();
         assert!(copied.success());
-        let (is_installed, output) = shell(&copy, install, host).await;
+        let (is_installed, output) = shell(&copy, install, variables).await;
         if !is_installed {
             report_skipped(&test, &format!("access to the libraries of {name}: {}", output.replace('\n', " ")));
             continue;
         }
         let file = copy.join(format!("{name}.bin"));
         std::fs::write(&file, content::bytes(number as u64, 900_000)).unwrap();
-        let (is_done, output) = shell(&copy, &format!("{run} {}", file.display()), host).await;
+        let (is_done, output) = shell(&copy, &format!("{run} {}", file.display()), variables).await;
         assert!(is_done && output.contains("all copies are complete"), "{name}: {output}");
-        let pins = cluster.rest(1).allocations().await;
+        let pins = cluster.rest(1).with_token(token).allocations().await;
         assert!(pins.values().any(|pin| pin.name == format!("{name}.bin")), "{name}: {output}");
     }
 }

@@ -22,16 +22,31 @@ pub struct PeerStatus {
 }
 
 #[derive(Clone)]
-pub struct Rest(Client);
+pub struct Rest {
+    client: Client,
+    token: Option<String>,
+}
 
 impl Rest {
     pub fn new(authority: &str) -> Rest {
-        Rest(Client::new(authority))
+        Rest { client: Client::new(authority), token: None }
+    }
+
+    /// Sends this token with every request, unless it is empty.
+    pub fn with_token(self, token: &str) -> Rest {
+        Rest { token: (!token.is_empty()).then(|| token.to_owned()), ..self }
+    }
+
+    async fn exchange(&self, request: &Request) -> io::Result<Reply> {
+        match &self.token {
+            Some(token) => self.client.send(&request.clone().header("Authorization", &format!("Bearer {token}"))).await,
+            None => self.client.send(request).await,
+        }
     }
 
     /// Sends a request such as `"GET /id"`.
     pub async fn send(&self, line: &str) -> io::Result<Reply> {
-        self.0.send(&Request::line(line)).await
+        self.exchange(&Request::line(line)).await
     }
 
     pub async fn get(&self, path: &str) -> Reply {
@@ -47,7 +62,7 @@ impl Rest {
     }
 
     async fn expect_answer(&self, request: &Request) -> Reply {
-        let answer = self.0.send(request).await;
+        let answer = self.exchange(request).await;
         answer.unwrap_or_else(|error| panic!("{} {}: {error}", request.method, request.target))
     }
 

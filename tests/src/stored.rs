@@ -11,6 +11,8 @@ use crate::content;
 const PIECE_BYTES: usize = 66_000;
 /// Options of an upload that make each piece a raw block.
 pub const AS_PIECES: &str = "raw-leaves=true&chunker=size-66000";
+/// The same as arguments of `ctl add`.
+pub const PIECE_ARGUMENTS: [&str; 2] = ["--raw-leaves", "--chunker=size-66000"];
 
 /// A file that consists of numbered pieces. Pieces with the same number are equal.
 pub fn file(pieces: &[u64]) -> Vec<u8> {

@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use pinfold_common::channel::{call, explain_call};
 use pinfold_common::pin::PinRequest;
-use pinfold_common::{Cid, Error, Result, ids};
+use pinfold_common::{Cid, Code, Error, Result, ids};
 use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::{
     Consistency, GetReply, ListCall, PinCall, PinManyCall, PinManyReply, PinReply, UnpinCall, pin_result,
@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::audit::{self, CidList};
 use super::ipfs_path::{IpfsPath, parse};
+use super::wait::MAX_WAIT;
 use super::{Operations, Permission};
 use crate::auth::User;
 use crate::cluster::{PEER_DEADLINE, READ_DEADLINE, RESOLVE_DEADLINE, pins_of};
@@ -75,7 +76,15 @@ impl Operations {
     /// Unpins `old` once the pin `new` has enough copies. If that takes more than a moment, this call returns, and the
     /// leader unpins it later.
     pub async fn unpin_when_replaced(&self, user: &User, old: &Cid, new: &Cid) -> Result<PinReply> {
-        let (is_complete, _) = self.wait(user, new, SUCCESSOR_DEADLINE).await?;
+        match self.unpin_after(user, old, new, SUCCESSOR_DEADLINE).await {
+            // While a peer runs 0.2.0, the leader cannot do the waiting.
+            Err(error) if error.code == Code::Incompatible => self.unpin_after(user, old, new, MAX_WAIT).await,
+            unpinned => unpinned,
+        }
+    }
+
+    async fn unpin_after(&self, user: &User, old: &Cid, new: &Cid, limit: Duration) -> Result<PinReply> {
+        let (is_complete, _) = self.wait(user, new, limit).await?;
         let is_pinned = self.cluster.get(new.to_bytes(), Consistency::Local).await?.pin.is_some();
         if !is_pinned {
             return Err(Error::rejected(format!("{new} has been unpinned in the meantime, so {old} stays pinned")));

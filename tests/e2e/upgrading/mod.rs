@@ -1,10 +1,12 @@
 //! Upgrades a running cluster from the previous release to the current source code. `make test-upgrade` builds both
 //! versions and runs this test.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod load;
+mod stock;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ctl::local::Programs;
@@ -15,78 +17,20 @@ use futures::future::join_all;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::ClusterSecret;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
+use pinfold_tests::needs;
 use pinfold_tests::rest::Rest;
-use pinfold_tests::{content, needs};
 use serde_json::json;
-use tokio::sync::RwLock;
+
+use self::load::{Done, Load};
+use self::stock::{Operator, Stock};
+use crate::examples;
 
 /// Environment variable with the path of the folder that contains the programs of the previous release.
 const PREVIOUS: &str = "PINFOLD_PREVIOUS";
+/// Environment variable with the path of its source code.
+const PREVIOUS_SOURCE: &str = "PINFOLD_PREVIOUS_SOURCE";
 const PEERS: u16 = 3;
 const CLIENTS: usize = 4;
-/// Pause of a client between two pins.
-const PAUSE: Duration = Duration::from_millis(20);
-/// Number of pins that a client creates for each file that it uploads.
-const PINS_PER_FILE: usize = 100;
-/// Number of pins that must succeed before the next peer is upgraded.
-const PINS_PER_STEP: usize = 200;
-
-/// Clients that use all peers in turn. Like a load balancer, they send no requests to a peer that is being upgraded.
-struct Load {
-    peers: Vec<(Rest, RwLock<()>)>,
-    is_over: AtomicBool,
-    pins: AtomicUsize,
-}
-
-/// What a client has done.
-#[derive(Default)]
-struct Done {
-    pinned: BTreeSet<String>,
-    unpinned: BTreeSet<String>,
-    /// Contents by CID.
-    files: BTreeMap<String, String>,
-}
-
-impl Load {
-    /// Sends requests until `is_over` is set. Each request must succeed at the first attempt.
-    async fn client(&self, number: usize) -> Done {
-        let mut done = Done::default();
-        for n in 0_usize.. {
-            if self.is_over.load(Ordering::Relaxed) {
-                break;
-            }
-            let (rest, in_service) = &self.peers[(number + n) % self.peers.len()];
-            let Ok(_in_use) = in_service.try_read() else { continue };
-            let cid = content::identity_cid(&format!("client {number} pin {n}")).to_string();
-            let pin = format!("/pins/{cid}");
-            let pinned = rest.post(&format!("{pin}?replication-min=1&replication-max=2")).await;
-            assert_eq!(pinned.status, 200, "pin {n} of client {number}: {}", pinned.text());
-            assert_eq!(rest.status(&cid).await.cid, cid);
-            if n.is_multiple_of(3) {
-                let unpinned = rest.delete(&pin).await;
-                assert_eq!(unpinned.status, 200, "unpin {n} of client {number}: {}", unpinned.text());
-                done.unpinned.insert(cid);
-            } else {
-                done.pinned.insert(cid);
-            }
-            if n.is_multiple_of(PINS_PER_FILE) {
-                let text = format!("file {n} of client {number}");
-                let added = rest.add("replication-min=1&replication-max=2", "file.txt", text.as_bytes()).await;
-                assert_eq!(added.status, 200, "{text}: {}", added.text());
-                let root = added.lines::<AddedJson>().pop().and_then(|file| file.cid);
-                done.files.insert(root.unwrap_or_else(|| panic!("{text}: {}", added.text())), text);
-            }
-            self.pins.fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep(PAUSE).await;
-        }
-        done
-    }
-
-    async fn more_pins(&self) {
-        let enough = self.pins.load(Ordering::Relaxed) + PINS_PER_STEP;
-        eventually("more pins", || async { (self.pins.load(Ordering::Relaxed) >= enough).then_some(()) }).await;
-    }
-}
 
 /// Creates the folders of the peers with `ctl init` of the previous release. The new release must accept this
 /// configuration.
@@ -110,6 +54,43 @@ fn initialise(folder: &Path, ctl: &Path) {
     }
 }
 
+/// The TCP and UDP addresses on which the services listen.
+fn open_ports(cluster: &TestCluster) -> BTreeSet<String> {
+    let services = cluster.cluster.peers.iter().flat_map(Peer::services);
+    let owners: Vec<String> = services.map(|service| format!("pid={},", service.pid().unwrap())).collect();
+    let listed = std::process::Command::new("ss").arg("-Hlntup").output().expect("`ss` of iproute2 runs");
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    let own = listed.lines().filter(|line| owners.iter().any(|owner| line.contains(owner)));
+    let ports: BTreeSet<String> = own.map(|line| line.split_whitespace().nth(4).unwrap().to_owned()).collect();
+    assert!(ports.contains(&cluster.peer(0).api), "{listed}");
+    ports
+}
+
+/// Updates a pin through the first upgraded peer, to content that arrives only after that peer has tried to leave the
+/// waiting to the leader.
+async fn update_slowly(cluster: &TestCluster, at: usize, token: &str) {
+    let (rest, proxy) =
+        (cluster.rest(at).with_token(token), Rest::new(&cluster.port(at, "api.ipfsproxy")).with_token(token));
+    let add = async |query: &str, data: &[u8]| {
+        rest.add(query, "file", data).await.lines::<AddedJson>().pop().unwrap().cid.unwrap()
+    };
+    let old = add("", b"old").await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "new").unwrap();
+    let new =
+        cluster.ctl_prints(at, &["--token", token, "add", "-Q", "--only-hash", file.path().to_str().unwrap()]).await;
+    let update = format!("/api/v0/pin/update?arg={old}&arg={}", new.trim());
+    let arrive = async {
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        assert!(rest.allocations().await.contains_key(&old));
+        add("", b"new").await;
+        rest.post(&format!("/pins/{}/recover", new.trim())).await;
+    };
+    let (updated, ()) = tokio::join!(proxy.post(&update), arrive);
+    assert_eq!(updated.status, 200, "{}", updated.text());
+    assert!(!rest.allocations().await.contains_key(&old));
+}
+
 /// As the upgrade guide recommends, the leader is upgraded last.
 // guarantees: E3
 #[tokio::test(flavor = "multi_thread")]
@@ -127,11 +108,11 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     let mut cluster = TestCluster::start_prepared(PEERS, offline, Vec::new(), old, prepare).await;
 
     let all: Vec<usize> = (0..cluster.len()).collect();
-    let load = Load {
-        peers: all.iter().map(|index| (cluster.rest(*index), RwLock::new(()))).collect(),
-        is_over: AtomicBool::new(false),
-        pins: AtomicUsize::new(0),
-    };
+    let (new_ctl, host) = (TestCluster::ctl(), cluster.peer(0).api.clone());
+    let (old, new) = (Operator { ctl: &ctl, host: host.clone() }, Operator { ctl: &new_ctl, host });
+    let stock = Stock::create(&cluster, &old).await;
+    let ports = open_ports(&cluster);
+    let load = Load::new(&cluster, &stock);
     let upgrade = async {
         let mut left = all.clone();
         while !left.is_empty() {
@@ -140,7 +121,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
             let next = left.iter().position(|index| *index != leader).unwrap_or(0);
             let index = left.remove(next);
             eprintln!("upgrading peer {index}; peer {leader} leads");
-            let out_of_service = load.peers[index].1.write().await;
+            let out_of_service = load.avoid(index).await;
             cluster.peer(index).stop().await;
             let folder = cluster.peer(index).folder.clone();
             cluster.cluster.peers[index] =
@@ -150,15 +131,18 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
                 panic!("after the upgrade of peer {index}: {error}\n{}", cluster.logs());
             }
             drop(out_of_service);
+            if left.len() == all.len() - 1 {
+                update_slowly(&cluster, index, &stock.token).await;
+            }
         }
         load.more_pins().await;
-        load.is_over.store(true, Ordering::Relaxed);
+        load.end();
     };
     let ((), done) = tokio::join!(upgrade, join_all((0..CLIENTS).map(|number| load.client(number))));
 
     for index in all {
         eventually(&format!("exactly the acknowledged pins on peer {index}"), || async {
-            let here = cluster.rest(index).allocations().await;
+            let here = cluster.rest(index).with_token(&stock.token).allocations().await;
             let is_complete = |client: &Done| {
                 client.pinned.iter().chain(client.files.keys()).all(|cid| here.contains_key(cid))
                     && !client.unpinned.iter().any(|cid| here.contains_key(cid))
@@ -168,6 +152,16 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
         .await;
     }
     for (number, (cid, text)) in done.iter().flat_map(|client| &client.files).enumerate() {
-        assert_eq!(cluster.ctl_prints(number % cluster.len(), &["cat", cid]).await, *text);
+        assert_eq!(cluster.ctl_prints(number % cluster.len(), &["--token", &stock.token, "cat", cid]).await, *text);
     }
+    stock.assert_is_whole(&cluster, &old, &new).await;
+    assert_eq!(open_ports(&cluster), ports);
+    for at in 0..cluster.len() {
+        let config = cluster.config(at);
+        assert_eq!(config.string("ipfs.embedded.network").unwrap(), "off");
+    }
+    let health = new.run(&["health"]).await;
+    assert!(!health.contains("anybody can read"), "{health}");
+    let source = PathBuf::from(std::env::var_os(PREVIOUS_SOURCE).expect(PREVIOUS_SOURCE));
+    examples::run_all(&source, &cluster, &stock.token).await;
 }
