@@ -21,6 +21,13 @@ pub enum Login {
 }
 
 impl Access {
+    pub fn token(&self) -> Option<&str> {
+        match &self.login {
+            Some(Login::Token(token)) => Some(token),
+            Some(Login::Password(_)) | None => None,
+        }
+    }
+
     /// Connects to the API at this address.
     pub async fn connect(&self, api: &str) -> Outcome<Client> {
         let (basic_auth, token) = match &self.login {

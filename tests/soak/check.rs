@@ -10,17 +10,20 @@ use crate::attempts::{RECOVERY_TIMEOUT, SoakError};
 use crate::cluster::Member;
 use crate::ledger::{Listed, Names};
 use crate::world::World;
-use crate::{files, health};
+use crate::{files, health, site};
 
 /// Pause before the whole pinset is listed again.
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the cluster has recovered. Then checks that every peer lists all expected pins, and no others.
+/// Waits until the cluster has recovered. Then checks that every peer lists all expected pins and no others, and
+/// serves the right version of the website.
 pub async fn recovered(world: &World<'_>) -> Result<(), SoakError> {
     health::recovered(&world.cluster).await?;
     for member in world.cluster.members() {
         pinset(world, &member).await?;
     }
+    let version = world.site.borrow().clone();
+    site::check(&world.cluster, &version).await?;
     world.disturbances.borrow_mut().end_all(Timestamp::now());
     Ok(())
 }
@@ -41,7 +44,7 @@ pub async fn everything(world: &World<'_>) -> Result<(), SoakError> {
     world.report.end_event();
     health::settled(&world.cluster).await?;
     recovered(world).await?;
-    files::check_all(world).await?;
+    files::check_all(world, &world.cluster, &files::readable(world)).await?;
     alerts(world).await?;
     services(world)?;
     world.report.recovered();

@@ -11,16 +11,18 @@ use std::time::Duration;
 use ctl::client::{Client, Failure, Outcome};
 use ctl::local::peer::Peer;
 use ctl::local::service::Service;
+use pinfold_common::address::host_port;
 use pinfold_common::invitation::Invitation;
 use pinfold_proto::api;
 use pinfold_tests::certificates::write_certificate;
-use pinfold_tests::cluster::TIMEOUT;
+use pinfold_tests::cluster::{TIMEOUT, config};
 use pinfold_tests::loop_disk::LoopDisk;
 
 use crate::access::Access;
 use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
 use crate::messages::Messages;
 use crate::new_peer::{self, CERTIFICATE, KEY, Kind, NewPeer};
+use crate::swarm::Entrance;
 
 /// Timeout of a single request. Garbage collections and large uploads take several seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(50);
@@ -40,6 +42,12 @@ impl Member {
     /// The peer ID in the form that the API uses.
     pub fn id(&self) -> Vec<u8> {
         self.peer.peer_id.to_bytes()
+    }
+
+    /// The address of an HTTP API as host:port. `section` is its section in the configuration.
+    pub fn address(&self, section: &str) -> Result<String, SoakError> {
+        let listen = config(&self.peer).multiaddrs(&format!("{section}.http_listen_multiaddress"))?;
+        Ok(host_port(listen.first().ok_or_else(|| format!("{section} is off"))?)?)
     }
 
     /// Kills all processes of the peer at once, as in a power failure.
@@ -79,6 +87,8 @@ impl Member {
 pub struct Cluster {
     pub folder: PathBuf,
     pub messages: Messages,
+    /// `None` if the IPFS nodes know only each other.
+    swarm: Option<Entrance>,
     members: RefCell<Vec<Rc<Member>>>,
     access: RefCell<Access>,
     /// Number of peers created so far.
@@ -89,13 +99,14 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates a cluster that has no peers yet. Its files are in `folder`.
-    pub fn new(folder: &Path) -> Result<Cluster, SoakError> {
+    pub fn new(folder: &Path, swarm: Option<Entrance>) -> Result<Cluster, SoakError> {
         let trusted = folder.join("trusted.pem");
         write_certificate("pinfold.example", &trusted, &folder.join(KEY));
         std::fs::copy(&trusted, folder.join(CERTIFICATE))?;
         Ok(Cluster {
             folder: folder.to_owned(),
             messages: Messages::default(),
+            swarm,
             members: RefCell::default(),
             access: RefCell::new(Access { trusted, ..Access::default() }),
             created: Cell::new(0),
@@ -109,7 +120,8 @@ impl Cluster {
         let name = format!("peer{}", self.created.replace(self.created.get() + 1));
         let invitation = if self.members().is_empty() { None } else { Some(self.invite().await?) };
         let NewPeer { folder, disk, kubo } =
-            new_peer::create(&self.folder, &name, kind, invitation.as_ref(), &self.messages).await?;
+            new_peer::create(&self.folder, &name, kind, invitation.as_ref(), self.swarm.as_ref(), &self.messages)
+                .await?;
         let peer = new_peer::start(&name, &folder, &self.messages)?;
         peer.wait_ready(RECOVERY_TIMEOUT, |_| {}).await?;
         let member = Rc::new(Member { name, peer, kubo, client: RefCell::default(), disk });
@@ -123,7 +135,12 @@ impl Cluster {
                 Ok(client.cluster().invite(api::InviteRequest {}).await?.into_inner())
             })
             .await?;
-        Ok(reply.invitation.unwrap_or_default().try_into()?)
+        let mut invitation = reply.invitation.unwrap_or_default();
+        // A cluster without users does not reveal its secret.
+        if invitation.secret.is_empty() {
+            invitation.secret = config(&self.steady().peer).secret()?.as_bytes().to_vec();
+        }
+        Ok(invitation.try_into()?)
     }
 
     /// Removes a peer from the list of members. Its processes are killed when the caller drops the `Member`.
@@ -143,6 +160,11 @@ impl Cluster {
     /// All peers that may fail.
     pub fn unsteady(&self) -> Vec<Rc<Member>> {
         self.members.borrow()[1..].to_vec()
+    }
+
+    /// All peers with an embedded IPFS node.
+    pub fn embedded(&self) -> Vec<Rc<Member>> {
+        self.members().into_iter().filter(|member| member.kubo.is_none()).collect()
     }
 
     pub fn access(&self) -> Access {

@@ -21,6 +21,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::time::MissedTickBehavior;
 
 use crate::attempts::SoakError;
+use crate::cluster::Cluster;
 use crate::ledger::File;
 use crate::plan::LIFETIME;
 use crate::report::count;
@@ -52,7 +53,7 @@ pub async fn run(world: &World<'_>) -> Result<Infallible, SoakError> {
         add(world, number).await?;
         let existing = readable(world);
         for file in existing.choose_multiple(&mut random, READS) {
-            check(world, file).await?;
+            check(world, &world.cluster, file).await?;
         }
     }
     unreachable!("the loop has no end")
@@ -82,20 +83,21 @@ async fn add(world: &World<'_>, number: u64) -> Result<(), SoakError> {
     Ok(())
 }
 
-fn readable(world: &World<'_>) -> Vec<File> {
+/// The files that will not expire soon.
+pub fn readable(world: &World<'_>) -> Vec<File> {
     let until = Timestamp::now().seconds + READ_MARGIN_SECONDS;
     world.ledger.borrow().files().iter().filter(|file| file.exists_at(until)).cloned().collect()
 }
 
-/// Reads all files.
-pub async fn check_all(world: &World<'_>) -> Result<(), SoakError> {
-    let files = readable(world);
-    stream::iter(&files).map(|file| check(world, file)).buffer_unordered(READS_AT_ONCE).try_collect().await
+/// Reads those of the files that have not expired.
+pub async fn check_all(world: &World<'_>, cluster: &Cluster, files: &[File]) -> Result<(), SoakError> {
+    let left = files.iter().filter(|file| file.exists_at(Timestamp::now().seconds + READ_MARGIN_SECONDS));
+    stream::iter(left).map(|file| check(world, cluster, file)).buffer_unordered(READS_AT_ONCE).try_collect().await
 }
 
 /// Reads a file, and checks that its content has not changed.
-async fn check(world: &World<'_>, file: &File) -> Result<(), SoakError> {
-    let data = world.cluster.ask("read a file", |client| read(client, file.cid)).await;
+async fn check(world: &World<'_>, cluster: &Cluster, file: &File) -> Result<(), SoakError> {
+    let data = cluster.ask("read a file", |client| read(client, file.cid)).await;
     if data.is_err() && !file.exists_at(Timestamp::now().seconds) {
         // The file has expired in the meantime.
         return Ok(());

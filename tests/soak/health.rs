@@ -83,7 +83,12 @@ fn problem_in(summary: &api::SummaryReply, peers: usize) -> Option<String> {
     if let Some(error) = [&summary.pins_error, &summary.monitor_error].into_iter().find(|error| !error.is_empty()) {
         return Some(error.clone());
     }
-    let counts = [(summary.lost, "pins are lost"), (summary.under_replicated, "pins have too few copies")];
+    let counts = [
+        (summary.lost, "pins are lost"),
+        (summary.damaged, "pins have a damaged copy"),
+        // The clients never stop, so their newest pins are always being copied.
+        (summary.under_replicated.saturating_sub(summary.copying), "pins have too few copies"),
+    ];
     if let Some((count, what)) = counts.into_iter().find(|(count, _)| *count > 0) {
         return Some(format!("{count} {what}"));
     }
@@ -117,6 +122,8 @@ mod tests {
         let suspect = api::PeerHealth { state: "suspect".to_owned(), ..healthy.clone() };
         let waiting = api::PeerHealth { held_unpins: 1, ..healthy };
         let bad = [
+            api::SummaryReply { damaged: 1, ..good.clone() },
+            api::SummaryReply { under_replicated: 3, copying: 2, ..good.clone() },
             api::SummaryReply { lost: 1, ..good.clone() },
             api::SummaryReply { monitor_error: "no answer".to_owned(), ..good.clone() },
             api::SummaryReply { peers: vec![suspect], ..good.clone() },

@@ -181,15 +181,21 @@ impl Listed {
 
     /// Checks this list, which was created after the snapshot `before` and before the snapshot `after`.
     pub fn check(&self, before: &Snapshot, after: &Snapshot) -> Result<(), String> {
+        self.check_required(before, after)?;
+        let is_unknown = |batch: &&u64| !before.possible.contains(*batch) && !after.possible.contains(*batch);
+        if let Some(batch) = self.batches.keys().find(is_unknown) {
+            return Err(format!("pins of batch {batch} exist again, although they were removed"));
+        }
+        Ok(())
+    }
+
+    /// Like [`Listed::check`], but accepts further pins.
+    pub fn check_required(&self, before: &Snapshot, after: &Snapshot) -> Result<(), String> {
         for batch in before.required.intersection(&after.required) {
             let count = self.batches.get(batch).copied().unwrap_or(0);
             if count != BATCH_PINS {
                 return Err(format!("{count} of {BATCH_PINS} acknowledged pins of batch {batch} are left"));
             }
-        }
-        let is_unknown = |batch: &&u64| !before.possible.contains(*batch) && !after.possible.contains(*batch);
-        if let Some(batch) = self.batches.keys().find(is_unknown) {
-            return Err(format!("pins of batch {batch} exist again, although they were removed"));
         }
         let lost = before.files.intersection(&after.files).filter(|cid| !self.files.contains(*cid)).count();
         if lost > 0 { Err(format!("{lost} files are no longer pinned")) } else { Ok(()) }

@@ -3,8 +3,8 @@
 //! at the beginning.
 //!
 //! - `pins` and `files` are the clients. They record in `ledger` which pins must exist.
-//! - `events` simulates failures and maintenance. It kills peers, fills disks, replaces credentials, and restores
-//!   backups.
+//! - `events` simulates failures and maintenance. It kills peers, fills disks, damages blocks, replaces credentials,
+//!   publishes the website in `site`, lets the Kubo nodes of `swarm` pin and fetch, and restores backups.
 //! - `check` compares the cluster with the ledger after each event, and looks for false alerts.
 //! - `measure` records memory, open files and disk usage, and `samples` decides whether they have grown.
 
@@ -14,6 +14,7 @@ mod alerts;
 mod attempts;
 mod check;
 mod cluster;
+mod command;
 mod events;
 mod files;
 mod health;
@@ -25,6 +26,8 @@ mod pins;
 mod plan;
 mod report;
 mod samples;
+mod site;
+mod swarm;
 mod world;
 
 use std::panic::AssertUnwindSafe;
@@ -39,6 +42,7 @@ use pinfold_tests::machine;
 use pinfold_tests::process::stopped;
 
 use attempts::{SoakError, eventually};
+use events::Event;
 use plan::Plan;
 use report::{Ending, Report};
 use world::World;
@@ -54,8 +58,9 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The cluster runs on this machine. Its files are in a folder below TMPDIR, and need up to 8 GB. If a check fails, the
 /// folder is kept, and the exit code is 1. Ctrl-C stops the run and deletes the files.
 ///
-/// One of the four peers uses Kubo if `ipfs` is on the PATH. Another peer has a small disk that fills up, if this
-/// program runs as root and can use loop devices. The output lists the events that are impossible on this machine.
+/// If `ipfs` is on the PATH, one of the four peers uses Kubo, and two more Kubo nodes use the cluster through a private
+/// IPFS network. Another peer has a small disk that fills up, if this program runs as root and can use loop devices.
+/// The output lists the events that are impossible on this machine.
 #[derive(Debug, Parser)]
 #[command(name = "soak")]
 struct Arguments {
@@ -69,11 +74,14 @@ struct Arguments {
     /// Random seed of an earlier run, to use the same content and choose the same peers for failures
     #[arg(long)]
     seed: Option<u64>,
+    /// Simulate only these events
+    #[arg(long, value_enum, value_delimiter = ',')]
+    only: Vec<Event>,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Arguments { minutes, pins, seed } = Arguments::parse();
+    let Arguments { minutes, pins, seed, only } = Arguments::parse();
     let plan = Plan {
         seed: seed.unwrap_or_else(|| rand::random::<u32>().into()),
         duration: Duration::from_secs(minutes * 60),
@@ -93,7 +101,7 @@ async fn main() -> ExitCode {
     let ending = tokio::select! {
         // Functions of the test harness panic if something is wrong with the machine, for example if a file cannot be
         // written.
-        outcome = AssertUnwindSafe(run(plan, &report, &folder)).catch_unwind() => match outcome {
+        outcome = AssertUnwindSafe(run(plan, &only, &report, &folder)).catch_unwind() => match outcome {
             Ok(Ok(())) => Ending::Passed,
             Ok(Err(error)) => Ending::Failed(error),
             Err(_) => Ending::Failed("a function of the test harness has panicked, see above".into()),
@@ -117,14 +125,14 @@ async fn main() -> ExitCode {
 
 /// Runs the clients and the events at the same time, until all events have happened or something fails. Then stops the
 /// clients and checks the cluster.
-async fn run(plan: Plan, report: &Report, folder: &Path) -> Result<(), SoakError> {
+async fn run(plan: Plan, only: &[Event], report: &Report, folder: &Path) -> Result<(), SoakError> {
     let world = World::start(plan, report, folder).await?;
     let table = folder.join(TABLE);
     tokio::select! {
         ended = pins::run(&world) => match ended? {},
         ended = files::run(&world) => match ended? {},
         ended = measure::run(&world, &table) => match ended? {},
-        ended = events::run(&world) => ended?,
+        ended = events::run(&world, only) => ended?,
     }
     check::everything(&world).await?;
     report.check_growth()?;

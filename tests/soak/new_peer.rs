@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ctl::local::cluster::addresses;
 use ctl::local::kubo;
+use ctl::local::network::{self, Exposure, Network};
 use ctl::local::peer::Peer;
 use ctl::local::ports::Ports;
 use ctl::local::service::{MessageHandler, Service};
@@ -20,10 +21,12 @@ use tokio::process::Command;
 
 use crate::attempts::SoakError;
 use crate::messages::Messages;
+use crate::swarm::Entrance;
 
 /// The certificate of all APIs and its key. Both files are in the folder of the run.
 pub const CERTIFICATE: &str = "api.pem";
 pub const KEY: &str = "api.key";
+const SWARM_KEY: &str = "swarm.key";
 /// What a machine must provide for a peer with [`Kind::SmallDisk`].
 pub const SMALL_DISK: [Need; 3] = [Need::Root, Need::LoopDevice, Need::Mkfs];
 /// Name of the folder with the logs of a peer. It is not inside the peer's own folder.
@@ -43,9 +46,8 @@ pub enum Kind {
     Embedded,
     /// With an embedded IPFS node. All its files except for the logs are on a small disk, which no other peer uses.
     SmallDisk,
-    /// With a Kubo daemon. It asks the IPFS gateway at this URL which peers have some content, and fetches the content
-    /// over HTTP.
-    Kubo { gateway: String },
+    /// With a Kubo daemon.
+    Kubo,
 }
 
 /// A peer that has not been started yet.
@@ -62,23 +64,33 @@ pub async fn create(
     name: &str,
     kind: Kind,
     invitation: Option<&Invitation>,
+    swarm: Option<&Entrance>,
     messages: &Messages,
 ) -> Result<NewPeer, SoakError> {
     let home = root.join(name);
     std::fs::create_dir_all(&home)?;
     let ports = Ports::free()?;
     let mut keys = settings(root, name, &ports);
-    let (mut disk, mut kubo) = (None, None);
-    match kind {
-        Kind::Embedded => {}
-        Kind::SmallDisk => disk = Some(Arc::new(LoopDisk::new(&home, DISK_MIB))),
-        Kind::Kubo { gateway } => {
-            let rpc = format!("/ip4/127.0.0.1/tcp/{}", ports.kubo_rpc);
-            keys.extend([("ipfs.backend", json!("kubo")), ("ipfs_connector.ipfshttp.node_multiaddress", json!(rpc))]);
-            kubo = Some(start_kubo(&home, &ports, &gateway, messages.of(name)).await?);
-        }
-    }
+    let disk = (kind == Kind::SmallDisk).then(|| Arc::new(LoopDisk::new(&home, DISK_MIB)));
     let folder = disk.as_ref().map_or(home.as_path(), |disk| disk.folder.as_path()).join("peer");
+    create_private_folder(&folder)?;
+    match swarm {
+        Some(swarm) => {
+            std::fs::write(folder.join(SWARM_KEY), &swarm.key)?;
+            keys.extend([
+                Network::Public.setting(),
+                ("ipfs.embedded.swarm_key_file", json!(SWARM_KEY)),
+                ("ipfs.embedded.bootstrap", json!([swarm.bootstrap])),
+            ]);
+        }
+        None => keys.extend(network::offline()),
+    }
+    let mut kubo = None;
+    if kind == Kind::Kubo {
+        let rpc = format!("/ip4/127.0.0.1/tcp/{}", ports.kubo_rpc);
+        keys.extend([("ipfs.backend", json!("kubo")), ("ipfs_connector.ipfshttp.node_multiaddress", json!(rpc))]);
+        kubo = Some(start_kubo(&home, &folder, &ports, messages.of(name)).await?);
+    }
     let mut command = Command::new(programs().path("ctl")?);
     command.arg("--config").arg(&folder).arg("init");
     if let Some(invitation) = invitation {
@@ -122,6 +134,9 @@ fn settings(root: &Path, name: &str, ports: &Ports) -> Overrides {
         ("ipfs.backend", json!("embedded")),
         ("ipfs.routers", json!([])),
         ("ipfs.embedded.storage_max_bytes", json!(STORAGE_BYTES)),
+        ("ipfs.embedded.retention", json!("40s")),
+        network::listen(ports.kubo_swarm, Exposure::Loopback),
+        ("ipfs_connector.ipfshttp.connect_swarms_delay", json!("1s")),
         // The logs are not in the peer's folder, because this folder is deleted when the peer is replaced, and its disk
         // may be full.
         ("logging.folder", json!(root.join(name).join(LOGS))),
@@ -134,18 +149,15 @@ fn settings(root: &Path, name: &str, ports: &Ports) -> Overrides {
 
 async fn start_kubo(
     home: &Path,
+    folder: &Path,
     ports: &Ports,
-    gateway: &str,
     on_message: MessageHandler,
 ) -> Result<Service, SoakError> {
-    let (program, repository) = (kubo::program()?, home.join("kubo"));
+    let (program, repository) = (kubo::program()?, folder.join("kubo"));
     let addresses = kubo::Addresses { rpc_port: ports.kubo_rpc, swarm_port: ports.kubo_swarm, gateway: Vec::new() };
     kubo::init(&program, &repository, &addresses).await?;
-    for (key, value) in [
-        ("Routing", json!({"Type": "delegated", "DelegatedRouters": [gateway]})),
-        ("Provide", json!({"Enabled": false})),
-        ("Datastore.StorageMax", json!(KUBO_STORAGE)),
-    ] {
+    std::fs::copy(folder.join(SWARM_KEY), repository.join(SWARM_KEY))?;
+    for (key, value) in [("Provide", json!({"Enabled": false})), ("Datastore.StorageMax", json!(KUBO_STORAGE))] {
         let mut command = Command::new(&program);
         command.env("IPFS_PATH", &repository).args(["config", "--json", key, &value.to_string()]);
         run("ipfs config", &mut command).await?;

@@ -114,7 +114,7 @@ impl Report {
     /// Fails if the first peer uses more memory, open files or disk space at the end of the run than earlier. This peer
     /// is never restarted.
     pub fn check_growth(&self) -> Result<(), SoakError> {
-        match self.samples.borrow().growth().iter().find(|growth| !growth.is_flat()) {
+        match self.samples.borrow().growth(self.pins_created.get()).iter().find(|growth| !growth.is_flat()) {
             Some(growth) => Err(format!("the first peer uses more and more resources: {growth}").into()),
             None => Ok(()),
         }
@@ -167,7 +167,7 @@ impl Report {
     }
 
     fn print_resources(&self) {
-        let growth = self.samples.borrow().growth();
+        let growth = self.samples.borrow().growth(self.pins_created.get());
         if growth.is_empty() {
             println!("\nThe run was too short to tell whether memory, open files and disk space stay constant.");
             return;

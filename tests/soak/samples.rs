@@ -12,6 +12,8 @@ use pinfold_common::size::{number_text, size_text};
 const MIN_RUN_DURATION: Duration = Duration::from_secs(40 * 60);
 /// Tolerated growth, as a percentage of the earlier value.
 const TOLERATED_PERCENT: u64 = 25;
+/// The state remembers each removed pin for 30 days, so that it can be restored. This is what one of them may take.
+const REMOVAL_BYTES: u64 = 400;
 const MB: u64 = 1_000_000;
 /// The folders in which the services of a peer keep their data.
 pub const FOLDERS: [&str; 5] = ["raft", "monitor", "tracker", "ipfs", "gateway"];
@@ -74,16 +76,22 @@ pub struct Growth {
     pub measure: Measure,
     pub before: u64,
     pub after: u64,
+    /// The growth that the list of removed pins explains.
+    pub explained: u64,
 }
 
 impl Growth {
     pub fn is_flat(&self) -> bool {
-        self.after <= self.before + self.before * TOLERATED_PERCENT / 100 + self.measure.tolerated()
+        self.after <= self.before + self.explained + self.before * TOLERATED_PERCENT / 100 + self.measure.tolerated()
     }
 
     pub fn row(&self) -> String {
         let [before, after] = [self.before, self.after].map(|value| self.measure.text(value));
-        table_row(&self.measure.name(), &before, &after)
+        let row = table_row(&self.measure.name(), &before, &after);
+        match self.explained {
+            0 => row,
+            bytes => format!("{row}  the list of removed pins may add {}", size_text(bytes)),
+        }
     }
 }
 
@@ -106,8 +114,8 @@ impl Samples {
     }
 
     /// Returns how much each measured value has grown from the second to the last quarter of the run. The list is empty
-    /// if the run was shorter than [`MIN_RUN_DURATION`].
-    pub fn growth(&self) -> Vec<Growth> {
+    /// if the run was shorter than [`MIN_RUN_DURATION`]. `pins` have come and gone in the whole run.
+    pub fn growth(&self, pins: u64) -> Vec<Growth> {
         let total = self.0.values().flatten().map(|(at, _)| *at).max().unwrap_or_default();
         if total < MIN_RUN_DURATION {
             return Vec::new();
@@ -121,7 +129,10 @@ impl Samples {
                 sorted.get(sorted.len() / 2).copied()
             };
             let (before, after) = (median(quarter, quarter * 2)?, median(quarter * 3, Duration::MAX)?);
-            Some(Growth { measure: *measure, before, after })
+            let is_state = matches!(measure, Measure::DiskBytes(folder) if FOLDERS[*folder] == "raft");
+            // Half of the run lies between the two medians.
+            let explained = if is_state { pins / 2 * REMOVAL_BYTES } else { 0 };
+            Some(Growth { measure: *measure, before, after, explained })
         };
         self.0.iter().filter_map(compare).collect()
     }
@@ -137,13 +148,13 @@ mod tests {
         let growth = |value: fn(u32) -> u64| {
             let mut samples = Samples::default();
             (0..60).for_each(|at| samples.add(minute * at, Measure::MemoryBytes(0), value(at) * MB));
-            samples.growth().remove(0)
+            samples.growth(1_000_000).remove(0)
         };
         assert!(growth(|_| 80).is_flat());
         assert!(growth(|at| if at < 10 { u64::from(at) } else { 80 }).is_flat(), "a warm-up");
         assert!(growth(|at| if at % 5 == 0 { 900 } else { 80 }).is_flat(), "short peaks");
         let leak = growth(|at| 80 + 3 * u64::from(at));
         assert!(!leak.is_flat(), "{leak:?}");
-        assert_eq!(Samples::default().growth(), []);
+        assert_eq!(Samples::default().growth(0), []);
     }
 }

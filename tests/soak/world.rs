@@ -5,11 +5,10 @@ use std::path::Path;
 use std::rc::Rc;
 
 use pinfold_common::time::Timestamp;
-use pinfold_tests::cluster::config;
 use pinfold_tests::needs::{self, Need};
-use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
 
 use crate::accounts::add_administrator;
 use crate::alerts::Disturbances;
@@ -20,11 +19,17 @@ use crate::ledger::{Ledger, Names};
 use crate::new_peer::{Kind, SMALL_DISK};
 use crate::plan::Plan;
 use crate::report::Report;
+use crate::site::{self, Version};
+use crate::swarm::Swarm;
 
 pub struct World<'a> {
     pub plan: Plan,
     pub report: &'a Report,
     pub cluster: Cluster,
+    /// `None` if this machine lacks Kubo.
+    pub swarm: Option<Swarm>,
+    /// The version that the name of the website must point to.
+    pub site: RefCell<Version>,
     pub names: Names,
     pub ledger: RefCell<Ledger>,
     pub disturbances: RefCell<Disturbances>,
@@ -37,28 +42,36 @@ pub struct World<'a> {
 impl<'a> World<'a> {
     /// Starts a cluster of four peers: three voters and a learner. Its files are in `folder`.
     pub async fn start(plan: Plan, report: &'a Report, folder: &Path) -> Result<World<'a>, SoakError> {
-        let cluster = Cluster::new(folder)?;
-        let steady = cluster.add(Kind::Embedded).await?;
+        let swarm = if needs::missing(&[Need::Kubo]).is_none() { Some(Swarm::start().await) } else { None };
+        let cluster = Cluster::new(folder, swarm.as_ref().map(|swarm| swarm.entrance.clone()))?;
+        cluster.add(Kind::Embedded).await?;
         add_administrator(&cluster).await?;
         let small_disk = if needs::missing(&SMALL_DISK).is_none() { Kind::SmallDisk } else { Kind::Embedded };
-        let gateway = config(&steady.peer).ipfs_gateway()?.ok_or("the first peer has no IPFS gateway")?.url;
-        let kubo = if needs::missing(&[Need::Kubo]).is_none() { Kind::Kubo { gateway } } else { Kind::Embedded };
+        let kubo = if swarm.is_some() { Kind::Kubo } else { Kind::Embedded };
         for kind in [small_disk, Kind::Embedded, kubo] {
             cluster.add(kind).await?;
         }
         health::recovered(&cluster).await?;
+        let site = RefCell::new(site::publish(&cluster, plan.seed).await?);
         let peers: Vec<String> = cluster.members().iter().map(|member| member.describe()).collect();
         report.say(&format!("the cluster is ready: {}", peers.join(", ")));
         Ok(World {
             plan,
             report,
             cluster,
+            swarm,
+            site,
             names: Names::new(plan.seed),
             ledger: RefCell::default(),
             disturbances: RefCell::default(),
             ready_since: Timestamp::now(),
             random: RefCell::new(StdRng::seed_from_u64(plan.seed)),
         })
+    }
+
+    /// Returns a seed for new content.
+    pub fn random(&self) -> u64 {
+        self.random.borrow_mut().random()
     }
 
     /// Chooses a peer for an event.

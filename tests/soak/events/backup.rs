@@ -7,10 +7,14 @@ use pinfold_proto::types::Backup;
 use pinfold_tests::cluster::programs;
 use tokio::process::Command;
 
+use crate::access::Access;
 use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
 use crate::check::list;
+use crate::cluster::Cluster;
+use crate::command::ctl;
 use crate::new_peer::{self, Kind, NewPeer};
 use crate::world::World;
+use crate::{files, health, site};
 
 const NAME: &str = "restored";
 
@@ -27,7 +31,7 @@ pub async fn restore_elsewhere(world: &World<'_>) -> Result<(), SoakError> {
     let checked_at = Timestamp::now().seconds + 2 * RECOVERY_TIMEOUT.as_secs() as i64;
     let after = world.ledger.borrow().snapshot(checked_at);
 
-    let created = new_peer::create(&cluster.folder, NAME, Kind::Embedded, None, &cluster.messages);
+    let created = new_peer::create(&cluster.folder, NAME, Kind::Embedded, None, None, &cluster.messages);
     let NewPeer { folder, .. } = created.await?;
     let mut restore = Command::new(programs().path("ctl")?);
     restore.arg("--config").arg(&folder).args(["backup", "restore", "--force", &backup.path]);
@@ -50,4 +54,34 @@ pub async fn restore_elsewhere(world: &World<'_>) -> Result<(), SoakError> {
 
 async fn create_backup(client: Client) -> Outcome<Backup> {
     Ok(client.state().create_backup(api::CreateBackupRequest { with_keys: false }).await?.into_inner())
+}
+
+/// Adds a backup with content to the target of the run, and restores it into a new cluster that can fetch nothing. That
+/// cluster must have the pins, the files and the website, and accept the clients' token.
+pub async fn restore_content(world: &World<'_>) -> Result<(), SoakError> {
+    let target = world.cluster.folder.join("backups").to_string_lossy().into_owned();
+    let before = world.ledger.borrow().snapshot(Timestamp::now().seconds);
+    let files = files::readable(world);
+    ctl(&world.cluster, &["backup", "push", "--keep=2", &target]).await?;
+    ctl(&world.cluster, &["backup", "verify", &target]).await?;
+
+    let folder = world.cluster.folder.join(NAME);
+    std::fs::create_dir(&folder)?;
+    let restored = Cluster::new(&folder, None)?;
+    for _ in 0..2 {
+        restored.add(Kind::Embedded).await?;
+    }
+    health::recovered(&restored).await?;
+    ctl(&restored, &["backup", "restore", &target]).await?;
+    restored.set_access(Access { trusted: restored.access().trusted, ..world.cluster.access() });
+    let listed = restored.ask("list the pins", |client| list(client, &world.names)).await?;
+    let after = world.ledger.borrow().snapshot(Timestamp::now().seconds);
+    listed
+        .check_required(&before, &after)
+        .map_err(|problem| format!("the restored backup is incomplete: {problem}"))?;
+    files::check_all(world, &restored, &files).await?;
+    let version = world.site.borrow().clone();
+    site::check(&restored, &version).await?;
+    restored.stop().await;
+    Ok(std::fs::remove_dir_all(folder)?)
 }

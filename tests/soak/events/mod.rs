@@ -3,11 +3,14 @@
 
 mod access;
 mod backup;
+mod blocks;
 mod failures;
+mod publishing;
 mod storage;
 
 use std::time::Duration;
 
+use clap::ValueEnum;
 use pinfold_tests::needs::{self, Need};
 
 use crate::attempts::SoakError;
@@ -18,35 +21,27 @@ use crate::world::World;
 /// Pause after each recovery. During this time, the cluster must not raise any false alerts.
 const QUIET: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Event {
+/// All events, in the order in which they happen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Event {
     FrozenLeader,
+    Rollback,
     Crash,
+    Damage,
     Outage,
+    Loss,
     Replacement,
+    Visitors,
     FullStorage,
     FullDisk,
+    Collection,
     KuboRestart,
     NewAdministrator,
     NewCertificate,
     NewSecret,
     Restore,
+    ContentRestore,
 }
-
-/// All events, in the order in which they happen.
-const EVENTS: [Event; 11] = [
-    Event::FrozenLeader,
-    Event::Crash,
-    Event::Outage,
-    Event::Replacement,
-    Event::FullStorage,
-    Event::FullDisk,
-    Event::KuboRestart,
-    Event::NewAdministrator,
-    Event::NewCertificate,
-    Event::NewSecret,
-    Event::Restore,
-];
 
 impl Event {
     const fn name(self) -> &'static str {
@@ -61,7 +56,13 @@ impl Event {
             Event::NewAdministrator => "the administrator and all tokens change",
             Event::NewCertificate => "the certificate of the API changes",
             Event::NewSecret => "the cluster secret changes",
-            Event::Restore => "a backup is restored elsewhere",
+            Event::Restore => "a backup of the pinset is restored",
+            Event::ContentRestore => "a backup with content is restored",
+            Event::Rollback => "a name is published and rolled back",
+            Event::Damage => "a disk damages and deletes blocks",
+            Event::Loss => "a pin is lost and uploaded again",
+            Event::Collection => "one removal is undone and one is collected",
+            Event::Visitors => "stock Kubo nodes pin and fetch",
         }
     }
 
@@ -69,7 +70,7 @@ impl Event {
     fn obstacle(self) -> Option<String> {
         match self {
             Event::FullDisk => needs::missing(&SMALL_DISK).map(|missing| format!("this machine lacks {missing}")),
-            Event::KuboRestart => {
+            Event::KuboRestart | Event::Visitors => {
                 needs::missing(&[Need::Kubo]).map(|missing| format!("`{missing}` is not on the PATH"))
             }
             Event::FrozenLeader
@@ -80,6 +81,11 @@ impl Event {
             | Event::NewAdministrator
             | Event::NewCertificate
             | Event::NewSecret
+            | Event::Rollback
+            | Event::Damage
+            | Event::Loss
+            | Event::Collection
+            | Event::ContentRestore
             | Event::Restore => None,
         }
     }
@@ -98,15 +104,21 @@ impl Event {
             Event::NewCertificate => access::replace_certificate(world).await,
             Event::NewSecret => access::replace_secret(world).await,
             Event::Restore => backup::restore_elsewhere(world).await,
+            Event::ContentRestore => backup::restore_content(world).await,
+            Event::Rollback => publishing::publish_and_roll_back(world).await,
+            Event::Visitors => publishing::serve_kubo(world).await,
+            Event::Damage => blocks::damage(world).await,
+            Event::Loss => blocks::lose(world).await,
+            Event::Collection => blocks::collect(world).await,
         }
     }
 }
 
 /// Simulates each event at least once. Repeats all events until the minimum duration is over and all pins have been
-/// created.
-pub async fn run(world: &World<'_>) -> Result<(), SoakError> {
+/// created. If `only` is not empty, other events are left out.
+pub async fn run(world: &World<'_>, only: &[Event]) -> Result<(), SoakError> {
     let mut possible = Vec::new();
-    for event in EVENTS {
+    for event in Event::value_variants().iter().copied().filter(|event| only.is_empty() || only.contains(event)) {
         match event.obstacle() {
             Some(why) => world.report.leave_out(event.name(), why),
             None => possible.push(event),

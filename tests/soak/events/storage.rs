@@ -105,7 +105,7 @@ async fn unpin(client: Client, cid: Vec<u8>) -> Outcome {
 
 /// Waits until the IPFS nodes have pinned these files. If the files are no longer in the pinset, waits until the nodes
 /// have unpinned them.
-async fn wait_for_nodes(world: &World<'_>, cids: &[Vec<u8>]) -> Result<(), SoakError> {
+pub async fn wait_for_nodes(world: &World<'_>, cids: &[Vec<u8>]) -> Result<(), SoakError> {
     let steady = world.cluster.steady();
     for cid in cids {
         eventually(RECOVERY_TIMEOUT, || async {
