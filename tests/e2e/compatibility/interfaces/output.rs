@@ -62,6 +62,19 @@ const COMMANDS: &[&str] = &[
     "config check",
     "debug bundle --output BUNDLE",
     "secret rotate",
+    "pin verify ROOT",
+    "pin ls --removed",
+    "publish blog FOLDER",
+    "name ls",
+    "name history blog",
+    "backup push BACKUPS",
+    "backup ls BACKUPS",
+    "backup pins BACKUPS",
+    "backup verify BACKUPS",
+    "backup prune BACKUPS",
+    "backup restore BACKUPS ROOT",
+    "usage",
+    "workers pause collection --for 1h",
 ];
 /// Commands whose exit code is not 0, or depends on the machine.
 const MAY_FAIL: [&str; 2] = ["pin ls NEXT", "doctor"];
@@ -85,6 +98,7 @@ pub async fn describe(release: &Release, peer: &Peer) -> Facts {
         ("FOLDER", path("folder")),
         ("LIST", path("list")),
         ("TARGET", path("target")),
+        ("BACKUPS", path("backups")),
         ("BUNDLE", path("bundle.tar.gz")),
     ];
     // The global options come last, to check that each command accepts them.

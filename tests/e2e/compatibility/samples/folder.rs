@@ -1,4 +1,4 @@
-//! Packs and unpacks the folder of a local cluster. An archive contains no key and no secret: unpacking generates them.
+//! Packs and unpacks the folder of a local cluster. An archive contains no identity and no secret: unpacking generates them.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -12,18 +12,25 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::config::tree::find;
 use pinfold_common::optional_port::{IPFS_GATEWAY, IPFS_PROXY};
-use pinfold_tests::cluster::eventually;
+use pinfold_tests::cluster::{TestCluster, eventually};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::folder::PEERS;
-use self::local_cluster::{LocalCluster, ports, reserve_ports};
+use self::local_cluster::{LocalCluster, USER, password, ports, reserve_ports};
 use super::FIRST_RELEASE;
 use super::release::{Release, documents, stored, versions_with};
 
 pub const CLUSTER: &str = "cluster.tar.gz";
 const EXPORT: &str = "export.jsonl";
 const CONTENTS: &str = "contents.json";
+/// The target of a backup with content, in the folder of the first peer.
+const TARGET: &str = "backup-target";
+
+/// The text of a block that is too large for the database of the block store.
+fn large_text() -> String {
+    "large\n".repeat(20_000)
+}
 
 /// What a sample contains besides the pins of its export.
 #[derive(Serialize, Deserialize)]
@@ -32,6 +39,14 @@ struct Contents {
     files: BTreeMap<String, String>,
     /// The output of `ctl <noun> ls`, by noun. Empty if the release has no users.
     lists: BTreeMap<String, Vec<Value>>,
+    /// The IPFS path of [`large_text`]. Only releases that have names and backups with content have it.
+    large: Option<String>,
+}
+
+impl Contents {
+    fn all_files(&self) -> Vec<(String, String)> {
+        self.files.clone().into_iter().chain(self.large.clone().map(|path| (path, large_text()))).collect()
+    }
 }
 
 /// An unpacked sample.
@@ -127,7 +142,7 @@ async fn the_cluster_of_every_release_starts_with_all_its_data() {
         eventually("all copies", || async { is_pinned_everywhere(&cluster).await.then_some(()) }).await;
         // This would delete the content if the nodes had forgotten their pins.
         cluster.ctl(&["ipfs", "gc"]).await;
-        for (path, text) in &sample.contents.files {
+        for (path, text) in &sample.contents.all_files() {
             assert_eq!(cluster.ctl(&["cat", path]).await, *text, "{path}");
             cluster.ctl(&["pin", "verify", path.split('/').nth(2).unwrap()]).await;
         }
@@ -171,5 +186,31 @@ async fn the_export_of_every_release_is_imported() {
         fs::remove_dir_all(sample.first_peer().join("raft")).unwrap();
         sample.offline("consensus-svc", &["state", "import", "--force", export.to_str().unwrap()]).await;
         sample.assert_has_all_pins(&sample.offline("consensus-svc", &["state", "export"]).await);
+    }
+}
+
+// guarantees: E9
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_with_content_of_every_release_is_restored() {
+    let mut samples: Vec<Sample> = versions_with(CLUSTER).iter().map(|version| Sample::unpack(version)).collect();
+    samples.retain(|sample| sample.first_peer().join(TARGET).exists());
+    assert!(!samples.is_empty());
+    for sample in samples {
+        let (cluster, target) = (TestCluster::start(2).await, sample.first_peer().join(TARGET));
+        for verb in ["verify", "restore"] {
+            cluster.ctl_prints(0, &["backup", verb, target.to_str().unwrap()]).await;
+        }
+        eventually("the users", || async { (cluster.rest(0).get("/id").await.status == 401).then_some(()) }).await;
+        let login = format!("--basic-auth={USER}:{}", password());
+        let ctl = async |arguments: &[&str]| cluster.ctl_prints(0, &[&[login.as_str()], arguments].concat()).await;
+        for (path, text) in sample.contents.all_files() {
+            assert_eq!(ctl(&["cat", &path]).await, text, "{path}");
+        }
+        for (noun, expected) in &sample.contents.lists {
+            assert_keeps(&json!(documents(&ctl(&["--enc", "json", noun, "ls"]).await)), &json!(expected), noun);
+        }
+        let cids = |export: &str| documents(export).iter().map(|entry| entry["cid"].clone()).collect::<Vec<_>>();
+        let expected = fs::read_to_string(stored(&sample.version).join(EXPORT)).unwrap();
+        assert_eq!(cids(&ctl(&["state", "export", "--consistent"]).await), cids(&expected));
     }
 }

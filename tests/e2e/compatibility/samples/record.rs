@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use libp2p_identity::Keypair;
 use pinfold_test_http::{Client, Request};
 use pinfold_tests::cluster::eventually;
 use pinfold_tests::content;
@@ -11,7 +12,7 @@ use serde_json::json;
 
 use super::folder::{self, PEERS};
 use super::local_cluster::{LocalCluster, USER, password, ports, reserve_ports};
-use super::{CLUSTER, CONTENTS, Contents, EXPORT, is_pinned_everywhere};
+use super::{CLUSTER, CONTENTS, Contents, EXPORT, TARGET, is_pinned_everywhere, large_text};
 use crate::compatibility::release::{Release, documents};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,8 +33,18 @@ async fn record_samples() {
     let files = add_files(&cluster, &folder.path().join("upload")).await;
     add_pins(&cluster).await;
     let mut lists = BTreeMap::new();
-    if release.output("ctl", &["user", "--help"], "").await.status.success() {
+    let has = async |command: &str| release.output("ctl", &[command, "--help"], "").await.status.success();
+    let mut large = None;
+    if has("user").await {
         add_users_and_their_pins(&mut cluster).await;
+        if has("publish").await {
+            cluster.ctl(&["user", "set", USER, "--quota", "1GB", "--max-pins", "100"]).await;
+            large = Some(add_name(&cluster, &folder.path().join("site")).await);
+            let mut names = documents(&cluster.ctl(&["--enc", "json", "name", "ls"]).await);
+            // A restore changes these fields.
+            names[0].as_object_mut().unwrap().retain(|field, _| field != "has_key" && field != "sequence");
+            lists.insert("name".to_owned(), names);
+        }
         for noun in ["user", "token"] {
             lists.insert(noun.to_owned(), documents(&cluster.ctl(&["--enc", "json", noun, "ls"]).await));
         }
@@ -41,9 +52,12 @@ async fn record_samples() {
     eventually("all copies", || async { is_pinned_everywhere(&cluster).await.then_some(()) }).await;
     let export = cluster.ctl(&["state", "export", "--consistent"]).await;
     cluster.ctl(&["backup", "create"]).await;
+    if large.is_some() {
+        cluster.ctl(&["backup", "push", folder::peer(folder.path(), 0).join(TARGET).to_str().unwrap()]).await;
+    }
     cluster.stop().await;
 
-    let contents = serde_json::to_string_pretty(&Contents { files, lists }).unwrap();
+    let contents = serde_json::to_string_pretty(&Contents { files, lists, large }).unwrap();
     fs::write(&archive, folder::pack(folder.path())).unwrap();
     fs::write(archive.with_file_name(EXPORT), export).unwrap();
     fs::write(archive.with_file_name(CONTENTS), contents + "\n").unwrap();
@@ -67,6 +81,22 @@ async fn add_files(cluster: &LocalCluster, upload: &Path) -> BTreeMap<String, St
     let top = add(upload, &["--recursive", "--name", "folder"]).await;
     let inner = texts.map(|(name, text)| (format!("/ipfs/{top}/{name}"), text.to_owned()));
     inner.into_iter().chain([(format!("/ipfs/{file}"), long.clone())]).collect()
+}
+
+/// Creates a name with two versions and a domain. Returns the IPFS path of a large file in it.
+async fn add_name(cluster: &LocalCluster, site: &Path) -> String {
+    // The archive will contain this key, so it must not be a secret.
+    let key = Keypair::ed25519_from_bytes([0; 32]).unwrap().to_protobuf_encoding().unwrap();
+    let key_file = site.with_extension("key");
+    fs::write(&key_file, key).unwrap();
+    cluster.ctl(&["name", "key", "import", "blog", key_file.to_str().unwrap()]).await;
+    cluster.ctl(&["name", "set", "blog", "--domain", "blog.example"]).await;
+    fs::create_dir(site).unwrap();
+    let publish = ["--enc", "json", "publish", "blog", site.to_str().unwrap()];
+    fs::write(site.join("index.html"), "first").unwrap();
+    cluster.ctl(&publish).await;
+    fs::write(site.join("large.txt"), large_text()).unwrap();
+    format!("/ipfs/{}/large.txt", documents(&cluster.ctl(&publish).await)[0]["cid"].as_str().unwrap())
 }
 
 /// Creates pins with various options, and one that is removed again.
