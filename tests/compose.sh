@@ -119,6 +119,7 @@ timeout 60 tail -c 1000000 <&3 | cmp - "$work/zeros"
 
 echo "compose: starting one container from environment variables and an empty volume"
 ANNOUNCE=x compose -f deploy/compose.peer.yml config -q
+ANNOUNCE=x compose -f deploy/compose.embedded.yml config -q
 compose -f docker-compose.yml -f deploy/compose.kubo.yml config -q
 container=$(docker run -d -e CLUSTER_IPFS_BACKEND=embedded \
   -e CLUSTER_SECRET="$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')" pinfold)

@@ -1,6 +1,7 @@
 pinfold:
   hosts:
     # The peers must reach each other at these addresses, on TCP ports 9096, 9098 and 9099.
+    # Other IPFS nodes connect to TCP port 4001.
     peer0: {ansible_host: 10.0.0.1}
     peer1: {ansible_host: 10.0.0.2}
     peer2: {ansible_host: 10.0.0.3}
@@ -10,6 +11,9 @@ pinfold:
     # Create it with `openssl rand -hex 32`, and keep it in a vault.
     pinfold_secret: ""
     pinfold_environment:
-      CLUSTER_IPFS_BACKEND: kubo
+      # Or "kubo", if each host runs a Kubo daemon
+      CLUSTER_IPFS_BACKEND: embedded
+      # "public" serves and announces the pins of all users on the IPFS network, which cannot be undone.
+      CLUSTER_EMBEDDED_NETWORK: fetch
       CLUSTER_REPLICATIONFACTORMIN: 2
       CLUSTER_REPLICATIONFACTORMAX: 2

@@ -8,6 +8,9 @@ resources:
   - services.yaml
   - disruption-budget.yaml
 
+# For embedded IPFS nodes instead of Kubo, remove the # before the first start. They do not read what Kubo has stored.
+#components: [embedded]
+
 # The image is built with the Dockerfile of this repository. Enter the registry to which you have pushed it.
 images:
   - name: pinfold

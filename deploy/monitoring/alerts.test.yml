@@ -76,6 +76,7 @@ tests:
       - {series: 'pinfold_monitor_peers{peer="a", state="away"}', values: "1x3000"}
       - {series: 'pinfold_consensus_pins_badly_spread{peer="a"}', values: "4x3000"}
       - {series: 'pinfold_consensus_content_backup_overdue{peer="a"}', values: "1x3000"}
+      - {series: 'pinfold_network_unreachable{peer="b"}', values: "1x3000"}
       - {series: 'pinfold_ipfs_up{peer="b"}', values: "0x3000"}
       - {series: 'pinfold_connector_disk_full{peer="b"}', values: "1x3000"}
       - {series: 'pinfold_monitor_allocations_too_few_total{peer="a"}', values: "0+1x3000"}
@@ -103,6 +104,7 @@ tests:
           - {labels: '{alertname="PinfoldPinsFail"}', value: 1}
           - {labels: '{alertname="PinfoldPinsUnderReplicated"}', value: 1}
           - {labels: '{alertname="PinfoldTooFewPeers"}', value: 1}
+          - {labels: '{alertname="PinfoldUnreachable"}', value: 1}
     alert_rule_test:
       - alertname: PinfoldCertificateExpires
         eval_time: 49h30m

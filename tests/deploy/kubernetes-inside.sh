@@ -9,7 +9,7 @@ trap 'tail -n 40 /pods/*/log' ERR
 ip link add pods type bridge
 ip address add 10.77.0.1/24 dev pods
 ip link set pods up
-mkdir /data /first-peer
+mkdir /blocks /data /first-peer
 jq -r 'select(.kind == "Secret") | .data["identity.json"] // empty | gsub("\n"; "") | @base64d' /manifests.json \
   > /identity.json
 
@@ -35,10 +35,10 @@ in_container() {
   # shellcheck disable=SC2016
   ip netns exec "$pod" unshare --mount sh -c '
       mount --bind "/pods/$0/data" /data
+      mount --bind "/pods/$0/ipfs" /blocks
       mount --bind /identity.json /first-peer/identity.json
       exec setpriv --reuid 1000 --regid 1000 --clear-groups "$@"' \
-    "$pod" env -i PATH="$PATH" HOME=/tmp IPFS_CLUSTER_PATH=/data "${environment[@]}" \
-    CLUSTER_IPFS_BACKEND=embedded "$@"
+    "$pod" env -i PATH="$PATH" HOME=/tmp IPFS_CLUSTER_PATH=/data "${environment[@]}" "$@"
 }
 
 command_of() {
@@ -54,8 +54,8 @@ eval "probe=($(command_of pinfold .readinessProbe.exec.command))"
 create_pod() {
   local number=$1 pod=pinfold-$1 address=10.77.0.1$1
   echo "$address $pod.pinfold-peers" >> /etc/hosts
-  mkdir -p "/pods/$pod/data"
-  chown 1000:1000 "/pods/$pod/data"
+  mkdir -p "/pods/$pod"/{data,ipfs}
+  chown 1000:1000 "/pods/$pod"/{data,ipfs}
   ip netns add "$pod"
   ip link add "pod$number" type veth peer name eth0 netns "$pod"
   ip link set "pod$number" master pods up
@@ -91,6 +91,12 @@ for number in 0 1 2; do eventually is_ready $number; done
 curl -fsS http://10.77.0.11:9094/health
 if curl -fsS http://10.77.0.11:9094/id; then exit 1; fi
 has_peers 3
+
+# The content is on its own volume, and other pods reach the IPFS gateway and libp2p.
+cid=$(echo hello | in_container pinfold-0 pinfold ctl add -Q --wait -)
+[ "$(curl -fsS "http://10.77.0.11:8080/ipfs/$cid")" = hello ]
+[ -s /pods/pinfold-0/ipfs/embedded/store.db ]
+: < /dev/tcp/10.77.0.11/4001
 
 # A new pod with the same volume is the same peer.
 id=$(id_of 1)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests deploy/kubernetes: checks the manifests against the schema of Kubernetes, and runs the pods without Kubernetes
-# and Kubo, each in its own network namespace.
+# Tests deploy/kubernetes: checks the manifests against the schema of Kubernetes, and runs the pods with embedded nodes
+# without Kubernetes, each in its own network namespace.
 # guarantees: B4
 source "$(dirname "$0")/lib.sh"
 need kubectl jq curl
@@ -12,11 +12,14 @@ cp -r deploy/kubernetes/. "$work"
 rm -rf "$work/secret"
 PATH="$programs:$PATH" "$work/create-secret.sh"
 kubectl kustomize "$work" > "$work/manifests.yaml"
+sed -i 's/^#components:/components:/' "$work/kustomization.yaml"
+kubectl kustomize "$work" > "$work/embedded.yaml"
+if grep -q ipfs/kubo "$work/embedded.yaml"; then fail "the pods with embedded nodes run Kubo"; fi
 # Converts the manifests to JSON.
-kubectl annotate --local -f "$work/manifests.yaml" checked=yes -o json > "$work/manifests.json"
+kubectl annotate --local -f "$work/embedded.yaml" checked=yes -o json > "$work/manifests.json"
 
 if command -v kubernetes-validate >/dev/null; then
-  kubernetes-validate --strict --quiet "$work/manifests.yaml" || fail "the manifests do not match the schema"
+  kubernetes-validate --strict --quiet "$work"/{manifests,embedded}.yaml || fail "the manifests do not match the schema"
 else
   note "kubernetes-validate is not on the PATH, schema not checked"
 fi

@@ -1,0 +1,32 @@
+# One peer with an embedded IPFS node, for a cluster with one peer on each machine. See docs/guides/containers.md.
+version: "3.8"
+
+services:
+  pinfold:
+    image: pinfold
+    build:
+      context: ..
+    restart: unless-stopped
+    stop_grace_period: 90s
+    environment:
+      CLUSTER_PEERNAME: ${PEERNAME:-}
+      # The address of this machine, at which the other peers reach it
+      CLUSTER_ANNOUNCEMULTIADDRESS: ${ANNOUNCE:?set it to the address of this machine, such as /ip4/10.0.0.1/tcp/9096}
+      # From `ctl peers invite` on a member. Without it, the first start creates a new cluster.
+      PINFOLD_INVITATION: ${INVITATION:-}
+      CLUSTER_IPFS_BACKEND: embedded
+      # "public" serves and announces the pins of all users on the IPFS network, which cannot be undone.
+      CLUSTER_EMBEDDED_NETWORK: ${NETWORK:-fetch}
+      CLUSTER_IPFS_GATEWAY_HTTPLISTENMULTIADDRESS: /ip4/0.0.0.0/tcp/8080
+      # Only this machine reaches the published port of the API, so it needs neither credentials nor TLS.
+      CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS: /ip4/0.0.0.0/tcp/9094
+      CLUSTER_API_ALLOWINSECURELISTEN: "true"
+    volumes: ["peer:/data"]
+    ports: ["4001:4001", "127.0.0.1:8080:8080", "127.0.0.1:9094:9094", "9096:9096", "9098:9098", "9099:9099"]
+    healthcheck:
+      test: ["CMD", "ctl", "--timeout", "4", "health", "ready"]
+      interval: 10s
+      timeout: 5s
+
+volumes:
+  peer:
