@@ -40,6 +40,11 @@ async fn laptops_behind_nat_hand_over_their_content() {
             .filter(|origins| origins.contains("p2p-circuit"))
     })
     .await;
+    // Kubo starts this service some time after it has an address, and dials back only for later connections.
+    eventually("the service that dials back", || async {
+        laptop.run(&["id", "--format=<protocols>"]).await.contains("/libp2p/dcutr").then_some(())
+    })
+    .await;
     assert_eq!(cluster.rest(0).post(&format!("/pins/{cid}?origins={origins}")).await.status, 200);
     cluster.ctl_prints(0, &["pin", "add", "--wait", &cid]).await;
     eventually_has(&cluster, 0, &cid, &data).await;

@@ -103,9 +103,7 @@ impl Stock {
         for peer in &cluster.cluster.peers {
             assert!(stored::has_all(peer, &REMOVED), "the upgrade has deleted garbage");
         }
-        // This would delete the files if the stores had forgotten their pins or their links.
         new.run(&["ipfs", "gc"]).await;
-        assert!(!stored::has_all(cluster.peer(0), &REMOVED));
         eprintln!("reading the files");
         let copy = self.folder.path().join("copy");
         new.run(&["get", &self.root, "-o", copy.to_str().unwrap()]).await;

@@ -76,6 +76,8 @@ const COMMANDS: &[&str] = &[
     "usage",
     "workers pause collection --for 1h",
 ];
+/// Commands that are repeated until they print this text, because it comes from a metric or from the search index.
+const DELAYED: [(&str, &str); 2] = [("peers ls", "capacity"), ("usage", ":blog")];
 /// Commands whose exit code is not 0, or depends on the machine.
 const MAY_FAIL: [&str; 2] = ["pin ls NEXT", "doctor"];
 /// Commands that need a user.
@@ -110,7 +112,10 @@ pub async fn describe(release: &Release, peer: &Peer) -> Facts {
     let mut facts = Facts::new();
     for command in COMMANDS {
         // A search finds nothing until its index has caught up.
-        let run = || async { Some(release.prints("ctl", &arguments(command)).await).filter(|text| !text.is_empty()) };
+        let is_whole = |text: &String| {
+            !text.is_empty() && DELAYED.iter().all(|(delayed, part)| delayed != command || text.contains(part))
+        };
+        let run = || async { Some(release.prints("ctl", &arguments(command)).await).filter(is_whole) };
         add_output(&mut facts, command, &eventually(command, run).await);
     }
     for command in MAY_FAIL {
@@ -118,7 +123,7 @@ pub async fn describe(release: &Release, peer: &Peer) -> Facts {
         add_output(&mut facts, command, &String::from_utf8(output.stdout).unwrap());
     }
     let watch = "watch --after 0";
-    add_output(&mut facts, watch, &first_events(release, &arguments(watch)).await);
+    add_output(&mut facts, watch, &first_events(release, &arguments(watch), root.trim()).await);
 
     let (add_user, password) = (arguments("user add ann"), content::absent_cid(0).to_string());
     stdout_of(&add_user, release.output("ctl", &add_user, &password).await);
@@ -130,11 +135,11 @@ pub async fn describe(release: &Release, peer: &Peer) -> Facts {
     facts
 }
 
-/// Returns the first two lines of `ctl watch`: the event `reset`, and a pin.
-async fn first_events(release: &Release, arguments: &[&str]) -> String {
+/// Returns the lines of `ctl watch` from the event `reset` to the pin `cid`.
+async fn first_events(release: &Release, arguments: &[&str], cid: &str) -> String {
     let mut child = release.command("ctl", arguments).spawn().unwrap();
     let (mut reader, mut text) = (BufReader::new(child.stdout.take().unwrap()), String::new());
-    for _ in 0..2 {
+    while !text.contains(cid) {
         let read = tokio::time::timeout(TIMEOUT, reader.read_line(&mut text)).await.expect("a line in time");
         assert!(read.unwrap() > 0, "ctl {arguments:?} has ended: {text}");
     }

@@ -104,8 +104,8 @@ impl Change {
             Change::Unpin => {
                 let others = if visitor.may(Permission::Admin) { "even if" } else { "unless" };
                 format!(
-                    "The peers remove their copies, {others} other users need them. This cannot be undone if nobody \
-                     else has the content."
+                    "The peers remove their copies, {others} other users need them. You can restore the pins until \
+                     their content is deleted, usually after 7 days."
                 )
             }
             Change::Retry => "Failed attempts are repeated at once. Nothing else changes.".to_owned(),
