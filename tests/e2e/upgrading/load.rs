@@ -21,12 +21,18 @@ const PINS_PER_STEP: usize = 200;
 
 /// Clients that use all peers in turn. Like a load balancer, they send no requests to a peer that is being upgraded.
 pub struct Load {
-    /// The REST API and the IPFS gateway of each peer.
-    peers: Vec<RwLock<(Rest, Rest)>>,
+    peers: Vec<RwLock<Apis>>,
     /// The folder from which the clients read.
     root: String,
     is_over: AtomicBool,
     pins: AtomicUsize,
+}
+
+pub struct Apis {
+    rest: Rest,
+    gateway: Rest,
+    /// False for a peer without a copy until its upgrade. After one failed call, 0.2.0 skips even the last holder for 5 seconds.
+    pub gets_reads: bool,
 }
 
 /// What a client has done.
@@ -39,9 +45,16 @@ pub struct Done {
 }
 
 impl Load {
-    pub fn new(cluster: &TestCluster, stock: &Stock) -> Load {
-        let apis =
-            |at| RwLock::new((cluster.rest(at).with_token(&stock.token), Rest::new(&cluster.port(at, "ipfs.gateway"))));
+    pub async fn new(cluster: &TestCluster, stock: &Stock) -> Load {
+        let rest = |at| cluster.rest(at).with_token(&stock.token);
+        let status = rest(0).status(&stock.root).await.peer_map;
+        let apis = |at| {
+            RwLock::new(Apis {
+                rest: rest(at),
+                gateway: Rest::new(&cluster.port(at, "ipfs.gateway")),
+                gets_reads: status[&cluster.peer(at).peer_id.to_string()].status == "pinned",
+            })
+        };
         Load {
             peers: (0..cluster.len()).map(apis).collect(),
             root: stock.root.clone(),
@@ -51,7 +64,7 @@ impl Load {
     }
 
     /// The peer gets no requests until the result is dropped.
-    pub async fn avoid(&self, peer: usize) -> RwLockWriteGuard<'_, (Rest, Rest)> {
+    pub async fn avoid(&self, peer: usize) -> RwLockWriteGuard<'_, Apis> {
         self.peers[peer].write().await
     }
 
@@ -68,10 +81,12 @@ impl Load {
                 break;
             }
             let Ok(apis) = self.peers[(number + n) % self.peers.len()].try_read() else { continue };
-            let (rest, gateway) = &*apis;
-            let (path, data) = small_file((n * 7919 + number) as u64);
-            let read = gateway.get(&format!("/ipfs/{}/{path}", self.root)).await;
-            assert!(read.body == data, "{path}: {} {}", read.status, read.text());
+            let Apis { rest, gateway, gets_reads } = &*apis;
+            if *gets_reads {
+                let (path, data) = small_file((n * 7919 + number) as u64);
+                let read = gateway.get(&format!("/ipfs/{}/{path}", self.root)).await;
+                assert!(read.body == data, "{path}: {} {}", read.status, read.text());
+            }
             let cid = content::identity_cid(&format!("client {number} pin {n}")).to_string();
             let pin = format!("/pins/{cid}");
             let pinned = rest.post(&format!("{pin}?replication-min=1&replication-max=2")).await;

@@ -112,7 +112,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     let (old, new) = (Operator { ctl: &ctl, host: host.clone() }, Operator { ctl: &new_ctl, host });
     let stock = Stock::create(&cluster, &old).await;
     let ports = open_ports(&cluster);
-    let load = Load::new(&cluster, &stock);
+    let load = Load::new(&cluster, &stock).await;
     let upgrade = async {
         let mut left = all.clone();
         while !left.is_empty() {
@@ -121,7 +121,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
             let next = left.iter().position(|index| *index != leader).unwrap_or(0);
             let index = left.remove(next);
             eprintln!("upgrading peer {index}; peer {leader} leads");
-            let out_of_service = load.avoid(index).await;
+            let mut out_of_service = load.avoid(index).await;
             cluster.peer(index).stop().await;
             let folder = cluster.peer(index).folder.clone();
             cluster.cluster.peers[index] =
@@ -130,6 +130,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
             if let Err(error) = cluster.cluster.wait_ready(TIMEOUT, |_, _| {}).await {
                 panic!("after the upgrade of peer {index}: {error}\n{}", cluster.logs());
             }
+            out_of_service.gets_reads = true;
             drop(out_of_service);
             if left.len() == all.len() - 1 {
                 update_slowly(&cluster, index, &stock.token).await;
