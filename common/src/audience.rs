@@ -5,15 +5,23 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures::future::{Either, Ready, ready};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Either, ready};
 use pinfold_proto::{AUDIENCES, Audience};
+use tokio::time::Instant;
 use tower::{Layer, Service};
 
 use crate::channel::AGENT_PREFIX;
 use crate::tls::{Issuer, Tls};
 use crate::wire_version::are_compatible;
 use crate::{Code, Error, PeerId};
+
+/// Maximum time for which the request of an unknown peer waits. After a peer has joined, the services learn about it one
+/// after the other, so a caller can be ahead of this service's copy of the peerset.
+const CATCH_UP_DEADLINE: Duration = Duration::from_secs(1);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The peer that sent a request. [`AudienceLayer`] adds it to the request's extensions; handlers read it with
 /// [`caller`].
@@ -57,6 +65,28 @@ pub struct AudienceLayer {
 impl AudienceLayer {
     pub fn new(tls: Arc<Tls>, members: Arc<dyn Members>) -> AudienceLayer {
         AudienceLayer { own: tls.own(), tls, members }
+    }
+
+    /// Checks the caller of a request, and adds it to the request's extensions.
+    fn admit<B>(&self, request: &mut http::Request<B>) -> Result<(), Error> {
+        let caller = request.extensions().get::<ConnectedPeer>().ok_or_else(unauthenticated)?;
+        self.check_version(request.headers(), &caller.peer)?;
+        self.check(request.uri().path(), caller)?;
+        let caller = Caller(caller.peer);
+        request.extensions_mut().insert(caller);
+        Ok(())
+    }
+
+    /// Like [`AudienceLayer::admit`], but gives the peerset [`CATCH_UP_DEADLINE`] to learn about an unknown caller.
+    async fn admit_when_known<B>(&self, request: &mut http::Request<B>) -> Result<(), Error> {
+        let deadline = Instant::now() + CATCH_UP_DEADLINE;
+        loop {
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+            match self.admit(request) {
+                Err(Error { code: Code::UnknownMember, .. }) if Instant::now() < deadline => {}
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Refuses callers with an incompatible wire version. The error contains both versions, so that operators see which
@@ -129,6 +159,12 @@ fn unauthenticated() -> Error {
     Error::new(Code::Unauthenticated, "the caller presented no certificate of this cluster")
 }
 
+fn refusal<R: Default>(path: &str, error: Error) -> http::Response<R> {
+    metrics::counter!("pinfold_refused_requests_total", "reason" => error.code.name()).increment(1);
+    tracing::debug!(path, %error, "refused a request");
+    tonic::Status::from(error).into_http()
+}
+
 impl<S> Layer<S> for AudienceLayer {
     type Service = AudienceService<S>;
 
@@ -145,35 +181,34 @@ pub struct AudienceService<S> {
 
 impl<S, B, R> Service<http::Request<B>> for AudienceService<S>
 where
-    S: Service<http::Request<B>, Response = http::Response<R>>,
-    R: Default,
+    S: Service<http::Request<B>, Response = http::Response<R>, Future: Send, Error: Send> + Clone + Send + 'static,
+    B: Send + 'static,
+    R: Default + Send + 'static,
 {
     type Response = http::Response<R>;
     type Error = S::Error;
-    type Future = Either<Ready<Result<http::Response<R>, S::Error>>, S::Future>;
+    type Future = Either<BoxFuture<'static, Result<http::Response<R>, S::Error>>, S::Future>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
-        let checked = match request.extensions().get::<ConnectedPeer>() {
-            Some(caller) => {
-                let same = self.layer.check_version(request.headers(), &caller.peer);
-                same.and_then(|()| self.layer.check(request.uri().path(), caller)).map(|()| caller.peer)
+        match self.layer.admit(&mut request) {
+            Ok(()) => Either::Right(self.inner.call(request)),
+            Err(Error { code: Code::UnknownMember, .. }) => {
+                // `poll_ready` has prepared this instance, not its clone.
+                let next = self.clone();
+                let AudienceService { layer, mut inner } = std::mem::replace(self, next);
+                let waiting = async move {
+                    match layer.admit_when_known(&mut request).await {
+                        Ok(()) => inner.call(request).await,
+                        Err(error) => Ok(refusal(request.uri().path(), error)),
+                    }
+                };
+                Either::Left(waiting.boxed())
             }
-            None => Err(unauthenticated()),
-        };
-        match checked {
-            Ok(peer) => {
-                request.extensions_mut().insert(Caller(peer));
-                Either::Right(self.inner.call(request))
-            }
-            Err(error) => {
-                metrics::counter!("pinfold_refused_requests_total", "reason" => error.code.name()).increment(1);
-                tracing::debug!(path = request.uri().path(), %error, "refused a request");
-                Either::Left(ready(Ok(tonic::Status::from(error).into_http())))
-            }
+            Err(error) => Either::Left(ready(Ok(refusal(request.uri().path(), error))).boxed()),
         }
     }
 }

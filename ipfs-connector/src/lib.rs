@@ -243,6 +243,7 @@ async fn run_with(
         channels: channels.clone(),
         monitor: config.monitor,
         informers: config.informers,
+        peers: peers.clone(),
         node: node.clone(),
         health: health.clone(),
         store: store.clone(),

@@ -3,6 +3,7 @@
 mod trust;
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use futures::Stream;
@@ -228,6 +229,27 @@ async fn members_are_admitted_and_removed_and_unknown_peers_get_different_errors
     };
     assert_eq!(own_service(&member).await.unwrap_err().code, Code::PermissionDenied);
     own_service(&server.identity).await.unwrap();
+}
+
+/// Right after a peer has joined, its requests can arrive before the peerset that contains it.
+#[tokio::test]
+async fn a_request_waits_for_a_peerset_that_lags_behind() {
+    struct Lagging(AtomicUsize);
+    impl Members for Lagging {
+        fn member_status(&self, _: &PeerId) -> MemberStatus {
+            if self.0.fetch_add(1, Ordering::Relaxed) == 0 { MemberStatus::Unknown } else { MemberStatus::Member }
+        }
+    }
+    let (secret, identity, joined) = (ClusterSecret::generate(), Identity::generate(), Identity::generate());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let tls = Tls::new(&secret, &identity, ServiceKind::Monitor).unwrap();
+    let routes = tonic::service::Routes::new(GossipServer::new(Echo));
+    tokio::spawn(serve(listener, tls, Arc::new(Lagging(AtomicUsize::new(0))), routes, Shutdown::new()));
+
+    let channel = channels(&secret, &joined).to(ServiceKind::Monitor, &identity.peer_id, &address);
+    let reply = call("pull", TEST_DEADLINE, GossipClient::new(channel).pull(PullCall {})).await.unwrap();
+    assert_eq!(reply.pings[0].peer_id, joined.peer_id.to_bytes());
 }
 
 #[tokio::test]

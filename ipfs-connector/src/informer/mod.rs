@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::audience::MemberStatus;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::peerset::PeersHandle;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{PeerId, Result};
@@ -72,6 +74,7 @@ pub struct Publisher {
     /// Address (host:port) of this peer's monitor-svc.
     pub monitor: String,
     pub informers: Vec<ScheduledInformer>,
+    pub peers: PeersHandle,
     pub node: Arc<dyn IpfsNode>,
     pub health: Health,
     pub store: Store,
@@ -84,6 +87,9 @@ impl Publisher {
     }
 
     async fn publish_repeatedly(&self) {
+        // Metrics attract pins and uploads. Until the peerset has arrived, this service knows no peer to fetch from.
+        let mut view = self.peers.subscribe();
+        let _ = view.wait_for(|view| view.peerset.member_status(&self.own) != MemberStatus::Unknown).await;
         let mut health = self.health.subscribe();
         // Wait for the first probe, so that the node is not reported as down at the start. The wait never fails,
         // because `self.health` owns the sender.

@@ -9,16 +9,16 @@ use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
 use pinfold_common::channel::Channels;
 use pinfold_common::identity::Identity;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
+use pinfold_common::peerset::PeersHandle;
 use pinfold_common::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::{GcCall, ResolveCall};
-use pinfold_proto::types::{Reason, ServiceAddresses};
+use pinfold_proto::types::Reason;
 
 use super::kubo_sim::{KuboSim, ListFault, Mood, PinFault};
-use super::{Connector, TestPeer, cid, eventually};
+use super::{Connector, TestPeer, cid, cluster_of, eventually};
 use crate::health::Health;
 use crate::node::{Block, IpfsNode as _, NodeError, PinAdd, PinState};
 use crate::swarm::SwarmConnect;
@@ -371,27 +371,13 @@ async fn a_node_that_comes_back_is_connected_to_the_others_again() {
     let (peer, other, connector) = start().await;
     let sim = KuboSim::start().await;
     sim.set_reachable(&format!("/ip4/127.0.0.1/tcp/4001/p2p/{}", other.id()));
-    let member = PeerInfo {
-        peer_id: peer.own(),
-        node_id: 1,
-        name: String::new(),
-        addresses: ServiceAddresses { connector: connector.address.clone(), ..ServiceAddresses::default() },
-        multiaddresses: Vec::new(),
-        version: String::new(),
-        wire_version: String::new(),
-        state: PeerState::Healthy,
-        voter: true,
-        joined_index: 1,
-        witness: false,
-    };
-    let peerset = PeerSet { peers: vec![member], ..PeerSet::default() };
     let (health, stop) = (Health::default(), Shutdown::new());
     let swarm = SwarmConnect {
         own: Identity::generate().peer_id,
         node: Arc::new(sim.node(PIN_TIMEOUT)),
         health: health.clone(),
         channels: Channels::new(peer.config().tls),
-        peers: PeersHandle::fixed(View { peerset, ..View::default() }),
+        peers: PeersHandle::fixed(cluster_of(peer.own(), &connector.address)),
         delay: Duration::from_millis(10),
         deadline: Duration::from_secs(20),
     };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_node::{EmbeddedConfig, EmbeddedNode};
+use pinfold_common::peerset::View;
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::connector::holdings_reply::Answer;
@@ -13,7 +14,7 @@ use pinfold_proto::connector::{
 use pinfold_proto::types::Reason;
 
 use super::node::{Plan, TestNode};
-use super::{TestPeer, WAIT_TIMEOUT, cid, eventually};
+use super::{TestPeer, WAIT_TIMEOUT, cid, cluster_of, eventually};
 use crate::node::{NodeError, PinProgress, PinState};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,6 +178,21 @@ async fn metrics_are_published_again_when_the_monitor_has_lost_them() {
     eventually("everything is published", has).await;
     monitor.forget();
     eventually("everything is published again", has).await;
+    connector.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_metrics_are_published_before_the_peerset_has_arrived() {
+    let (mut peer, node) = (TestPeer::new().await, TestNode::new());
+    peer.peers.set(View::default());
+    let monitor = peer.serve_monitor().await;
+    let connector = peer.start(node).await;
+    peer.pinset.put([peer.local_pin(&cid(1))]);
+    connector.until(&cid(1), TrackerStatus::Pinned).await;
+    assert_eq!(monitor.count("freespace"), 0);
+
+    peer.peers.set(cluster_of(peer.own(), ""));
+    eventually("the free space is published", async || monitor.get("freespace").ok_or_else(String::new)).await;
     connector.stop().await;
 }
 
