@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 
-use pinfold_common::content_address::Content;
+use pinfold_common::content_address::{Content, to_cid};
 use pinfold_common::pin::PinMode;
 
 use super::{Entries, Entry, problem, significant_lines};
@@ -71,6 +71,10 @@ impl Listing {
             Listing::Plain if is_other_form(line) => {
                 return Err(problem(number, "this line has another form than the first ones; use one file for each"));
             }
+            Listing::Plain if names_other_content(first, rest) => {
+                let why = "more than one CID; put each on its own line, or use CSV with the first line cid,name";
+                return Err(problem(number, why));
+            }
             Listing::Plain => entry(first, rest, None),
             Listing::KuboPins => match kubo_pin(line).ok_or_else(|| unlike("ipfs pin ls"))? {
                 (_, "indirect", _) => None,
@@ -107,7 +111,12 @@ fn first_word(line: &str) -> (&str, &str) {
 /// Whether a name in a plain list is more likely something else.
 fn is_other_form(line: &str) -> bool {
     let name = first_word(line).1;
-    name.contains("Repl. Factor:") || ["recursive", "indirect"].contains(&name) || name.contains('\t')
+    name.contains("Repl. Factor:") || ["recursive", "indirect"].contains(&first_word(name).0) || name.contains('\t')
+}
+
+/// Whether the name begins with a CID, and this is not the CID of its own pin.
+fn names_other_content(address: &str, name: &str) -> bool {
+    to_cid(first_word(name).0).is_ok_and(|cid| to_cid(address).ok() != Some(cid))
 }
 
 /// Returns the CID, the type and the name.

@@ -5,6 +5,8 @@ use std::io::{self, BufRead as _};
 
 use csv::{ReaderBuilder, StringRecord, Trim};
 use pinfold_common::content_address::{Content, to_cid};
+use pinfold_common::size::parse_size;
+use pinfold_common::time::{OfDay, parse_time};
 
 use super::{Entries, Entry, from_start, problem};
 
@@ -13,6 +15,8 @@ const DELIMITERS: [u8; 3] = [b'\t', b',', b';'];
 const ADDRESS_TITLES: [&str; 9] =
     ["cid", "rootcid", "ipfscid", "contentid", "ipfspinhash", "ipfshash", "hash", "root", "url"];
 const NAME_TITLES: [&str; 5] = ["name", "pinname", "metadataname", "filename", "title"];
+/// `ipfs pin remote ls` prints one of these between the CID and the name.
+const REMOTE_STATUSES: [&str; 4] = ["queued", "pinning", "pinned", "failed"];
 /// A longer cell is a mistyped CID rather than a title.
 const MAX_TITLE_BYTES: usize = 30;
 
@@ -72,8 +76,10 @@ impl Table {
     /// Takes the first two columns for the CID and the name, in any order.
     fn without_titles(line: u64, delimiter: u8, cells: &StringRecord) -> io::Result<Table> {
         let cids: Vec<usize> = (0..cells.len()).filter(|at| to_cid(&cells[*at]).is_ok()).collect();
-        let is_figure = |cell: &str| !cell.is_empty() && !cell.contains(char::is_alphabetic);
         match cids[..] {
+            [0] if cells.len() == 3 && REMOTE_STATUSES.contains(&&cells[1]) => {
+                Ok(Table { delimiter, has_quoting: true, titles_until: 0, columns: 3, address: 0, name: Some(2) })
+            }
             [address @ (0 | 1)] if !cells.get(1 - address).is_some_and(is_figure) => {
                 let (columns, name) = (cells.len(), (cells.len() > 1).then_some(1 - address));
                 Ok(Table { delimiter, has_quoting: true, titles_until: 0, columns, address, name })
@@ -120,6 +126,12 @@ fn reader(delimiter: u8) -> ReaderBuilder {
 
 fn cells(line: &str, delimiter: u8) -> StringRecord {
     reader(delimiter).from_reader(line.as_bytes()).into_records().next().and_then(Result::ok).unwrap_or_default()
+}
+
+/// Whether a cell is a number, a size or a time rather than a name.
+fn is_figure(cell: &str) -> bool {
+    let is_number = !cell.is_empty() && !cell.contains(char::is_alphabetic);
+    is_number || parse_size(cell).is_ok() || parse_time(cell, OfDay::Start).is_ok()
 }
 
 /// Whether the cells are titles, or describe a pin.
