@@ -17,6 +17,8 @@ const MAX_LINE_BYTES: u64 = 2 * 1024 * 1024;
 /// Maximum length of the header, as in the specification.
 const MAX_HEADER_BYTES: usize = 1024 * 1024;
 const SHA2_256: u64 = 0x12;
+/// Characters that surround a CID or a URL which was copied from a table.
+const AROUND_ADDRESS: [char; 3] = ['"', ',', ';'];
 
 #[derive(Debug, Default)]
 pub struct Rules {
@@ -60,6 +62,12 @@ pub struct Ignored {
     pub first: Option<(usize, String)>,
 }
 
+/// Tells a rule from a line of a header.
+fn is_rule(line: &str) -> bool {
+    let item = line.split_whitespace().next().unwrap_or_default().trim_start_matches('!');
+    item.starts_with('/') || content_address::Content::parse(item.trim_matches(AROUND_ADDRESS)).is_ok()
+}
+
 impl Rules {
     /// Adds the rules of a list. Invalid lines are skipped.
     pub fn read(&mut self, mut lines: impl BufRead) -> Result<Ignored, String> {
@@ -76,7 +84,6 @@ impl Rules {
                 if line.trim_end() == "---" {
                     check_version(start)?;
                     // If two lists have been joined, the rules of the first one come before the header of the second.
-                    let is_rule = |line: &str| ["/ipfs/", "/ipns/", "//"].iter().any(|begin| line.starts_with(begin));
                     for (number, line) in (1..).zip(&*start).filter(|(_, line)| is_rule(line)) {
                         self.add(number, line, &mut ignored);
                     }
@@ -109,7 +116,7 @@ impl Rules {
             Some(hash) => self.add_hash(hash, effect),
             None if item.starts_with('/') => self.add_path(item, effect),
             // Complaints name content by its CID or its URL.
-            None => content_address::to_path(item.trim_matches(['"', ',', ';']))
+            None => content_address::to_path(item.trim_matches(AROUND_ADDRESS))
                 .ok()
                 .and_then(|path| self.add_path(&path.replace('%', "%25"), effect)),
         };
@@ -298,5 +305,13 @@ mod tests {
         let (rules, ignored) = rules("/ipns/a.example\n");
         assert!(rules.blocks_path(Namespace::Ipns, "a.example", "") && ignored.count == 0);
         assert!(Rules::default().read("version: 2\n---\n".as_bytes()).unwrap_err().contains("version"));
+    }
+
+    #[test]
+    fn cids_and_urls_before_a_header_are_rules() {
+        let cids = ["QmVTF1yEejXd9iMgoRTFDxBv7HAz9kuZcQNBzHrceuK9HR", "QmUboz9UsQBDeS6Tug1U8jgoFkgYxyYood9NDyVURAY9pK"];
+        let list = format!("{}\nhttps://example.org/ipfs/{}\nversion: 1\nname: joined\n---\n", cids[0], cids[1]);
+        let (rules, ignored) = rules(&list);
+        assert!(cids.iter().all(|cid| rules.blocks_path(Namespace::Ipfs, cid, "")) && ignored.count == 0);
     }
 }
