@@ -1,6 +1,6 @@
 //! Backs up the pinset with its content to `backup.target`, on a schedule.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Schedule {
             let mut pause = Duration::ZERO;
             loop {
                 let is_requested = self.worker.sleep_unless_requested(pause).await;
-                pause = match self.time_left(&cluster).await {
+                pause = match self.time_left(&cluster, &scratch).await {
                     Ok(left) if !left.is_zero() && !is_requested => left,
                     Ok(_) => self.back_up(&cluster, &scratch).await,
                     Err(_) => IDLE_PAUSE,
@@ -45,16 +45,27 @@ impl Schedule {
     }
 
     /// The time until the next backup is due. The cluster remembers the last one, so restarts do not matter.
-    async fn time_left(&self, cluster: &Cluster) -> Result<Duration> {
+    async fn time_left(&self, cluster: &Cluster, scratch: &Path) -> Result<Duration> {
         // A new cluster that is about to be restored must not write to the target.
         let status = call("count the pins", WRITE_DEADLINE, cluster.peerset().status(StatusCall::default())).await?;
         if status.pins == 0 {
             return Err(Error::unavailable("there are no pins"));
         }
-        let last = self.record(cluster, 0).await?.last_good_seconds;
+        let recorded = self.record(cluster, 0).await?.last_good_seconds;
+        // The recorded backup may be in another target. If this one cannot be read, the backup will say why.
+        let last = recorded.min(self.newest_in_target(cluster, scratch).await.unwrap_or(0));
         Ok(self
             .interval
             .saturating_sub(Duration::from_secs(u64::try_from(Timestamp::now().seconds - last).unwrap_or(0))))
+    }
+
+    /// The time of the newest complete backup of this cluster in the target.
+    async fn newest_in_target(&self, cluster: &Cluster, scratch: &Path) -> Option<i64> {
+        let target = Target::open(&self.target, scratch).await.ok()?;
+        let (manifests, _) = pinfold_backup::snapshots(&target).await.ok()?;
+        let own = hex::encode(&cluster.view().peerset.cluster_id);
+        let newest = manifests.iter().rfind(|manifest| manifest.cluster_id == own && manifest.is_complete())?;
+        Some(newest.created.seconds)
     }
 
     async fn record(&self, cluster: &Cluster, good_seconds: i64) -> Result<ContentBackups> {
@@ -64,12 +75,16 @@ impl Schedule {
     }
 
     /// Returns the pause until the next attempt.
-    async fn back_up(&self, cluster: &Cluster, scratch: &std::path::Path) -> Duration {
+    async fn back_up(&self, cluster: &Cluster, scratch: &Path) -> Duration {
         let (run, progress) = (self.worker.begin().await, Progress::default());
         let pushing = async {
-            let pushed =
-                pinfold_backup::push(&Target::create(&self.target, scratch).await?, cluster, self.keep, &progress)
-                    .await?;
+            let pushed = pinfold_backup::push(
+                &Target::create(&self.target, scratch).await?,
+                cluster,
+                Some(self.keep),
+                &progress,
+            )
+            .await?;
             if let Some(pin) = pushed.missing.pins.first() {
                 return Err(Error::unavailable(format!(
                     "the backup is incomplete: no available peer has all blocks of {pin}"

@@ -260,6 +260,17 @@ async fn a_peer_backs_up_on_a_schedule_and_says_when_the_last_good_backup_is_too
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_in_another_target_does_not_put_off_the_schedule() {
+    let (cluster, folders) = (TestCluster::start(1).await, [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let (by_hand, scheduled) = (Target::folder(folders[0].path()), Target::folder(folders[1].path()));
+    let cid = upload(&cluster, "", "file", b"in both targets").await;
+    by_hand.run(&cluster, "push", &[]).await;
+    let _peer = join_with_variables(&cluster, &["--set", &format!("backup.target={}", scheduled.0)], Vec::new()).await;
+    let has_pin = || async { scheduled.try_run(&cluster, "pins", &[]).await.ok().filter(|pins| pins.contains(&cid)) };
+    eventually("the first backup of the schedule", has_pin).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_version_that_was_waiting_for_its_successor_is_restored_for_good() {
     let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
     let (target, old) = (Target::folder(folder.path()), upload(&cluster, "no-pin=true", "old", b"old").await);

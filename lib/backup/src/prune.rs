@@ -20,7 +20,8 @@ pub struct Retention {
     pub keep: usize,
     /// Only backups of this cluster expire. `None`: those of all clusters count together.
     pub cluster_id: Option<String>,
-    /// Delete every block that is not needed, even if no backup expires.
+    /// Delete every block that is not needed, even if no backup expires. Otherwise the newest backup with the keys of
+    /// the names stays too, because scheduled backups never have them.
     pub thorough: bool,
 }
 
@@ -38,6 +39,7 @@ impl Retention {
         let kept: Vec<&Manifest> = newest()
             .take(self.keep.max(1))
             .chain(newest().filter(|manifest| manifest.is_complete()).take(self.keep.max(1)))
+            .chain(newest().find(|manifest| manifest.with_keys && !self.thorough))
             .collect();
         manifests.iter().filter(|manifest| !counts(manifest) || kept.contains(manifest)).cloned().collect()
     }

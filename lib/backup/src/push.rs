@@ -16,7 +16,7 @@ use crate::catalog::{Access, Catalog, Need};
 use crate::lock::locked;
 use crate::pack::{PACKS, Packer};
 use crate::prune::{Pruned, Retention, expire};
-use crate::snapshot::{Manifest, Snapshot};
+use crate::snapshot::{Manifest, Snapshot, snapshots};
 use crate::target::Target;
 use crate::walk::{Gaps, Links, STEP, roots};
 
@@ -28,6 +28,7 @@ const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(200);
 /// How often a backup begins with a new export, because a pin that lacks blocks has changed. The last gaps count as lost.
 const ROUNDS: u32 = 3;
+const DEFAULT_KEEP: usize = 7;
 
 /// The cluster from which a backup is made.
 #[async_trait::async_trait]
@@ -57,8 +58,9 @@ pub struct Pushed {
     pub pruned: Result<Pruned>,
 }
 
-/// Keeps the newest `keep` backups of this cluster.
-pub async fn push(target: &Target, source: &dyn Source, keep: usize, progress: &Progress) -> Result<Pushed> {
+/// Keeps the newest `keep` backups of this cluster. The default is never lower than the number of the previous backup,
+/// so that one backup by hand does not shorten the history of a schedule.
+pub async fn push(target: &Target, source: &dyn Source, keep: Option<usize>, progress: &Progress) -> Result<Pushed> {
     let work = async {
         target.remove_unfinished(PACKS);
         let (mut uploaded_bytes, mut round) = (0, 1);
@@ -83,6 +85,10 @@ pub async fn push(target: &Target, source: &dyn Source, keep: usize, progress: &
             round += 1;
         };
         (snapshot.manifest.missing_blocks, snapshot.manifest.unfinished_blocks) = (missing.blocks, unfinished.blocks);
+        let earlier = snapshots(target).await?.0;
+        let previous = earlier.iter().rfind(|manifest| manifest.cluster_id == snapshot.manifest.cluster_id);
+        let keep = keep.unwrap_or(previous.map_or(0, |manifest| manifest.keep).max(DEFAULT_KEEP));
+        snapshot.manifest.keep = keep;
         snapshot.store(target).await?;
         let retention = Retention { keep, cluster_id: Some(snapshot.manifest.cluster_id.clone()), thorough: false };
         let pruned = expire(target, &retention, &Progress::default()).await;

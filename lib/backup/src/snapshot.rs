@@ -53,6 +53,9 @@ pub struct Manifest {
     /// Empty if there are no names.
     #[serde(default)]
     pub names_sha256: String,
+    /// The number of backups that were to be kept when this one was made.
+    #[serde(default)]
+    pub keep: usize,
 }
 
 impl Manifest {

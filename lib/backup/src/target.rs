@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path as LocalPath, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,9 +66,7 @@ impl Target {
     /// Opens a target, or starts one in an empty place.
     pub async fn create(text: &str, scratch: &LocalPath) -> Result<Target> {
         if !text.contains("://") {
-            let mut folder = std::fs::DirBuilder::new();
-            let created = std::os::unix::fs::DirBuilderExt::mode(&mut folder, 0o700).recursive(true).create(text);
-            created.map_err(|error| Error::invalid(format!("create the folder {text}: {error}")))?;
+            create_private_folder(LocalPath::new(text))?;
         }
         let target = Target::connect(text, scratch)?;
         if !target.is_marked().await? {
@@ -78,6 +77,10 @@ impl Target {
                 return Err(Error::invalid(format!("{target} contains other files; choose an empty folder or prefix")));
             }
             target.put(MARKER, format!("{{\"format\":{FORMAT}}}\n").into()).await?;
+        }
+        // A folder that existed may be open to all, and snapshots contain hashes of passwords.
+        if let Some(folder) = &target.folder {
+            create_private_folder(&folder.join(crate::snapshot::FOLDER))?;
         }
         Ok(target)
     }
@@ -157,6 +160,12 @@ impl Target {
             let _ = std::fs::remove_file(file.path());
         }
     }
+}
+
+/// A folder that exists keeps its permissions.
+fn create_private_folder(folder: &LocalPath) -> Result<()> {
+    let created = std::fs::DirBuilder::new().mode(0o700).recursive(true).create(folder);
+    created.map_err(|error| Error::invalid(format!("create the folder {}: {error}", folder.display())))
 }
 
 /// Returns the store and its secrets. They come only from the environment, so that they are in no file of a peer.

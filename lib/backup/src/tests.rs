@@ -1,6 +1,7 @@
 //! Backups of a cluster in memory to a folder. `tests/e2e/backups/` uses real clusters and S3.
 
 use std::collections::HashMap;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -24,6 +25,7 @@ struct Cluster {
     removed: std::sync::Mutex<Vec<types::Pin>>,
     /// The status of every pin.
     status: types::TrackerStatus,
+    names: Vec<types::Name>,
 }
 
 impl Cluster {
@@ -72,6 +74,7 @@ impl Source for Cluster {
             total: pins.len() as u64,
             pins,
             accounts,
+            names: self.names.clone(),
             cluster_id: vec![self.id],
             ..Default::default()
         };
@@ -101,7 +104,7 @@ async fn new_target() -> (tempfile::TempDir, Target) {
 }
 
 async fn pushed(target: &Target, cluster: &Cluster, keep: usize) -> Pushed {
-    push(target, cluster, keep, &Progress::default()).await.unwrap()
+    push(target, cluster, Some(keep), &Progress::default()).await.unwrap()
 }
 
 async fn verified(target: &Target, manifest: &Manifest, repair: bool) -> Verified {
@@ -124,7 +127,7 @@ async fn an_interrupted_backup_leaves_the_earlier_one_whole_and_is_continued() {
     cluster.pins.clear();
     cluster.pin(10..90, 1 << 20);
     cluster.breaks_after = Some(75);
-    assert!(push(&target, &cluster, 1, &Progress::default()).await.is_err());
+    assert!(push(&target, &cluster, Some(1), &Progress::default()).await.is_err());
     assert_eq!(choose(&target, None).await.unwrap(), first);
     assert_eq!(verified(&target, &first, false).await.blocks, 5);
 
@@ -202,7 +205,8 @@ async fn a_backup_that_lacks_lost_content_says_so_and_does_not_replace_the_last_
 #[tokio::test]
 async fn only_one_program_changes_a_target_and_only_an_empty_folder_becomes_one() {
     let (folder, target) = new_target().await;
-    let second = lock::locked(&target, async { Ok(push(&target, &Cluster::default(), 1, &Progress::default()).await) });
+    let second =
+        lock::locked(&target, async { Ok(push(&target, &Cluster::default(), None, &Progress::default()).await) });
     assert!(second.await.unwrap().unwrap_err().message.contains("is being changed by process"));
     assert!(files(folder.path(), "locks").is_empty());
     std::fs::remove_file(folder.path().join("pinfold-backups.json")).unwrap();
@@ -224,6 +228,34 @@ async fn repeated_incomplete_backups_do_not_erase_the_history() {
     }
     let left = snapshots(&target).await.unwrap().0;
     assert!(left.len() == 4 && left.starts_with(&complete), "{left:?}");
+}
+
+#[tokio::test]
+async fn a_backup_without_a_number_to_keep_leaves_a_longer_history_alone() {
+    let ((_folder, target), cluster) = (new_target().await, Cluster::default());
+    for _ in 0..9 {
+        pushed(&target, &cluster, 9).await;
+    }
+    for _ in 0..2 {
+        push(&target, &cluster, None, &Progress::default()).await.unwrap();
+        assert_eq!(snapshots(&target).await.unwrap().0.len(), 9);
+    }
+    pushed(&target, &cluster, 1).await;
+    push(&target, &cluster, None, &Progress::default()).await.unwrap();
+    assert_eq!(snapshots(&target).await.unwrap().0.len(), 2);
+}
+
+#[tokio::test]
+async fn the_newest_backup_with_keys_is_private_and_stays_until_it_is_pruned() {
+    let (folder, target) = new_target().await;
+    let name = types::Name { name: "blog".to_owned(), key: vec![1], ..Default::default() };
+    let with_keys = pushed(&target, &Cluster { names: vec![name], ..Cluster::default() }, 1).await.manifest;
+    assert_eq!(folder.path().join("backups").metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    pushed(&target, &Cluster::default(), 1).await;
+    let newest = pushed(&target, &Cluster::default(), 1).await.manifest;
+    assert_eq!(snapshots(&target).await.unwrap().0, [with_keys, newest.clone()]);
+    prune(&target, &Retention { keep: 1, cluster_id: None, thorough: true }, &Progress::default()).await.unwrap();
+    assert_eq!(snapshots(&target).await.unwrap().0, [newest]);
 }
 
 #[tokio::test]

@@ -64,9 +64,9 @@ pub struct Choice {
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupPush {
     pub target: String,
-    /// Number of this cluster's backups to keep in the target
-    #[arg(long, default_value_t = 7, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub keep: u32,
+    /// Number of this cluster's backups to keep in the target [default: 7, or more if the previous backup kept more]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub keep: Option<u32>,
     /// Raise an alert whenever the last good backup is older than this, such as 2d; 0 for never [default: unchanged]
     #[arg(long, value_name = "DURATION", value_parser = cli::duration)]
     pub alert_after: Option<Duration>,

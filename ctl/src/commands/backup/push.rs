@@ -76,7 +76,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
     client.state().record_backup(types::RecordBackupCall { good_seconds: 0, max_age_seconds }).await?;
     let target = Target::create(&arguments.target, &std::env::temp_dir()).await.map_err(failed)?;
     let (source, progress) = (Api { client, name_keys: arguments.with_keys }, Progress::default());
-    let pushing = pinfold_backup::push(&target, &source, arguments.keep as usize, &progress);
+    let pushing = pinfold_backup::push(&target, &source, arguments.keep.map(|keep| keep as usize), &progress);
     let pushed =
         with_bar(encoding, None, &progress, pushing).await.map_err(|error| Failure::local("backing up", error))?;
     let manifest = &pushed.manifest;

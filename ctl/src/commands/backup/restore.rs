@@ -282,6 +282,12 @@ impl Restore<'_> {
                 output::note(format_args!("skipped {}, because {why}", count(pins, "pin")));
             }
         }
+        if !self.existing.is_empty() {
+            output::note(format_args!(
+                "the options and owners of {} stay as they are in the pinset; change them with `ctl pin add`",
+                count(self.existing.len(), "existing pin")
+            ));
+        }
         if users > 0 {
             output::note(format_args!(
                 "restored {} and their tokens; every request now needs credentials",

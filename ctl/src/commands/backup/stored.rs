@@ -17,12 +17,17 @@ pub async fn ls(encoding: Encoding, target: &str) -> Outcome {
         } else {
             format!("lacks {}", count(manifest.missing_blocks, "block"))
         };
+        let keys = match (manifest.names, manifest.with_keys) {
+            (0, _) => "",
+            (_, true) => " | with keys",
+            (_, false) => " | without keys",
+        };
         let cluster: String = manifest.cluster_id.chars().take(8).collect();
         let (pins, size) = (count(manifest.pins, "pin"), size_text(manifest.size));
         match encoding {
             Encoding::Json => output::print_json(manifest),
             Encoding::Text => {
-                output::print(&format!("{} | {pins} | {size} | {state} | cluster {cluster}\n", manifest.name))
+                output::print(&format!("{} | {pins} | {size} | {state} | cluster {cluster}{keys}\n", manifest.name))
             }
         }
     })
