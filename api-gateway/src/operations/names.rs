@@ -53,19 +53,25 @@ impl Operations {
     pub async fn configure_name(&self, user: &User, request: ConfigureName) -> Result<Name> {
         names::check_name(&request.name)?;
         if request.key.is_some() && request.existence() != Existence::MustBeNew {
-            match self.cluster.name(&request.name, false).await {
-                // Whoever replaces the key takes the IPNS name away, so a token for deployments is not enough.
-                Ok(name) => may_touch_key(user, &name)?,
-                Err(error) if error.code == Code::NotFound => {}
-                Err(error) => return Err(error),
-            }
+            self.check_may_end_key(user, &request.name).await?;
         }
         let operation = if request.key.is_some() { "set the key of a name" } else { "configure a name" };
         self.change_name(user, operation, request.name.clone(), Change::Configure(request)).await
     }
 
+    /// Whoever replaces or deletes a key takes the IPNS name away, so a token for deployments is not enough.
+    async fn check_may_end_key(&self, user: &User, name: &str) -> Result<()> {
+        user.require(Permission::Pin)?;
+        match self.cluster.name(name, false).await {
+            Ok(name) if name.following.is_none() => may_touch_key(user, &name),
+            Err(error) if error.code != Code::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     pub async fn remove_name(&self, user: &User, name: &str) -> Result<()> {
         names::check_name(name)?;
+        self.check_may_end_key(user, name).await?;
         self.change_name(user, "remove a name", name.to_owned(), Change::Remove(name.to_owned())).await.map(drop)
     }
 
