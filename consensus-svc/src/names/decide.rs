@@ -206,6 +206,10 @@ pub fn refused(before: &Name, now: Timestamp) -> Name {
 pub fn moved(before: &Name, size_bytes: u64, now: Timestamp) -> Name {
     let mut name = before.clone();
     if let Some(pending) = name.pending.take() {
+        // An approval must not apply again when a later list returns to the approved one.
+        if let Some(mirroring) = name.mirroring.as_mut().filter(|mirroring| mirroring.approved != pending.cid) {
+            mirroring.approved.clear();
+        }
         name.versions.insert(0, NameVersion { time: Some(now.into()), size_bytes, ..pending });
         name.sequence = next_sequence(name.sequence, now);
     }

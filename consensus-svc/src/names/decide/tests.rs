@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use pinfold_common::Cid;
-use pinfold_proto::types::{ConfigureName, Following};
+use pinfold_proto::types::{ConfigureName, Following, Mirroring};
 
 use super::*;
 
@@ -70,6 +70,16 @@ fn a_version_is_released_only_when_newer_ones_are_complete() {
     assert_eq!(released(&world.publish(1, None).unwrap()), [cid(4)]);
     let removed = world.change(Change::Remove("blog".to_owned())).unwrap();
     assert_eq!((removed.released.len(), removed.key.len()), (5, 0));
+}
+
+#[test]
+fn the_approval_of_a_list_ends_with_the_next_list() {
+    let pending = Some(NameVersion { cid: cid(2), ..NameVersion::default() });
+    let approved_after = |approved| {
+        let mirroring = Some(Mirroring { approved, ..Mirroring::default() });
+        moved(&Name { pending: pending.clone(), mirroring, ..Name::default() }, 1, NOW).mirroring.unwrap().approved
+    };
+    assert_eq!((approved_after(cid(1)), approved_after(cid(2))), (Vec::new(), cid(2)));
 }
 
 #[test]
