@@ -62,11 +62,15 @@ impl Operations {
     /// Whoever replaces or deletes a key takes the IPNS name away, so a token for deployments is not enough.
     async fn check_may_end_key(&self, user: &User, name: &str) -> Result<()> {
         user.require(Permission::Pin)?;
-        match self.cluster.name(name, false).await {
+        let allowed = match self.cluster.name(name, false).await {
             Ok(name) if name.following.is_none() => may_touch_key(user, &name),
-            Err(error) if error.code != Code::NotFound => Err(error),
+            Err(error) if error.code != Code::NotFound => return Err(error),
             _ => Ok(()),
+        };
+        if allowed.is_err() {
+            audit::record(user, "replace or delete the key of a name", &name, &allowed);
         }
+        allowed
     }
 
     pub async fn remove_name(&self, user: &User, name: &str) -> Result<()> {

@@ -169,6 +169,7 @@ impl Snapshot {
 
     /// The manifest comes last, because it makes the snapshot exist.
     pub(crate) async fn store(&mut self, target: &Target) -> Result<()> {
+        target.create_private(FOLDER)?;
         let name = &self.manifest.name;
         let mut upload = object_store::buffered::BufWriter::new(target.store.clone(), Path::from(path(name, PINSET)))
             .with_max_concurrency(2);

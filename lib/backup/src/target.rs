@@ -78,10 +78,6 @@ impl Target {
             }
             target.put(MARKER, format!("{{\"format\":{FORMAT}}}\n").into()).await?;
         }
-        // A folder that existed may be open to all, and snapshots contain hashes of passwords.
-        if let Some(folder) = &target.folder {
-            create_private_folder(&folder.join(crate::snapshot::FOLDER))?;
-        }
         Ok(target)
     }
 
@@ -150,6 +146,11 @@ impl Target {
 
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ObjectMeta>> {
         self.store.list(Some(&Path::from(folder))).try_collect().await.map_err(self.failed(&format!("list {folder}")))
+    }
+
+    /// Creates a folder that other users of this machine cannot read, even if they can read the target.
+    pub(crate) fn create_private(&self, folder: &str) -> Result<()> {
+        self.folder.as_ref().map_or(Ok(()), |root| create_private_folder(&root.join(folder)))
     }
 
     /// Deletes what interrupted writes have left in a folder. These files end in `#` and a number, and are never listed.

@@ -5,7 +5,7 @@ use pinfold_tests::cluster::TestCluster;
 use serde_json::json;
 
 use super::{publish, serves, state};
-use crate::users::{ANN, BOB, EVE, as_ann, ctl, start};
+use crate::users::{ANN, BOB, EVE, as_ann, start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_publish_over_rest_within_their_quotas() {
@@ -47,8 +47,8 @@ async fn users_publish_over_rest_within_their_quotas() {
     assert_eq!(send(BOB, upload("", &pinfold_tests::content::bytes(1, 2_000_000))).await.status, 507);
     let usage = send(BOB, Request::line("GET /usage")).await.json();
     assert_eq!((&usage["users"][0]["name"], &usage["users"][0]["pins"]), (&json!("bob"), &json!(2)), "{usage}");
-    let create = ["--basic-auth", "bob:bob-password", "token", "create", "--role", "pin", "--name", "ci"];
-    let bearer = format!("Bearer {}", ctl(&cluster, 0, &create, "").await.trim());
+    let create = ["token", "create", "--owner", "bob", "--role", "pin", "--name", "ci"];
+    let bearer = format!("Bearer {}", as_ann(&cluster, 0, &create, "").await.trim());
     assert_eq!(send(&bearer, Request::line("DELETE /names/blog")).await.status, 403, "this would delete the key");
     assert_eq!(send(BOB, Request::line("DELETE /names/blog")).await.status, 204);
     assert_eq!(send(BOB, Request::line("GET /names")).await.json(), json!({"names": []}));
