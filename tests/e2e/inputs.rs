@@ -7,6 +7,8 @@ use std::path::Path;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
 /// Runs a script in which `ctl` contacts the cluster and `ipfs` has an offline repository. Returns what it prints.
@@ -148,4 +150,38 @@ async fn what_ctl_prints_can_be_given_back_to_it() {
     run(&format!("ctl pin add --ns=True --allocations {} {root}", &name[..name.len() - 1])).await;
     let said = run(&format!("! ctl pin add --allocations nobody {root} 2>&1")).await;
     assert!(said.contains(&format!("the peers are {name}")), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn urls_are_fetched_with_the_proxy_and_the_certificates_of_the_environment() {
+    let folder = tempfile::tempdir().unwrap();
+    let [certificate, key] = ["own.pem", "own.key"].map(|name| folder.path().join(name));
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    std::fs::write(&certificate, own.cert.pem()).unwrap();
+    std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+    let settings = vec![("ipfs.gateway.ssl_cert_file", json!(certificate)), ("ipfs.gateway.ssl_key_file", json!(key))];
+    let cluster = TestCluster::start_with(1, crate::space::EMBEDDED, settings).await;
+
+    // This proxy answers each request with its first line.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut connection, _)) = listener.accept().await {
+            let mut lines = BufReader::new(&mut connection).lines();
+            let first = lines.next_line().await.unwrap().unwrap();
+            while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+            let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{first}", first.len());
+            connection.write_all(answer.as_bytes()).await.unwrap();
+        }
+    });
+    let variables = format!("export HTTP_PROXY={proxy} HTTPS_PROXY={proxy} NO_PROXY=other.invalid");
+    let run = async |script: &str| shell(&cluster, folder.path(), &format!("{variables}; {script}")).await;
+    let cid = run("ctl add -Q --wait http://files.invalid/a").await;
+    assert_eq!(run(&format!("ctl cat {cid}")).await, "GET http://files.invalid/a HTTP/1.1");
+
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let url = format!("https://localhost:{}/ipfs/{cid}?format=raw", gateway.rsplit(':').next().unwrap());
+    assert!(run(&format!("! ctl add -Q '{url}' 2>&1")).await.contains("certificate"));
+    let block = run(&format!("SSL_CERT_FILE=own.pem ctl add -Q --wait '{url}'")).await;
+    assert!(run(&format!("ctl cat {block}")).await.contains("GET http://files.invalid/a"));
 }

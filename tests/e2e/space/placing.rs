@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::cluster::{TestCluster, eventually};
 use pinfold_tests::content;
 use serde_json::{Value, json};
 
@@ -54,6 +54,26 @@ async fn a_large_new_disk_relieves_full_ones() {
     let query = format!("{ONE_COPY}&user-allocations={}", cluster.peer(1).peer_id);
     let cid = upload(&cluster, &query, "huge", &content::bytes(99, 70 * MB)).await;
     wait_until_only_on(&cluster, &cid, &large.id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_in_one_region_are_counted_and_spread_when_another_region_has_a_peer() {
+    let cluster = with_disks_of(2, 1000 * MB).await;
+    let cid = upload(&cluster, "replication-min=2&replication-max=2", "file", b"in two regions").await;
+    // By default, all peers have the same value for this tag, and `allocate_by` begins with it.
+    let west = join(&cluster, &["--set", r#"informer.tags.tags={"group":"west"}"#]).await;
+    let badly_spread = async |pins: u64| {
+        let is_counted = || async { (cluster.ctl_json(0, &["health"]).await["badly_spread"] == pins).then_some(()) };
+        eventually("the number of badly spread pins", is_counted).await;
+    };
+    badly_spread(1).await;
+    wait_for_disks(&cluster).await;
+    cluster.ctl_prints(0, &["rebalance", "--apply"]).await;
+    badly_spread(0).await;
+    let has_moved = |info: &Value| {
+        info["peer_map"][&west.id]["status"] == "pinned" && info["allocations"].as_array().unwrap().len() == 2
+    };
+    get_when(&cluster, &format!("/pins/{cid}"), "a copy in the other region", has_moved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
