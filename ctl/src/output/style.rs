@@ -9,7 +9,8 @@ use serde_json::Value;
 use crate::cli::Format;
 
 /// Keys that Pinfold adds to the JSON of IPFS Cluster.
-const ADDED_KEYS: [&str; 6] = ["leaving", "reason", "next_try", "departure", "resolved_at", "what"];
+const ADDED_KEYS: [&str; 10] =
+    ["leaving", "reason", "next_try", "departure", "resolved_at", "what", "disk", "witness", "owners", "file_name"];
 /// Users choose the keys in this JSON object, so none of them is removed.
 const METADATA: &str = "metadata";
 
@@ -66,7 +67,10 @@ impl Style {
 fn without_additions(value: Value) -> Value {
     match value {
         Value::Object(map) => {
-            let kept = map.into_iter().filter(|(key, _)| !ADDED_KEYS.contains(&key.as_str()));
+            // IPFS Cluster gives the size of an added file, but not that of a pin.
+            let is_pin = map.contains_key("max_depth");
+            let is_added = |key: &str| ADDED_KEYS.contains(&key) || is_pin && key == "size";
+            let kept = map.into_iter().filter(|(key, _)| !is_added(key));
             let kept = kept.map(|(key, value)| match key.as_str() {
                 METADATA => (key, value),
                 _ => (key, without_additions(value)),
@@ -89,5 +93,12 @@ mod tests {
         assert!(original.contains("\"reason\": \"tax\"") && !original.contains("stalled"), "{original}");
         assert!(Style::Plain.json(document).contains("stalled"));
         assert_eq!(Style::JsonLines.json(b"{\"a\":1}\n"), "{\"a\":1}\n");
+    }
+
+    #[test]
+    fn scripts_for_ipfs_cluster_get_the_sizes_of_added_files_but_not_of_pins_and_disks() {
+        let original =
+            Style::Original.json(br#"[{"max_depth":0,"size":11},{"disk":{"used":22}},{"name":"a","size":33}]"#);
+        assert_eq!(["11", "22", "33"].map(|size| original.contains(size)), [false, false, true], "{original}");
     }
 }
