@@ -111,12 +111,13 @@ fn first_word(line: &str) -> (&str, &str) {
 /// Whether a name in a plain list is more likely something else.
 fn is_other_form(line: &str) -> bool {
     let name = first_word(line).1;
-    name.contains("Repl. Factor:") || ["recursive", "indirect"].contains(&first_word(name).0) || name.contains('\t')
+    name.contains("Repl. Factor:") || ["recursive", "indirect"].contains(&name) || name.contains('\t')
 }
 
-/// Whether the name begins with a CID, and this is not the CID of its own pin.
+/// Whether the name consists only of CIDs, and not just of that of its own pin.
 fn names_other_content(address: &str, name: &str) -> bool {
-    to_cid(first_word(name).0).is_ok_and(|cid| to_cid(address).ok() != Some(cid))
+    let cids: Result<Vec<_>, _> = name.split_whitespace().map(to_cid).collect();
+    cids.is_ok_and(|cids| cids.into_iter().any(|cid| to_cid(address).ok() != Some(cid)))
 }
 
 /// Returns the CID, the type and the name.
