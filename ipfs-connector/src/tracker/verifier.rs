@@ -133,7 +133,11 @@ impl Verifier {
                 None => return Err(NodeError::Other("the verification ended without a result".into()).into()),
             }
         };
-        self.mark_damaged(item, why).await?;
+        // The pin may have changed during the check.
+        let now = self.store.get(std::slice::from_ref(&item.cid)).await?.remove(&item.cid);
+        if let Some(now) = now.filter(|now| now.is_complete() && now.mode == item.mode) {
+            self.mark_damaged(&now, why).await?;
+        }
         Ok(false)
     }
 

@@ -89,11 +89,17 @@ struct Pair {
 }
 
 async fn pair() -> Pair {
+    pair_with(|_| {}).await
+}
+
+async fn pair_with(change: impl FnOnce(&mut EmbeddedConfig)) -> Pair {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let other = open(&folders[1], Vec::new()).await;
     let exchange = NodeExchange::new(other.clone());
     let (allowed, requests) = (exchange.allowed.clone(), exchange.requests.clone());
-    let node = open(&folders[0], vec![Arc::new(exchange)]).await;
+    let mut config = config(&folders[0]);
+    change(&mut config);
+    let node = EmbeddedNode::open(config, vec![Arc::new(exchange)]).await.unwrap();
     Pair { node, other, allowed, requests, folders }
 }
 
@@ -166,15 +172,16 @@ async fn new_blocks_survive_gc_until_they_are_unpinned() {
 /// Garbage collection removes no blocks of a running pin, whether it found them on disk or fetched them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gc_takes_no_blocks_from_a_running_pin() {
-    let pair = pair().await;
-    let blocks = tree(4, 25);
-    put(&pair.other, &blocks).await;
-    // Half of the leaves are on disk, and only the running pin protects them.
-    put(&pair.node, &blocks[50..]).await;
-    let first = leaf(10);
-    put(&pair.node, std::slice::from_ref(&first)).await;
+    let pair = pair_with(|config| config.protection = Duration::ZERO).await;
+    let blocks = tree(1, 100);
+    // The root and half of the leaves exist nowhere else, and only the running pin protects them.
+    put(&pair.other, &blocks[50..]).await;
+    put(&pair.node, &blocks[..50]).await;
     pair.allowed.forget_permits(1_000_000);
     let mut events = pair.node.pin_add(PinAdd::new(blocks[0].cid, PinMode::Recursive));
+    while pair.requests.load(Ordering::SeqCst) == 0 {
+        tokio::task::yield_now().await;
+    }
     for _ in 0..60 {
         gc(&pair.node).await;
         pair.allowed.add_permits(1);
@@ -442,6 +449,9 @@ async fn a_block_that_can_be_read_again_needs_no_other_copy() {
     let node = open(&folder, Vec::new()).await;
     let blocks = [leaf(100_000), leaf(100_000)];
     put(&node, &blocks).await;
+    for block in &blocks {
+        pin(&node, block.cid, PinMode::Recursive).await.unwrap();
+    }
     let files = blocks.each_ref().map(|block| file_of(&folder, block));
     let intact = folder.path().join("intact");
     std::fs::copy(&files[0], &intact).unwrap();
@@ -451,7 +461,9 @@ async fn a_block_that_can_be_read_again_needs_no_other_copy() {
     // Damage another block, so that the node tries to replace all damaged blocks again.
     make_unreadable(&files[1]);
     assert!(!has(&node, &blocks[1]).await);
-    assert!(has(&node, &blocks[0]).await);
+    while node.damaged_pins().await != Some(vec![blocks[1].cid]) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// If more than 100 blocks are damaged, the disk may be failing. The blocks are then replaced slowly, but pins do not

@@ -22,7 +22,7 @@ static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 /// Shortens keys to 16-byte hashes, for sets that have to fit into memory. The hash functions have random seeds, so
 /// nobody can construct collisions.
 #[derive(Clone, Debug, Default)]
-pub struct KeyHasher(RandomState, RandomState);
+struct KeyHasher(RandomState, RandomState);
 
 impl KeyHasher {
     pub fn hash(&self, bytes: &[u8]) -> u128 {
@@ -80,11 +80,6 @@ impl KeySet {
         Ok(true)
     }
 
-    pub async fn contains(&mut self, key: &[u8]) -> Result<bool> {
-        let short = self.hasher.hash(key);
-        Ok(self.memory.contains(&short) || self.is_spilled(short).await?)
-    }
-
     async fn is_spilled(&mut self, short: u128) -> Result<bool> {
         let Some(spilled) = &mut self.spilled else { return Ok(false) };
         sqlx::query("SELECT 1 FROM keys WHERE key = ?")
@@ -139,8 +134,6 @@ mod tests {
             assert!(!set.insert(&(n / 2).to_be_bytes()).await.unwrap());
         }
         assert!(set.memory.len() < 10);
-        assert!(set.contains(&3u32.to_be_bytes()).await.unwrap());
-        assert!(!set.contains(&35u32.to_be_bytes()).await.unwrap());
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
         drop(set);
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);

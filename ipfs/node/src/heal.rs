@@ -118,9 +118,10 @@ async fn report_while_held_up(
     }
 }
 
-/// Tries to replace each damaged block, and returns the last error. If `is_new` is set, the first failure is reported.
+/// Tries to replace each damaged block, and returns the last error. The first failure is always reported, because a
+/// copy may have come to count since the last run.
 /// Returns `None` if the node no longer exists.
-async fn replace_all(inner: &Weak<Inner>, run: &mut Run, mut is_new: bool) -> Option<Result<()>> {
+async fn replace_all(inner: &Weak<Inner>, run: &mut Run, is_new: bool) -> Option<Result<()>> {
     let (mut after, mut outcome) = (0, Ok(()));
     loop {
         let node = inner.upgrade()?;
@@ -143,7 +144,7 @@ async fn replace_all(inner: &Weak<Inner>, run: &mut Run, mut is_new: bool) -> Op
                 Ok(()) => tracing::info!(%cid, "replaced a damaged block"),
                 Err(error) => {
                     tracing::error!(%cid, %error, "no intact copy of a damaged block found");
-                    if std::mem::take(&mut is_new) {
+                    if outcome.is_ok() {
                         node.lasting_damage.notify_one();
                     }
                     outcome = Err(error);

@@ -16,6 +16,8 @@ use crate::key::Key;
 /// Maximum number of damaged blocks on a working disk. If there are more, the whole disk may be failing.
 const MAX_DAMAGED: u64 = 100;
 const MAX_LISTED_PINS: usize = 100_000;
+/// Maximum number of blocks whose unrecorded damage is remembered. Further ones are found again by the next read.
+const MAX_SUSPECTS: usize = 100_000;
 /// Number of rows that are compared with the files at a time.
 const ROWS_AT_ONCE: i64 = 2000;
 
@@ -32,7 +34,12 @@ impl Store {
             self.shared.commit(writing).await?;
             Ok(holds.into_iter().filter(|holds| *holds > 0).count() as u64)
         };
-        let needed = self.shared.run("record damage", work).await?;
+        let needed = self.shared.run("record damage", work).await.inspect_err(|_| {
+            let mut suspects = self.shared.suspects.lock();
+            let room = MAX_SUSPECTS.saturating_sub(suspects.len());
+            suspects.extend(blocks.iter().take(room).map(|(key, _)| key.clone()));
+            self.report_unrecorded_damage();
+        })?;
         if needed > 0 {
             tracing::error!(
                 blocks = needed,
@@ -47,6 +54,11 @@ impl Store {
 
     pub(super) fn report_damage(&self, blocks: u64) {
         metrics::counter!("pinfold_blocks_damaged_total").increment(blocks);
+        self.shared.found_damage.notify_one();
+    }
+
+    fn report_unrecorded_damage(&self) {
+        self.shared.has_unrecorded_damage.store(true, Ordering::Relaxed);
         self.shared.found_damage.notify_one();
     }
 
@@ -131,7 +143,8 @@ impl Store {
                 })
                 .await
         };
-        let Some((last, count, missing)) = self.shared.run("look for missing files", work).await? else {
+        let searched = self.shared.run("look for missing files", work).await;
+        let Some((last, count, missing)) = searched.inspect_err(|_| self.report_unrecorded_damage())? else {
             return Ok(None);
         };
         self.mark_damaged(missing).await?;

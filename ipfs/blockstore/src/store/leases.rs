@@ -26,6 +26,8 @@ const ENDED_AT_ONCE: usize = 1000;
 pub(super) struct Table {
     last_id: i64,
     running: BTreeSet<i64>,
+    /// The running leases that belong to collections.
+    collections: BTreeSet<i64>,
     /// Leases with the times at which they end, the earliest first.
     finished: VecDeque<(i64, Instant)>,
     failed: Vec<i64>,
@@ -47,6 +49,7 @@ impl std::fmt::Debug for Table {
 impl Drop for Lease {
     fn drop(&mut self) {
         let mut table = self.table.lock();
+        table.collections.remove(&self.id);
         if table.running.remove(&self.id) {
             table.failed.push(self.id);
         }
@@ -60,6 +63,14 @@ impl Store {
         let id = table.last_id;
         table.running.insert(id);
         Arc::new(Lease { id, table: self.shared.leases.clone() })
+    }
+
+    /// A lease for the roots that a collection keeps. These are named only once, so it also takes over what finished
+    /// leases lose later: the pin of such an upload may still be on its way.
+    pub fn lease_for_collection(&self) -> Arc<Lease> {
+        let lease = self.lease();
+        self.shared.leases.lock().collections.insert(lease.id);
+        lease
     }
 
     /// Lets the lease of a successful upload last until its roots are pinned, but at most for the configured time.
@@ -88,6 +99,7 @@ impl Store {
         self.settle().await?;
         let work = async {
             let mut writing = self.shared.begin().await?;
+            self.shared.pass_to_collections(&mut writing, &[lease.id]).await?;
             self.shared.hand_over(&mut writing, &[lease.id]).await?;
             graph::release(&mut writing, &[lease.id], Release::Purged).await?;
             self.shared.commit(writing).await.map(drop)
@@ -112,6 +124,7 @@ impl Store {
             let work = async {
                 let mut writing = self.shared.begin().await?;
                 graph::release(&mut writing, &failed, Release::Unwanted).await?;
+                self.shared.pass_to_collections(&mut writing, &expired).await?;
                 graph::release(&mut writing, &expired, Release::Expired).await?;
                 self.shared.commit(writing).await
             };
@@ -134,6 +147,27 @@ impl Shared {
         table.last_id = ids.iter().copied().fold(FIRST_ID + clock, i64::max);
         table.finished = ids.into_iter().map(|id| (id, Instant::now())).collect();
         Ok(())
+    }
+
+    /// Lets all running collections keep those roots of these holders that a finished lease has too.
+    pub(super) async fn pass_to_collections(
+        &self,
+        connection: &mut SqliteConnection,
+        holders: &[i64],
+    ) -> sqlx::Result<()> {
+        let [collections, running] = {
+            let table = self.leases.lock();
+            if holders.is_empty() || table.collections.is_empty() {
+                return Ok(());
+            }
+            [&table.collections, &table.running].map(|ids| graph::list(&ids.iter().copied().collect::<Vec<_>>()))
+        };
+        let insert = "INSERT OR IGNORE INTO links (parent, child) SELECT -c.value, l.child
+            FROM json_each(?1) c CROSS JOIN json_each(?2) j CROSS JOIN links l ON l.parent = -j.value
+            WHERE EXISTS (SELECT 1 FROM links o INDEXED BY parents
+                WHERE o.child = l.child AND o.parent < ?3 AND -o.parent NOT IN (SELECT value FROM json_each(?4)))";
+        let insert = sqlx::query(insert).bind(collections).bind(graph::list(holders)).bind(-FIRST_ID).bind(running);
+        insert.execute(connection).await.map(drop)
     }
 
     /// Removes the links of finished leases to the roots of these holders, which now decide about them.

@@ -13,6 +13,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub use self::scrub::ScrubState;
 pub use self::space::Usage;
 use crate::database::Database;
 use crate::files::BlockFiles;
+use crate::key::Key;
 use crate::{Result, StoreError, graph};
 
 /// Maximum number of requests of one kind that wait for their task.
@@ -78,6 +80,8 @@ struct Shared {
     unsettled: Notify,
     found_damage: Arc<Notify>,
     has_unrecorded_damage: AtomicBool,
+    /// Blocks whose damage could not be recorded.
+    suspects: Mutex<HashSet<Key>>,
     adoption: Mutex<Option<Adoption>>,
 }
 
@@ -102,6 +106,7 @@ impl Store {
             unsettled: Notify::new(),
             found_damage: Arc::default(),
             has_unrecorded_damage: AtomicBool::new(false),
+            suspects: Mutex::default(),
             adoption: Mutex::new(None),
         });
         legacy::take_over(&shared).await?;

@@ -265,6 +265,7 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
     }
     graph::release(&mut writing, &changed, Release::Unwanted).await?;
     graph::link(&mut writing, &links.iter().map(|(id, root)| (*id, root)).collect::<Vec<_>>()).await?;
+    shared.pass_to_collections(&mut writing, &removed).await?;
     shared.hand_over(&mut writing, &[&ended[..], &removed].concat()).await?;
     graph::release(&mut writing, &removed, Release::Unpinned).await?;
     if !removed.is_empty() {

@@ -1,8 +1,6 @@
 //! Reads blocks. A block that the database does not contain is looked for among the files, even if it has no row. A
 //! store therefore serves its files before they have been adopted.
 
-use std::sync::atomic::Ordering;
-
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
 use serde_json::json;
@@ -90,15 +88,20 @@ impl Store {
         // Only log an error, because the reader can get the block from another source.
         if let Err(error) = self.mark_damaged(damaged).await {
             tracing::error!(%error, "cannot record that a block is damaged");
-            self.shared.has_unrecorded_damage.store(true, Ordering::Relaxed);
-            self.shared.found_damage.notify_one();
         }
         Ok(blocks)
     }
 
-    /// Whether the data of a block exists, and is not known to be damaged. This does not hash it.
+    /// Whether the data of a block exists, and is not known to be damaged. This hashes it only after damage that could
+    /// not be recorded.
     pub async fn contains(&self, cid: &Cid) -> Result<bool> {
         let key = Key::of(cid);
+        if self.shared.suspects.lock().contains(&key) {
+            if self.get(cid).await?.is_none() {
+                return Ok(false);
+            }
+            self.shared.suspects.lock().remove(&key);
+        }
         let work = async {
             let query = sqlx::query_as("SELECT damaged, small IS NOT NULL FROM blocks WHERE hash = ?")
                 .bind(key.as_bytes().to_vec());

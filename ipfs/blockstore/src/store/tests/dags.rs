@@ -135,3 +135,57 @@ async fn the_repair_of_a_lost_row_harms_no_other_block() {
     pin(&store, &blocks[..1]).await;
     assert_eq!(count_intact(&store, &blocks).await, 2);
 }
+
+#[tokio::test]
+async fn a_collection_takes_no_upload_that_has_finished_since_it_began() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (again, expired, removed) = (tree(0, 2), tree(10, 3), tree(20, 4));
+    pin(&store, &again).await;
+    pin(&store, &removed).await;
+    let collection = store.lease_for_collection();
+    for blocks in [&again, &expired] {
+        let lease = store.lease();
+        store.enqueue(blocks.clone(), Some(&lease)).await.unwrap().on_disk().await.unwrap();
+        store.finish(&lease);
+    }
+    // These unpins were queued before the uploads.
+    store.pin_removed(again[0].cid()).await.unwrap();
+    store.pin_removed(removed[0].cid()).await.unwrap();
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, removed.len());
+    drop(collection);
+    assert_eq!(collect(&store, Cutoff::Age(3600)).await, 0);
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, again.len() + expired.len());
+}
+
+// guarantees: K3
+#[tokio::test]
+async fn damage_that_cannot_be_recorded_is_still_reported() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 1);
+    pin(&store, &blocks).await;
+    damage(&store, &blocks[1], false).await;
+    let refuse = "CREATE TRIGGER refuse BEFORE UPDATE OF damaged ON blocks BEGIN SELECT raise(ABORT, 'no space'); END";
+    sqlx::query(refuse).execute(&store.shared.database.writer).await.unwrap();
+    assert!(store.get(blocks[1].cid()).await.unwrap().is_none());
+    assert_eq!(store.damaged_pins().await.unwrap(), None);
+    assert!(!store.contains(blocks[1].cid()).await.unwrap());
+    std::fs::write(store.shared.files.path(&Key::of(blocks[1].cid())), blocks[1].data()).unwrap();
+    assert!(store.contains(blocks[1].cid()).await.unwrap());
+}
+
+// guarantees: K3
+#[tokio::test]
+async fn a_folder_of_blocks_that_cannot_be_read_is_reported() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 1);
+    pin(&store, &blocks).await;
+    let file = store.shared.files.path(&Key::of(blocks[1].cid()));
+    let broken = file.parent().unwrap();
+    std::fs::remove_dir_all(broken).unwrap();
+    std::os::unix::fs::symlink(broken, broken).unwrap();
+    assert!(store.find_missing_after(0).await.is_err());
+    assert_eq!(store.damaged_pins().await.unwrap(), None, "all copies must be checked");
+}
