@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::collection::Collector;
 use crate::error::Result;
 use crate::node::{GcEvent, PinState};
+use crate::tracker::plan::item::{HoldReason, Item, Operation};
 
 /// Interval at which the connector looks for purged pins, if the pinset has changed.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,6 +29,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// Minimum pause between two collections for lack of space.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
+/// With so many postponed purges, further ones wait.
+const MAX_POSTPONED: usize = 10_000;
 const READ_DEADLINE: Duration = Duration::from_secs(20);
 /// Contains the identity of the pinset, and the Unix time at which it replaced another one.
 pub const LINEAGE_FILE: &str = "lineage";
@@ -121,18 +124,18 @@ impl Reclaimer {
     /// A peer that was down when a pin was purged catches up after its start.
     async fn purge_regularly(&self) {
         let mut position = self.collector.tracker.store.position();
-        let (mut done, mut leased) = (0, HashSet::new());
+        let (mut done, mut postponed) = (0, HashSet::new());
         loop {
             sleep(PURGE_INTERVAL).await;
             let index = *position.borrow_and_update();
             // The indexes begin again if the pinset is replaced.
             done = if index < done { 0 } else { done };
             let work = async {
-                self.purge_unleased(&mut leased).await?;
-                self.purge(&mut done, index, &mut leased).await
+                self.purge_postponed(&mut postponed).await?;
+                self.purge(&mut done, index, &mut postponed).await
             };
             match work.await {
-                Ok(true) if leased.is_empty() => drop(position.changed().await),
+                Ok(true) if postponed.is_empty() => drop(position.changed().await),
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "cannot purge removed pins; retrying"),
             }
@@ -140,9 +143,9 @@ impl Reclaimer {
     }
 
     /// Deletes the content of the pins that were purged after the log index `done` and up to `index`. Returns whether
-    /// nothing is left to do. Adds those to `leased` that have to wait, because a new upload may need them.
-    async fn purge(&self, done: &mut u64, index: u64, leased: &mut HashSet<Cid>) -> Result<bool> {
-        loop {
+    /// nothing is left to do. Adds those to `postponed` whose unpin is held up, or that a new upload may need.
+    async fn purge(&self, done: &mut u64, index: u64, postponed: &mut HashSet<Cid>) -> Result<bool> {
+        while postponed.len() < MAX_POSTPONED {
             let request = RemovalsCall { selection: Some(Selection::PurgedAfterIndex(*done)), min_index: index };
             let mut purged =
                 call("list purged pins", READ_DEADLINE, self.collector.pinset().removals(request)).await?.removals;
@@ -152,44 +155,48 @@ impl Reclaimer {
                 return Ok(true);
             };
             let cids: Vec<Vec<u8>> = purged.into_iter().filter_map(|removal| Some(removal.pin?.cid)).collect();
-            let mut roots: Vec<Cid> = Vec::new();
             let rows = self.collector.tracker.store.get(&cids).await?;
-            let mut is_waiting = false;
+            if rows.values().any(is_about_to_run) {
+                return Ok(false);
+            }
+            let mut roots: Vec<Cid> = Vec::new();
             for bytes in &cids {
                 let cid = cid_from_bytes(bytes)?;
-                // An unpin that fails or needs approval does not hold up the others.
-                is_waiting |= rows.get(bytes).is_some_and(|row| row.pending.is_some() && row.attempts == 0);
                 if self.node.pin_state(&cid).await? == PinState::NotPinned {
                     roots.push(cid);
+                } else if rows.get(bytes).is_some_and(awaits_unpin) {
+                    postponed.insert(cid);
                 }
-            }
-            if is_waiting {
-                return Ok(false);
             }
             let before = self.leased_roots();
             self.collect(Goal::Purge(roots.clone())).await?;
-            leased.extend(roots.into_iter().filter(|root| before.contains(&root.to_bytes())));
+            postponed.extend(roots.into_iter().filter(|root| before.contains(&root.to_bytes())));
             *done = last_index;
         }
+        Ok(false)
     }
 
-    /// Purges the roots whose leases have ended, and forgets those that have been pinned again.
-    async fn purge_unleased(&self, leased: &mut HashSet<Cid>) -> Result<()> {
-        if leased.is_empty() {
+    /// Purges the roots that have lost their pins and leases, and forgets those that have been pinned again.
+    async fn purge_postponed(&self, postponed: &mut HashSet<Cid>) -> Result<()> {
+        if postponed.is_empty() {
             return Ok(());
         }
-        let (current, mut roots) = (self.leased_roots(), Vec::new());
-        for root in leased.clone() {
+        let rows = self.collector.tracker.store.get(&postponed.iter().map(Cid::to_bytes).collect::<Vec<_>>()).await?;
+        let (leased, mut roots) = (self.leased_roots(), Vec::new());
+        for root in postponed.clone() {
+            if rows.get(&root.to_bytes()).is_some_and(awaits_unpin) {
+                continue;
+            }
             if self.node.pin_state(&root).await? != PinState::NotPinned {
-                leased.remove(&root);
-            } else if !current.contains(&root.to_bytes()) {
+                postponed.remove(&root);
+            } else if !leased.contains(&root.to_bytes()) {
                 roots.push(root);
             }
         }
         if !roots.is_empty() {
             self.collect(Goal::Purge(roots.clone())).await?;
             for root in &roots {
-                leased.remove(root);
+                postponed.remove(root);
             }
         }
         Ok(())
@@ -198,4 +205,13 @@ impl Reclaimer {
     fn leased_roots(&self) -> HashSet<Vec<u8>> {
         self.collector.leases.select(|_| true).iter().flat_map(|lease| lease.roots.iter().cloned()).collect()
     }
+}
+
+/// An operation that fails or needs approval does not hold up the purges of other pins.
+fn is_about_to_run(row: &Item) -> bool {
+    row.pending.is_some() && row.attempts == 0 && matches!(row.hold, None | Some(HoldReason::Comparing))
+}
+
+fn awaits_unpin(row: &Item) -> bool {
+    row.pending == Some(Operation::Unpin)
 }

@@ -2,7 +2,7 @@
 
 use ctl::local::cluster::Ipfs;
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored;
 use serde_json::{Value, json};
@@ -128,4 +128,28 @@ async fn with_manual_collection_only_purged_content_goes_even_from_a_peer_that_w
     assert!(code != 0 && errors.contains("purged"), "{errors}");
     let (_, advice, _) = cluster.run_ctl(0, &["doctor"]).await;
     assert!(advice.contains("collect_automatically"), "{advice}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_that_needs_approval_does_not_hold_up_others_and_follows_its_approval() {
+    let settings = vec![("ipfs.embedded.collect_automatically", json!(false))];
+    let cluster = TestCluster::start_with(1, EMBEDDED, settings).await;
+    let held = upload(&cluster, 0, "", &[1]).await;
+    settled(&cluster, 0, &held, 1).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    // Without its table, the peer does not know who has made the pins of its node.
+    cluster.peer(0).kill().await;
+    std::fs::remove_dir_all(cluster.peer(0).folder.join("tracker")).unwrap();
+    cluster.peer(0).resume().await;
+    cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    settled(&cluster, 0, &held, 1).await;
+    let other = upload(&cluster, 0, "", &[2]).await;
+    settled(&cluster, 0, &other, 1).await;
+    for cid in [&held, &other] {
+        cluster.ctl_prints(0, &["pin", "rm", "--purge", "--no-status", cid]).await;
+    }
+    until_gone(&cluster, 2).await;
+    assert!(stored::has_all(cluster.peer(0), &[1]));
+    cluster.ctl_prints(0, &["approve", "--all"]).await;
+    until_gone(&cluster, 1).await;
 }
