@@ -8,7 +8,8 @@ use std::time::Duration;
 use ipfs_network::NetworkConfig;
 use ipfs_network::exchange::Gateways;
 use ipfs_network::routers::Routers;
-use ipfs_network::routers::{ALLOW_PRIVATE, PrivateProviders, ROUTERS};
+use ipfs_network::routers::{ALLOW_PRIVATE, ROUTERS};
+use ipfs_network::swarm::Trust;
 use ipfs_node::EmbeddedConfig;
 use pinfold_common::files::check_writable;
 use pinfold_common::http_client;
@@ -189,7 +190,7 @@ fn backend(file: &File) -> Result<Backend> {
 
 /// Returns `None` if the configuration names no routers.
 fn routers(file: &File, backend: &Backend) -> Result<Option<Routers>> {
-    let private = if file.bool(ALLOW_PRIVATE)? { PrivateProviders::Use } else { PrivateProviders::Ignore };
+    let private = if file.bool(ALLOW_PRIVATE)? { Trust::AlsoPrivate } else { Trust::OnlyPublic };
     let mut urls = file.strings(ROUTERS)?;
     if let Backend::Embedded(EmbeddedConfig { network: Some(NetworkConfig { swarm_key: Some(_), .. }), .. }) = backend {
         let public = File::defaults().strings(ROUTERS)?;

@@ -18,6 +18,7 @@ use ipfs_node::EmbeddedNode;
 use ipfs_unixfs::{Verified, codec};
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::peerset::{PeerInfo, PeerState, PeersHandle};
+use pinfold_common::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::tls::ServiceKind;
@@ -139,11 +140,15 @@ impl Content for ClusterContent {
         Ok(self.parts.node.read_public(cids).await?)
     }
 
-    async fn are_pinned(&self, cids: &[Cid]) -> Result<Vec<bool>> {
+    async fn pin_modes(&self, cids: &[Cid]) -> Result<Vec<Option<PinMode>>> {
         let keys: Vec<Vec<u8>> = cids.iter().flat_map(spellings).map(|cid| cid.to_bytes()).collect();
         let (items, needed) = (self.rows(&keys).await?, self.parts.node.needed(cids).await?);
-        let is_pin = |cid: Cid| items.get(&cid.to_bytes()).is_some_and(|item| item.assignment != Assignment::Removed);
-        Ok(cids.iter().zip(needed).map(|(cid, (is_needed, _))| is_needed || spellings(cid).any(is_pin)).collect())
+        let mode = |(cid, (is_needed, _)): (&Cid, (bool, _))| {
+            let pins = spellings(cid).filter_map(|cid| items.get(&cid.to_bytes()));
+            let modes = pins.filter(|item| item.assignment != Assignment::Removed).map(|item| item.mode);
+            modes.max_by_key(|mode| *mode == PinMode::Recursive).or(is_needed.then_some(PinMode::Recursive))
+        };
+        Ok(cids.iter().zip(needed).map(mode).collect())
     }
 
     async fn are_complete(&self, pins: &[Cid]) -> Result<Vec<bool>> {

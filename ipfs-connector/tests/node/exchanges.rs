@@ -10,7 +10,8 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use ipfs_connector::node::{Block, NodeError, PeerExchange};
 use ipfs_network::exchange::{BlockExchange, Gateways, Want};
-use ipfs_network::routers::{PrivateProviders, Routers};
+use ipfs_network::routers::Routers;
+use ipfs_network::swarm::Trust;
 use ipfs_node::Sources;
 use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reach};
 use ipfs_unixfs::Verified;
@@ -261,7 +262,7 @@ async fn router(cid: cid::Cid, providers: &[String], media_type: &'static str) -
 }
 
 async fn node_with(folder: &tempfile::TempDir, routers: &[String], gateways: Vec<String>) -> EmbeddedNode {
-    let routers = Routers::new(routers, PrivateProviders::Use).unwrap();
+    let routers = Routers::new(routers, Trust::AlsoPrivate).unwrap();
     // This is shorter than the timeout of a single request, so that a test fails if a pin waits for a provider that
     // never answers.
     let pin_timeout = Duration::from_secs(20);

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
-use ipfs_network::routers::{PrivateProviders, Routers};
+use ipfs_network::routers::Routers;
+use ipfs_network::swarm::Trust;
 use ipfs_node::{Block, EmbeddedConfig, NodeError, PinAdd, PinEvent};
 use ipfs_node::{EmbeddedNode, Reach};
 use ipfs_unixfs::car::CarReader;
@@ -383,7 +384,7 @@ async fn a_new_root_changes_the_tag_of_the_car_file_of_a_website() {
 
 #[tokio::test]
 async fn an_unreachable_router_is_reported_with_the_cause() {
-    let routers = Routers::new(&["http://127.0.0.1:1".to_owned()], PrivateProviders::Use).unwrap();
+    let routers = Routers::new(&["http://127.0.0.1:1".to_owned()], Trust::AlsoPrivate).unwrap();
     let names = Names::new(Default::default(), Records { routers, network: None });
     let failure = names.resolve(&PeerId::random().to_string()).await.unwrap_err();
     assert!(failure.message.contains("127.0.0.1: Connection refused"), "{}", failure.message);
@@ -469,13 +470,13 @@ async fn an_embedded_node_fetches_from_the_gateway_of_another_cluster() {
         }
         last.unwrap()
     };
-    match pin("a", PrivateProviders::Ignore).await {
+    match pin("a", Trust::OnlyPublic).await {
         Err(NodeError::NoProviders(text)) => {
             assert!(text.contains("127.0.0.1 named 1, 1 of them over HTTP (1 ignored"), "{text}")
         }
         other => panic!("{other:?}"),
     }
-    match pin("b", PrivateProviders::Use).await {
+    match pin("b", Trust::AlsoPrivate).await {
         Ok(PinEvent::Done(done)) => assert_eq!(done.blocks as usize, 1 + content().len().div_ceil(1000)),
         other => panic!("{other:?}"),
     }

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use ipfs_unixfs::Verified;
-use pinfold_base::{Cid, PeerId, Result};
+use pinfold_base::{Cid, PeerId, PinMode, Result};
 
 use crate::exchange::Want;
 
@@ -21,9 +21,9 @@ pub trait Content: Send + Sync + 'static {
     /// Reads the first blocks of a list from the disk. Returns at least one result, unless the list is empty.
     async fn read(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>>;
 
-    /// Which of the CIDs are the roots of pins on whichever member, or belong to a pin of this node. This asks no other
-    /// member.
-    async fn are_pinned(&self, cids: &[Cid]) -> Result<Vec<bool>>;
+    /// The modes of the CIDs that are the roots of pins on whichever member, or belong to a pin of this node. This asks no
+    /// other member.
+    async fn pin_modes(&self, cids: &[Cid]) -> Result<Vec<Option<PinMode>>>;
 
     /// Which of at most 1,000 pins have a complete copy on some member.
     async fn are_complete(&self, pins: &[Cid]) -> Result<Vec<bool>>;

@@ -63,8 +63,13 @@ impl Network {
         folder: &Path,
         providers: Option<Arc<Providers>>,
     ) -> Result<Network> {
+        // The servers and the announcements of one network mean nothing in another.
+        let folder = match &config.swarm_key {
+            Some(key) => folder.join(format!("swarm-{}", key.0.fingerprint())),
+            None => folder.to_owned(),
+        };
         let failed = |error: io::Error| Error::internal(format!("{}: {error}", folder.display()));
-        std::fs::create_dir_all(folder).map_err(failed)?;
+        std::fs::create_dir_all(&folder).map_err(failed)?;
         let shutdown = Shutdown::new();
         let (swarm, streams) = Swarm::start(key, &config, shutdown.clone()).map_err(failed)?;
         let dht = Arc::new(Dht::new(swarm.clone(), &config, folder.join(SERVERS_FILE)));

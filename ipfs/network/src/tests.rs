@@ -14,7 +14,7 @@ use libp2p_identity::Keypair;
 use multiaddr::{Multiaddr, Protocol};
 use multihash::Multihash;
 use parking_lot::Mutex;
-use pinfold_base::{Cid, PeerId, Result};
+use pinfold_base::{Cid, PeerId, PinMode, Result};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exchange::Want;
@@ -40,7 +40,7 @@ struct Memory {
     stored: Mutex<HashMap<Cid, Verified>>,
     /// The blocks of other members.
     elsewhere: Mutex<HashMap<Cid, Verified>>,
-    pinned: Mutex<HashSet<Cid>>,
+    pinned: Mutex<HashMap<Cid, PinMode>>,
     denied: Mutex<HashSet<Cid>>,
     members: Mutex<HashSet<PeerId>>,
     loans: AtomicUsize,
@@ -69,12 +69,12 @@ impl Content for Memory {
         Ok(cids.iter().map(|cid| self.stored.lock().get(cid).cloned()).collect())
     }
 
-    async fn are_pinned(&self, cids: &[Cid]) -> Result<Vec<bool>> {
-        Ok(cids.iter().map(|cid| self.pinned.lock().contains(cid)).collect())
+    async fn pin_modes(&self, cids: &[Cid]) -> Result<Vec<Option<PinMode>>> {
+        Ok(cids.iter().map(|cid| self.pinned.lock().get(cid).copied()).collect())
     }
 
     async fn are_complete(&self, pins: &[Cid]) -> Result<Vec<bool>> {
-        self.are_pinned(pins).await
+        Ok(self.pin_modes(pins).await?.iter().map(Option::is_some).collect())
     }
 
     async fn borrow(&self, want: Want) -> Option<Verified> {
@@ -199,7 +199,7 @@ async fn other_members_are_asked_only_for_the_blocks_of_pins_that_are_not_denied
     let root = parent(&[leaf.clone(), denied.clone()]);
     let (public, node) = (Node::start(Mode::Public, &[]).await, Node::start(Mode::Fetch, &[]).await);
     *public.content.elsewhere.lock() = by_cid(&[root.clone(), leaf.clone(), denied.clone(), unknown.clone()]);
-    public.content.pinned.lock().insert(*root.cid());
+    public.content.pinned.lock().insert(*root.cid(), PinMode::Recursive);
     public.content.denied.lock().insert(*denied.cid());
     assert!(node.connect(&public).await);
     assert!(!node.gets(&unknown, &unknown).await);
@@ -207,6 +207,8 @@ async fn other_members_are_asked_only_for_the_blocks_of_pins_that_are_not_denied
     assert!(node.gets(&root, &root).await && node.gets(&leaf, &root).await);
     let loans = public.content.loans.load(Ordering::Relaxed);
     assert!(!node.gets(&denied, &root).await);
+    public.content.pinned.lock().insert(*root.cid(), PinMode::Direct);
+    assert!(!node.gets(&leaf, &root).await);
     public.content.pinned.lock().clear();
     assert!(!node.gets(&leaf, &root).await);
     assert_eq!(public.content.loans.load(Ordering::Relaxed), loans);
@@ -253,7 +255,8 @@ async fn a_message_above_the_limit_ends_its_stream_and_nothing_else() {
     let mut length = Vec::new();
     prost::encode_length_delimiter(bitswap::message::MAX_MESSAGE_BYTES + 1, &mut length).unwrap();
     stream.write_all(&length).await.unwrap();
-    assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
+    // The receiver would also end the stream if it waited in vain for the message, but only after 30 seconds.
+    assert_eq!(tokio::time::timeout(Duration::from_secs(20), stream.read(&mut [0])).await.unwrap().unwrap_or(0), 0);
     assert!(node.gets(&blocks[0], &blocks[0]).await);
 }
 
@@ -286,4 +289,26 @@ async fn a_node_that_promises_blocks_and_stalls_does_not_hold_up_a_pin() {
         has = node.gets(&blocks[0], &blocks[0]) => assert!(has),
         () = stalling => panic!("the block has not come from the origin"),
     }
+}
+
+#[tokio::test]
+async fn a_private_swarm_does_not_get_the_servers_of_the_public_network() {
+    let config = Node::start(Mode::Fetch, &[]).await.network.config().clone();
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("servers.txt"), format!("/ip4/11.0.0.1/tcp/4001/p2p/{}", PeerId::random()))
+        .unwrap();
+    let key = format!("/key/swarm/psk/1.0.0/ /base16/ {}", "ab".repeat(32)).parse().unwrap();
+    for (swarm_key, servers) in [(None, 1), (Some(key), 0)] {
+        let config = NetworkConfig { swarm_key, ..config.clone() };
+        let network = Network::open(config, &Keypair::generate_ed25519(), folder.path(), None).await.unwrap();
+        assert_eq!(network.known_servers(), servers);
+        network.close().await;
+    }
+}
+
+#[tokio::test]
+async fn other_nodes_are_asked_to_dial_the_announced_port() {
+    let announce = |config: &mut NetworkConfig| config.announced = vec!["/dns4/a.example/tcp/14001".parse().unwrap()];
+    let node = Node::start_with(&[], &Keypair::generate_ed25519(), announce).await;
+    assert_eq!(node.network.swarm().addresses.outside_port(), Some(14001));
 }

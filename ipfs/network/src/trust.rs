@@ -20,7 +20,9 @@ impl Trust {
                 && match ip.to_canonical() {
                     IpAddr::V4(ip) => {
                         let is_carrier_nat = matches!(ip.octets(), [100, 64..=127, ..]);
-                        ip.is_private() || ip.is_loopback() || is_carrier_nat
+                        // Some VPNs and clouds use these reserved ranges.
+                        let is_reserved = matches!(ip.octets(), [198, 18 | 19, ..] | [240..=254, ..]);
+                        ip.is_private() || ip.is_loopback() || is_carrier_nat || is_reserved
                     }
                     IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
                 }
@@ -39,7 +41,9 @@ mod tests {
         for ip in ["11.0.0.1", "2a00::1"] {
             assert_eq!(permitted(ip), [true, true], "{ip}");
         }
-        for ip in ["192.168.1.2", "10.0.0.1", "100.64.0.1", "127.0.0.1", "::1", "fd00::1", "::ffff:10.0.0.1"] {
+        for ip in
+            ["192.168.1.2", "10.0.0.1", "100.64.0.1", "198.18.0.1", "127.0.0.1", "::1", "fd00::1", "::ffff:10.0.0.1"]
+        {
             assert_eq!(permitted(ip), [false, true], "{ip}");
         }
         for ip in ["169.254.1.1", "::ffff:169.254.1.1", "64:ff9b::a9fe:101", "fe80::1", "0.0.0.0", "::", "224.0.0.1"] {

@@ -28,7 +28,7 @@ const KEYS_TO_EXPLORE: u32 = 4;
 const PAGE_KEYS: u32 = 256;
 const PAGES: usize = 32;
 
-/// Time after which roots that have failed are tried again during the same run. Other keys wait for the next run.
+/// Time after which keys that have failed are tried again during the same run. While new pins arrive, a run never ends.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 
 /// Interval at which a run looks for new keys in the slices that it has finished.
@@ -83,9 +83,7 @@ impl Inner {
                     continue;
                 }
             }
-            let pause =
-                if has_failed { (slice.0 == Lane::Roots).then_some(FAILURE_PAUSE) } else { Some(RESTART_INTERVAL) };
-            free_at.insert(slice, pause.map(|pause| Instant::now() + pause));
+            free_at.insert(slice, Some(Instant::now() + if has_failed { FAILURE_PAUSE } else { RESTART_INTERVAL }));
         }
         outcome
     }

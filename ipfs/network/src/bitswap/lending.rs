@@ -7,7 +7,7 @@ use std::time::Duration;
 use ipfs_unixfs::{Verified, stored_links};
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
-use pinfold_base::{Cid, Result};
+use pinfold_base::{Cid, PinMode, Result};
 use tokio::sync::Semaphore;
 
 use super::message::Hash;
@@ -64,10 +64,13 @@ impl Lending {
         let mut distinct = candidates.clone();
         distinct.sort_unstable();
         distinct.dedup();
-        let are_pinned = self.content.are_pinned(&distinct).await?;
-        let is_pinned = |root: &&Cid| distinct.binary_search(root).is_ok_and(|at| are_pinned[at]);
+        let modes = self.content.pin_modes(&distinct).await?;
+        let mode = |root: &Cid| modes[distinct.binary_search(root).ok()?];
         let root = |(cid, roots): (&Cid, &[Cid])| {
-            roots.iter().find(is_pinned).copied().filter(|_| !self.misses.contains_key(cid.hash()))
+            let recursive = roots.iter().find(|root| mode(root) == Some(PinMode::Recursive));
+            // A direct pin does not cover the blocks to which its root links.
+            let direct = || roots.iter().find(|root| root.hash() == cid.hash() && mode(root).is_some());
+            recursive.or_else(direct).copied().filter(|_| !self.misses.contains_key(cid.hash()))
         };
         Ok(cids.iter().zip(candidates.chunks(3)).map(root).collect())
     }

@@ -241,7 +241,8 @@ fn key_of(name: &str) -> Option<PeerId> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use crate::routers::{PrivateProviders, Routers};
+    use crate::routers::Routers;
+    use crate::trust::Trust;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -250,7 +251,7 @@ mod tests {
     fn names(router: String) -> Names {
         Names::new(
             BTreeMap::new(),
-            Records { routers: Routers::new(&[router], PrivateProviders::Use).unwrap(), network: None },
+            Records { routers: Routers::new(&[router], Trust::AlsoPrivate).unwrap(), network: None },
         )
     }
 

@@ -7,6 +7,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use http::{StatusCode, header};
+use parking_lot::Mutex;
 use pinfold_base::PeerId;
 use pinfold_base::error::root_cause;
 use pinfold_base::ids::peer_id_base36;
@@ -60,19 +61,21 @@ impl Records {
 
     /// Returns the newest valid record. Fails if there is none, and a source has not answered.
     pub async fn newest(&self, key: &PeerId) -> Result<Option<Record>, String> {
+        // It is kept even if the look-up in the DHT does not end in time.
+        let from_dht: &Mutex<Option<Record>> = &Mutex::default();
         let mut answers: FuturesUnordered<BoxFuture<Result<Option<Record>, String>>> = FuturesUnordered::new();
         for (client, router) in self.routers() {
             answers.push(async move { ask(client, router, key).await.map_err(at(router)) }.boxed());
         }
         answers.extend(self.dht().map(|dht| {
             async move {
-                let mut newest: Option<Record> = None;
                 let compare = |bytes| {
                     let found = Record::verify(key, bytes, Timestamp::now()).ok();
-                    newest = newest.take().into_iter().chain(found).max_by_key(Record::rank);
+                    let mut newest = from_dht.lock();
+                    *newest = newest.take().into_iter().chain(found).max_by_key(Record::rank);
                 };
                 dht.get_value(dht_key(key), compare).await.map_err(|error| error.to_string())?;
-                Ok(newest)
+                Ok(from_dht.lock().take())
             }
             .boxed()
         }));
@@ -86,6 +89,10 @@ impl Records {
                 Ok(None) => {}
                 Err(error) => problem = Some(error),
             }
+        }
+        records.extend(from_dht.lock().take());
+        if !answers.is_empty() {
+            problem = Some(format!("no answer within {DEADLINE:?}"));
         }
         match (records.into_iter().max_by_key(Record::rank), problem) {
             (None, Some(problem)) => Err(problem),

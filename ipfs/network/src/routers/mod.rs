@@ -1,8 +1,8 @@
 //! Asks delegated routers who provides a CID on the public IPFS network, and where the providers can be reached over
 //! HTTP (<https://specs.ipfs.tech/routing/http-routing-v1/>).
 
+mod checked_dns;
 mod provider;
-mod public_dns;
 mod records;
 
 use std::fmt;
@@ -21,9 +21,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::swarm::{Contact, Trust};
 
+use checked_dns::CheckedDns;
 pub use provider::gateway_url;
-use provider::is_private;
-use public_dns::PublicDns;
+use provider::is_permitted;
 pub use records::{Layout, Records};
 
 pub use reqwest::Url;
@@ -48,13 +48,6 @@ const PARALLEL_LOOK_UPS: usize = 16;
 const ACCEPT: &str = "application/x-ndjson, application/json;q=0.9";
 const LINES: &str = "application/x-ndjson";
 
-/// Whether to use providers with addresses outside of the public internet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PrivateProviders {
-    Ignore,
-    Use,
-}
-
 /// The configured routers. Clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Routers(Arc<Inner>);
@@ -62,7 +55,8 @@ pub struct Routers(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     urls: Vec<Url>,
-    private_providers: PrivateProviders,
+    /// Which addresses of providers are used.
+    trust: Trust,
     /// HTTP client for the routers, which may have private addresses.
     to_routers: Client,
     /// HTTP client for providers. Anybody can announce a provider, so private addresses are blocked by default.
@@ -107,22 +101,18 @@ pub struct LookUp {
 
 impl Routers {
     /// Returns `None` if `urls` is empty.
-    pub fn new(urls: &[String], private_providers: PrivateProviders) -> Result<Option<Routers>> {
+    pub fn new(urls: &[String], trust: Trust) -> Result<Option<Routers>> {
         if urls.is_empty() {
             return Ok(None);
         }
         let builder = || http_client::for_strangers().connect_timeout(CONNECT_DEADLINE);
         let to_routers = http_client::builder().redirect(http_client::safe_redirects());
-        let to_providers = match private_providers {
-            PrivateProviders::Ignore => {
-                builder().dns_resolver(Arc::new(PublicDns { proxy: http_client::https_proxy_host() }))
-            }
-            PrivateProviders::Use => builder(),
-        };
+        let to_providers =
+            builder().dns_resolver(Arc::new(CheckedDns { trust, proxy: http_client::https_proxy_host() }));
         let failed = |error| Error::internal(format!("{ROUTERS}: {error}"));
         Ok(Some(Routers(Arc::new(Inner {
             urls: urls.iter().map(|url| parse(url)).collect::<Result<_>>()?,
-            private_providers,
+            trust,
             to_routers: to_routers.connect_timeout(CONNECT_DEADLINE).build().map_err(failed)?,
             to_providers: to_providers.build().map_err(failed)?,
             proxy: http_client::https_proxy_host(),
@@ -269,9 +259,9 @@ impl Inner {
     /// Counts a provider, and records those of its gateways that can be used.
     fn add_provider(&self, urls: Vec<Url>, filter: Filter, progress: Progress<'_>) {
         let is_over_http = !urls.is_empty();
-        let is_usable = |url: &Url| match self.private_providers {
-            PrivateProviders::Ignore => !is_private(url) && url.host_str() != self.proxy.as_deref(),
-            PrivateProviders::Use => true,
+        let is_usable = |url: &Url| {
+            is_permitted(url, self.trust)
+                && (self.trust == Trust::AlsoPrivate || url.host_str() != self.proxy.as_deref())
         };
         let mut usable: Vec<Url> = urls.into_iter().filter(is_usable).collect();
         progress.change(|answer| {
@@ -326,7 +316,7 @@ mod tests {
 
     #[test]
     fn invalid_routers_are_named_and_an_empty_list_prevents_look_ups() {
-        let read = |urls: &[String]| Routers::new(urls, PrivateProviders::Ignore);
+        let read = |urls: &[String]| Routers::new(urls, Trust::OnlyPublic);
         assert!(read(&[]).unwrap().is_none());
         for bad in ["nonsense", "ftp://a.example", "http://"] {
             let error = read(&[bad.to_owned()]).unwrap_err();
@@ -336,7 +326,7 @@ mod tests {
 
     #[test]
     fn the_number_of_gateways_is_limited_even_if_one_provider_names_them_all() {
-        let routers = Routers::new(&["http://router.example".to_owned()], PrivateProviders::Use).unwrap().unwrap();
+        let routers = Routers::new(&["http://router.example".to_owned()], Trust::AlsoPrivate).unwrap().unwrap();
         let all = watch::Sender::new(Answers { routers: vec![Answer::default()], is_complete: false });
         let urls = (1..=1000).map(|port| parse(&format!("http://a.example:{port}/")).unwrap()).collect();
         routers.0.add_provider(urls, Filter::None, Progress { all: &all, at: 0 });

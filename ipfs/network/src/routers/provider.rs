@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
-use pinfold_base::address::is_public;
 use pinfold_base::query::{Plus, unescape};
 use url::{Host, Url};
+
+use crate::trust::Trust;
 
 /// Returns the URL of an address such as `/dns4/a.example/tcp/443/tls/http`. `None` if it has another transport. The
 /// address is parsed here, because the `multiaddr` crate does not know `/http-path`.
@@ -36,10 +37,10 @@ pub fn gateway_url(address: &str) -> Option<Url> {
     is_http.then_some(url)
 }
 
-/// Whether the host of a URL is an address outside of the public internet. Names are checked when they are resolved.
-pub fn is_private(url: &Url) -> bool {
+/// Whether the host of a URL may be contacted. Names are checked when they are resolved.
+pub fn is_permitted(url: &Url, trust: Trust) -> bool {
     let host = url.host_str().unwrap_or_default();
-    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| !is_public(ip))
+    host.trim_matches(['[', ']']).parse::<IpAddr>().ok().is_none_or(|ip| trust.permits(ip))
 }
 
 #[cfg(test)]
@@ -76,8 +77,9 @@ mod tests {
             ("/ip4/8.8.8.8/tcp/80/http", false),
             ("/dns4/a.example/tcp/80/http", false),
         ] {
-            assert_eq!(is_private(&gateway_url(address).unwrap()), expected, "{address}");
+            assert_eq!(!is_permitted(&gateway_url(address).unwrap(), Trust::OnlyPublic), expected, "{address}");
         }
+        assert!(!is_permitted(&gateway_url("/ip4/169.254.1.1/tcp/80/http").unwrap(), Trust::AlsoPrivate));
         assert_eq!(gateway_url("/dns4/x@127.0.0.1/tcp/80/http"), None);
     }
 

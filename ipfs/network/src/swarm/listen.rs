@@ -87,6 +87,14 @@ impl Addresses {
         self.all().into_iter().filter(|address| scope(address) == Scope::Internet).collect()
     }
 
+    /// The port at which strangers are expected. A NAT may forward a configured one to another port.
+    pub fn outside_port(&self) -> Option<u16> {
+        let mut parts = self.configured.iter().filter(|address| scope(address) == Scope::Internet).flatten();
+        let configured =
+            parts.find_map(|part| if let multiaddr::Protocol::Tcp(port) = part { Some(port) } else { None });
+        configured.or(self.listening.first().map(SocketAddr::port))
+    }
+
     /// The addresses that are of use to the node at the other end of a connection.
     pub fn seen_from(&self, connection: &Connection) -> Vec<Multiaddr> {
         self.all().into_iter().filter(|address| scope(address) <= scope(&connection.address)).collect()

@@ -77,7 +77,8 @@ pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) {
 /// Returns the address at which a node sees this one, or `None` if its dial has failed.
 async fn ask(swarm: &Swarm, node: &Connection) -> io::Result<Option<Multiaddr>> {
     let ip = ip_of(&observed_address(node).await?).filter(|ip| is_public(*ip));
-    let port = swarm.addresses.listening.first().map(std::net::SocketAddr::port);
+    // Kubo dials no names, so a configured one is not enough.
+    let port = swarm.addresses.outside_port();
     let observed = ip.zip(port).map(|(ip, port)| tcp_address(ip, port)).ok_or_else(|| invalid("no address to dial"))?;
     let addresses = swarm.addresses.public().iter().chain([&observed]).map(Multiaddr::to_vec).collect();
     let request = Some(Request { node: Some(Node { id: swarm.own.to_bytes(), addresses }) });
