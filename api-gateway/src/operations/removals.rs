@@ -1,8 +1,10 @@
 //! Lists removed pins, brings them back, and removes pins for good.
 
+use std::collections::HashSet;
+
 use pinfold_common::channel::call;
 use pinfold_common::names::payer;
-use pinfold_common::pin::{Pin, PinOptions, PinRequest};
+use pinfold_common::pin::{Pin, PinRequest};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::RemovedReply;
@@ -42,12 +44,12 @@ impl Operations {
     /// nothing if the CID is pinned.
     pub async fn restore(&self, user: &User, cid: &Cid) -> Result<PinReply> {
         user.require(Permission::Pin)?;
-        let restored = self.pin_again(user, cid).await;
+        let restored = self.restore_if_removed(user, cid).await;
         audit::record(user, "restore", cid, &restored);
         restored
     }
 
-    async fn pin_again(&self, user: &User, cid: &Cid) -> Result<PinReply> {
+    async fn restore_if_removed(&self, user: &User, cid: &Cid) -> Result<PinReply> {
         let Some(removal) = self.removal(user, cid).await? else {
             let current = self.get(user, cid, Consistency::Local).await?;
             let unknown = || {
@@ -64,37 +66,29 @@ impl Operations {
         if removal.purged {
             return Err(Error::rejected("the pin has been purged, so it cannot be restored"));
         }
-        let stored = removal.pin.unwrap_or_default();
-        // An old version of a name goes to the user, because the name no longer needs it.
-        let owners: Vec<String> = stored.owners.iter().map(|owner| payer(owner).to_owned()).collect();
-        let pin = Pin::try_from(stored)?;
-        let expire_at = Some(pin.options.expire_at).filter(|time| *time > Timestamp::now()).unwrap_or_default();
+        let mut pin = removal.pin.unwrap_or_default();
+        if user.require(Permission::Admin).is_err() {
+            (pin.owners, pin.owner_options) = (Vec::new(), Vec::new());
+        }
+        self.pin_again(pin, user.requester()).await
+    }
+
+    /// Quotas apply only if the requester is not an administrator.
+    async fn pin_again(&self, removed: types::Pin, requester: Option<types::Requester>) -> Result<PinReply> {
+        let heir = requester.as_ref().map_or("", |requester| requester.user.as_str());
+        let pin = revived(Pin::try_from(removed)?, heir, Timestamp::now());
         let request = PinRequest {
             max_depth: pin.max_depth,
-            options: PinOptions { expire_at, pin_update: None, ..pin.options },
+            options: pin.options.clone(),
             // These peers probably still have the blocks.
-            user_allocations: pin.allocations,
-            ..PinRequest::new(*cid)
+            user_allocations: pin.allocations.clone(),
+            requester,
+            ..PinRequest::new(pin.cid)
         };
-        let mut requesters = vec![user.requester()];
-        if user.require(Permission::Admin).is_ok() && owners.iter().any(|owner| !owner.is_empty()) {
-            requesters = owners
-                .into_iter()
-                .map(|owner| {
-                    if owner.is_empty() {
-                        user.requester()
-                    } else {
-                        Some(types::Requester { user: owner, is_admin: false })
-                    }
-                })
-                .collect();
-        }
-        let mut reply = PinReply::default();
-        for requester in requesters {
-            let request = Some(PinRequest { requester, ..request.clone() }.into());
-            reply = self.cluster.pin(PinCall { request, request_key: Vec::new() }).await?;
-        }
-        Ok(reply)
+        let saved = Some(Box::new(Pin { allocations: Vec::new(), ..pin }.into()));
+        self.cluster
+            .pin(PinCall { request: Some(PinRequest { saved, ..request }.into()), request_key: Vec::new() })
+            .await
     }
 
     /// Unpins a CID, and has its content deleted at once. Its owners may also purge a pin that is removed already.
@@ -106,20 +100,46 @@ impl Operations {
         };
         let Some(removal) = self.removal(user, cid).await?.filter(|removal| !removal.purged) else { return Err(error) };
         // Otherwise, anybody could take away the chance of others to undo their mistake.
-        let owners = removal.pin.map(|pin| pin.owners).unwrap_or_default();
+        let pin = removal.pin.unwrap_or_default();
         // Pins of the Pinning Service API have no owners.
-        let is_own = if owners.is_empty() {
+        let is_own = if pin.owners.is_empty() {
             removal.user == user.name()
         } else {
-            owners.iter().all(|owner| payer(owner) == user.name())
+            pin.owners.iter().all(|owner| payer(owner) == user.name())
         };
         if !is_own {
             user.require(Permission::Admin)?;
         }
-        // Only a pin can be purged.
-        let restored = self.pin_again(user, cid).await;
+        // Only a pin can be purged. It exists only for a moment, so no quota applies.
+        let requester = user.requester().map(|requester| types::Requester { is_admin: true, ..requester });
+        let restored =
+            self.pin_again(types::Pin { owners: Vec::new(), owner_options: Vec::new(), ..pin }, requester).await;
         audit::record(user, "restore", cid, &restored);
         restored?;
         self.unpin_with(user, cid, UnpinCall { purge: true, ..UnpinCall::default() }).await
     }
+}
+
+/// Returns a removed pin as it comes back. What belonged to nobody goes to `heir`.
+fn revived(mut pin: Pin, heir: &str, now: Timestamp) -> Pin {
+    // An old version of a name goes to the user, because the name no longer needs it.
+    let owner_of = |owner: &str| if payer(owner).is_empty() { heir } else { payer(owner) }.to_owned();
+    let all: Vec<String> = pin.owners.iter().map(|owner| owner_of(owner)).collect();
+    // A user with several requests gets the options of the pin, which satisfy all of them.
+    let has_one_request = |user: &str| all.iter().filter(|owner| *owner == user).count() == 1;
+    pin.owner_options.iter_mut().for_each(|entry| entry.user = owner_of(&entry.user));
+    pin.owner_options.retain(|entry| !entry.for_objects && has_one_request(&entry.user));
+    let mut seen = HashSet::new();
+    pin.owners = all.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
+    if pin.owners.iter().all(String::is_empty) {
+        pin.owners = Vec::from_iter((!heir.is_empty()).then(|| heir.to_owned()));
+        pin.owner_options.clear();
+    }
+    if pin.options.expire_at != Timestamp::default() && pin.options.expire_at <= now {
+        pin.options.expire_at = Timestamp::default();
+        pin.owner_options.iter_mut().for_each(|entry| entry.expire_at_seconds = 0);
+    }
+    pin.options.pin_update = None;
+    // The content may have been collected, and a pin that was stored would then count as lost.
+    Pin { leaving: Vec::new(), timestamp: now, stored: false, size_bytes: 0, measured: false, ..pin }
 }

@@ -382,7 +382,9 @@ fn propose_item(
                     ..storage::Unpin::default()
                 });
             }
-            if !is_restore {
+            // A user who brings back a removed pin is charged like for a new one.
+            if !is_restore || owners::restricted_user(request.requester.as_ref()).is_some() && request.object.is_none()
+            {
                 let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
                 ledger.admit(payer(owners::name_of(request.requester.as_ref())), &mut draft, object_users)?;
                 draft.pin.metered |=

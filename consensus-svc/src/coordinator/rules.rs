@@ -222,7 +222,8 @@ fn describe_content(pin: &mut types::Pin, existing: Option<&types::Pin>, upload:
     }
 }
 
-/// Adds a pin from a backup, whose blocks have just been stored. A pin that exists keeps its options and its holders.
+/// Adds a removed pin, or one from a backup whose blocks have just been stored. A pin that exists keeps its options and
+/// its holders.
 fn restore(
     request: &PinRequest,
     saved: &types::Pin,
@@ -245,6 +246,8 @@ fn restore(
     draft.receivers = receivers(request, context.peers)?;
     if is_everywhere(&draft.pin) || draft.pin.r#type() == types::PinType::Meta {
         draft.set_allocations(Vec::new());
+    } else if draft.existing.is_none() && !request.user_allocations.is_empty() {
+        draft.ask_allocator(peers_to_bytes(&request.user_allocations), context.peers);
     } else {
         draft.use_preset(draft.receivers.clone(), Holders::Stay, context.peers);
     }

@@ -118,3 +118,33 @@ async fn each_owner_pays_for_the_copies_that_it_asks_for_until_it_unpins() {
     assert!(pin["replication_factor_max"] == 1 && pin["expire_at"].as_str().unwrap().starts_with('2'), "{pin}");
     wait_for_charge(&cluster, "bob", 3).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_pin_has_its_file_name_and_the_request_of_each_owner() {
+    let cluster = start(2).await;
+    let cid = add(&cluster, BOB, &copies(1), 1, 3 * MB).await.unwrap();
+    assert_eq!(send(&cluster, EVE, &format!("POST /pins/{cid}?{}", copies(2))).await.status, 200);
+    as_ann(&cluster, 0, &["pin", "rm", "--wait", &cid], "").await;
+    wait_for_charge(&cluster, "bob", 0).await;
+    as_ann(&cluster, 0, &["pin", "restore", "--wait", &cid], "").await;
+    wait_for_charge(&cluster, "bob", 3).await;
+    wait_for_charge(&cluster, "eve", 6).await;
+    as_ann(&cluster, 0, &["pin", "rm", "--wait", &cid], "").await;
+    let listed = as_ann(&cluster, 0, &["pin", "ls", "--removed"], "").await;
+    assert!(listed.contains("| file |"), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_at_the_limit_cannot_restore_a_pin_but_can_purge_it() {
+    let cluster = start(1).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--max-pins", "1"], "").await;
+    let removed = add(&cluster, BOB, &copies(1), 1, 1000).await.unwrap();
+    assert_eq!(send(&cluster, BOB, &format!("DELETE /pins/{removed}")).await.status, 200);
+    add(&cluster, BOB, &copies(1), 2, 1000).await.unwrap();
+    let bob = ["--basic-auth", "bob:bob-password", "pin"];
+    let (code, _, errors) = cluster.run_ctl(0, &[&bob[..], &["restore", &removed]].concat()).await;
+    assert!(code != 0 && errors.contains("quota exceeded"), "{errors}");
+    cluster.ctl_prints(0, &[&bob[..], &["rm", "--purge", "--no-status", &removed]].concat()).await;
+    let listed = as_ann(&cluster, 0, &["pin", "ls", "--removed"], "").await;
+    assert!(listed.contains("PURGED"), "{listed}");
+}
