@@ -37,7 +37,12 @@ impl Schedule {
                 pause = match self.time_left(&cluster, &scratch).await {
                     Ok(left) if !left.is_zero() && !is_requested => left,
                     Ok(_) => self.back_up(&cluster, &scratch).await,
-                    Err(_) => IDLE_PAUSE,
+                    Err(error) => {
+                        if is_requested {
+                            self.worker.fail(error);
+                        }
+                        IDLE_PAUSE
+                    }
                 };
             }
         };

@@ -233,6 +233,11 @@ async fn a_peer_backs_up_on_a_schedule_and_says_when_the_last_good_backup_is_too
     let target = Target::folder(folder.path());
     let settings = vec![("backup.target", json!(target.0)), ("backup.target_interval", json!("2s"))];
     let cluster = TestCluster::start_with(1, EMBEDDED, settings).await;
+    cluster.ctl_prints(0, &["workers", "start", "content-backups"]).await;
+    eventually("the reason why no backup begins", || async {
+        cluster.run_ctl(0, &["workers"]).await.1.contains("there are no pins").then_some(())
+    })
+    .await;
     let cid = upload(&cluster, "", "file", b"on a schedule").await;
     let has_pin = || async { target.try_run(&cluster, "pins", &[]).await.ok().filter(|pins| pins.contains(&cid)) };
     eventually("a backup with the pin", has_pin).await;
