@@ -58,7 +58,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let alerts = web.operations.alerts(&visitor.user).await;
     let markup = html! {
         h1 { "Activity" }
-        p.lead { (picture.lead()) }
+        p.lead { (picture.headline().1) ". " (picture.lead()) }
         @if !held.is_empty() { (approvals(visitor, &held)) }
         section.card aria-labelledby="copies" {
             h2 id="copies" { "Replacing missing copies" }

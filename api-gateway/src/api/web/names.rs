@@ -85,7 +85,7 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
     let markup = html! {
         h1 { (name.name) }
         @if let Some(following) = &name.following { p.lead { (text::following(following, now)) } }
-        @if let Some(link) = text::link(&name) { p.lead { code { (link) } " " button.quiet type="button" data-copy=(link) hidden { "Copy" } } }
+        @if let Some(link) = text::link(&name) { p.lead { code { (link) } " " button type="button" data-copy=(link) hidden { "Copy" } } }
         @if !name.domains.is_empty() { p { "Also at " (name.domains.join(", ")) "." } }
         @if let Some(url) = url.filter(|_| !name.versions.is_empty()) { div.actions { a.button href=(url) { "Open" } } }
         @for warning in text::warnings(&name) { p.notice.bad { (warning) } }

@@ -27,7 +27,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let title = count(peers.len() as u64, "peer");
     let markup = html! {
         h1 { (title) }
-        p.lead { (picture.lead()) }
+        p.lead { (picture.headline().1) ". " (picture.lead()) }
         section.card { (peer_table(&peers)) }
         @if visitor.may(Permission::Admin) {
             div.columns {

@@ -170,7 +170,7 @@ fn row(found: &FoundPin, now: Timestamp) -> Markup {
             td { (tag(tone, &copies)) }
             td.number { (size) }
             td.wide { (owners) }
-            td.wide {
+            td.wide.metadata {
                 @for entry in options.metadata.iter().take(MAX_METADATA) { code { (entry.key) "=" (entry.value) } " " }
                 @if options.metadata.len() > MAX_METADATA { "…" }
             }
