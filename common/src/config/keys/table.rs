@@ -17,7 +17,7 @@ pub const SECTIONS: &[Section] = &[
     section("cluster", "The peer and its cluster."),
     section("consensus", "The replicated pinset."),
     section("consensus.raft", "Raft, which replicates the pinset. Use the same timeouts on all peers."),
-    section("backup", "Scheduled backups of the pinset."),
+    section("backup", "Scheduled backups of the pinset and of the content."),
     section("services", "Addresses of the four services."),
     section("services.consensus", "Addresses of `consensus-svc`."),
     section("services.monitor", "Addresses of `monitor-svc`."),

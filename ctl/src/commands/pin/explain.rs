@@ -301,7 +301,10 @@ fn advice(status: TrackerStatus, reason: Reason) -> &'static str {
         }
         Reason::NodeDown => "start the IPFS node of that peer; pinning then resumes",
         Reason::NodeTimeout => "check the load and the log of that IPFS node; retries are automatic",
-        Reason::DiskFull => "free disk space, raise Datastore.StorageMax, or run `ctl ipfs gc`; retries are automatic",
+        Reason::DiskFull => {
+            "free disk space, raise ipfs.embedded.storage_max_bytes (with Kubo: Datastore.StorageMax), or run \
+             `ctl ipfs gc`; retries are automatic"
+        }
         Reason::QueueFull => "wait, or raise pin_tracker.stateless.max_pin_queue_size",
         Reason::Refused => {
             "see the error: the IPFS node does not support the codec or hash of the CID, or the pin options"

@@ -76,7 +76,11 @@ fn text(status: &RepinStatusReply) -> String {
     let rebalance = status.rebalance.unwrap_or_default();
     if rebalance.running {
         let (moved, left) = (number_text(rebalance.moved), number_text(rebalance.left));
-        let _ = writeln!(text, "  > Rebalancing: {moved} moved, {left} left");
+        let _ = writeln!(
+            text,
+            "  > Rebalancing: {moved} moved, {left} left; {} so far",
+            output::size_text(rebalance.moved_bytes)
+        );
     }
     for peer in &status.peers {
         let id = ids::peer_from_bytes(&peer.peer_id).map(|id| id.to_string()).unwrap_or_default();
@@ -140,14 +144,19 @@ mod tests {
             lost: 1,
             most_per_peer: 100,
             mean_item_bytes: 1 << 30,
-            rebalance: Some(pinfold_proto::types::Rebalance { running: true, moved: 3, left: 4, moved_bytes: 0 }),
+            rebalance: Some(pinfold_proto::types::Rebalance {
+                running: true,
+                moved: 3,
+                left: 4,
+                moved_bytes: 5_000_000,
+            }),
             ..RepinStatusReply::default()
         };
         let shown = text(&status);
         assert!(shown.starts_with("Re-replication: stopped (3 of 5 members are away)\n"), "{shown}");
         assert!(shown.contains("Under-replicated: 7, without any available copy: 1"), "{shown}");
         assert!(shown.contains("50 pins per second, 100 in progress per peer (about 1.1 GB each)\n"), "{shown}");
-        assert!(shown.contains("Rebalancing: 3 moved, 4 left"), "{shown}");
+        assert!(shown.contains("Rebalancing: 3 moved, 4 left; 5 MB so far"), "{shown}");
         assert_eq!((&json(&status)["phase"], &json(&status)["rebalance"]["left"]), (&"stopped".into(), &4.into()));
     }
 }
