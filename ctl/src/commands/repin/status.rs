@@ -156,7 +156,7 @@ mod tests {
         assert!(shown.starts_with("Re-replication: stopped (3 of 5 members are away)\n"), "{shown}");
         assert!(shown.contains("Under-replicated: 7, without any available copy: 1"), "{shown}");
         assert!(shown.contains("50 pins per second, 100 in progress per peer (about 1.1 GB each)\n"), "{shown}");
-        assert!(shown.contains("Rebalancing: 3 moved, 4 left; 5 MB so far"), "{shown}");
+        assert!(shown.contains("Rebalancing: 3 moved, 4 left; 5.0 MB so far"), "{shown}");
         assert_eq!((&json(&status)["phase"], &json(&status)["rebalance"]["left"]), (&"stopped".into(), &4.into()));
     }
 }
