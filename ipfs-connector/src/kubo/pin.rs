@@ -7,12 +7,13 @@ use futures::future::join_all;
 use ipfs_node::dag::{Purpose, Walk};
 use multiaddr::Multiaddr;
 use pinfold_common::Cid;
+use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::parse_cid;
 use pinfold_common::pin::PinMode;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::local::KuboBlocks;
 use super::rpc::{Call, Rpc};
@@ -21,6 +22,9 @@ use crate::node::{Findings, MAX_ORIGINS_DIALED, NodeError, PinAdd, PinEvent, Pin
 
 /// Timeout of the health check after a pin without any progress.
 const PROBE_DEADLINE: Duration = Duration::from_secs(5);
+
+/// Pauses between the dials of an origin. For a node that is connected already, Kubo answers without dialing.
+const REDIAL: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// A line of the response to `pin/add`: progress, or the result in `pins`.
 #[derive(Deserialize)]
@@ -85,14 +89,20 @@ fn at_least(progress: PinProgress, minimum: PinProgress) -> PinProgress {
     PinProgress { blocks: progress.blocks.max(minimum.blocks), bytes: progress.bytes.max(minimum.bytes) }
 }
 
-/// Connects to the origins in the background, until the returned set is dropped. Failures are ignored.
+/// Connects to the origins again and again, until the returned set is dropped. Kubo does not repeat a dial, and one
+/// can fail although the origin is up: `ipfs pin remote add` dials this node at the same moment, and if two Kubo nodes
+/// dial each other at once over TCP, both handshakes fail.
 fn connect_to_origins(shared: &Shared, origins: &[Multiaddr]) -> JoinSet<()> {
     let mut connecting = JoinSet::new();
     for origin in origins.iter().take(MAX_ORIGINS_DIALED) {
         let (rpc, origin, deadline) = (shared.rpc.clone(), origin.clone(), shared.config.request_timeout);
         connecting.spawn(async move {
-            if let Err(error) = connect(&rpc, &origin, deadline).await {
-                tracing::debug!(%origin, %error, "cannot connect to an origin");
+            let mut backoff = REDIAL;
+            loop {
+                if let Err(error) = connect(&rpc, &origin, deadline).await {
+                    tracing::debug!(%origin, %error, "cannot connect to an origin");
+                }
+                sleep(backoff.random_pause()).await;
             }
         });
     }

@@ -8,6 +8,8 @@ use futures::StreamExt as _;
 use ipfs_connector::kubo::{KuboConfig, KuboNode};
 use ipfs_connector::node::{IpfsNode, NodeError, PinAdd, PinEvent, PinState};
 use pinfold_common::pin::PinMode;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 #[path = "../daemon/mod.rs"]
 mod daemon;
@@ -60,7 +62,7 @@ async fn kubo_passes_the_common_cases() {
     until_ready(&other).await;
     println!("kubo: {}", node.id().await.unwrap().agent);
 
-    origins_are_dialed(&node, &other).await;
+    origins_are_dialed(&first, &other).await;
     connect(&node, &other).await;
     let peers = node.swarm_peers().await.unwrap();
     assert_eq!(peers, [other.id().await.unwrap().peer_id]);
@@ -84,13 +86,25 @@ async fn kubo_passes_the_common_cases() {
     assert!(matches!(node.id().await, Err(NodeError::Down(_))));
 }
 
-/// A pin connects to its origins and fetches the content from there.
-async fn origins_are_dialed(node: &KuboNode, other: &KuboNode) {
+/// A pin connects to its origins and fetches the content from there, even if the first dial fails.
+async fn origins_are_dialed(daemon: &Daemon, other: &KuboNode) {
+    let node =
+        KuboNode::new(KuboConfig { pin_timeout: START_DEADLINE, ..KuboConfig::new(daemon.api.parse().unwrap()) });
+    let node = node.unwrap();
     assert_eq!(node.swarm_peers().await.unwrap(), []);
     let blocks = tree(1, 2);
     put(other, &blocks).await;
-    let origins = other.id().await.unwrap().addresses.iter().map(|address| address.parse().unwrap()).collect();
-    let request = PinAdd { origins, ..PinAdd::new(blocks[0].cid, PinMode::Recursive) };
+    let address = other.id().await.unwrap().addresses.remove(0);
+    let port = address.split('/').nth(4).unwrap();
+    let target = format!("127.0.0.1:{port}");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let origin = address.replace(&format!("/tcp/{port}"), &format!("/tcp/{}", listener.local_addr().unwrap().port()));
+    tokio::spawn(async move {
+        drop(listener.accept().await.unwrap());
+        let (mut from, _) = listener.accept().await.unwrap();
+        copy_bidirectional(&mut from, &mut TcpStream::connect(target).await.unwrap()).await
+    });
+    let request = PinAdd { origins: vec![origin.parse().unwrap()], ..PinAdd::new(blocks[0].cid, PinMode::Recursive) };
     let events: Vec<_> = node.pin_add(request).collect().await;
     assert!(matches!(events.last(), Some(Ok(PinEvent::Done(_)))), "{events:?}");
 }
