@@ -131,7 +131,7 @@ impl Reclaimer {
             // The indexes begin again if the pinset is replaced.
             done = if index < done { 0 } else { done };
             let work = async {
-                self.purge_postponed(&mut postponed).await?;
+                self.purge_postponed(index, &mut postponed).await?;
                 self.purge(&mut done, index, &mut postponed).await
             };
             match work.await {
@@ -177,7 +177,7 @@ impl Reclaimer {
     }
 
     /// Purges the roots that have lost their pins and leases, and forgets those that have been pinned again.
-    async fn purge_postponed(&self, postponed: &mut HashSet<Cid>) -> Result<()> {
+    async fn purge_postponed(&self, index: u64, postponed: &mut HashSet<Cid>) -> Result<()> {
         if postponed.is_empty() {
             return Ok(());
         }
@@ -190,7 +190,11 @@ impl Reclaimer {
             if self.node.pin_state(&root).await? != PinState::NotPinned {
                 postponed.remove(&root);
             } else if !leased.contains(&root.to_bytes()) {
-                roots.push(root);
+                if self.is_purged(&root, index).await? {
+                    roots.push(root);
+                } else {
+                    postponed.remove(&root);
+                }
             }
         }
         if !roots.is_empty() {
@@ -200,6 +204,13 @@ impl Reclaimer {
             }
         }
         Ok(())
+    }
+
+    /// A root may have been pinned and removed again without this node noticing. That removal can be undone.
+    async fn is_purged(&self, root: &Cid, min_index: u64) -> Result<bool> {
+        let request = RemovalsCall { selection: Some(Selection::Cid(root.to_bytes())), min_index };
+        let last = call("look up a removed pin", READ_DEADLINE, self.collector.pinset().removals(request)).await?;
+        Ok(last.removals.iter().any(|removal| removal.purged))
     }
 
     fn leased_roots(&self) -> HashSet<Vec<u8>> {

@@ -1,10 +1,12 @@
 //! Tests that the space of removed pins comes back by itself, and that removals can be undone until then.
 
 use ctl::local::cluster::Ipfs;
+use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::Request;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{EMBEDDED, cat, upload};
@@ -130,8 +132,16 @@ async fn with_manual_collection_only_purged_content_goes_even_from_a_peer_that_w
     assert!(advice.contains("collect_automatically"), "{advice}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_purge_that_needs_approval_does_not_hold_up_others_and_follows_its_approval() {
+/// Purges a new upload, and waits until it is gone. The peer has then dealt with all earlier purges too.
+async fn purge_new_piece(cluster: &TestCluster, piece: u64) {
+    let cid = upload(cluster, 0, "", &[piece]).await;
+    settled(cluster, 0, &cid, 1).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--purge", "--no-status", &cid]).await;
+    until_gone(cluster, piece).await;
+}
+
+/// Starts a peer on which the purge of piece 1 waits for approval.
+async fn with_held_purge() -> (TestCluster, String) {
     let settings = vec![("ipfs.embedded.collect_automatically", json!(false))];
     let cluster = TestCluster::start_with(1, EMBEDDED, settings).await;
     let held = upload(&cluster, 0, "", &[1]).await;
@@ -143,13 +153,32 @@ async fn a_purge_that_needs_approval_does_not_hold_up_others_and_follows_its_app
     cluster.peer(0).resume().await;
     cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
     settled(&cluster, 0, &held, 1).await;
-    let other = upload(&cluster, 0, "", &[2]).await;
-    settled(&cluster, 0, &other, 1).await;
-    for cid in [&held, &other] {
-        cluster.ctl_prints(0, &["pin", "rm", "--purge", "--no-status", cid]).await;
-    }
-    until_gone(&cluster, 2).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--purge", "--no-status", &held]).await;
+    purge_new_piece(&cluster, 2).await;
+    (cluster, held)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_that_needs_approval_does_not_hold_up_others_and_follows_its_approval() {
+    let (cluster, _) = with_held_purge().await;
     assert!(stored::has_all(cluster.peer(0), &[1]));
     cluster.ctl_prints(0, &["approve", "--all"]).await;
     until_gone(&cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_purge_spares_content_that_was_pinned_and_removed_since() {
+    let (cluster, cid) = with_held_purge().await;
+    // The connector never sees the new pin.
+    let connector = cluster.peer(0).service(ServiceKind::Connector).unwrap();
+    connector.signal(Signal::STOP).unwrap();
+    for verb in ["add", "rm"] {
+        cluster.ctl_prints(0, &["pin", verb, "--no-status", &cid]).await;
+    }
+    connector.signal(Signal::CONT).unwrap();
+    purge_new_piece(&cluster, 3).await;
+    cluster.ctl_prints(0, &["approve", "--all"]).await;
+    purge_new_piece(&cluster, 4).await;
+    assert!(stored::has_all(cluster.peer(0), &[1]));
+    cluster.ctl_prints(0, &["pin", "restore", "--wait", &cid]).await;
 }
