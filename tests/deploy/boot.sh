@@ -48,6 +48,8 @@ mount -t tmpfs tmpfs "$root"
 mkdir "$root/changes" "$root/work" "$root/all"
 mount -t overlay -o "lowerdir=${PINFOLD_ROOT:-/},upperdir=$root/changes,workdir=$root/work" overlay "$root/all"
 root=$root/all
+# This comes first, because the current folder may be in /tmp.
+mount -t tmpfs tmpfs "$root/tmp"
 mkdir -p "$root$folder" "$root/shared" "$root/opt/pinfold"
 mount --bind -o ro "$folder" "$root$folder"
 mount --bind -o ro "$4" "$root/opt/pinfold"
@@ -57,7 +59,6 @@ mount --bind -o ro "$root/proc/sys" "$root/proc/sys"
 mount -t sysfs -o ro sysfs "$root/sys"
 mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup"
 mount -t tmpfs -o mode=755 tmpfs "$root/run"
-mount -t tmpfs tmpfs "$root/tmp"
 mount -t tmpfs -o mode=755 tmpfs "$root/dev"
 for device in null zero full random urandom tty; do
   touch "$root/dev/$device"
