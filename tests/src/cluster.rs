@@ -207,8 +207,8 @@ impl TestCluster {
     /// The last lines of all log files, for failure messages.
     pub fn logs(&self) -> String {
         let mut text = String::new();
-        for peer in &self.cluster.peers {
-            for service in peer.services() {
+        for (index, peer) in self.cluster.peers.iter().enumerate() {
+            for service in peer.services().chain(self.cluster.kubos.get(index)) {
                 let log = service.log_file().and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
                 let tail = lines[lines.len().saturating_sub(15)..].join("\n");
