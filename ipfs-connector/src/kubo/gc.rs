@@ -116,10 +116,16 @@ async fn collect_alone(
     };
     // An interrupted collection may have left the entry.
     unlink(shared).await;
-    let is_linked = link(shared, keep).await.map_err(|error| error.context("gc: removed nothing"))?;
+    let removed_nothing = |error: NodeError| error.context("gc: removed nothing");
+    let is_linked = link(shared, keep).await.map_err(removed_nothing)?;
+    save_files(shared).await.map_err(removed_nothing)?;
     let outcome = run(shared, events, progress).await;
     if is_linked {
         unlink(shared).await;
+        // The next collection may be one of Kubo's own.
+        if let Err(error) = save_files(shared).await {
+            tracing::debug!(%error, "cannot save the files of the IPFS node");
+        }
     }
     outcome
 }
@@ -149,6 +155,12 @@ async fn unlink(shared: &Shared) {
     if let Err(error) = shared.rpc.ask_bytes(call, MAX_ANSWER_BYTES, shared.config.request_timeout).await {
         tracing::debug!(%error, "cannot remove {KEEP_PATH} from the files of the IPFS node");
     }
+}
+
+/// Waits until Kubo has recorded the current root of its files. After `files/rm`, it does so only later. A collection
+/// in that time deletes the recorded root, and after a crash Kubo would no longer start.
+async fn save_files(shared: &Shared) -> Result<()> {
+    shared.rpc.ask_bytes(Call::new("files/flush"), MAX_ANSWER_BYTES, shared.config.request_timeout).await.map(drop)
 }
 
 async fn run(shared: &Shared, events: mpsc::Sender<Result<GcEvent>>, progress: &Run) -> Result<()> {

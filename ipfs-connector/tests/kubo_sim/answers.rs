@@ -38,6 +38,7 @@ pub async fn answer(shared: Arc<Shared>, call: Call) -> Answer {
             Ok(stat) => Answer::json(json!({"RepoSize": stat.size_bytes, "StorageMax": stat.storage_max_bytes})),
             Err(error) => Answer::refusal(&error.to_string()),
         },
+        "files/flush" => Answer::json(json!({})),
         "repo/gc" => gc(shared, engine),
         "resolve" => resolve(&shared, engine, &call).await,
         "swarm/connect" => connect(&shared, &call),

@@ -154,6 +154,8 @@ async fn kubo_within(timeout: Duration, command: &'static str, answer: Answer) -
             answer.clone()
         } else if head.starts_with("POST /api/v0/version") {
             Answer::new(200).body(b"{\"Version\":\"0\"}")
+        } else if head.starts_with("POST /api/v0/files/flush") {
+            Answer::new(200).body(b"{}")
         } else {
             Answer::new(500).body(b"{\"Message\":\"path 'x' is not pinned\",\"Code\":0,\"Type\":\"error\"}")
         }

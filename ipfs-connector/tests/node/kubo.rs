@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 #[path = "../daemon/mod.rs"]
 mod daemon;
 
-use daemon::{Daemon, START_DEADLINE, is_on_path, start};
+use daemon::{Daemon, START_DEADLINE, is_here, is_on_path, start};
 
 use crate::cases::{CASES, Fixture, PIN_TIMEOUT};
 use crate::dag::*;
@@ -84,6 +84,26 @@ async fn kubo_passes_the_common_cases() {
     let last = events.filter(|event| std::future::ready(event.is_err())).next().await;
     assert!(matches!(last, Some(Err(NodeError::Down(_)))), "{last:?}");
     assert!(matches!(node.id().await, Err(NodeError::Down(_))));
+}
+
+#[tokio::test]
+async fn kubo_opens_its_repository_after_a_crash_that_follows_two_collections() {
+    if !is_here("kubo_opens_its_repository_after_a_crash_that_follows_two_collections") {
+        return;
+    }
+    let mut daemon = start();
+    let (node, kept) = (node(&daemon), tree(1, 1));
+    until_ready(&node).await;
+    put(&node, &kept).await;
+    let events: Vec<_> = node.gc(futures::stream::iter([Ok(kept[0].cid)]).boxed()).collect().await;
+    assert!(events.iter().all(Result::is_ok), "{events:?}");
+    gc(&node).await;
+    daemon.child.kill().unwrap();
+    daemon.child.wait().unwrap();
+
+    std::fs::remove_file(daemon.folder.path().join("api")).unwrap();
+    let listed = Command::new("ipfs").args(["files", "ls"]).env("IPFS_PATH", daemon.folder.path()).output().unwrap();
+    assert!(listed.status.success() && listed.stdout.is_empty(), "{listed:?}");
 }
 
 /// A pin connects to its origins and fetches the content from there, even if the first dial fails.
