@@ -100,11 +100,10 @@ impl Trace {
         Trace { log, what: what.map(str::to_owned).into(), filter: Filter::Traced }
     }
 
-    /// Delays every sync.
-    pub fn slow_syncs(delay: Duration, log: PathBuf) -> Trace {
-        let syncs = "fsync,fdatasync";
-        let inject = format!("inject={syncs}:delay_enter={}", delay.as_micros());
-        Trace { log, what: vec!["-e".into(), format!("trace={syncs}"), "-e".into(), inject], filter: Filter::Traced }
+    /// Delays every use of `calls`, which are separated by commas.
+    pub fn slow(calls: &str, delay: Duration, log: PathBuf) -> Trace {
+        let inject = format!("inject={calls}:delay_enter={}", delay.as_micros());
+        Trace { log, what: vec!["-e".into(), format!("trace={calls}"), "-e".into(), inject], filter: Filter::Traced }
     }
 
     /// Logs all calls in [`WRITE_LIKE`] with the paths of their files. Injects no faults.

@@ -39,7 +39,8 @@ pub struct RaftConfig {
     pub network_timeout: Duration,
     /// Maximum time for which a peer may verify and install a snapshot after it has received it.
     pub install_snapshot_timeout: Duration,
-    /// Maximum time to wait for the result of a proposal. Afterwards, its outcome is unknown.
+    /// Maximum time to wait for the result of a proposal. Afterwards, its outcome is unknown. A leader hands over if
+    /// a read or write of its state takes this long.
     pub propose_timeout: Duration,
 }
 

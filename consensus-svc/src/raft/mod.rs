@@ -17,7 +17,8 @@
 //! [`Node::finish_joint`]). The leader makes further steps until Raft's configuration matches the peerset, so an
 //! interrupted step does no harm. Node IDs are never reused: a peer that lost its data returns under a new ID.
 //!
-//! After a disk error, openraft stops and [`Node::failed`] returns. The process must then end.
+//! After a disk error, openraft stops and [`Node::failed`] returns. The process must then end. A leader
+//! whose disk hangs without an error transfers its leadership.
 //!
 //! `docs/reference/consistency.md` explains what clients can rely on.
 
@@ -32,6 +33,7 @@ mod node;
 mod proof;
 mod read_index;
 mod service;
+mod stall;
 mod state_machine;
 mod status;
 #[cfg(test)]

@@ -24,7 +24,7 @@ use super::read_index::ReadIndex;
 use super::state_machine::{Raft, StateMachine, Transfers};
 use super::status::{RaftStatus, has_been_in_cluster};
 use super::types::{Address, LeaderId, Proposal, Types};
-use super::{ChangeError, NodeAndPeer, ProposeError, background};
+use super::{ChangeError, NodeAndPeer, ProposeError, background, stall};
 use crate::pinset::Outcome;
 use crate::store::{self, Stores};
 
@@ -119,7 +119,7 @@ impl Node {
         let read_index = ReadIndex::new(raft.clone(), network);
         let proposals = Semaphore::new(MAX_PROPOSALS);
         let removed = removed.subscribe();
-        Ok(Node(Arc::new(Inner {
+        let node = Node(Arc::new(Inner {
             raft,
             read_index,
             links,
@@ -133,7 +133,9 @@ impl Node {
             removed,
             proposals,
             stopping,
-        })))
+        }));
+        tokio::spawn(node.stopping().clone().run_until_cancelled_owned(node.clone().hand_over_when_stalled()));
+        Ok(node)
     }
 
     pub fn id(&self) -> u64 {
@@ -369,6 +371,21 @@ impl Node {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Fatal("this node has stopped".to_owned())),
             Err(_) => Err(ChangeError::OutcomeUnknown(format!("node {to:x} does not lead yet"))),
+        }
+    }
+
+    /// Transfers the leadership whenever the disk hangs for so long that the clients have given up.
+    async fn hand_over_when_stalled(self) {
+        let (state, limit) = (&self.0.stores.state, self.0.config.propose_timeout);
+        while let Some(waited) = stall::as_leader(state, self.status(), limit).await {
+            tracing::warn!(?waited, "the disk of the leader does not answer; check the disk of the state folder");
+            // This node learns of the new leader only after it has written its vote, so it often cannot confirm the
+            // transfer. It stops its heartbeats in any case.
+            if let Some(successor) = self.successor()
+                && let Err(error) = self.transfer_leader(successor).await
+            {
+                tracing::info!(%error, "the leadership transfer is not confirmed");
+            }
         }
     }
 

@@ -19,6 +19,7 @@
 //!
 //! `docs/reference/storage.md` describes these files in more detail.
 
+mod activity;
 mod checkpointer;
 mod checksum;
 mod disk_space;

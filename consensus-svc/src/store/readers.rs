@@ -11,6 +11,7 @@ use sqlx::Connection as _;
 use sqlx::sqlite::SqliteConnection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::activity::{Activity, Operation};
 use super::error::{Error, Result};
 use super::sqlite;
 
@@ -32,6 +33,7 @@ pub struct Reader {
     /// `Some` until the drop.
     connection: Option<SqliteConnection>,
     readers: Readers,
+    operation: Option<Operation>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -58,7 +60,7 @@ impl Readers {
             Some(connection) => connection,
             None => sqlite::open_reader(&self.0.path).await?,
         };
-        Ok(Reader { connection: Some(connection), readers: self.clone(), _permit: permit })
+        Ok(Reader { connection: Some(connection), readers: self.clone(), operation: None, _permit: permit })
     }
 
     /// Refuses further requests and closes the connections. Those that are in use are closed when they are returned.
@@ -70,6 +72,14 @@ impl Readers {
                 tracing::debug!(%error, "could not close a read connection");
             }
         }
+    }
+}
+
+impl Reader {
+    /// Counts this connection as a running operation until it is dropped.
+    pub fn counted_in(mut self, activity: &Activity) -> Reader {
+        self.operation = Some(activity.begin());
+        self
     }
 }
 

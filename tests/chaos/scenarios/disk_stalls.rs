@@ -1,6 +1,6 @@
-//! Delays all disk syncs of the leader. The cluster must still accept writes.
+//! Delays the syncs, writes or reads of the leader. The cluster must still accept writes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pinfold_tests::cluster::eventually;
 use pinfold_tests::needs::{self, Need};
@@ -11,6 +11,7 @@ use crate::report::Report;
 use crate::scope::seed;
 use crate::trace::Trace;
 
+const SYNCS: &str = "fsync,fdatasync";
 const WRITES_BEFORE: u64 = 20;
 const WRITES_DURING: u64 = 20;
 /// Delays of a sync that must not cause an election.
@@ -49,6 +50,45 @@ async fn slow_syncs_of_the_leader_delay_writes_but_never_stop_them() {
     cluster.stop().await;
 }
 
+/// The leader needs no disk for its heartbeats, so it has to give up the leadership itself. Hanging syncs hold it up
+/// only from its next checkpoint on.
+// guarantees: F1
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
+async fn a_leader_whose_disk_hangs_hands_over() {
+    if !needs::are_met("a_leader_whose_disk_hangs_hands_over", &[Need::Strace]) {
+        return;
+    }
+    let cluster = ChaosCluster::start(ClusterOptions::default()).await;
+    for (calls, seed) in [SYNCS, "pwrite64", "pread64"].into_iter().zip((seed()..).step_by(2)) {
+        let mut report = Report::new("hanging disk of the leader");
+        let leader = cluster.leader().await;
+        let others = cluster.others(leader);
+        // Only the first load waits for the old leader, and would notice a wrong answer of it.
+        let (everywhere, elsewhere) = (Load::start(&cluster, seed), Load::start_at(&cluster, seed + 1, others.clone()));
+        elsewhere.more_writes(WRITES_BEFORE).await;
+        let log = tempfile::NamedTempFile::new().expect("a temporary file");
+        let trace = Trace::slow(calls, ENDLESS, log.path().to_owned());
+        let attached = trace.attach(cluster.consensus(leader).pid().expect("consensus-svc runs")).await;
+        let started = Instant::now();
+        cluster.leader_of(&others).await;
+        let handed_over = started.elapsed();
+        let more = elsewhere.more_writes_at(&others, WRITES_DURING).await;
+        everywhere.more_writes_at(&others, WRITES_DURING).await;
+        attached.detach().await;
+        everywhere.more_writes_at(&[leader], WRITES_DURING).await;
+        report.fault(&format!("{calls} hanging"));
+        let (handed_over, more) = (handed_over.as_millis(), more.as_millis());
+        report.note(format!("new leader after {handed_over} ms, {WRITES_DURING} more writes in {more} ms"));
+        // Both loads must have stopped before the peers can agree on a pinset.
+        let mut second = Report::new("hanging disk of the leader, clients of the other peers");
+        tokio::join!(everywhere.finish(&cluster, &mut report), elsewhere.finish(&cluster, &mut second));
+        report.finish();
+        second.finish();
+    }
+    cluster.stop().await;
+}
+
 /// Delays the syncs of the leader until the other peers have acknowledged some writes. Returns whether the leader has
 /// stayed the same.
 async fn write_with_slow_syncs(cluster: &ChaosCluster, delay: Duration, seed: u64) -> Leadership {
@@ -58,7 +98,7 @@ async fn write_with_slow_syncs(cluster: &ChaosCluster, delay: Duration, seed: u6
     let (leader, term) = (cluster.leader().await, cluster.term().await);
     let others = cluster.others(leader);
     let log = tempfile::NamedTempFile::new().expect("a temporary file");
-    let trace = Trace::slow_syncs(delay, log.path().to_owned());
+    let trace = Trace::slow(SYNCS, delay, log.path().to_owned());
     let attached = trace.attach(cluster.consensus(leader).pid().expect("consensus-svc runs")).await;
     eventually("a delayed sync", || async { attached.is_holding_a_call().then_some(()) }).await;
     let first = load.more_writes_at(&others, 1).await;

@@ -184,6 +184,27 @@ async fn a_stopping_leader_transfers_its_leadership() {
     cluster.shutdown().await;
 }
 
+/// The callback of an empty batch holds up the writer of the state, as a sync that never ends would.
+// guarantees: F1
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_state_hangs_hands_over_and_catches_up_later() {
+    let config = RaftConfig { propose_timeout: Duration::from_secs(2), ..without_elections() };
+    let cluster = Cluster::founded(3, config).await;
+    let first = cluster.leader().await;
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let hang = Box::new(move |_| tokio::task::block_in_place(|| assert!(released.recv().is_err())));
+    first.state().queue(Vec::new(), 0, Some(hang)).await.unwrap();
+    until("the writer to hang", async || first.state().longest_operation() > Duration::from_millis(500)).await;
+    assert!(first.node().propose(put("a")).await.is_err());
+
+    let others = cluster.processes.iter().filter(|process| process.node_id != first.node_id);
+    write_somewhere(&others.map(|process| process.node().clone()).collect::<Vec<_>>(), "b").await;
+    assert!(!has_pin(first, "b").await);
+    drop(release);
+    until("the old leader to catch up", async || has_pin(first, "b").await).await;
+    cluster.shutdown().await;
+}
+
 // guarantees: C7, I4
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_follow_the_configured_interval_and_threshold() {

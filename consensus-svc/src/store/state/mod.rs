@@ -43,6 +43,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use pinfold_proto::types;
@@ -50,6 +51,7 @@ use sqlx::Connection as _;
 use sqlx::sqlite::SqliteConnection;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use super::activity::Activity;
 use super::checkpointer::{Checkpointer, STATE_WAL_BYTES};
 use super::error::{Error, Failure, Result};
 use super::readers::Readers;
@@ -157,6 +159,7 @@ struct Shared {
     facts: watch::Sender<Arc<Facts>>,
     recent: RecentChanges,
     failure: Failure,
+    activity: Activity,
     /// Whether the current file still has to be verified.
     unverified: watch::Sender<bool>,
     pins_by_cid: BatchStatement,
@@ -301,6 +304,7 @@ impl State {
             facts: watch::Sender::new(Arc::new(Facts::of(&view))),
             recent: RecentChanges::starting_at(applied),
             failure,
+            activity: Activity::default(),
             unverified: watch::Sender::new(sqlite::is_large(&path)),
             pins_by_cid: BatchStatement::new("SELECT v, sum FROM pins WHERE cid IN (", "?", ")"),
             digests: tokio::sync::Mutex::default(),
@@ -408,6 +412,11 @@ impl State {
     /// Returns the newest changes, for clients that follow the pinset.
     pub fn recent(&self) -> &RecentChanges {
         &self.shared.recent
+    }
+
+    /// How long the oldest read or write that has not ended has been running.
+    pub fn longest_operation(&self) -> Duration {
+        self.shared.activity.longest()
     }
 
     pub fn failure(&self) -> &Failure {

@@ -102,7 +102,7 @@ impl State {
         if call.cid_filter() == CidFilter::Only && call.cids.is_empty() {
             return Ok(Found::default());
         }
-        let mut reader = self.reader().await?;
+        let mut reader = self.reader_for_scan().await?;
         let mut search = Search::new(call);
         if search.source == Source::Cids && has_conditions(call) {
             let number = search.count(&mut reader, BY_CID, FEW_OBJECTS + 1).await;

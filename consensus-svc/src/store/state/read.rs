@@ -264,7 +264,7 @@ impl State {
     /// let the thread run other tasks in between. Only one digest is computed at a time.
     pub async fn digest(&self) -> Result<Digest> {
         let _turn = self.shared.digests.lock().await;
-        let mut reader = self.reader().await?;
+        let mut reader = self.reader_for_scan().await?;
         let mut snapshot = reader.begin().await.map_err(|error| self.unreadable(error))?;
         let row = sqlx::query("SELECT applied, lineage, pin_count FROM status").fetch_one(&mut *snapshot).await;
         let row = row.map_err(|error| self.unreadable(error))?;
@@ -288,6 +288,12 @@ impl State {
     /// Returns a connection to the current file. If a snapshot replaces the file, the old one can be read for a few
     /// more seconds.
     pub(super) async fn reader(&self) -> Result<Reader> {
+        Ok(self.reader_for_scan().await?.counted_in(&self.shared.activity))
+    }
+
+    /// Like [`State::reader`], for work that takes longer with more pins. It does not count in
+    /// [`State::longest_operation`].
+    pub(super) async fn reader_for_scan(&self) -> Result<Reader> {
         let generation = self.generation();
         generation.readers.acquire().await.inspect_err(|error| self.failure().set_if_fatal(error, &generation.path))
     }

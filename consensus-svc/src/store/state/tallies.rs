@@ -149,6 +149,6 @@ impl State {
     /// Computes the sums from all pins.
     #[cfg(test)]
     pub async fn count_all(&self) -> Result<Tallies> {
-        count_all(&mut *self.reader().await?).await
+        count_all(&mut *self.reader_for_scan().await?).await
     }
 }

@@ -46,6 +46,7 @@ impl Writer {
                 None => ops.recv().await,
             };
             let Some(op) = op else { break };
+            let _running = self.shared.activity.begin();
             let ended = match op {
                 Op::Apply(first) => {
                     let Ok(other) = self.collect(&mut batcher, first, &mut ops).await else { return };
