@@ -77,11 +77,12 @@ async fn a_leader_whose_disk_hangs_hands_over() {
         everywhere.more_writes_at(&others, WRITES_DURING).await;
         attached.detach().await;
         everywhere.more_writes_at(&[leader], WRITES_DURING).await;
-        report.fault(&format!("{calls} hanging"));
         let (handed_over, more) = (handed_over.as_millis(), more.as_millis());
         report.note(format!("new leader after {handed_over} ms, {WRITES_DURING} more writes in {more} ms"));
-        // Both loads must have stopped before the peers can agree on a pinset.
         let mut second = Report::new("hanging disk of the leader, clients of the other peers");
+        report.fault(&format!("{calls} hanging"));
+        second.fault(&format!("{calls} hanging"));
+        // Both loads must have stopped before the peers can agree on a pinset.
         tokio::join!(everywhere.finish(&cluster, &mut report), elsewhere.finish(&cluster, &mut second));
         report.finish();
         second.finish();
