@@ -128,7 +128,9 @@ impl Run<'_> {
                 self.cids.insert(file, cid);
             }
         }
-        let needed = if local { 1 } else { usize::try_from(wish.copies).unwrap_or(2) };
+        // An upload for every peer needs a second copy only if a second peer can take it.
+        let can_take = self.world.running().into_iter().filter(|peer| Some(*peer) != self.world.drained).count();
+        let needed = if local { 1 } else { usize::try_from(wish.copies).unwrap_or(can_take.clamp(1, 2)) };
         for file in files {
             self.model.requested(*file, user, wish, reply.is_some());
             let disks = self.disks_with(*file);
