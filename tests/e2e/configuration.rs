@@ -128,7 +128,7 @@ async fn a_service_names_settings_without_effect_when_it_starts() {
 #[test]
 fn every_supported_key_is_read() {
     let folders = [
-        "lib/http/src",
+        "components/http/src",
         "ipfs/network/src",
         "common/src",
         "consensus-svc/src",

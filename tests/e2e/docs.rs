@@ -64,8 +64,18 @@ fn every_link_in_the_documentation_resolves() {
 
 #[test]
 fn source_code_names_only_pages_that_exist() {
-    let folders =
-        ["lib", "ipfs", "common", "consensus-svc", "monitor-svc", "ipfs-connector", "api-gateway", "ctl", "tests"];
+    let folders = [
+        "lib",
+        "ipfs",
+        "common",
+        "components",
+        "consensus-svc",
+        "monitor-svc",
+        "ipfs-connector",
+        "api-gateway",
+        "ctl",
+        "tests",
+    ];
     let mut missing = BTreeSet::new();
     for (file, text) in folders.into_iter().flat_map(rust_files) {
         for rest in text.split("docs/").skip(1) {

@@ -20,7 +20,7 @@ const FOUNDATIONS: [(&str, &[&str]); 8] = [
 /// The folders of all crates that are part of a program, except for `proto`.
 fn product() -> impl Iterator<Item = &'static str> {
     let foundations = FOUNDATIONS.into_iter().map(|(folder, _)| folder);
-    foundations.chain(["common", "lib/http", "lib/doctor", "lib/backup", "ctl"]).chain(SERVICES)
+    foundations.chain(["common", "components/http", "components/doctor", "components/backup", "ctl"]).chain(SERVICES)
 }
 
 /// Modules that must contain only pure functions, even if their documentation does not say so.
@@ -60,8 +60,8 @@ const PURE: [&str; 38] = [
     "ipfs/gateway/src/range",
     "ipfs/gateway/src/redirects",
     "ipfs/unixfs/src/",
-    "lib/http/src/framing",
-    "lib/http/src/browser",
+    "components/http/src/framing",
+    "components/http/src/browser",
     "lib/base/src/query",
 ];
 
@@ -79,24 +79,32 @@ fn dependencies(folder: &str) -> Vec<String> {
         .collect()
 }
 
-/// Dependencies may only point in this direction: foundations ← proto ← common ← services, ctl ← tests ← benchmarks.
-/// Services never depend on each other, and only the connector contains an IPFS node.
+/// Dependencies may only point in this direction: foundations ← proto ← common ← components ← services, ctl ← tests ←
+/// benchmarks. Services never depend on each other, and only the connector contains an IPFS node.
 #[test]
 fn crates_depend_in_one_direction() {
-    let shared =
-        ["lib/allocator", "lib/base", "lib/sqlite", "lib/http", "lib/doctor", "ipfs/unixfs", "proto", "common"];
+    let shared = [
+        "lib/allocator",
+        "lib/base",
+        "lib/sqlite",
+        "components/http",
+        "components/doctor",
+        "ipfs/unixfs",
+        "proto",
+        "common",
+    ];
     let with = |more: &[&'static str]| [&shared[..], more].concat();
     let mut rules = vec![
         ("proto", vec!["lib/base"]),
         ("common", vec!["lib/base", "proto"]),
-        ("lib/http", vec!["common"]),
-        ("lib/doctor", vec!["proto", "common"]),
-        ("lib/backup", vec!["lib/sqlite", "ipfs/unixfs", "proto", "common"]),
+        ("components/http", vec!["common"]),
+        ("components/doctor", vec!["proto", "common"]),
+        ("components/backup", vec!["lib/sqlite", "ipfs/unixfs", "proto", "common"]),
         ("consensus-svc", with(&[])),
         ("monitor-svc", with(&[])),
         ("ipfs-connector", with(&["ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"])),
-        ("api-gateway", with(&["lib/backup"])),
-        ("ctl", with(&["lib/backup"])),
+        ("api-gateway", with(&["components/backup"])),
+        ("ctl", with(&["components/backup"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
         ("tests/http", vec![]),
         ("tests", with(&["ctl", "tests/http"])),
@@ -204,7 +212,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "ipfs/blockstore/",
                 "ipfs/network/src/announce/store.rs",
                 "lib/sqlite/",
-                "lib/backup/src/catalog.rs",
+                "components/backup/src/catalog.rs",
                 "api-gateway/src/index/store/",
             ],
         ),
@@ -213,7 +221,7 @@ fn libraries_are_used_only_in_their_modules() {
             &[
                 "ipfs-connector/src/kubo/",
                 "lib/base/src/http_client.rs",
-                "lib/backup/",
+                "components/backup/",
                 "ipfs/network/",
                 "api-gateway/src/certificates/",
                 "common/src/config/",
@@ -222,7 +230,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "ctl/src/commands/import/",
             ],
         ),
-        ("axum", &["api-gateway/src/api/", "lib/http/src/", "lib/base/src/streamed.rs", "ipfs/gateway/"]),
+        ("axum", &["api-gateway/src/api/", "components/http/src/", "lib/base/src/streamed.rs", "ipfs/gateway/"]),
     ];
     for service in product() {
         for (file, text) in rust_files(&format!("{service}/src")) {

@@ -207,7 +207,12 @@ fn every_log_component_consists_of_existing_modules() {
             let mut path = target.split("::");
             let package = path.next().unwrap().replace('_', "-");
             let short = package.trim_start_matches("pinfold-");
-            let folders = [short.to_owned(), format!("lib/{short}"), short.replace("ipfs-", "ipfs/")];
+            let folders = [
+                short.to_owned(),
+                format!("lib/{short}"),
+                format!("components/{short}"),
+                short.replace("ipfs-", "ipfs/"),
+            ];
             let folder = folders.into_iter().find(|folder| root().join(folder).is_dir()).unwrap_or_default();
             let module: Vec<&str> = std::iter::once("src").chain(path).collect();
             let module = format!("{folder}/{}", module.join("/"));

@@ -24,7 +24,7 @@ fn recorded(text: &str) -> impl Iterator<Item = &str> {
 fn sources() -> Vec<(String, String)> {
     let folders = ["common", "consensus-svc", "monitor-svc", "ipfs-connector", "api-gateway"];
     let services = folders.into_iter().flat_map(|folder| rust_files(&format!("{folder}/src")));
-    services.chain(["lib", "ipfs"].into_iter().flat_map(rust_files)).collect()
+    services.chain(["lib", "ipfs", "components"].into_iter().flat_map(rust_files)).collect()
 }
 
 /// The metrics with a help text.
