@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
-use pinfold_backup::{Progress, Source, Target};
+use pinfold_backup::{BackedUpCluster, Progress, Target};
 use pinfold_common::channel::{call, explain_call};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
 use pinfold_common::shutdown::Shutdown;
@@ -119,7 +119,7 @@ impl Schedule {
 }
 
 #[tonic::async_trait]
-impl Source for Cluster {
+impl BackedUpCluster for Cluster {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
         const WHAT: &str = "export the pinset";
         let request = ExportCall { consistent: true, objects: true, accounts: true, name_keys: false };

@@ -39,7 +39,7 @@ use tokio::task::JoinSet;
 use self::api::{Pinning, Proxy, RestAndGrpc};
 use self::auth::{AccessControl, Accounts, Credentials};
 use self::cluster::Cluster;
-use self::index::{Index, Sources};
+use self::index::{FollowedServices, Index};
 use self::operations::Operations;
 
 pub use config::Config;
@@ -92,13 +92,13 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
     let index = Index::default();
     let apis = Apis::new(&config, cluster.clone(), index.clone(), accounts.clone(), shutdown.clone())?;
     let mut tasks = JoinSet::new();
-    let sources = Sources {
+    let services = FollowedServices {
         channels: Channels::new(config.tls.clone()),
         peers: cluster.peers.clone(),
         consensus: config.services.consensus.clone(),
         connector: config.services.connector.clone(),
     };
-    let indexing = index.run(config.folder.clone(), sources, shutdown.clone());
+    let indexing = index.run(config.folder.clone(), services, shutdown.clone());
     tasks.spawn(essential("index", indexing, shutdown.clone()));
     let names = cluster.follow_names(shutdown.clone());
     let lists = lists::Lists { operations: apis.operations.clone(), names: names.clone(), worker: apis.lists.clone() };

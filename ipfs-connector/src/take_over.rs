@@ -17,7 +17,7 @@ use pinfold_proto::types;
 use crate::error::ConnectorError;
 use crate::tracker::plan::item::{Assignment, PinsetEntry};
 use crate::tracker::plan::operation;
-use crate::tracker::store::{Change, RowUpdate, Source, Store};
+use crate::tracker::store::{Change, ChangeOrigin, RowUpdate, Store};
 use crate::{Config, FOLDER};
 
 /// Number of pins written at once.
@@ -60,7 +60,7 @@ async fn fill(store: &Store, own: &PeerId, export: &Path, defaults: Factors) -> 
 
 async fn inherit(store: &Store, entries: Vec<PinsetEntry>) -> Result<u64, ConnectorError> {
     let cids: Vec<Vec<u8>> = entries.iter().map(|entry| entry.cid.clone()).collect();
-    store.follow(entries.into_iter().map(Change::Put).collect(), None, Source::Comparison).await?;
+    store.follow(entries.into_iter().map(Change::Put).collect(), None, ChangeOrigin::Comparison).await?;
     let items = store.get(&cids).await?;
     let updates = items.values().map(|item| RowUpdate::new(item, operation::inherit(item))).collect();
     Ok(store.update(updates).await?.into_iter().filter(|done| *done).count() as u64)

@@ -27,7 +27,7 @@ pub const EXPIRED_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Where a metric came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum Delivery {
     /// From the peer that the metric describes.
     Direct,
     /// From another member, which this monitor asked for all known metrics when it started. A direct metric always
@@ -48,7 +48,7 @@ pub enum Update {
 pub struct ReceivedMetric {
     metric: Metric,
     expires: Instant,
-    source: Source,
+    delivery: Delivery,
 }
 
 impl ReceivedMetric {
@@ -57,8 +57,8 @@ impl ReceivedMetric {
         &self.metric
     }
 
-    pub fn source(&self) -> Source {
-        self.source
+    pub fn delivery(&self) -> Delivery {
+        self.delivery
     }
 
     pub fn is_expired(&self, now: Instant) -> bool {
@@ -90,7 +90,7 @@ impl LatestMetrics {
         &mut self,
         peer: PeerId,
         mut metric: Metric,
-        source: Source,
+        delivery: Delivery,
         now: Instant,
         wall_ns: i64,
     ) -> Result<Update, MonitorError> {
@@ -104,7 +104,7 @@ impl LatestMetrics {
         }
         let names = self.peers.entry(peer).or_default();
         if let Some(known) = names.get(&metric.name)
-            && !replaces(&metric, source, known, now)
+            && !replaces(&metric, delivery, known, now)
         {
             return Ok(Update::Outdated);
         }
@@ -116,7 +116,7 @@ impl LatestMetrics {
             };
             names.remove(&name);
         }
-        names.insert(metric.name.clone(), ReceivedMetric { expires: now + ttl, metric, source });
+        names.insert(metric.name.clone(), ReceivedMetric { expires: now + ttl, metric, delivery });
         Ok(Update::Stored)
     }
 
@@ -173,15 +173,15 @@ impl LatestMetrics {
 const RESTART_GAP: u64 = 1_000_000;
 
 /// Whether a newly received metric replaces the stored one.
-fn replaces(offered: &Metric, source: Source, known: &ReceivedMetric, now: Instant) -> bool {
-    match (source, known.source) {
-        (Source::Direct, Source::Forwarded) => true,
-        (Source::Direct, Source::Direct) => {
+fn replaces(offered: &Metric, delivery: Delivery, known: &ReceivedMetric, now: Instant) -> bool {
+    match (delivery, known.delivery) {
+        (Delivery::Direct, Delivery::Forwarded) => true,
+        (Delivery::Direct, Delivery::Direct) => {
             let has_restarted = offered.sequence.saturating_add(RESTART_GAP) < known.metric.sequence;
             offered.sequence > known.metric.sequence || has_restarted || known.is_expired(now)
         }
-        (Source::Forwarded, Source::Direct) => known.is_expired(now) && offered.sequence > known.metric.sequence,
-        (Source::Forwarded, Source::Forwarded) => offered.sequence > known.metric.sequence,
+        (Delivery::Forwarded, Delivery::Direct) => known.is_expired(now) && offered.sequence > known.metric.sequence,
+        (Delivery::Forwarded, Delivery::Forwarded) => offered.sequence > known.metric.sequence,
     }
 }
 
@@ -237,7 +237,7 @@ mod tests {
     }
 
     fn accept(metrics: &mut LatestMetrics, peer: PeerId, metric: Metric, now: Instant) -> Result<Update, MonitorError> {
-        metrics.accept(peer, metric, Source::Direct, now, 0)
+        metrics.accept(peer, metric, Delivery::Direct, now, 0)
     }
 
     #[test]
@@ -272,9 +272,9 @@ mod tests {
     fn a_direct_metric_always_replaces_a_forwarded_one() {
         let (mut metrics, now, a) = (LatestMetrics::default(), Instant::now(), peer());
         let forged = metric(FREESPACE, u64::MAX, 60_000);
-        assert_eq!(metrics.accept(a, forged.clone(), Source::Forwarded, now, 0), Ok(Update::Stored));
+        assert_eq!(metrics.accept(a, forged.clone(), Delivery::Forwarded, now, 0), Ok(Update::Stored));
         assert_eq!(accept(&mut metrics, a, metric(FREESPACE, 1, 60_000), now), Ok(Update::Stored));
-        assert_eq!(metrics.accept(a, forged, Source::Forwarded, now, 0), Ok(Update::Outdated));
+        assert_eq!(metrics.accept(a, forged, Delivery::Forwarded, now, 0), Ok(Update::Outdated));
         assert_eq!(metrics.newest(&a, FREESPACE).unwrap().metric().sequence, 1);
     }
 

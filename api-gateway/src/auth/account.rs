@@ -19,14 +19,14 @@ static REMEMBERED: LazyLock<hmac::Key> = LazyLock::new(|| {
 pub struct Account {
     pub name: String,
     pub permission: Permission,
-    pub source: Source,
+    pub origin: AccountOrigin,
     /// HMAC of the right password, once it is known.
     remembered: Mutex<Option<hmac::Tag>>,
 }
 
 /// Where an account is defined.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum AccountOrigin {
     /// A user in `basic_auth_credentials` of this peer, with the password.
     Configuration(String),
     /// A user of the cluster, with the hash of the password.
@@ -43,22 +43,22 @@ impl fmt::Debug for Account {
     }
 }
 
-impl Source {
+impl AccountOrigin {
     pub fn password_hash(&self) -> Option<&str> {
         match self {
-            Source::Configuration(_) => None,
-            Source::Cluster(hash) => Some(hash),
+            AccountOrigin::Configuration(_) => None,
+            AccountOrigin::Cluster(hash) => Some(hash),
         }
     }
 }
 
 impl Account {
-    pub fn new(name: String, permission: Permission, source: Source) -> Account {
-        let known = match &source {
-            Source::Configuration(password) => Some(hmac::sign(&REMEMBERED, password.as_bytes())),
-            Source::Cluster(_) => None,
+    pub fn new(name: String, permission: Permission, origin: AccountOrigin) -> Account {
+        let known = match &origin {
+            AccountOrigin::Configuration(password) => Some(hmac::sign(&REMEMBERED, password.as_bytes())),
+            AccountOrigin::Cluster(_) => None,
         };
-        Account { name, permission, source, remembered: Mutex::new(known) }
+        Account { name, permission, origin, remembered: Mutex::new(known) }
     }
 
     /// Whether this is the remembered password.
@@ -73,9 +73,9 @@ impl Account {
 
     /// Returns an HMAC of the account and its current password.
     pub fn fingerprint(&self, key: &hmac::Key) -> String {
-        let (kind, secret) = match &self.source {
-            Source::Configuration(password) => ("configuration", password),
-            Source::Cluster(hash) => ("cluster", hash),
+        let (kind, secret) = match &self.origin {
+            AccountOrigin::Configuration(password) => ("configuration", password),
+            AccountOrigin::Cluster(hash) => ("cluster", hash),
         };
         let mut context = hmac::Context::with_key(key);
         for part in [kind, &self.name, secret] {

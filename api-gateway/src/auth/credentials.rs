@@ -15,7 +15,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::Permission;
 
-use super::account::{Account, Source};
+use super::account::{Account, AccountOrigin};
 use super::attempts::Attempts;
 use super::directory::Directory;
 use super::failure_log::FailureLog;
@@ -44,7 +44,7 @@ impl Credentials {
         accounts: Arc<Accounts>,
     ) -> Credentials {
         let administrator = |(name, password): (String, String)| {
-            let account = Account::new(name.clone(), Permission::Admin, Source::Configuration(password));
+            let account = Account::new(name.clone(), Permission::Admin, AccountOrigin::Configuration(password));
             (name, Arc::new(account))
         };
         let configured = configured.map(|users| users.into_iter().map(administrator).collect());
@@ -141,7 +141,7 @@ impl Credentials {
                 return Ok(account);
             }
             let account = directory.user(user);
-            let hash = account.and_then(|account| account.source.password_hash()).map(str::to_owned);
+            let hash = account.and_then(|account| account.origin.password_hash()).map(str::to_owned);
             if passwords::verify(turn, password.to_owned(), hash).await
                 && let Some(account) = account
             {
@@ -204,5 +204,5 @@ impl Credentials {
 /// Whether credentials can be revoked while they are in use. Sessions can always be ended, but passwords in the
 /// configuration cannot be revoked.
 fn is_revocable(account: &Account, proof: &Proof) -> bool {
-    matches!(account.source, Source::Cluster(_)) || matches!(proof, Proof::Session { .. })
+    matches!(account.origin, AccountOrigin::Cluster(_)) || matches!(proof, Proof::Session { .. })
 }

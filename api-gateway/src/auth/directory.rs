@@ -7,7 +7,7 @@ use pinfold_proto::Permission;
 use pinfold_proto::types::{self, EndedSession, Role};
 use ring::hmac;
 
-use super::account::{Account, Source};
+use super::account::{Account, AccountOrigin};
 use super::user::{ApiToken, Login, Proof};
 
 #[derive(Default)]
@@ -39,11 +39,11 @@ impl Directory {
     pub fn new(accounts: types::Accounts, previous: Option<&Directory>) -> Directory {
         let users = accounts.users.iter().filter_map(|user| {
             let permission = permission_of(user.role)?;
-            let source = Source::Cluster(user.password_hash.clone());
+            let origin = AccountOrigin::Cluster(user.password_hash.clone());
             let known = previous.and_then(|previous| previous.users.get(&user.name));
-            let account = match known.filter(|known| known.permission == permission && known.source == source) {
+            let account = match known.filter(|known| known.permission == permission && known.origin == origin) {
                 Some(known) => known.clone(),
-                None => Arc::new(Account::new(user.name.clone(), permission, source)),
+                None => Arc::new(Account::new(user.name.clone(), permission, origin)),
             };
             Some((user.name.clone(), account))
         });
@@ -90,9 +90,9 @@ impl Directory {
 
     /// Whether the credentials of a login are still valid, and allow as much as before.
     pub fn still_allows(&self, login: &Login) -> bool {
-        let is_same = match &login.account.source {
-            Source::Configuration(_) => true,
-            Source::Cluster(_) => {
+        let is_same = match &login.account.origin {
+            AccountOrigin::Configuration(_) => true,
+            AccountOrigin::Cluster(_) => {
                 self.user(&login.account.name).is_some_and(|account| Arc::ptr_eq(account, &login.account))
             }
         };

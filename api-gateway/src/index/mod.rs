@@ -42,7 +42,7 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// The services that the index follows.
-pub struct Sources {
+pub struct FollowedServices {
     pub channels: Channels,
     pub peers: PeersHandle,
     /// Addresses of this peer's services.
@@ -100,14 +100,14 @@ impl Index {
     pub fn run(
         self,
         folder: PathBuf,
-        sources: Sources,
+        services: FollowedServices,
         shutdown: Shutdown,
     ) -> impl Future<Output = Result<()>> + Send + 'static {
         self.state.send_replace(State::Opening);
-        self.run_thread(folder, sources, shutdown)
+        self.run_thread(folder, services, shutdown)
     }
 
-    async fn run_thread(self, folder: PathBuf, sources: Sources, shutdown: Shutdown) -> Result<()> {
+    async fn run_thread(self, folder: PathBuf, services: FollowedServices, shutdown: Shutdown) -> Result<()> {
         let failed = |error: std::io::Error| Error::internal(format!("start a thread: {error}"));
         let (done, ended) = oneshot::channel();
         let work = move || {
@@ -118,7 +118,7 @@ impl Index {
             }
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let result =
-                runtime.map(|runtime| runtime.block_on(self.keep_open(&folder.join(FILE), &sources, &shutdown)));
+                runtime.map(|runtime| runtime.block_on(self.keep_open(&folder.join(FILE), &services, &shutdown)));
             // Ignore the error: it means that the service has already ended.
             let _ = done.send(result);
         };
@@ -127,11 +127,11 @@ impl Index {
     }
 
     /// Keeps the database open: reopens it after each failure.
-    async fn keep_open(&self, path: &Path, sources: &Sources, shutdown: &Shutdown) {
+    async fn keep_open(&self, path: &Path, services: &FollowedServices, shutdown: &Shutdown) {
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         loop {
             let started = Instant::now();
-            let Some(failure) = self.follow(path, sources, shutdown).await else { return };
+            let Some(failure) = self.follow(path, services, shutdown).await else { return };
             if started.elapsed() > MAX_PAUSE {
                 backoff.reset();
             }
@@ -155,17 +155,17 @@ impl Index {
     }
 
     /// Keeps the database up to date. Returns `None` on `shutdown`, and otherwise why the database failed.
-    async fn follow(&self, path: &Path, sources: &Sources, shutdown: &Shutdown) -> Option<Failure> {
+    async fn follow(&self, path: &Path, services: &FollowedServices, shutdown: &Shutdown) -> Option<Failure> {
         let (store, mut writer): (Store, Writer) =
-            match Store::open(path, sources.peers.clone(), shutdown.child()).await {
+            match Store::open(path, services.peers.clone(), shutdown.child()).await {
                 Ok(opened) => opened,
                 Err(failure) => return Some(failure),
             };
         self.state.send_replace(State::Open(store.clone()));
         let failure = tokio::select! {
             failure = writer.run(&self.worker) => Some(failure),
-            () = follow::pinset::follow(&store, sources) => None,
-            () = follow::statuses::follow(&store, sources) => None,
+            () = follow::pinset::follow(&store, services) => None,
+            () = follow::statuses::follow(&store, services) => None,
             () = shutdown.triggered() => None,
         };
         store.close().await;

@@ -22,7 +22,7 @@ mod walk;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use prune::{Pruned, Retention, prune};
-pub use push::{Pushed, Source, push};
+pub use push::{BackedUpCluster, Pushed, push};
 pub use reader::Reader;
 pub use snapshot::{Manifest, Snapshot, choose, snapshots};
 pub use target::Target;

@@ -32,7 +32,7 @@ const DEFAULT_KEEP: usize = 7;
 
 /// The cluster from which a backup is made.
 #[async_trait::async_trait]
-pub trait Source: Sync {
+pub trait BackedUpCluster: Sync {
     /// The pinset with its pin objects and the users.
     async fn export(&self) -> Result<BoxStream<'static, Result<ExportReply>>>;
 
@@ -60,15 +60,20 @@ pub struct Pushed {
 
 /// Keeps the newest `keep` backups of this cluster. The default is never lower than the number of the previous backup,
 /// so that one backup by hand does not shorten the history of a schedule.
-pub async fn push(target: &Target, source: &dyn Source, keep: Option<usize>, progress: &Progress) -> Result<Pushed> {
+pub async fn push(
+    target: &Target,
+    cluster: &dyn BackedUpCluster,
+    keep: Option<usize>,
+    progress: &Progress,
+) -> Result<Pushed> {
     let work = async {
         target.remove_unfinished(PACKS);
         let (mut uploaded_bytes, mut round) = (0, 1);
         let (mut snapshot, missing, unfinished) = loop {
             let mut catalog = Catalog::load(target, Access::Write).await?;
-            let mut snapshot = Snapshot::take(target, source.export().await?).await?;
+            let mut snapshot = Snapshot::take(target, cluster.export().await?).await?;
             let mut push = Push {
-                source,
+                cluster,
                 progress,
                 packer: Packer::new(target),
                 missing: Gaps::default(),
@@ -98,7 +103,7 @@ pub async fn push(target: &Target, source: &dyn Source, keep: Option<usize>, pro
 }
 
 struct Push<'a> {
-    source: &'a dyn Source,
+    cluster: &'a dyn BackedUpCluster,
     progress: &'a Progress,
     packer: Packer<'a>,
     missing: Gaps,
@@ -140,7 +145,7 @@ impl Push<'_> {
             new.sort_by(|one, other| one.peer.cmp(&other.peer));
             let groups =
                 new.chunk_by(|one, other| one.peer == other.peer).flat_map(|group| group.chunks(BLOCKS_PER_READ));
-            let reads: Vec<_> = groups.map(|group| read(self.source, group.to_vec())).collect();
+            let reads: Vec<_> = groups.map(|group| read(self.cluster, group.to_vec())).collect();
             let mut blocks = stream::iter(reads).flatten_unordered(PARALLEL_READS);
             while let Some((need, block)) = blocks.next().await {
                 let is_whole = match block {
@@ -152,7 +157,7 @@ impl Push<'_> {
                     Err(error) => {
                         // This fails if the problem is the connection to the cluster, and not the block.
                         if error.code != Code::NotFound {
-                            self.source.is_pinned(&need.pin).await?;
+                            self.cluster.is_pinned(&need.pin).await?;
                         }
                         false
                     }
@@ -170,9 +175,9 @@ impl Push<'_> {
             self.lost.clear();
         }
         if !self.lost.contains_key(&need.pin) {
-            let is_pinned = self.source.is_pinned(&need.pin).await?;
+            let is_pinned = self.cluster.is_pinned(&need.pin).await?;
             // The pinset does not know at once that a pin is stored, least of all after an upgrade.
-            let is_lost = was_stored || is_pinned && self.source.status(&need.pin).await?.iter().any(may_have_had_all);
+            let is_lost = was_stored || is_pinned && self.cluster.status(&need.pin).await?.iter().any(may_have_had_all);
             self.is_outdated |= is_lost && !(was_stored && is_pinned);
             self.lost.insert(need.pin.clone(), is_lost);
         }
@@ -186,7 +191,7 @@ fn may_have_had_all(peer: &PeerStatus) -> bool {
 }
 
 /// Returns each of these blocks, or why it cannot be read.
-fn read(source: &dyn Source, needs: Vec<Need>) -> BoxStream<'_, (Need, Result<Verified>)> {
+fn read(cluster: &dyn BackedUpCluster, needs: Vec<Need>) -> BoxStream<'_, (Need, Result<Verified>)> {
     type Open = Option<BoxStream<'static, Result<Verified>>>;
     let start: (VecDeque<Need>, Open) = (needs.into(), None);
     let blocks = stream::unfold(start, move |(mut needs, mut open)| async move {
@@ -203,7 +208,7 @@ fn read(source: &dyn Source, needs: Vec<Need>) -> BoxStream<'_, (Need, Result<Ve
         let mut attempt = 1;
         let error = loop {
             let first = async {
-                let mut blocks = source.blocks(cids(), &need.peer).await?;
+                let mut blocks = cluster.blocks(cids(), &need.peer).await?;
                 let first = blocks.next().await.transpose()?.filter(is_wanted);
                 Ok::<_, Error>((first.ok_or_else(|| Error::unavailable("the peer has not sent the block"))?, blocks))
             };

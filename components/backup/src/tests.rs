@@ -66,7 +66,7 @@ fn varint(number: u64) -> Vec<u8> {
 }
 
 #[async_trait::async_trait]
-impl Source for Cluster {
+impl BackedUpCluster for Cluster {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
         let removed = std::mem::take(&mut *self.removed.lock().unwrap());
         let (pins, accounts) = ([self.pins.clone(), removed].concat(), Some(Default::default()));

@@ -156,8 +156,8 @@ impl Decider {
                 }
             }
         }
-        let source = if attempt == 1 { Source::Prefetched } else { Source::Monitor };
-        let proposals = match self.allocate_drafts(open, proposals, scope, source, &mut to_read).await {
+        let origin = if attempt == 1 { AllocationOrigin::Prefetched } else { AllocationOrigin::Monitor };
+        let proposals = match self.allocate_drafts(open, proposals, scope, origin, &mut to_read).await {
             Ok(proposals) => proposals,
             Err((_, items)) if scope == ReadScope::AssumeNew => {
                 to_read.extend(items);
@@ -210,7 +210,7 @@ impl Decider {
         open: &mut [OpenJob],
         proposals: Vec<(Item, Proposal)>,
         scope: ReadScope,
-        source: Source,
+        origin: AllocationOrigin,
         to_read: &mut Vec<Item>,
     ) -> Result<Vec<(Item, Proposal)>, (Error, Vec<Item>)> {
         let wanted: Vec<monitor::Item> = proposals
@@ -223,9 +223,9 @@ impl Decider {
         if wanted.is_empty() {
             return Ok(proposals);
         }
-        let answers = match source {
-            Source::Prefetched => self.allocator.choose_fast(wanted).await,
-            Source::Monitor => self.allocator.choose(wanted).await,
+        let answers = match origin {
+            AllocationOrigin::Prefetched => self.allocator.choose_fast(wanted).await,
+            AllocationOrigin::Monitor => self.allocator.choose(wanted).await,
         };
         let mut answers = match answers {
             Ok(results) => results.into_iter(),
@@ -490,7 +490,7 @@ async fn first_result(cluster: &Cluster, job: &Job, offset: usize, now: Timestam
 
 /// Where allocations come from.
 #[derive(Clone, Copy)]
-enum Source {
+enum AllocationOrigin {
     /// Use prefetched allocations. If there are too few, ask the monitor.
     Prefetched,
     /// Ask the monitor. Needed after a stale result, because prefetched allocations may be out of date.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
-use ipfs_gateway::{Neighbour, Search, Source};
+use ipfs_gateway::{AnyBlockSource, Neighbour, Search};
 use ipfs_network::exchange::Want;
 use ipfs_node::Sources;
 use ipfs_unixfs::Verified;
@@ -33,9 +33,9 @@ impl ipfs_gateway::Node for BesideKubo {
         Ok(self.kubo.id().await?.peer_id)
     }
 
-    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {
+    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> AnyBlockSource {
         let peers = (search == Search::AllSources).then(|| self.peers.clone());
-        Source::new(Blocks { kubo: self.kubo.clone(), peers, root, memory })
+        AnyBlockSource::new(Blocks { kubo: self.kubo.clone(), peers, root, memory })
     }
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http::{Request, Response};
-use ipfs_gateway::{Denylist, Gateway, Neighbour, PROBE, Search, Site, Source};
+use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, PROBE, Search, Site};
 use ipfs_network::names::Records;
 
 use ipfs_node::{EmbeddedNode, Reach, Reader};
@@ -107,12 +107,12 @@ impl ipfs_gateway::Node for ClusterNode {
         Ok(self.node.node_id().peer_id)
     }
 
-    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {
+    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> AnyBlockSource {
         let reach = match search {
             Search::OwnDisk => Reach::Disk,
             Search::AllSources => self.reach,
         };
-        Source::new(self.node.blocks(root, reach, memory))
+        AnyBlockSource::new(self.node.blocks(root, reach, memory))
     }
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {

@@ -264,7 +264,7 @@ mod tests {
     use crate::node::IpfsNode;
     use crate::tracker::causes::Causes;
     use crate::tracker::plan::item::PinsetEntry;
-    use crate::tracker::store::{Change, Policy, Source, Store};
+    use crate::tracker::store::{Change, ChangeOrigin, Policy, Store};
     use crate::tracker::{PAGE, UnfinishedPins, queue};
     use crate::trigger::Trigger;
 
@@ -279,7 +279,7 @@ mod tests {
             let (cid, allocations) = (cid.to_be_bytes().to_vec(), vec![OWN.to_vec()]);
             Change::Put(PinsetEntry::of(&Pin { cid, allocations, revision: 1, ..Pin::default() }, OWN))
         };
-        store.follow((0..pins).map(put).collect(), None, Source::Log).await.unwrap();
+        store.follow((0..pins).map(put).collect(), None, ChangeOrigin::Log).await.unwrap();
         let health = Health::default();
         // Do not run the queue's task, so that all pins stay queued.
         let (queue, _) = queue::create(queue::Dependencies {

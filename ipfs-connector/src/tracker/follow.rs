@@ -30,7 +30,7 @@ use crate::tracker::plan::item::{HoldReason, PinsetEntry};
 use crate::tracker::plan::reconcile::{Anomalies, GuardDecision, mass_unpin_guard};
 use crate::tracker::queue::Queue;
 use crate::tracker::scheduler::PauseReason;
-use crate::tracker::store::{Change, Source, Store};
+use crate::tracker::store::{Change, ChangeOrigin, Store};
 
 /// Timeout for opening the stream. Later, keep-alive messages detect a broken connection.
 const OPEN_DEADLINE: Duration = Duration::from_secs(10);
@@ -169,7 +169,7 @@ impl Follower {
         }
         let index = cursor.as_ref().map(|cursor| cursor.index);
         if cursor.is_some() && (!changes.is_empty() || cursor != self.store.cursor()) {
-            let changed_rows = self.store.follow(changes, cursor, Source::Log).await?;
+            let changed_rows = self.store.follow(changes, cursor, ChangeOrigin::Log).await?;
             self.queue.rows_changed(changed_rows).await;
         }
         if caught_up {
@@ -212,7 +212,7 @@ impl Follower {
         keep.sort_unstable();
         let changes =
             page.pins.iter().map(|pin| Change::Put(PinsetEntry::for_role(pin, &own, self.is_witness))).collect();
-        let changed_rows = self.store.follow(changes, None, Source::Comparison).await?;
+        let changed_rows = self.store.follow(changes, None, ChangeOrigin::Comparison).await?;
         self.queue.rows_changed(changed_rows).await;
         let through = (!page.last.is_empty()).then_some(page.last);
         let mut after = std::mem::take(&mut comparison.after);

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
     use crate::node::{NodeError, NodeId};
     use crate::tracker::plan::item::PinsetEntry;
-    use crate::tracker::store::{Change, Policy, Source};
+    use crate::tracker::store::{Change, ChangeOrigin, Policy};
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -47,7 +47,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), Policy::UNLIMITED, Shutdown::new()).await.unwrap();
         let pin = Pin { cid: b"cid".to_vec(), allocations: vec![OWN.to_vec()], revision: 1, ..Pin::default() };
-        store.follow(vec![Change::Put(PinsetEntry::of(&pin, OWN))], None, Source::Log).await.unwrap();
+        store.follow(vec![Change::Put(PinsetEntry::of(&pin, OWN))], None, ChangeOrigin::Log).await.unwrap();
         let (health, changes) = (Health::default(), store.status_changes());
         let peer_id = Identity::generate().peer_id;
         let node =

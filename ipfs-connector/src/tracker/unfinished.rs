@@ -90,7 +90,7 @@ mod tests {
 
     use super::*;
     use crate::tracker::plan::item::PinsetEntry;
-    use crate::tracker::store::{Change, Policy, RowUpdate, Source};
+    use crate::tracker::store::{Change, ChangeOrigin, Policy, RowUpdate};
 
     const OWN: &[u8] = b"own";
 
@@ -123,7 +123,7 @@ mod tests {
         };
         use TrackerStatus::{PinQueued, Pinning};
         assert!(listed().await.unwrap().is_empty());
-        store.follow(put(0..3, 1), None, Source::Log).await.unwrap();
+        store.follow(put(0..3, 1), None, ChangeOrigin::Log).await.unwrap();
         let _stop = running.add(1_u32.to_be_bytes().to_vec(), Operation::Pin);
         assert_eq!(listed().await.unwrap(), [(0, PinQueued), (1, Pinning), (2, PinQueued)]);
 
@@ -133,12 +133,12 @@ mod tests {
         store.update(vec![RowUpdate::new(&before, pinned)]).await.unwrap();
         running.remove(&1_u32.to_be_bytes());
         store
-            .follow(vec![Change::Removed { cid: 2_u32.to_be_bytes().to_vec(), index: 2 }], None, Source::Log)
+            .follow(vec![Change::Removed { cid: 2_u32.to_be_bytes().to_vec(), index: 2 }], None, ChangeOrigin::Log)
             .await
             .unwrap();
         assert_eq!(listed().await.unwrap(), [(1, PinQueued)]);
 
-        store.follow(put(10..10 + MAX_PINS as u32, 3), None, Source::Log).await.unwrap();
+        store.follow(put(10..10 + MAX_PINS as u32, 3), None, ChangeOrigin::Log).await.unwrap();
         assert_eq!(listed().await, None);
         store.close().await;
     }
@@ -156,7 +156,7 @@ mod tests {
                 Pin { cid: cid.to_be_bytes().to_vec(), allocations, revision: 1, ..Pin::default() }
             };
             let changes = cids.map(|cid| Change::Put(PinsetEntry::of(&pin(cid), OWN))).collect();
-            store.follow(changes, None, Source::Log).await.unwrap();
+            store.follow(changes, None, ChangeOrigin::Log).await.unwrap();
             unfinished.list(&store, &running).await.unwrap().map(|pins| pins.len())
         };
         assert_eq!(follow(0..3).await, Some(3));

@@ -45,7 +45,7 @@ pub use config::Options;
 pub use denylist::Rules as DenylistRules;
 pub use denylist::{Denylist, check_denylists};
 pub use ipfs_network::names::BY_DNS;
-pub use node::{Neighbour, Node, Search, Source};
+pub use node::{AnyBlockSource, Neighbour, Node, Search};
 pub use redirects::find as find_redirect;
 
 /// An empty identity CID, with which clients check whether a gateway works.

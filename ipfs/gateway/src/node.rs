@@ -16,7 +16,7 @@ pub trait Node: Send + Sync + 'static {
     async fn id(&self) -> Result<PeerId>;
 
     /// Returns the blocks of the DAG below `root`. Blocks in use count towards the limit of `memory`.
-    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source;
+    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> AnyBlockSource;
 
     /// Whether the block is on the node's own disk.
     async fn has_block(&self, cid: &Cid) -> Result<bool>;
@@ -45,23 +45,23 @@ type Read = dyn Fn(Vec<Cid>) -> BoxFuture<'static, Result<Vec<Verified>>> + Send
 
 /// A [`BlockSource`] of any type.
 #[derive(Clone)]
-pub struct Source {
+pub struct AnyBlockSource {
     read: Arc<Read>,
     memory: ReaderMemory,
 }
 
-impl Source {
-    pub fn new(source: impl BlockSource) -> Source {
+impl AnyBlockSource {
+    pub fn new(source: impl BlockSource) -> AnyBlockSource {
         let memory = source.memory();
         let read = move |cids| {
             let source = source.clone();
             async move { source.blocks(cids).await }.boxed()
         };
-        Source { read: Arc::new(read), memory }
+        AnyBlockSource { read: Arc::new(read), memory }
     }
 }
 
-impl BlockSource for Source {
+impl BlockSource for AnyBlockSource {
     async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
         (self.read)(cids).await
     }

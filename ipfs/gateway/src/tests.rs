@@ -48,8 +48,12 @@ impl crate::Node for Alone {
         Ok(self.0.node_id().peer_id)
     }
 
-    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> Source {
-        Source::new(self.0.blocks(root, if search == Search::OwnDisk { Reach::Disk } else { Reach::Cluster }, memory))
+    fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> AnyBlockSource {
+        AnyBlockSource::new(self.0.blocks(
+            root,
+            if search == Search::OwnDisk { Reach::Disk } else { Reach::Cluster },
+            memory,
+        ))
     }
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {

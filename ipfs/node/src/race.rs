@@ -113,13 +113,13 @@ mod tests {
 
     /// Answers after a number of seconds, with the block if that number is even.
     #[derive(Default)]
-    struct Source {
+    struct DelayedExchange {
         seconds: AtomicU32,
         requests: AtomicU32,
     }
 
     #[async_trait]
-    impl BlockExchange for Source {
+    impl BlockExchange for DelayedExchange {
         fn name(&self) -> &'static str {
             "source"
         }
@@ -134,7 +134,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_faster_side_gets_the_next_blocks_until_it_is_slow_or_lacks_one() {
-        let [http, bitswap] = [(); 2].map(|()| Arc::new(Source::default()));
+        let [http, bitswap] = [(); 2].map(|()| Arc::new(DelayedExchange::default()));
         let race = Race::new(vec![http.clone()], bitswap.clone());
         let cid = Cid::new_v1(0x55, Code::Sha2_256.digest(b""));
         // The seconds of HTTP and bitswap; whether the block comes, when, and the requests of each so far.

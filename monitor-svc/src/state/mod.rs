@@ -27,7 +27,7 @@ use crate::clock::Now;
 use crate::connectivity::truncate_tests;
 use crate::error::MonitorError;
 use crate::failure_detector::FailureDetector;
-use crate::latest_metrics::{LatestMetrics, ReceivedMetric, Source, Update};
+use crate::latest_metrics::{Delivery, LatestMetrics, ReceivedMetric, Update};
 use crate::ping::{OwnPing, truncate_detail, truncate_ipfs};
 
 /// Maximum number of metrics in one message.
@@ -178,7 +178,7 @@ impl MonitorState {
             }
             let sent_at_ns = if metric.sent_at_ns == 0 { now.wall.unix_nanos() } else { metric.sent_at_ns };
             let metric = Metric { sequence: self.take_sequence(), sent_at_ns, ..metric };
-            outcome = outcome.and(self.accept(self.settings.own, metric, Source::Direct, now).map(drop));
+            outcome = outcome.and(self.accept(self.settings.own, metric, Delivery::Direct, now).map(drop));
         }
         outcome
     }
@@ -210,7 +210,7 @@ impl MonitorState {
     /// Returns this peer's own metrics that have not expired, to send them to other members.
     pub fn own_metrics(&self, now: Now) -> Vec<ReceivedMetric> {
         let own = self.metrics.of(&self.settings.own);
-        let is_ours = |entry: &&ReceivedMetric| entry.metric().name != PING && entry.source() == Source::Direct;
+        let is_ours = |entry: &&ReceivedMetric| entry.metric().name != PING && entry.delivery() == Delivery::Direct;
         own.filter(is_ours).filter(|entry| !entry.is_expired(now.instant)).cloned().collect()
     }
 
@@ -232,7 +232,7 @@ impl MonitorState {
     fn record(&mut self, from: PeerId, metrics: Vec<Metric>, ping: Option<PingDetail>, now: Now) {
         for metric in metrics {
             let (is_ping, ttl) = (metric.name == PING, Duration::from_millis(metric.ttl_ms));
-            match self.accept(from, metric, Source::Direct, now) {
+            match self.accept(from, metric, Delivery::Direct, now) {
                 Ok(Update::Stored) if is_ping => self.detector.record_ping(&from, now.instant, ttl),
                 Ok(Update::Stored | Update::Outdated) => {}
                 Err(error) => {
@@ -248,10 +248,10 @@ impl MonitorState {
         }
     }
 
-    fn accept(&mut self, peer: PeerId, metric: Metric, source: Source, now: Now) -> Result<Update, MonitorError> {
+    fn accept(&mut self, peer: PeerId, metric: Metric, delivery: Delivery, now: Now) -> Result<Update, MonitorError> {
         let is_space = metric.name == FREESPACE || metric.name == REPOSIZE;
         let usage = RepoUsage { bytes: metric.used_bytes, items: metric.pinned_items };
-        let update = self.metrics.accept(peer, metric, source, now.instant, now.wall.unix_nanos())?;
+        let update = self.metrics.accept(peer, metric, delivery, now.instant, now.wall.unix_nanos())?;
         if is_space && update == Update::Stored {
             self.reservations.update_usage(&peer, usage);
         }
@@ -287,8 +287,8 @@ impl MonitorState {
             if metric.name == PING {
                 ping_ttls.insert(peer, Duration::from_millis(metric.ttl_ms));
             }
-            let source = if peer == from { Source::Direct } else { Source::Forwarded };
-            if let Err(error) = self.accept(peer, metric, source, now) {
+            let delivery = if peer == from { Delivery::Direct } else { Delivery::Forwarded };
+            if let Err(error) = self.accept(peer, metric, delivery, now) {
                 tracing::debug!(%from, %peer, %error, "ignoring an invalid metric from another monitor");
             }
         }

@@ -12,17 +12,17 @@ use pinfold_proto::types::Pin;
 
 use super::BACKOFF;
 use super::{OPEN_DEADLINE, PAUSE};
-use crate::index::Sources;
+use crate::index::FollowedServices;
 use crate::index::store::{PinsetChange, Range, Store, Update};
 
 /// Number of pins at which a batch of messages is written to the index.
 const PINS_AT_ONCE: usize = 2_000;
 
 /// Follows the pinset until the caller drops this future.
-pub async fn follow(store: &Store, sources: &Sources) {
+pub async fn follow(store: &Store, services: &FollowedServices) {
     let mut backoff = BACKOFF;
     loop {
-        if let Err(error) = session(store, sources, &mut backoff).await {
+        if let Err(error) = session(store, services, &mut backoff).await {
             tracing::debug!(%error, "the search index lost the connection to consensus-svc; reconnecting");
         }
         store.set_caught_up(false);
@@ -30,8 +30,8 @@ pub async fn follow(store: &Store, sources: &Sources) {
     }
 }
 
-async fn session(store: &Store, sources: &Sources, backoff: &mut Backoff) -> Result<()> {
-    let channel = sources.channels.to(ServiceKind::Consensus, &sources.channels.own(), &sources.consensus);
+async fn session(store: &Store, services: &FollowedServices, backoff: &mut Backoff) -> Result<()> {
+    let channel = services.channels.to(ServiceKind::Consensus, &services.channels.own(), &services.consensus);
     let mut client = PinsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let request = FollowCall { cursor: store.pinset_cursor() };
     let stream = call("follow the pinset", OPEN_DEADLINE, client.follow(request)).await?;

@@ -18,17 +18,17 @@ use tokio::time::timeout;
 
 use super::BACKOFF;
 use super::OPEN_DEADLINE;
-use crate::index::Sources;
+use crate::index::FollowedServices;
 use crate::index::store::{Contact, Range, Store, Update};
 
 /// If writing a message to the index takes longer than this, the peer's statuses count as incomplete until it is done.
 const MAX_SILENCE: Duration = Duration::from_secs(1);
 
 /// Follows all members until the caller drops this future.
-pub async fn follow(store: &Store, sources: &Sources) {
+pub async fn follow(store: &Store, services: &FollowedServices) {
     // Wait for the pinset, because writing a status is faster if the index already contains the pin.
     store.wait_for_pinset().await;
-    let mut views = sources.peers.subscribe();
+    let mut views = services.peers.subscribe();
     let mut followed: HashSet<PeerId> = HashSet::new();
     let mut running = FuturesUnordered::new();
     loop {
@@ -39,7 +39,7 @@ pub async fn follow(store: &Store, sources: &Sources) {
         let former = store.known_peers().into_iter().filter(|_| !view.peerset.peers.is_empty());
         for peer in members.chain(former.filter_map(|peer| peer_from_bytes(&peer).ok())) {
             if followed.insert(peer) {
-                running.push(follow_peer(store, sources, peer));
+                running.push(follow_peer(store, services, peer));
             }
         }
         tokio::select! {
@@ -55,11 +55,11 @@ pub async fn follow(store: &Store, sources: &Sources) {
 }
 
 /// Follows a peer until it leaves the cluster, and then removes its statuses.
-async fn follow_peer(store: &Store, sources: &Sources, peer: PeerId) -> PeerId {
+async fn follow_peer(store: &Store, services: &FollowedServices, peer: PeerId) -> PeerId {
     let bytes = peer.to_bytes();
     let mut backoff = BACKOFF;
     loop {
-        let Some(address) = connector_address(sources, &sources.peers.current(), &peer) else {
+        let Some(address) = connector_address(services, &services.peers.current(), &peer) else {
             if store.update(Update::PeerLeft { peer: bytes }).await.is_err() {
                 // The index is closed, so wait until this future is dropped.
                 pending::<()>().await;
@@ -77,11 +77,11 @@ async fn follow_peer(store: &Store, sources: &Sources, peer: PeerId) -> PeerId {
                 tracing::debug!(%error, %peer, "the search index could not record a peer");
             }
         }
-        let mut views = sources.peers.subscribe();
-        let moved = views.wait_for(|view| connector_address(sources, view, &peer).as_ref() != Some(&address));
+        let mut views = services.peers.subscribe();
+        let moved = views.wait_for(|view| connector_address(services, view, &peer).as_ref() != Some(&address));
         let mut answered = false;
         let ended = tokio::select! {
-            ended = session(store, sources, &peer, &address, &mut answered) => ended,
+            ended = session(store, services, &peer, &address, &mut answered) => ended,
             _ = moved => Ok(()),
         };
         if let Err(error) = ended {
@@ -96,17 +96,23 @@ async fn follow_peer(store: &Store, sources: &Sources, peer: PeerId) -> PeerId {
 }
 
 /// The address of a member's connector. `None` if the peer is not a member.
-fn connector_address(sources: &Sources, view: &View, peer: &PeerId) -> Option<String> {
+fn connector_address(services: &FollowedServices, view: &View, peer: &PeerId) -> Option<String> {
     let member = view.peerset.get(peer)?;
-    let is_own = *peer == sources.channels.own();
-    let address = if is_own { &sources.connector } else { &member.addresses.connector };
+    let is_own = *peer == services.channels.own();
+    let address = if is_own { &services.connector } else { &member.addresses.connector };
     Some(address.clone())
 }
 
-async fn session(store: &Store, sources: &Sources, peer: &PeerId, address: &str, answered: &mut bool) -> Result<()> {
+async fn session(
+    store: &Store,
+    services: &FollowedServices,
+    peer: &PeerId,
+    address: &str,
+    answered: &mut bool,
+) -> Result<()> {
     const FOLLOWING: &str = "follow the status of the pins";
     let bytes = peer.to_bytes();
-    let channel = sources.channels.to(ServiceKind::Connector, peer, address);
+    let channel = services.channels.to(ServiceKind::Connector, peer, address);
     let mut client = TrackerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let request = FollowStatusCall { cursor: store.status_cursor(&bytes) };
     let mut messages = call(FOLLOWING, OPEN_DEADLINE, client.follow(request)).await?;

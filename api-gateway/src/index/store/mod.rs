@@ -4,7 +4,7 @@
 //! database needs no history for this: each pin has the number of its last change, and deleted pins are kept for a
 //! while.
 //!
-//! An index without pins is first built from the complete lists of all sources. Searches fail until it is complete.
+//! An index without pins is first built from the complete lists of all services. Searches fail until it is complete.
 //!
 //! After a power failure, the newest changes may be missing. The index usually receives them again. They then get
 //! higher numbers than before, because each start begins a new range of numbers. But if a missing change added a pin

@@ -33,7 +33,7 @@ pub struct Hits {
 }
 
 /// Where candidates come from.
-enum Source {
+enum Lookup {
     AllPins,
     /// Pins with one of the CIDs in this JSON list.
     Cids(String),
@@ -44,7 +44,7 @@ enum Source {
 }
 
 struct Plan {
-    source: Source,
+    lookup: Lookup,
     /// Groups of terms. Each candidate must have a term of each group.
     required: Vec<Vec<i64>>,
 }
@@ -106,10 +106,10 @@ impl Store {
     }
 }
 
-/// Chooses the source with the fewest candidates. Returns `None` if no pin can match.
+/// Chooses the lookup with the fewest candidates. Returns `None` if no pin can match.
 async fn plan(reader: &mut SqliteConnection, query: &Query, unreachable: &Peers) -> Result<Option<Plan>, Failure> {
     if let Some(cids) = &query.cids {
-        return Ok(Some(Plan { source: Source::Cids(json_list(cids)), required: Vec::new() }));
+        return Ok(Some(Plan { lookup: Lookup::Cids(json_list(cids)), required: Vec::new() }));
     }
     let mut groups = Vec::new();
     for terms in query.terms(unreachable) {
@@ -130,14 +130,14 @@ async fn plan(reader: &mut SqliteConnection, query: &Query, unreachable: &Peers)
     }
     groups.sort_by_key(|(pins, _)| *pins);
     if groups.first().is_some_and(|(pins, _)| *pins <= FEW) {
-        return Ok(Some(Plan { source: Source::Terms(groups.swap_remove(0).1), required: Vec::new() }));
+        return Ok(Some(Plan { lookup: Lookup::Terms(groups.swap_remove(0).1), required: Vec::new() }));
     }
     let mut groups = groups.into_iter().map(|(_, terms)| terms);
-    let source = match query.name_expression() {
-        Some(expression) => Source::Names(expression),
-        None => groups.next().map_or(Source::AllPins, Source::Terms),
+    let lookup = match query.name_expression() {
+        Some(expression) => Lookup::Names(expression),
+        None => groups.next().map_or(Lookup::AllPins, Lookup::Terms),
     };
-    Ok(Some(Plan { source, required: groups.collect() }))
+    Ok(Some(Plan { lookup, required: groups.collect() }))
 }
 
 /// The number of pins with a term. Stops counting soon after [`FEW`].
@@ -168,10 +168,10 @@ impl Plan {
     ) -> Result<Candidates, Failure> {
         let sql = AssertSqlSafe(self.sql()); // consists of constants
         let mut query = sqlx::query(sql).bind(before).bind(least).bind(slice);
-        match &self.source {
-            Source::AllPins => {}
-            Source::Cids(text) | Source::Names(text) => query = query.bind(text.as_str()),
-            Source::Terms(terms) => query = terms.iter().fold(query, |query, term| query.bind(*term)),
+        match &self.lookup {
+            Lookup::AllPins => {}
+            Lookup::Cids(text) | Lookup::Names(text) => query = query.bind(text.as_str()),
+            Lookup::Terms(terms) => query = terms.iter().fold(query, |query, term| query.bind(*term)),
         }
         query = self.required.iter().flatten().fold(query, |query, term| query.bind(*term));
         let row = query.fetch_one(reader).await.map_err(Failure::of(SEARCHING))?;
@@ -187,21 +187,21 @@ impl Plan {
         const FIRST_FREE: usize = 4;
         let mut parameters = (FIRST_FREE..).map(|number| format!("?{number}"));
         let mut next = || parameters.next().unwrap_or_default();
-        let source = match &self.source {
-            Source::AllPins => {
+        let lookup = match &self.lookup {
+            Lookup::AllPins => {
                 "SELECT id AS pin FROM pins WHERE id < ?1 AND id >= ?2 ORDER BY id DESC LIMIT +?3".to_owned()
             }
-            Source::Cids(_) => format!(
+            Lookup::Cids(_) => format!(
                 "SELECT p.id AS pin FROM json_each({}) CROSS JOIN pins p ON p.cid = unhex(value) \
                  WHERE p.id < ?1 AND p.id >= ?2 ORDER BY p.id DESC LIMIT +?3",
                 next()
             ),
-            Source::Names(_) => format!(
+            Lookup::Names(_) => format!(
                 "SELECT rowid AS pin FROM names WHERE names MATCH {} AND rowid < ?1 AND rowid >= ?2 \
                  ORDER BY rowid DESC LIMIT +?3",
                 next()
             ),
-            Source::Terms(terms) => {
+            Lookup::Terms(terms) => {
                 // Read the newest pins of each term separately. With a single condition for all terms, SQLite would
                 // have to sort all of their pins.
                 let parts = terms.iter().map(|_| {
@@ -223,7 +223,7 @@ impl Plan {
         }
         format!(
             "SELECT count(*), min(pin), group_concat(iif(hit, pin, NULL)) \
-             FROM (SELECT c.pin AS pin, {condition} AS hit FROM ({source}) c)"
+             FROM (SELECT c.pin AS pin, {condition} AS hit FROM ({lookup}) c)"
         )
     }
 }

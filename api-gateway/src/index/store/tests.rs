@@ -237,7 +237,7 @@ async fn a_changed_pin_is_found_only_by_its_new_options_and_position() {
     index.close().await;
 }
 
-/// The lists of the sources, and changes that arrive before they are complete.
+/// The lists of the services, and changes that arrive before they are complete.
 fn lists_and_changes() -> Vec<Update> {
     use TrackerStatus::{PinError, Pinned, Remote, UnpinError};
     const FORMER: &[u8] = b"former";

@@ -137,7 +137,7 @@ impl Writer {
         let (positions, stage) = if has_pins {
             (Positions { pinset, peers: cursors.collect() }, Stage::Built)
         } else {
-            // Without positions, all sources send their complete lists.
+            // Without positions, all services send their complete lists.
             (Positions::default(), Stage::Building { pins: 0, written: None })
         };
         let log_index = positions.pinset.as_ref().map_or(0, |cursor| cursor.index);
@@ -246,7 +246,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Publishes how far the index has followed its sources. `left` contains the peers that have left the cluster.
+    /// Publishes how far the index has followed its services. `left` contains the peers that have left the cluster.
     fn publish_positions(&self, positions: Positions, left: &[Vec<u8>]) {
         let mut known = self.shared.positions.lock();
         known.peers.retain(|peer, _| !left.contains(peer));

@@ -104,14 +104,14 @@ impl State {
         }
         let mut reader = self.reader_for_scan().await?;
         let mut search = Search::new(call);
-        if search.source == Source::Cids && has_conditions(call) {
+        if search.lookup == Lookup::Cids && has_conditions(call) {
             let number = search.count(&mut reader, BY_CID, FEW_OBJECTS + 1).await;
             let number = number.map_err(|error| self.unreadable(error))?;
             if number <= FEW_OBJECTS as u64 {
                 let rows = search.rows(&mut reader, FEW_OBJECTS).await.map_err(|error| self.unreadable(error))?;
                 return self.found_among(&mut reader, &rows, call).await;
             }
-            search.source = Source::WordsAndCids;
+            search.lookup = Lookup::WordsAndCids;
         }
         let limit = i64::from(call.limit);
         let rows = search.rows(&mut reader, limit).await.map_err(|error| self.unreadable(error))?;
@@ -191,7 +191,7 @@ fn matches(call: &FindObjectsCall, object: &PinObject) -> bool {
 
 /// The objects among which a search looks for matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+enum Lookup {
     /// All objects, except those with the given CIDs.
     Time,
     /// Objects with certain words, except those with the given CIDs.
@@ -205,7 +205,7 @@ enum Source {
 /// A search with its parameters.
 struct Search<'a> {
     call: &'a FindObjectsCall,
-    source: Source,
+    lookup: Lookup,
     before: i64,
     cids: String,
     words: String,
@@ -221,17 +221,17 @@ impl Search<'_> {
             CidFilter::Only | CidFilter::Except => (&[], call.cids.as_slice()),
         };
         let words = words_of(call, as_words);
-        let source = if call.cid_filter() == CidFilter::Only && !as_numbers.is_empty() {
-            Source::Cids
+        let lookup = if call.cid_filter() == CidFilter::Only && !as_numbers.is_empty() {
+            Lookup::Cids
         } else if words.is_empty() {
-            Source::Time
+            Lookup::Time
         } else {
-            Source::Words
+            Lookup::Words
         };
         let part_for = |wanted: NameMatch| if call.r#match() == wanted { call.name.as_str() } else { "" };
         Search {
             call,
-            source,
+            lookup,
             before: if call.before == 0 { i64::MAX } else { call.before },
             cids: json_list(as_numbers.iter().map(|cid| cid_key(cid))),
             words,
@@ -241,16 +241,16 @@ impl Search<'_> {
     }
 
     async fn rows(&self, connection: &mut SqliteConnection, limit: i64) -> sqlx::Result<Vec<SqliteRow>> {
-        let query = match self.source {
-            Source::Time => self.query(&format!("SELECT id, length(v) {BY_TIME}"), limit),
-            Source::Words => self.query(page_by_words!("NOT IN"), limit),
-            Source::WordsAndCids => self.query(page_by_words!("IN"), limit),
-            Source::Cids => self.query(PAGE_BY_CID, limit),
+        let query = match self.lookup {
+            Lookup::Time => self.query(&format!("SELECT id, length(v) {BY_TIME}"), limit),
+            Lookup::Words => self.query(page_by_words!("NOT IN"), limit),
+            Lookup::WordsAndCids => self.query(page_by_words!("IN"), limit),
+            Lookup::Cids => self.query(PAGE_BY_CID, limit),
         };
         query.fetch_all(connection).await
     }
 
-    /// Counts the matches, up to `limit`. `candidates` must be [`BY_TIME`] or [`BY_CID`], according to the source of
+    /// Counts the matches, up to `limit`. `candidates` must be [`BY_TIME`] or [`BY_CID`], according to the lookup of
     /// this search.
     async fn count(&self, connection: &mut SqliteConnection, candidates: &str, limit: i64) -> sqlx::Result<u64> {
         let query = self.query(&format!("SELECT count(*) FROM (SELECT 1 {candidates})"), limit);
@@ -262,10 +262,10 @@ impl Search<'_> {
     async fn count_all(&self, connection: &mut SqliteConnection, page: &[SqliteRow]) -> sqlx::Result<u64> {
         if !self.has_stored_count() {
             let limit = i64::from(self.call.limit) + self.max_counted();
-            return match self.source {
-                Source::Time => self.count(connection, BY_TIME, limit).await,
-                Source::Cids => self.count(connection, BY_CID, limit).await,
-                Source::Words | Source::WordsAndCids => match page.first() {
+            return match self.lookup {
+                Lookup::Time => self.count(connection, BY_TIME, limit).await,
+                Lookup::Cids => self.count(connection, BY_CID, limit).await,
+                Lookup::Words | Lookup::WordsAndCids => match page.first() {
                     Some(row) => Ok(row.try_get::<i64, _>(2)? as u64),
                     None => Ok(0),
                 },
@@ -275,7 +275,7 @@ impl Search<'_> {
         if self.call.cid_filter() == CidFilter::Any || self.call.cids.is_empty() {
             return Ok(all);
         }
-        let excluded = Search { source: Source::Cids, ..Search::new(self.call) };
+        let excluded = Search { lookup: Lookup::Cids, ..Search::new(self.call) };
         Ok(all.saturating_sub(excluded.count(connection, BY_CID, MAX_SUBTRACTED).await?))
     }
 
@@ -287,23 +287,23 @@ impl Search<'_> {
 
     /// Returns how many matches to count one by one after a page.
     fn max_counted(&self) -> i64 {
-        match self.source {
-            Source::Time | Source::Words | Source::Cids => MAX_COUNTED,
-            Source::WordsAndCids => MAX_COUNTED_WITH_CIDS,
+        match self.lookup {
+            Lookup::Time | Lookup::Words | Lookup::Cids => MAX_COUNTED,
+            Lookup::WordsAndCids => MAX_COUNTED_WITH_CIDS,
         }
     }
 
     fn query(&self, sql: &str, limit: i64) -> Query<'_, Sqlite, SqliteArguments> {
         let query = sqlx::query(sqlx::AssertSqlSafe(sql)); // consists of constants
         let query = query.bind(self.before).bind(self.call.after).bind(limit).bind(self.cids.as_str());
-        match self.source {
-            Source::Time => query,
-            Source::Words | Source::WordsAndCids => {
+        match self.lookup {
+            Lookup::Time => query,
+            Lookup::Words | Lookup::WordsAndCids => {
                 let query = query.bind(self.words.as_str()).bind(self.part_of_name).bind(self.part_of_folded.as_str());
                 let counts_matches = self.call.count && !self.has_stored_count();
                 query.bind(if counts_matches { limit + self.max_counted() } else { limit })
             }
-            Source::Cids => query.bind(self.call.user.as_deref()),
+            Lookup::Cids => query.bind(self.call.user.as_deref()),
         }
     }
 }

@@ -3,7 +3,7 @@
 pub mod arguments;
 pub mod folders;
 
-mod sources;
+mod inputs;
 
 use futures::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget};
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::folders::Walk;
-use self::sources::{read_all, sources, total_size};
+use self::inputs::{inputs, read_all, total_size};
 use super::gateway;
 use super::pin::{options, request_key, user_allocations};
 use super::wait::{self, Target};
@@ -50,15 +50,15 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Add) -> Outcome
     Ok(())
 }
 
-/// Adds the sources, passes the results to `show` in batches, and waits if `--wait` is given.
+/// Adds the inputs, passes the results to `show` in batches, and waits if `--wait` is given.
 pub async fn add(
     client: &Client,
     encoding: Encoding,
     arguments: &Add,
     mut show: impl FnMut(&[api::Added]) -> Outcome,
 ) -> Outcome<api::Done> {
-    let (sources, walk) = (sources(arguments)?, Walk::new(&arguments.files)?);
-    let total = total_size(&sources, &walk)?;
+    let (inputs, walk) = (inputs(arguments)?, Walk::new(&arguments.files)?);
+    let total = total_size(&inputs, &walk)?;
     let bar = progress::bytes(encoding, total);
     if arguments.quieter {
         bar.set_draw_target(ProgressDrawTarget::hidden());
@@ -71,7 +71,7 @@ pub async fn add(
         ..add_options(client, arguments).await?
     };
     let first = api::AddRequest { part: Some(add_request::Part::Options(options)) };
-    let reading = read_all(sources, walk, first, sender, bar.clone());
+    let reading = read_all(inputs, walk, first, sender, bar.clone());
     let adding = async {
         let mut roots = Vec::new();
         let show = |batch: &[api::Added]| {
@@ -92,7 +92,7 @@ pub async fn add(
     done
 }
 
-/// Sends the upload and receives the replies concurrently. If a source cannot be read, the call is cancelled before its
+/// Sends the upload and receives the replies concurrently. If an input cannot be read, the call is cancelled before its
 /// request stream ends. Otherwise, the gateway would take the truncated content for a complete upload, and pin it.
 pub async fn upload<S>(
     reading: impl Future<Output = Result<(), (Failure, S)>>,

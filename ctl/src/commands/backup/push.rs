@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use ipfs_unixfs::Verified;
-use pinfold_backup::{Progress, Source, Target};
+use pinfold_backup::{BackedUpCluster, Progress, Target};
 use pinfold_common::channel::{call, explain_call};
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::{api, types};
@@ -37,7 +37,7 @@ fn messages<T: Send + 'static>(what: &'static str, replies: tonic::Streaming<T>)
 }
 
 #[async_trait::async_trait]
-impl Source for Api<'_> {
+impl BackedUpCluster for Api<'_> {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
         const WHAT: &str = "export the pinset";
         let request = api::ExportRequest { consistent: true, accounts: true, name_keys: self.name_keys };
@@ -75,8 +75,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
     let max_age_seconds = arguments.alert_after.map(|age| age.as_secs());
     client.state().record_backup(types::RecordBackupCall { good_seconds: 0, max_age_seconds }).await?;
     let target = Target::create(&arguments.target, &std::env::temp_dir()).await.map_err(failed)?;
-    let (source, progress) = (Api { client, name_keys: arguments.with_keys }, Progress::default());
-    let pushing = pinfold_backup::push(&target, &source, arguments.keep.map(|keep| keep as usize), &progress);
+    let (cluster, progress) = (Api { client, name_keys: arguments.with_keys }, Progress::default());
+    let pushing = pinfold_backup::push(&target, &cluster, arguments.keep.map(|keep| keep as usize), &progress);
     let pushed =
         with_bar(encoding, None, &progress, pushing).await.map_err(|error| Failure::local("backing up", error))?;
     let manifest = &pushed.manifest;

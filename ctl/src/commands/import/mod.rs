@@ -106,43 +106,51 @@ struct Planned {
 }
 
 /// Where the pins come from.
-enum Source {
+enum PinProvider {
     Service(Service),
     Kubo { kubo: Kubo, copies_content: bool },
 }
 
-impl Source {
+impl PinProvider {
     /// Returns the next pins, or `None` after the last one.
     async fn next_page(&mut self) -> Outcome<Option<Vec<Found>>> {
         match self {
-            Source::Service(service) => service.next_page().await,
-            Source::Kubo { kubo, .. } => kubo.next_page().await,
+            PinProvider::Service(service) => service.next_page().await,
+            PinProvider::Kubo { kubo, .. } => kubo.next_page().await,
         }
     }
 }
 
 pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcome {
-    let (mut source, options) = match command {
+    let (mut provider, options) = match command {
         Import::Service(arguments) => (
-            Source::Service(Service::new(&arguments.url, arguments.token_file.as_deref(), arguments.before)?),
+            PinProvider::Service(Service::new(&arguments.url, arguments.token_file.as_deref(), arguments.before)?),
             arguments.options,
         ),
         Import::Kubo(arguments) => {
             let kubo = Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?;
-            (Source::Kubo { kubo, copies_content: !arguments.no_copy && !arguments.options.dry_run }, arguments.options)
+            (
+                PinProvider::Kubo { kubo, copies_content: !arguments.no_copy && !arguments.options.dry_run },
+                arguments.options,
+            )
         }
     };
     let mut bulk = Bulk::new(client, encoding, Run::of(options.dry_run), "imported");
     if !options.no_wait {
         bulk.track_content()?;
     }
-    let work = import_all(client, &mut source, &options, &mut bulk).await;
+    let work = import_all(client, &mut provider, &options, &mut bulk).await;
     bulk.finish(work)
 }
 
-async fn import_all(client: &Client, source: &mut Source, options: &ImportOptions, bulk: &mut Bulk<'_>) -> Outcome {
-    while let Some(page) = source.next_page().await? {
-        pin_page(client, source, page, options, bulk).await?;
+async fn import_all(
+    client: &Client,
+    provider: &mut PinProvider,
+    options: &ImportOptions,
+    bulk: &mut Bulk<'_>,
+) -> Outcome {
+    while let Some(page) = provider.next_page().await? {
+        pin_page(client, provider, page, options, bulk).await?;
     }
     bulk.wait(options.wait_timeout).await
 }
@@ -150,7 +158,7 @@ async fn import_all(client: &Client, source: &mut Source, options: &ImportOption
 /// Pins all CIDs of a page. CIDs that were also on an earlier page are already pinned, so they keep their options.
 async fn pin_page(
     client: &Client,
-    source: &Source,
+    provider: &PinProvider,
     page: Vec<Found>,
     options: &ImportOptions,
     bulk: &mut Bulk<'_>,
@@ -185,7 +193,7 @@ async fn pin_page(
             existing,
         })
         .collect();
-    if let Source::Kubo { kubo, copies_content: true } = source {
+    if let PinProvider::Kubo { kubo, copies_content: true } = provider {
         copy::all(client, kubo, &pins, bulk).await?;
     }
     for pin in pins {

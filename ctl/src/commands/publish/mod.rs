@@ -9,7 +9,7 @@ use pinfold_common::content_address::to_cid;
 use pinfold_common::names::{check_name, parse_condition};
 use pinfold_proto::types::PublishName;
 
-use self::upload::Source;
+use self::upload::LocalVersion;
 use super::add::arguments::Files;
 use super::add::folders::Walk;
 use super::name::settings::Settings;
@@ -63,8 +63,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
     }
     let has_suffix = path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("car"));
     let walk = Walk::new(&Files { hidden, ignore, ..Files::default() })?;
-    let source = Source { path, is_car: format.map_or(has_suffix, |format| format == "car"), walk };
-    let (name, sent) = upload::run(client, encoding, request, source).await?;
+    let version = LocalVersion { path, is_car: format.map_or(has_suffix, |format| format == "car"), walk };
+    let (name, sent) = upload::run(client, encoding, request, version).await?;
     if encoding == Encoding::Text {
         output::note(format_args!("sent {}", size_text(sent)));
     }

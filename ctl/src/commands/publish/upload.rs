@@ -30,16 +30,21 @@ const MAX_KNOWN_BLOCKS: usize = 4_000_000;
 const MESSAGE_BYTES: usize = 512 * 1024;
 const QUEUED_MESSAGES: usize = 4;
 
-pub struct Source {
+pub struct LocalVersion {
     pub path: PathBuf,
     pub is_car: bool,
     pub walk: Walk,
 }
 
 /// Returns the name, and the number of bytes that were sent.
-pub async fn run(client: &Client, encoding: Encoding, publish: PublishName, source: Source) -> Outcome<(Name, u64)> {
+pub async fn run(
+    client: &Client,
+    encoding: Encoding,
+    publish: PublishName,
+    version: LocalVersion,
+) -> Outcome<(Name, u64)> {
     let mut total = 0;
-    source.walk.visit(&source.path, |found| {
+    version.walk.visit(&version.path, |found| {
         total += if found.metadata.is_file() { found.metadata.len() } else { 0 };
         Ok(())
     })?;
@@ -49,7 +54,7 @@ pub async fn run(client: &Client, encoding: Encoding, publish: PublishName, sour
     let reading = tokio::task::spawn_blocking({
         let bar = bar.clone();
         move || {
-            read(&source, known, &bar, &|message| {
+            read(&version, known, &bar, &|message| {
                 sender.blocking_send(message).map_err(|_| Failure::Network("the peer has ended the upload".to_owned()))
             })
         }
@@ -84,7 +89,7 @@ async fn known_blocks(client: &Client, name: &str) -> Option<HashSet<Vec<u8>>> {
 /// Returns the size of the new blocks. Comparing a large folder can take long without finding any, so they wait in a
 /// temporary file until all are known.
 fn read(
-    source: &Source,
+    version: &LocalVersion,
     mut known: HashSet<Vec<u8>>,
     bar: &ProgressBar,
     send: &dyn Fn(UploadVersionRequest) -> Outcome,
@@ -113,7 +118,7 @@ fn read(
         }
     };
     let mut builder = Builder { emit: &mut emit, bar, buffer: Vec::new() };
-    let root = if source.is_car { builder.car(&source.path) } else { builder.files(&source.path, &source.walk) }?;
+    let root = if version.is_car { builder.car(&version.path) } else { builder.files(&version.path, &version.walk) }?;
     if let Some(mut file) = spool {
         file.rewind().map_err(failed)?;
         bar.set_position(0);

@@ -82,7 +82,7 @@ pub enum Change {
 
 /// Where a batch of changes comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum ChangeOrigin {
     /// The pinset's log. A change is skipped if the row already has a later revision.
     Log,
     /// A full comparison with the pinset. Rows are replaced regardless of their revision. Unpin operations stay on hold
@@ -146,7 +146,7 @@ enum Command {
     Follow {
         changes: Vec<Change>,
         cursor: Option<Cursor>,
-        source: Source,
+        origin: ChangeOrigin,
         reply: Reply<Vec<ChangedRow>>,
     },
     Sweep {
@@ -324,9 +324,9 @@ impl Store {
         &self,
         changes: Vec<Change>,
         cursor: Option<Cursor>,
-        source: Source,
+        origin: ChangeOrigin,
     ) -> Result<Vec<ChangedRow>> {
-        self.ask(|reply| Command::Follow { changes, cursor, source, reply }).await
+        self.ask(|reply| Command::Follow { changes, cursor, origin, reply }).await
     }
 
     /// Removes CIDs that are no longer in the pinset, according to a full comparison. The range is from `after`

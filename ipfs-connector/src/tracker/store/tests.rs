@@ -58,7 +58,7 @@ async fn a_restart_resumes_the_queue_and_the_cursor() {
         assert!(store.cursor().is_none());
         assert_eq!(store.rebuilt_index(), i64::MAX as u64);
         let changes = (0..100_u8).map(|n| put(&[n], u64::from(n) + 1, OWN)).collect();
-        store.follow(changes, Some(cursor(100)), Source::Log).await.unwrap();
+        store.follow(changes, Some(cursor(100)), ChangeOrigin::Log).await.unwrap();
         store.rebuilt_up_to(100).await.unwrap();
         store.close().await;
     }
@@ -77,9 +77,9 @@ async fn a_restart_resumes_the_queue_and_the_cursor() {
 async fn a_result_for_an_old_revision_is_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    store.follow(vec![put(b"a", 1, OWN)], Some(cursor(1)), Source::Log).await.unwrap();
+    store.follow(vec![put(b"a", 1, OWN)], Some(cursor(1)), ChangeOrigin::Log).await.unwrap();
     let before = only(&store, b"a").await.unwrap();
-    let changed_rows = store.follow(vec![put(b"a", 2, OWN)], Some(cursor(2)), Source::Log).await.unwrap();
+    let changed_rows = store.follow(vec![put(b"a", 2, OWN)], Some(cursor(2)), ChangeOrigin::Log).await.unwrap();
     assert_eq!((changed_rows[0].revision, changed_rows[0].pending), (2, Some(Operation::Pin)));
     let pinned = operation::apply_outcome(&before, Outcome::Pinned, &store.rules(), 0.5);
     assert_eq!(store.update(vec![RowUpdate::new(&before, pinned)]).await.unwrap(), [false]);
@@ -113,15 +113,15 @@ async fn changes_apply_in_order_and_old_ones_are_skipped() {
         removed(b"b", 5),
         put(b"c", 6, b"other"),
     ];
-    let changed_rows = store.follow(changes, Some(cursor(6)), Source::Log).await.unwrap();
+    let changed_rows = store.follow(changes, Some(cursor(6)), ChangeOrigin::Log).await.unwrap();
     assert!(changed_rows.is_empty(), "new rows are not reported: {changed_rows:?}");
     assert_eq!(only(&store, b"a").await.unwrap().revision, 3);
     assert!(only(&store, b"b").await.is_none());
     assert_eq!(only(&store, b"c").await.unwrap().assignment, Assignment::Remote);
-    store.follow(vec![removed(b"a", 2), put(b"c", 5, OWN)], None, Source::Log).await.unwrap();
+    store.follow(vec![removed(b"a", 2), put(b"c", 5, OWN)], None, ChangeOrigin::Log).await.unwrap();
     assert_eq!(only(&store, b"a").await.unwrap().revision, 3);
     assert_eq!(only(&store, b"c").await.unwrap().assignment, Assignment::Remote);
-    store.follow(vec![removed(b"c", 7)], None, Source::Log).await.unwrap();
+    store.follow(vec![removed(b"c", 7)], None, ChangeOrigin::Log).await.unwrap();
     assert!(only(&store, b"c").await.is_none());
     assert_eq!(store.counts().of(TrackerStatus::Remote), 0);
 }
@@ -133,7 +133,7 @@ async fn a_sweep_holds_unpins_for_rows_missing_from_its_range() {
     let total = 2 * SWEEP_CHUNK + 10;
     let cid = |n: usize| (n as u32).to_be_bytes().to_vec();
     let changes = (0..total).map(|n| put(&cid(n), 1, OWN)).collect();
-    store.follow(changes, Some(cursor(1)), Source::Log).await.unwrap();
+    store.follow(changes, Some(cursor(1)), ChangeOrigin::Log).await.unwrap();
     let items = store.page(&[], 0, total).await.unwrap();
     let updates = items
         .iter()
@@ -174,7 +174,7 @@ async fn pages_are_sorted_by_cid_and_filtered_by_status() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
     let changes = [200_u8, 3, 100, 50].map(|n| put(&[n], 1, OWN)).to_vec();
-    store.follow(changes, None, Source::Log).await.unwrap();
+    store.follow(changes, None, ChangeOrigin::Log).await.unwrap();
     let cids = |items: Vec<Item>| items.into_iter().map(|item| item.cid[0]).collect::<Vec<_>>();
     assert_eq!(cids(store.page(&[], 0, 10).await.unwrap()), [3, 50, 100, 200]);
     assert_eq!(cids(store.page(&[3], 0, 2).await.unwrap()), [50, 100]);
@@ -194,7 +194,7 @@ async fn the_queue_limit_applies_within_a_batch() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::open(folder.path(), Policy { max_queued_pins: 3, ..policy() }, Shutdown::new()).await.unwrap();
     let changes = (0..10_u8).map(|n| put(&[n], 1, OWN)).collect();
-    store.follow(changes, None, Source::Log).await.unwrap();
+    store.follow(changes, None, ChangeOrigin::Log).await.unwrap();
     assert_eq!(store.counts().of(TrackerStatus::PinQueued), 3);
     assert_eq!(store.counts().of(TrackerStatus::PinError), 7);
 }
@@ -203,17 +203,17 @@ async fn the_queue_limit_applies_within_a_batch() {
 async fn a_restored_pinset_with_a_lower_index_is_followed() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    store.follow(vec![put(b"a", 100, OWN)], Some(cursor(100)), Source::Log).await.unwrap();
+    store.follow(vec![put(b"a", 100, OWN)], Some(cursor(100)), ChangeOrigin::Log).await.unwrap();
     let item = only(&store, b"a").await.unwrap();
     let claimed = operation::apply_outcome(&item, Outcome::Claim(Ownership::Claimed), &store.rules(), 0.5);
     assert_eq!(store.update(vec![RowUpdate::new(&item, claimed)]).await.unwrap(), [true]);
     let removed = Change::Removed { cid: b"a".to_vec(), index: 101 };
-    store.follow(vec![removed], Some(cursor(101)), Source::Log).await.unwrap();
+    store.follow(vec![removed], Some(cursor(101)), ChangeOrigin::Log).await.unwrap();
     assert_eq!(only(&store, b"a").await.unwrap().status, TrackerStatus::UnpinQueued);
     let swept = store.sweep(Vec::new(), None, Vec::new(), 7).await.unwrap();
     assert_eq!(swept.changed_rows.len(), 1);
     store.end_comparison(Cursor { lineage: 2, ..cursor(7) }, None).await.unwrap();
-    store.follow(vec![put(b"a", 8, OWN)], Some(Cursor { lineage: 2, ..cursor(8) }), Source::Log).await.unwrap();
+    store.follow(vec![put(b"a", 8, OWN)], Some(Cursor { lineage: 2, ..cursor(8) }), ChangeOrigin::Log).await.unwrap();
     assert_eq!(only(&store, b"a").await.unwrap().status, TrackerStatus::PinQueued);
 }
 
@@ -221,7 +221,7 @@ async fn a_restored_pinset_with_a_lower_index_is_followed() {
 async fn failed_pins_have_their_own_priority_class() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    store.follow(vec![put_recent(b"a", 1), put_recent(b"b", 2)], Some(cursor(2)), Source::Log).await.unwrap();
+    store.follow(vec![put_recent(b"a", 1), put_recent(b"b", 2)], Some(cursor(2)), ChangeOrigin::Log).await.unwrap();
     fail(&store, b"a").await;
     let cids = async |class| {
         let due = store.due(class, i64::MAX, (i64::MIN, 0), 10).await.unwrap();
@@ -247,7 +247,7 @@ async fn failed_pins_have_their_own_priority_class() {
 async fn pins_do_not_wait_longer_because_the_clock_was_set_back() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    store.follow(vec![put(b"a", 1, OWN), put(b"b", 2, OWN)], Some(cursor(2)), Source::Log).await.unwrap();
+    store.follow(vec![put(b"a", 1, OWN), put(b"b", 2, OWN)], Some(cursor(2)), ChangeOrigin::Log).await.unwrap();
     let (queued, failed) = (only(&store, b"a").await.unwrap(), only(&store, b"b").await.unwrap());
     let in_an_hour = now_ms() + 3_600_000;
     let updates = vec![
@@ -275,7 +275,7 @@ async fn a_failed_group_of_updates_changes_no_row() {
     use sqlx::Connection as _;
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    store.follow(vec![put(b"a", 1, OWN), put(b"b", 1, OWN)], Some(cursor(1)), Source::Log).await.unwrap();
+    store.follow(vec![put(b"a", 1, OWN), put(b"b", 1, OWN)], Some(cursor(1)), ChangeOrigin::Log).await.unwrap();
     store.close().await;
     drop(store);
     let mut connection = schema::connect(&folder.path().join(DATABASE)).await.unwrap();
@@ -302,7 +302,7 @@ async fn a_failed_group_of_updates_changes_no_row() {
 async fn the_database_is_not_memory_mapped() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    store.follow(vec![put_recent(b"a", 1)], Some(cursor(1)), Source::Log).await.unwrap();
+    store.follow(vec![put_recent(b"a", 1)], Some(cursor(1)), ChangeOrigin::Log).await.unwrap();
     assert!(only(&store, b"a").await.is_some());
     assert!(folder.path().join(format!("{DATABASE}-wal")).exists());
     assert!(!folder.path().join(format!("{DATABASE}-shm")).exists());
@@ -313,7 +313,7 @@ async fn a_version_1_database_is_migrated() {
     use sqlx::Connection as _;
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    store.follow(vec![put_recent(b"a", 1)], Some(cursor(1)), Source::Log).await.unwrap();
+    store.follow(vec![put_recent(b"a", 1)], Some(cursor(1)), ChangeOrigin::Log).await.unwrap();
     fail(&store, b"a").await;
     let before = only(&store, b"a").await.unwrap();
     store.close().await;
@@ -370,14 +370,14 @@ async fn unpins_are_held_after_claims_were_given_up() {
     let store = open(folder.path()).await;
     assert_eq!(store.node(), None);
     let cid = |n: u8| vec![n];
-    store.follow((0..20).map(|n| put(&cid(n), 1, OWN)).collect(), Some(cursor(1)), Source::Log).await.unwrap();
+    store.follow((0..20).map(|n| put(&cid(n), 1, OWN)).collect(), Some(cursor(1)), ChangeOrigin::Log).await.unwrap();
     for n in 0..10 {
         let item = only(&store, &cid(n)).await.unwrap();
         let claimed = operation::apply_outcome(&item, Outcome::Claim(Ownership::Claimed), &store.rules(), 0.5);
         let pinned = operation::apply_outcome(&claimed, Outcome::Pinned, &store.rules(), 0.5);
         store.update(vec![RowUpdate::new(&item, pinned)]).await.unwrap();
     }
-    store.follow(vec![Change::Removed { cid: cid(3), index: 2 }], Some(cursor(2)), Source::Log).await.unwrap();
+    store.follow(vec![Change::Removed { cid: cid(3), index: 2 }], Some(cursor(2)), ChangeOrigin::Log).await.unwrap();
     store.disown_all("another node").await.unwrap();
     store.set_node(b"node".to_vec()).await.unwrap();
     let held = store.held(HoldReason::Adopted, &[], 10).await.unwrap();

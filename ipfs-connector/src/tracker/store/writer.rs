@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::rows::{self, Statements};
 use super::{
-    Change, Command, DISOWN_CHUNK, Policy, Reply, RowUpdate, SWEEP_CHUNK, Shared, Source, SweepResult, now_ms, rules,
-    schema, store_error,
+    Change, ChangeOrigin, Command, DISOWN_CHUNK, Policy, Reply, RowUpdate, SWEEP_CHUNK, Shared, SweepResult, now_ms,
+    rules, schema, store_error,
 };
 use crate::error::{ConnectorError, Result};
 use crate::tracker::plan::item::{Assignment, ChangedRow, Item};
@@ -208,9 +208,9 @@ impl Writer {
                 }
                 result
             }
-            Batch::Single(Command::Follow { changes, cursor, source, reply }) => {
+            Batch::Single(Command::Follow { changes, cursor, origin, reply }) => {
                 let followed = match before {
-                    Ok(()) => self.follow(changes, cursor, source).await,
+                    Ok(()) => self.follow(changes, cursor, origin).await,
                     Err(error) => Err(error),
                 };
                 let (changed_rows, result) = split(followed);
@@ -311,14 +311,14 @@ impl Writer {
         &mut self,
         changes: Vec<Change>,
         cursor: Option<Cursor>,
-        source: Source,
+        origin: ChangeOrigin,
     ) -> Result<Vec<ChangedRow>> {
         let cids: Vec<Vec<u8>> = changes.iter().map(|change| change.cid().to_vec()).collect();
         let found = rows::by_cids(&mut self.connection, &self.statements, &cids).await?;
         let mut existing: HashMap<Vec<u8>, Item> = found.into_iter().map(|item| (item.cid.clone(), item)).collect();
         let mut row_changes: Vec<RowChange> = Vec::with_capacity(changes.len());
         let mut positions: HashMap<Vec<u8>, usize> = HashMap::with_capacity(changes.len());
-        let mut rules = self.rules(source == Source::Comparison);
+        let mut rules = self.rules(origin == ChangeOrigin::Comparison);
         let mut queued = 0_i64;
         for (cid, change) in cids.into_iter().zip(changes) {
             rules.queue_has_capacity = self.has_queue_capacity(queued);
@@ -329,7 +329,7 @@ impl Writer {
             });
             let row = &mut row_changes[position];
             let status_before = row.now.as_ref().map(|item| item.status);
-            row.apply(change, source, &rules);
+            row.apply(change, origin, &rules);
             let status = row.now.as_ref().map(|item| item.status);
             queued += i64::from(status == Some(TrackerStatus::PinQueued))
                 - i64::from(status_before == Some(TrackerStatus::PinQueued));
@@ -435,10 +435,10 @@ struct RowChange {
 }
 
 impl RowChange {
-    fn apply(&mut self, change: Change, source: Source, rules: &Rules) {
+    fn apply(&mut self, change: Change, origin: ChangeOrigin, rules: &Rules) {
         // An obsolete row counts as missing.
         let current = self.now.as_ref().filter(|item| !operation::is_obsolete(item));
-        let stale = |revision| source == Source::Log && current.is_some_and(|item| item.revision > revision);
+        let stale = |revision| origin == ChangeOrigin::Log && current.is_some_and(|item| item.revision > revision);
         let next = match change {
             Change::Put(entry) if !stale(entry.revision) => operation::apply_entry(current, entry, rules),
             Change::Removed { index, .. } if !stale(index) => {

@@ -21,7 +21,7 @@ use pinfold_base::{Cid, Code, Error, Result};
 
 use super::address::Namespace;
 use super::reply::Failure;
-use crate::Source;
+use crate::AnyBlockSource;
 pub use rules::Rules;
 
 /// Interval at which the files are checked for changes.
@@ -69,7 +69,7 @@ impl Denylist {
     }
 
     /// Returns a source that refuses blocked blocks.
-    pub(crate) fn filter(&self, blocks: Source) -> AllowedBlocks {
+    pub(crate) fn filter(&self, blocks: AnyBlockSource) -> AllowedBlocks {
         AllowedBlocks { blocks, rules: self.rules.read().clone() }
     }
 
@@ -84,7 +84,7 @@ impl Denylist {
 /// checked.
 #[derive(Clone)]
 pub struct AllowedBlocks {
-    blocks: Source,
+    blocks: AnyBlockSource,
     rules: Arc<Rules>,
 }
 

@@ -1,4 +1,4 @@
-//! Reads the sources of `ctl add` (standard input, files, folders and URLs) and turns them into upload messages.
+//! Reads the inputs of `ctl add` (standard input, files, folders and URLs) and turns them into upload messages.
 
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt as _;
@@ -30,22 +30,22 @@ const ENTRY_BYTES: usize = 128;
 const URL_DEADLINE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Source {
+pub(super) enum Input {
     Stdin { name: String },
     Path { path: PathBuf, name: PathBuf },
     Url { url: reqwest::Url, name: String },
 }
 
-pub(super) fn sources(arguments: &Add) -> Outcome<Vec<Source>> {
-    arguments.paths.iter().map(|path| source(path, arguments.recursive, arguments.stdin_name.as_deref())).collect()
+pub(super) fn inputs(arguments: &Add) -> Outcome<Vec<Input>> {
+    arguments.paths.iter().map(|path| input(path, arguments.recursive, arguments.stdin_name.as_deref())).collect()
 }
 
-fn source(path: &Path, recursive: bool, stdin_name: Option<&str>) -> Outcome<Source> {
+fn input(path: &Path, recursive: bool, stdin_name: Option<&str>) -> Outcome<Input> {
     if path == Path::new("-") {
-        return Ok(Source::Stdin { name: stdin_name.unwrap_or_default().to_owned() });
+        return Ok(Input::Stdin { name: stdin_name.unwrap_or_default().to_owned() });
     }
     if let Some(url) = path.to_str().filter(|text| text.starts_with("http://") || text.starts_with("https://")) {
-        return source_of_url(url);
+        return input_of_url(url);
     }
     let action = || format!("adding {}", path.display());
     let kind = std::fs::metadata(path).map_err(|error| Failure::local(action(), error))?;
@@ -56,27 +56,27 @@ fn source(path: &Path, recursive: bool, stdin_name: Option<&str>) -> Outcome<Sou
     // The pipe of a shell's `<(…)` has no canonical path.
     let name = path.file_name().map(PathBuf::from).or_else(|| Some(path.canonicalize().ok()?.file_name()?.into()));
     let name = name.ok_or_else(|| Failure::local(action(), "the path has no file name"))?;
-    Ok(Source::Path { path: path.to_owned(), name })
+    Ok(Input::Path { path: path.to_owned(), name })
 }
 
-/// Names a URL source after the last segment of the URL's path, or after the host if the path is empty.
-fn source_of_url(text: &str) -> Outcome<Source> {
+/// Names a URL after the last segment of the URL's path, or after the host if the path is empty.
+fn input_of_url(text: &str) -> Outcome<Input> {
     let url: reqwest::Url = text.parse().map_err(|error| Failure::local(format!("adding {text}"), error))?;
     let last = url.path_segments().and_then(|mut parts| parts.rfind(|part| !part.is_empty()));
     let name = last.or_else(|| url.host_str()).unwrap_or("url").to_owned();
-    Ok(Source::Url { url, name })
+    Ok(Input::Url { url, name })
 }
 
-/// The total size of the sources in bytes. `None` if they include a pipe or a URL, whose size is unknown.
-pub(super) fn total_size(sources: &[Source], walk: &Walk) -> Outcome<Option<u64>> {
+/// The total size of the inputs in bytes. `None` if they include a pipe or a URL, whose size is unknown.
+pub(super) fn total_size(inputs: &[Input], walk: &Walk) -> Outcome<Option<u64>> {
     let mut total = 0;
-    for source in sources {
-        match source {
-            Source::Path { path, .. } if path.is_file() || path.is_dir() => walk.visit(path, |found| {
+    for input in inputs {
+        match input {
+            Input::Path { path, .. } if path.is_file() || path.is_dir() => walk.visit(path, |found| {
                 total += if found.metadata.is_file() { found.metadata.len() } else { 0 };
                 Ok(())
             })?,
-            Source::Stdin { .. } | Source::Url { .. } | Source::Path { .. } => return Ok(None),
+            Input::Stdin { .. } | Input::Url { .. } | Input::Path { .. } => return Ok(None),
         }
     }
     Ok(Some(total))
@@ -84,29 +84,29 @@ pub(super) fn total_size(sources: &[Source], walk: &Walk) -> Outcome<Option<u64>
 
 pub(super) type Sender = mpsc::Sender<Vec<api::AddRequest>>;
 
-/// Reads and sends all sources. On failure, also returns the sender. The caller must cancel the upload before dropping
+/// Reads and sends all inputs. On failure, also returns the sender. The caller must cancel the upload before dropping
 /// this sender: otherwise, the gateway would take the upload for complete.
 ///
 /// Uses a single blocking thread, because asynchronous I/O would switch threads several times for each small file.
 pub(super) async fn read_all(
-    sources: Vec<Source>,
+    inputs: Vec<Input>,
     walk: Walk,
     first: api::AddRequest,
     sender: Sender,
     bar: ProgressBar,
 ) -> Result<(), (Failure, Sender)> {
     let outbox = Outbox { sender: sender.clone(), batch: vec![first], batch_bytes: 0, bar, read_bytes: 0 };
-    match spawn_blocking(move || read_sources(sources, &walk, outbox)).await {
+    match spawn_blocking(move || read_inputs(inputs, &walk, outbox)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(failure)) => Err((failure, sender)),
         Err(error) => Err((Failure::local("reading the files", error), sender)),
     }
 }
 
-fn read_sources(sources: Vec<Source>, walk: &Walk, mut outbox: Outbox) -> Outcome {
-    for source in sources {
-        match source {
-            Source::Stdin { name } => {
+fn read_inputs(inputs: Vec<Input>, walk: &Walk, mut outbox: Outbox) -> Outcome {
+    for input in inputs {
+        match input {
+            Input::Stdin { name } => {
                 // Without a name, the CID is printed instead, as with `ipfs add`.
                 outbox.push_entry(api::Entry {
                     path: name,
@@ -115,10 +115,10 @@ fn read_sources(sources: Vec<Source>, walk: &Walk, mut outbox: Outbox) -> Outcom
                 })?;
                 read_data(std::io::stdin().lock(), CHUNK_BYTES, &mut outbox, || "reading standard input".to_owned())?;
             }
-            Source::Path { path, name } => {
+            Input::Path { path, name } => {
                 walk.visit(&path, |found| read_found(found, &name, &walk.options, &mut outbox))?
             }
-            Source::Url { url, name } => read_url(url, name, &mut outbox)?,
+            Input::Url { url, name } => read_url(url, name, &mut outbox)?,
         }
     }
     outbox.flush()
@@ -266,9 +266,9 @@ mod tests {
 
     #[test]
     fn urls_are_named_after_the_last_segment_of_their_path() {
-        let name = |text: &str| match source(Path::new(text), false, None) {
-            Ok(Source::Url { name, .. }) => Some(name),
-            Ok(Source::Path { .. } | Source::Stdin { .. }) | Err(_) => None,
+        let name = |text: &str| match input(Path::new(text), false, None) {
+            Ok(Input::Url { name, .. }) => Some(name),
+            Ok(Input::Path { .. } | Input::Stdin { .. }) | Err(_) => None,
         };
         assert_eq!(name("https://example.org/a/b.txt?x=1#y").as_deref(), Some("b.txt"));
         assert_eq!(name("http://example.org/a/").as_deref(), Some("a"));
@@ -284,8 +284,8 @@ mod tests {
         let link = folder.path().join("link");
         std::os::unix::fs::symlink("file", &link).unwrap();
         let size = |path: &Path| {
-            let source = Source::Path { path: path.to_owned(), name: PathBuf::new() };
-            total_size(&[source], &Walk::new(&Files::default()).unwrap()).map_err(|_| "cannot read the file")
+            let input = Input::Path { path: path.to_owned(), name: PathBuf::new() };
+            total_size(&[input], &Walk::new(&Files::default()).unwrap()).map_err(|_| "cannot read the file")
         };
         assert_eq!(size(&link), Ok(Some(100)));
         assert_eq!(size(folder.path()), Ok(Some(100)));
