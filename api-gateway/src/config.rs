@@ -12,8 +12,8 @@ use pinfold_http::{BrowserPolicy, HttpConfig};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::types::KeyValue;
 
-use crate::backup_schedule::Schedule;
 use crate::certificates::AcmeConfig;
+use crate::content_backup_schedule::Schedule;
 
 pub struct Config {
     /// The whole configuration of the peer, which `ctl doctor` examines.
@@ -26,7 +26,7 @@ pub struct Config {
     /// `observations.tracing.enable_tracing`
     pub is_traced: bool,
     /// `None` if this peer does not back up the content.
-    pub(crate) backups: Option<Schedule>,
+    pub(crate) content_backups: Option<Schedule>,
     /// The port of the REST and gRPC APIs.
     pub rest: HttpConfig,
     /// The automatic certificate of all public ports, if there is one.
@@ -101,7 +101,7 @@ impl Config {
                 monitor: file.local(ServiceKind::Monitor)?,
                 connector: file.local(ServiceKind::Connector)?,
             },
-            backups: Schedule::of(file)?,
+            content_backups: Schedule::of(file)?,
             is_traced: file.bool("observations.tracing.enable_tracing")?,
             browsers: browsers(file, &rest, &rest)?,
             pinning: pinning.map(|api| Ok::<_, Error>((api.clone(), browsers(file, &api, &api)?))).transpose()?,

@@ -8,11 +8,11 @@
 
 mod api;
 mod auth;
-mod backup_schedule;
-mod backups;
 mod certificates;
 mod cluster;
 mod config;
+mod content_backup_schedule;
+mod content_backups;
 mod index;
 mod lists;
 mod metric_help;
@@ -107,7 +107,7 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
         let renewing = certificates::keep_all_valid(acme, names.clone(), shutdown.clone());
         tasks.spawn(essential("certificate renewal", renewing, shutdown.clone()));
     }
-    if let Some(schedule) = config.backups.clone() {
+    if let Some(schedule) = config.content_backups.clone() {
         tasks.spawn(essential(
             "content backups",
             schedule.run(cluster.clone(), config.folder.clone(), shutdown.clone()),
@@ -187,7 +187,7 @@ impl Apis {
         };
         let doctor = Doctor::new(config.file.clone(), Channels::new(config.tls.clone()));
         let operations = Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor);
-        let operations = operations.with_workers(config.backups.iter().map(|schedule| schedule.worker.clone()));
+        let operations = operations.with_workers(config.content_backups.iter().map(|schedule| schedule.worker.clone()));
         let lists = Worker::in_one_step("lists", "pin");
         let operations = operations.with_workers([lists.clone()]);
         let credentials = credentials_of(&config.rest);

@@ -6,10 +6,10 @@
 pub mod acme;
 pub mod alert;
 pub mod audience;
-pub mod backups;
 pub mod channel;
 pub mod config;
 pub mod confirmation;
+pub mod content_backups;
 pub mod departure;
 pub mod export;
 pub mod factors;

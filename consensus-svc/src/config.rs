@@ -95,7 +95,7 @@ pub struct Config {
     /// Maximum number of voters. Further members are learners.
     pub max_voters: usize,
     pub repin: RepinConfig,
-    pub backup: BackupConfig,
+    pub backup: StateBackupConfig,
 }
 
 /// Settings of automatic re-replication. Only those of the leader have an effect.
@@ -125,7 +125,7 @@ pub struct RepinConfig {
 
 /// Settings of the section `backup`.
 #[derive(Clone, Debug)]
-pub struct BackupConfig {
+pub struct StateBackupConfig {
     pub folder: PathBuf,
     /// Interval between automatic backups. Zero: no automatic backups.
     pub interval: Duration,
@@ -182,7 +182,7 @@ impl Config {
             is_witness: file.bool("cluster.witness")?,
             raft: raft_config(file)?,
             repin: repin_config(file)?,
-            backup: BackupConfig {
+            backup: StateBackupConfig {
                 folder: folder.join(file.string("backup.folder")?),
                 interval: file.duration("backup.interval")?,
                 keep: usize::try_from(at_least_one(file, "backup.keep")?).unwrap_or(usize::MAX),

@@ -10,12 +10,12 @@
 
 pub mod accounts;
 pub mod allocation;
-pub mod backup;
 pub mod changes;
 pub mod cluster;
 mod completion;
 pub mod config;
 pub mod contacts;
+mod content_backups;
 pub mod coordinator;
 mod copies;
 pub mod error;
@@ -34,6 +34,7 @@ pub mod repin;
 pub mod scrub;
 mod space;
 pub mod startup;
+pub mod state_backup;
 pub mod state_folder;
 pub mod store;
 
@@ -148,7 +149,8 @@ async fn open(config: &Config) -> Result<(StateFolder, Stores, StartPlan)> {
         // reported.
         Ok(false) | Err(_) => {}
     }
-    let stores = repair::open(config, folder.path()).await.map_err(|error| backup::explain_downgrade(config, error))?;
+    let stores =
+        repair::open(config, folder.path()).await.map_err(|error| state_backup::explain_downgrade(config, error))?;
     match startup::plan(config, found, &stores) {
         Ok(plan) => Ok((folder, stores, plan)),
         Err(error) => {
@@ -371,10 +373,11 @@ async fn serve_member(
     tasks.spawn(essential("completion", completion::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("names", names.run(stop()), stop()));
     tasks.spawn(essential("usage records", space::run(cluster.clone(), stop()), stop()));
+    tasks.spawn(essential("backup metric", content_backups::export_metric(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));
     tasks.spawn(finite("administrator reset", accounts::carry_out_reset(cluster.clone(), stop()), stop()));
-    tasks.spawn(finite("backups", backup::run(cluster.clone(), backups, stop()), stop()));
+    tasks.spawn(finite("backups", state_backup::run(cluster.clone(), backups, stop()), stop()));
     tasks.spawn(finite("state verification", scrub::run(cluster.clone(), state_check, stop()), stop()));
     let ended = tokio::select! {
         ended = stopped(&membership, &cluster, shutdown) => Ok(ended),

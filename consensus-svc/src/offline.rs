@@ -17,9 +17,9 @@ use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::phrases::count;
 use pinfold_common::{ids, member};
 
-use crate::backup;
 use crate::config::{Config, OfflineConfig};
 use crate::error::{Error, Result};
+use crate::state_backup;
 use crate::state_folder::{StateFolder, finish_replacement, set_aside};
 pub use user::{UserCommand, run as run_user_command};
 
@@ -120,8 +120,8 @@ pub async fn run(file: &File, command: StateCommand) -> Result<()> {
 
 /// Restores a backup. Verifies it before any file of this peer changes.
 async fn restore(config: &Config, folder: &StateFolder, arguments: RestoreArgs) -> Result<()> {
-    let from = backup::find(config, &arguments.backup);
-    let manifest = backup::Manifest::load(&from)?;
+    let from = state_backup::find(config, &arguments.backup);
+    let manifest = state_backup::Manifest::load(&from)?;
     manifest.verify(&from)?;
     eprintln!(
         "backup created at {} by peer {}: {}, up to log entry {}",

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::member::Member;
 
-use crate::backup::{self, Manifest, STATE_FILE};
 use crate::config::Config;
 use crate::error::Result;
+use crate::state_backup::{self, Manifest, STATE_FILE};
 use crate::store::{self, Stores};
 
 /// Opens the stores in `raft`. If the state is damaged and cannot be rebuilt, fails with the error of [`Stores::open`].
@@ -42,7 +42,7 @@ pub async fn open(config: &Config, raft: &Path) -> Result<Stores> {
 /// Returns the state file of this cluster's newest intact backup with a log index in the given range.
 fn newest_backup(config: &Config, indexes: std::ops::RangeInclusive<u64>) -> Result<Option<PathBuf>> {
     let Some(member) = Member::load(&config.folder)? else { return Ok(None) };
-    for backup in backup::list(&config.backup.folder)? {
+    for backup in state_backup::list(&config.backup.folder)? {
         let path = PathBuf::from(&backup.path);
         if !backup.damage.is_empty() || backup.cluster_id != member.cluster_id || !indexes.contains(&backup.index) {
             continue;

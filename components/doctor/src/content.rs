@@ -1,6 +1,6 @@
 //! Finds pins whose content is not safe.
 
-use pinfold_common::backups::is_overdue;
+use pinfold_common::content_backups::is_overdue;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::phrases::count;
 use pinfold_common::time::Timestamp;

@@ -99,7 +99,7 @@ impl Pins for Services {
             damaged: counted.damaged.count,
             copying: counted.copying,
             badly_spread: self.repin.badly_spread(),
-            backups: Some(crate::space::backups::of(&self.cluster.state.facts().settings)),
+            backups: Some(crate::content_backups::of(&self.cluster.state.facts().settings)),
             partial: counted.is_partial,
             index: counted.index,
             under_replicated_cids: listed(&counted.under_replicated),

@@ -13,7 +13,8 @@ use tonic::{Request, Response, Status};
 
 use super::Services;
 use crate::cluster::{FORWARD_DEADLINE, Origin, Route, whole, with_size};
-use crate::space::{backups, usage};
+use crate::content_backups;
+use crate::space::usage;
 
 const WHAT: &str = "ask the leader about the space of the cluster";
 
@@ -54,7 +55,7 @@ impl Services {
 
     async fn space_record_backup(&self, request: RecordBackupCall, origin: Origin) -> Result<ContentBackups> {
         match self.cluster.route(origin).await? {
-            Route::Local { term } => backups::record(&self.cluster, term, request).await,
+            Route::Local { term } => content_backups::record(&self.cluster, term, request).await,
             Route::Remote(leader) => {
                 call(WHAT, FORWARD_DEADLINE, self.space_at(&leader)?.record_backup(with_size(request))).await
             }

@@ -14,10 +14,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::Services;
-use crate::backup::{self, Keys};
 use crate::changes;
 use crate::cluster::Origin;
 use crate::error;
+use crate::state_backup::{self, Keys};
 use crate::store::{self, Reading};
 
 /// Maximum number of pins or pin objects to read at once.
@@ -73,7 +73,7 @@ impl State for Services {
         // could begin before this one has ended.
         let creating = tokio::spawn(async move {
             let _permit = permit;
-            backup::create(&cluster.config, &cluster.state, keys, backup::Origin::Person).await
+            state_backup::create(&cluster.config, &cluster.state, keys, state_backup::Origin::Person).await
         });
         let made = creating.await.map_err(|_| Error::internal("create a backup: the task was cancelled"))?;
         let made = made.map_err(|error| {
@@ -91,7 +91,7 @@ impl State for Services {
 impl Services {
     async fn backups(&self) -> Result<Vec<types::Backup>, Error> {
         let folder = self.cluster.config.backup.folder.clone();
-        let listed = tokio::task::spawn_blocking(move || backup::list(&folder)).await;
+        let listed = tokio::task::spawn_blocking(move || state_backup::list(&folder)).await;
         let listed = listed.map_err(|_| Error::internal("list the backups: the task was cancelled"))?;
         listed.map_err(|error| Error::internal(error.to_string()))
     }

@@ -1,7 +1,6 @@
 //! Reports what takes up the space of the cluster, and keeps running transfers within the quotas of their users. The
 //! sums come from [`crate::pinset::tally`]. See docs/guides/space.md.
 
-pub mod backups;
 mod growth;
 pub mod meter;
 pub mod usage;
@@ -29,8 +28,6 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
             let bytes = charged_bytes(all, facts.peers.storing().count() as u64);
             metrics::gauge!("pinfold_consensus_content_bytes").set(all.bytes as f64);
             metrics::gauge!("pinfold_consensus_copy_bytes").set(bytes as f64);
-            let is_overdue = pinfold_common::backups::is_overdue(&backups::of(&facts.settings), now);
-            metrics::gauge!("pinfold_consensus_content_backup_overdue").set(f64::from(u8::from(is_overdue)));
             // While existing pins are being measured, the sum grows without any new content.
             if let Some(term) = cluster.leading_term().filter(|_| all.unmeasured * 10 <= all.pins)
                 && let Some(value) = History::of(&facts.settings).with(now, bytes)

@@ -1,8 +1,12 @@
 //! Remembers the last good backup of the content, in a replicated setting.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use pinfold_common::Result;
+use pinfold_common::content_backups::is_overdue;
+use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::storage::Setting;
 use pinfold_proto::storage::command::Command as Kind;
@@ -13,6 +17,8 @@ use crate::cluster::Cluster;
 
 /// Its value is an encoded `ContentBackups` in hexadecimal.
 const KEY: &str = "backup.content";
+/// Interval between updates of the metric.
+const METRIC_INTERVAL: Duration = Duration::from_secs(15);
 
 pub fn of(settings: &BTreeMap<String, String>) -> ContentBackups {
     let bytes = settings.get(KEY).and_then(|text| hex::decode(text).ok()).unwrap_or_default();
@@ -34,4 +40,17 @@ pub async fn record(cluster: &Cluster, term: u64, request: RecordBackupCall) -> 
         cluster.propose(term, Kind::Setting(Setting { key: KEY.to_owned(), value })).await?;
     }
     Ok(after)
+}
+
+/// Keeps the metric up to date that says whether a backup is overdue, until `shutdown`.
+pub async fn export_metric(cluster: Arc<Cluster>, shutdown: Shutdown) {
+    let work = async {
+        loop {
+            let backups = of(&cluster.state.facts().settings);
+            let is_overdue = is_overdue(&backups, Timestamp::now().seconds);
+            metrics::gauge!("pinfold_consensus_content_backup_overdue").set(f64::from(u8::from(is_overdue)));
+            tokio::time::sleep(METRIC_INTERVAL).await;
+        }
+    };
+    shutdown.race(work).await;
 }

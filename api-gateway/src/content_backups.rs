@@ -17,8 +17,8 @@ use pinfold_proto::api;
 use pinfold_proto::consensus::{Consistency, ExportCall, StatusCall};
 use pinfold_proto::types::{ContentBackups, RecordBackupCall};
 
-use crate::backup_schedule::Schedule;
 use crate::cluster::{Cluster, WRITE_DEADLINE, fanout, public_export};
+use crate::content_backup_schedule::Schedule;
 
 /// consensus-svc copies its whole state before it exports it.
 const EXPORT_DEADLINE: Duration = Duration::from_secs(600);
