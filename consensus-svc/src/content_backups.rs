@@ -13,7 +13,7 @@ use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{ContentBackups, RecordBackupCall};
 use prost::Message as _;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Origin, Retry};
 
 /// Its value is an encoded `ContentBackups` in hexadecimal.
 const KEY: &str = "backup.content";
@@ -25,7 +25,11 @@ pub fn of(settings: &BTreeMap<String, String>) -> ContentBackups {
     ContentBackups::decode(bytes.as_slice()).unwrap_or_default()
 }
 
-pub async fn record(cluster: &Cluster, term: u64, request: RecordBackupCall) -> Result<ContentBackups> {
+pub async fn record(cluster: &Cluster, request: RecordBackupCall, origin: Origin) -> Result<ContentBackups> {
+    cluster.at_leader(origin, &request, Retry::Never, |term| record_as_leader(cluster, term, &request)).await
+}
+
+async fn record_as_leader(cluster: &Cluster, term: u64, request: &RecordBackupCall) -> Result<ContentBackups> {
     let (before, now) = (of(&cluster.state.facts().settings), Timestamp::now().seconds);
     let after = ContentBackups {
         last_good_seconds: before.last_good_seconds.max(request.good_seconds.min(now)),

@@ -7,19 +7,19 @@ mod reset;
 
 use std::time::Duration;
 
-use pinfold_common::channel::call;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
-use pinfold_proto::consensus::{ChangeAccountsCall, WatchAccountsReply};
+use pinfold_proto::consensus::{ChangeAccountsCall, ChangeAccountsReply, WatchAccountsReply};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use rand::RngCore as _;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::cluster::{Cluster, Earlier, FORWARD_DEADLINE, Origin, Route, with_size};
+use crate::cluster::{Cluster, Origin, Retry};
 use crate::pinset::{Outcome, Refusal};
+use crate::store::Facts;
 
 pub use decide::check_name;
 pub use reset::{PendingReset, carry_out_reset};
@@ -32,27 +32,15 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes the users and tokens, and returns the log index of the change. A follower forwards the request to the
 /// leader. The request is repeated if the leader changes.
 pub async fn change(cluster: &Cluster, request: ChangeAccountsCall, origin: Origin) -> Result<u64> {
-    let change = request.change.clone().ok_or_else(|| Error::invalid("change: missing"))?;
-    let (change, request) = (&change, &request);
-    let attempt = |route, earlier| async move {
-        if earlier == Earlier::Unknown {
-            // Repeating a change that has taken effect would fail, for example with "there is no token".
-            cluster.wait_applied(cluster.read_index(Origin::Own).await?).await?;
-            let accounts = cluster.state.facts().accounts.clone();
-            if decide::has_taken_effect(&accounts, change) {
-                return Ok(accounts.revision);
-            }
-        }
-        match route {
-            Route::Local { term } => commit(cluster, term, change).await,
-            Route::Remote(leader) => {
-                let mut client = cluster.forward_client(&leader)?;
-                let changed = client.change_accounts(with_size(request.clone()));
-                Ok(call("ask the leader to change the accounts", FORWARD_DEADLINE, changed).await?.revision)
-            }
-        }
+    let change = request.change.as_ref().ok_or_else(|| Error::invalid("change: missing"))?;
+    // Repeating a change that has taken effect would fail, for example with "there is no token".
+    let reply_if_done = |facts: &Facts| {
+        let reply = ChangeAccountsReply { revision: facts.accounts.revision };
+        decide::has_taken_effect(&facts.accounts, change).then_some(reply)
     };
-    cluster.at_leader(origin, attempt).await
+    let as_leader = |term| async move { Ok(ChangeAccountsReply { revision: commit(cluster, term, change).await? }) };
+    let reply = cluster.at_leader(origin, &request, Retry::UnlessDone(&reply_if_done), as_leader).await?;
+    Ok(reply.revision)
 }
 
 async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {

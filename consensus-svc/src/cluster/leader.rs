@@ -1,4 +1,4 @@
-//! Tracks who leads the cluster, routes requests to the leader, and commits commands.
+//! Tracks who leads the cluster, and commits commands.
 //!
 //! A new leader decides about requests only after it has applied the first log entry of its term. A follower has caught
 //! up when it has applied the commit index that it received from the current leader.
@@ -7,29 +7,22 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::channel::call;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Code, Error, PeerId, Result};
+use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::consensus::ReadIndexCall;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{self, RequireVersion};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Cluster, with_size};
+use super::Cluster;
 use crate::pinset::{Outcome, versions};
 use crate::raft::{ProposeError, RaftStatus};
 use crate::store::Facts;
 
-/// Deadline for a request that is forwarded to the leader, including its processing there.
-pub const FORWARD_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum time to wait until this peer has applied a committed log entry.
 const APPLY_DEADLINE: Duration = Duration::from_secs(5);
-/// Deadline for asking the leader for its commit index.
-const READ_INDEX_DEADLINE: Duration = Duration::from_secs(2);
-/// Pause before the leader is asked again for its commit index.
-const READ_INDEX_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between attempts to catch up with the leader.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(200);
 
@@ -70,100 +63,7 @@ impl Leadership {
     }
 }
 
-/// Who sent a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// The request comes from a service of this peer, and may be forwarded to the leader.
-    Own,
-    /// The request comes from the consensus service of another peer, and is never forwarded again.
-    Forwarded,
-}
-
-/// Where a request that needs the leader is handled.
-pub enum Route {
-    /// This peer leads in this term, and handles the request itself.
-    Local { term: u64 },
-    /// This other peer leads, so the request must be forwarded to it.
-    Remote(PeerId),
-}
-
-/// What the earlier attempts of a request have done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Earlier {
-    NoEffect,
-    Unknown,
-}
-
 impl Cluster {
-    /// Finds the leader for a request. Requests of this peer's own services wait for an election. A forwarded request
-    /// fails immediately if this peer does not lead.
-    pub async fn route(&self, origin: Origin) -> Result<Route> {
-        let mut leadership = self.leadership.clone();
-        let leader = match origin {
-            Origin::Forwarded => leadership.borrow().leader.clone(),
-            Origin::Own => {
-                let found = leadership.wait_for(|leadership| leadership.leader != Leader::Nobody);
-                match tokio::time::timeout(self.config.wait_for_leader, found).await {
-                    Ok(Ok(leadership)) => leadership.leader.clone(),
-                    Ok(Err(_)) => return Err(Error::unavailable("this peer is stopping")),
-                    Err(_) => return Err(self.no_leader()),
-                }
-            }
-        };
-        match leader {
-            Leader::This { term } => Ok(Route::Local { term }),
-            Leader::Other(peer) if origin == Origin::Own => Ok(Route::Remote(peer)),
-            Leader::Other(_) | Leader::Nobody => Err(self.not_leading()),
-        }
-    }
-
-    /// Runs `attempt` for the current leader. A request of this peer's own services is repeated if the leader changes or
-    /// does not answer, so `attempt` must be safe to repeat. Its second argument tells whether an earlier attempt may
-    /// have had an effect.
-    pub async fn at_leader<T, F>(&self, origin: Origin, mut attempt: impl FnMut(Route, Earlier) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T>>,
-    {
-        let deadline = Instant::now() + self.config.wait_for_leader;
-        let (mut leadership, mut earlier) = (self.leadership.clone(), Earlier::NoEffect);
-        let error = loop {
-            leadership.mark_unchanged();
-            let route = match self.route(origin).await {
-                Ok(route) => route,
-                Err(error) => break error,
-            };
-            let leader = match &route {
-                Route::Local { .. } => None,
-                Route::Remote(leader) => Some(Leader::Other(*leader)),
-            };
-            let mut watched = leadership.clone();
-            let is_replaced = |now: &Leadership| leader.as_ref().is_some_and(|leader| now.leader != *leader);
-            let error = tokio::select! {
-                biased;
-                outcome = attempt(route, earlier) => match outcome {
-                    Ok(value) => return Ok(value),
-                    Err(error) => error,
-                },
-                true = async { watched.wait_for(is_replaced).await.is_ok() } => {
-                    Error::outcome_unknown("the leader changed before it answered")
-                }
-            };
-            if error.code == Code::OutcomeUnknown {
-                earlier = Earlier::Unknown;
-            }
-            let may_retry = matches!(error.code, Code::Unavailable | Code::UnknownMember | Code::OutcomeUnknown);
-            if origin == Origin::Forwarded || !may_retry {
-                return Err(error);
-            }
-            if Instant::now() >= deadline {
-                break error;
-            }
-            // Wait briefly, in case a new leader is being elected.
-            let _ = tokio::time::timeout(self.config.commit_retry_delay, leadership.changed()).await;
-        };
-        Err(if earlier == Earlier::Unknown { Error::outcome_unknown(error.message) } else { error })
-    }
-
     /// Returns the current term if this peer leads.
     pub fn leading_term(&self) -> Option<u64> {
         match self.leadership.borrow().leader {
@@ -232,40 +132,6 @@ impl Cluster {
     /// Waits until this peer has applied `index`, for at most [`APPLY_DEADLINE`].
     pub async fn wait_applied(&self, index: u64) -> Result<()> {
         Ok(self.raft.wait_applied(index, APPLY_DEADLINE).await?)
-    }
-
-    /// Returns a log index that covers every write acknowledged so far (Raft's ReadIndex). A read is linearizable once
-    /// this peer has applied that index.
-    pub async fn read_index(&self, origin: Origin) -> Result<u64> {
-        let deadline = Instant::now() + self.config.wait_for_leader;
-        loop {
-            match self.read_index_once(origin).await {
-                // The leader has probably changed. Try again, because a read changes nothing.
-                Err(error) if origin == Origin::Own && error.code == Code::Unavailable && Instant::now() < deadline => {
-                    tokio::time::sleep(READ_INDEX_PAUSE).await;
-                }
-                answer => return answer,
-            }
-        }
-    }
-
-    async fn read_index_once(&self, origin: Origin) -> Result<u64> {
-        match self.route(origin).await? {
-            Route::Local { .. } => Ok(self.raft.read_index().await?),
-            Route::Remote(leader) => self.read_index_at(&leader).await,
-        }
-    }
-
-    async fn read_index_at(&self, leader: &PeerId) -> Result<u64> {
-        let mut client = self.forward_client(leader)?;
-        let reply = call(
-            "ask the leader for its commit index",
-            READ_INDEX_DEADLINE,
-            client.read_index(with_size(ReadIndexCall {})),
-        )
-        .await;
-        // A read changes nothing, so the client may always retry.
-        Ok(reply.map_err(|error| Error::unavailable(error.message))?.index)
     }
 }
 
@@ -349,8 +215,8 @@ pub async fn track_leader(cluster: Arc<Cluster>, leadership: watch::Sender<Leade
 async fn catch_up(cluster: &Cluster, leader: &PeerId, leadership: &watch::Sender<Leadership>) {
     let started = Instant::now();
     while !leadership.borrow().caught_up {
-        let caught_up = match cluster.read_index_at(leader).await {
-            Ok(index) => cluster.wait_applied(index).await,
+        let caught_up = match cluster.forward(leader, ReadIndexCall {}).await {
+            Ok(reply) => cluster.wait_applied(reply.index).await,
             Err(error) => Err(error),
         };
         match caught_up {

@@ -1,7 +1,9 @@
 //! The data that all parts of this service share: the replicated state, the Raft node, the connections to other peers,
 //! and the current leader.
 
+mod forwarding;
 mod leader;
+mod leader_calls;
 mod whole_requests;
 
 use std::sync::Arc;
@@ -9,7 +11,6 @@ use std::sync::Arc;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
 use pinfold_common::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, PeerId, Result};
-use pinfold_proto::consensus::forward_client::ForwardClient;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -18,8 +19,9 @@ use crate::config::Config;
 use crate::raft::Node;
 use crate::store::{self, State};
 
-pub use leader::{Earlier, FORWARD_DEADLINE, Leader, Leadership, Origin, Route, track_leader};
-pub use whole_requests::{whole, with_size};
+pub use forwarding::{Origin, Retry, Route};
+pub use leader::{Leader, Leadership, track_leader};
+pub use whole_requests::whole;
 
 /// This peer's view of its cluster.
 pub struct Cluster {
@@ -58,11 +60,6 @@ impl Cluster {
 
     pub fn consensus_channel(&self, peer: &PeerId) -> Result<Channel> {
         Ok(self.channels.to(ServiceKind::Consensus, peer, &self.consensus_address(peer)?))
-    }
-
-    pub fn forward_client(&self, peer: &PeerId) -> Result<ForwardClient<Channel>> {
-        let client = ForwardClient::new(self.consensus_channel(peer)?);
-        Ok(client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 }
 

@@ -2,7 +2,6 @@
 //! again if the answer is lost.
 
 use futures::future::join_all;
-use pinfold_common::channel::call;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::{PinManyCall, UnpinCall, pin_result};
 use pinfold_proto::types;
@@ -10,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Answer, Job, MAX_ITEMS, Work};
-use crate::cluster::{Cluster, FORWARD_DEADLINE, Leader, Leadership, with_size};
+use crate::cluster::{Cluster, Leader, Leadership};
 
 const KEY_BYTES: usize = 16;
 
@@ -139,7 +138,6 @@ fn group(jobs: Vec<Job>) -> Vec<Vec<Job>> {
 }
 
 async fn send(cluster: &Cluster, leader: &PeerId, jobs: &[Job]) -> Result<Answer> {
-    let mut client = cluster.forward_client(leader)?;
     let key = jobs[0].key.clone();
     if let Work::Unpin { cid, requester, object, successor, purge } = &jobs[0].work {
         let request = UnpinCall {
@@ -150,14 +148,9 @@ async fn send(cluster: &Cluster, leader: &PeerId, jobs: &[Job]) -> Result<Answer
             successor: successor.clone(),
             purge: *purge,
         };
-        let result = call("ask the leader to unpin", FORWARD_DEADLINE, client.unpin(with_size(request))).await;
-        return match result {
-            Ok(reply) => {
-                let results = vec![Ok(reply.pin.unwrap_or_default())];
-                Ok(Answer { results, index: reply.index, is_partial: false })
-            }
-            Err(error) => Err(error),
-        };
+        let reply = cluster.forward(leader, request).await?;
+        let results = vec![Ok(reply.pin.unwrap_or_default())];
+        return Ok(Answer { results, index: reply.index, is_partial: false });
     }
     let requests: Vec<types::PinRequest> = jobs.iter().flat_map(open_requests).collect();
     let asked = requests.len();
@@ -166,8 +159,7 @@ async fn send(cluster: &Cluster, leader: &PeerId, jobs: &[Job]) -> Result<Answer
     // entry, each pin has the trace of its own request.
     let causes = jobs.iter().flat_map(|job| job.open_items().into_iter().map(move |offset| job.work.cause(offset)));
     let cause = causes.into_iter().find(|cause| cause.is_known()).unwrap_or_default();
-    let reply =
-        call("ask the leader to pin", FORWARD_DEADLINE, client.pin_many(with_size(cause.traced(request)))).await?;
+    let reply = cluster.forward::<PinManyCall>(leader, cause.traced(request)).await?;
     if reply.results.len() != asked {
         return Err(Error::internal(format!("the leader sent {} results for {asked} pins", reply.results.len())));
     }

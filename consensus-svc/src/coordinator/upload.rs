@@ -1,6 +1,5 @@
 //! Chooses the peers that receive the blocks of an upload, and handles the pin request that follows the upload.
 
-use pinfold_common::channel::call;
 use pinfold_common::factors::Factors;
 use pinfold_common::pin::PinRequest;
 use pinfold_common::{Error, Result};
@@ -8,7 +7,7 @@ use pinfold_proto::consensus::{AllocateCall, AllocateReply};
 use pinfold_proto::{monitor, types};
 
 use crate::allocation::{Allocator, shortage};
-use crate::cluster::{Cluster, FORWARD_DEADLINE, Origin, Route, with_size};
+use crate::cluster::{Cluster, Origin, Retry};
 use crate::pinset::versions;
 
 /// Chooses the peers that receive the blocks of an upload. A follower forwards the request to the leader.
@@ -22,17 +21,7 @@ pub(super) async fn allocate(
     // A leader with an older release would refuse the size.
     let knows_sizes = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();
     let request = AllocateCall { size_bytes: if knows_sizes { request.size_bytes } else { 0 }, ..request };
-    let attempt = |route, _| {
-        let request = request.clone();
-        async move {
-            // The leader's own errors are final.
-            let Route::Remote(leader) = route else { return Ok(choose(cluster, allocator, request).await) };
-            let mut client = cluster.forward_client(&leader)?;
-            let allocated = client.allocate_for_add(with_size(request));
-            call("ask the leader to choose peers for an upload", FORWARD_DEADLINE, allocated).await.map(Ok)
-        }
-    };
-    cluster.at_leader(origin, attempt).await?
+    cluster.at_leader(origin, &request, Retry::IfForwarded, |_term| choose(cluster, allocator, request.clone())).await
 }
 
 async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall) -> Result<AllocateReply> {

@@ -1,18 +1,29 @@
-//! `pinfold.consensus.v1.Forward`: requests that members forward to the leader. If this peer does not lead, it returns
-//! an error and does not forward the request again. Each method calls [`whole`], which refuses requests with fields
-//! that this release does not know.
+//! `pinfold.consensus.v1.Forward` and the four services whose names end in `Forward`: requests that members forward to
+//! the leader. If this peer does not lead, it returns an error and does not forward the request again. [`whole`]
+//! refuses requests with fields that this release does not know.
 
+use pinfold_common::audience::caller;
 use pinfold_proto::consensus::forward_server::Forward;
+use pinfold_proto::consensus::names_forward_server::NamesForward;
+use pinfold_proto::consensus::repin_forward_server::RepinForward;
+use pinfold_proto::consensus::secret_forward_server::SecretForward;
+use pinfold_proto::consensus::space_forward_server::SpaceForward;
 use pinfold_proto::consensus::{
-    AllocateCall, AllocateReply, ChangeAccountsCall, ChangeAccountsReply, DrainPeerCall, DrainPeerReply, PinManyCall,
-    PinManyReply, PinReply, ReadIndexCall, ReadIndexReply, RemovePeerCall, RemovePeerReply, UnpinCall,
+    AllocateCall, AllocateReply, AllowanceReply, ChangeAccountsCall, ChangeAccountsReply, ChangeNameCall,
+    ChangeNameReply, DrainPeerCall, DrainPeerReply, FetchedCall, PinManyCall, PinManyReply, PinReply, ReadIndexCall,
+    ReadIndexReply, RemovePeerCall, RemovePeerReply, StoreSecretCall, StoreSecretReply, UnpinCall, UploadedCall,
+};
+use pinfold_proto::types::{
+    ContentBackups, MaintainCall, MaintainReply, MoveCall, Pin, RecordBackupCall, RepinChangeCall, RepinStatusCall,
+    RepinStatusReply, RotateSecretCall, RotateSecretReply, UnsatisfiedCall, UnsatisfiedReply, UsageCall, UsageReply,
 };
 use tonic::{Request, Response, Status};
 
 use super::{Services, pin_many_reply};
-use crate::accounts;
 use crate::cluster::{Origin, whole};
-use crate::membership;
+use crate::repin::control;
+use crate::space::usage;
+use crate::{accounts, content_backups, membership};
 
 #[tonic::async_trait]
 impl Forward for Services {
@@ -53,5 +64,69 @@ impl Forward for Services {
     ) -> Result<Response<ChangeAccountsReply>, Status> {
         let revision = accounts::change(&self.cluster, whole(request)?, Origin::Forwarded).await?;
         Ok(Response::new(ChangeAccountsReply { revision }))
+    }
+}
+
+#[tonic::async_trait]
+impl NamesForward for Services {
+    async fn change(&self, request: Request<ChangeNameCall>) -> Result<Response<ChangeNameReply>, Status> {
+        Ok(Response::new(self.names.change(whole(request)?, Origin::Forwarded).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl RepinForward for Services {
+    async fn status(&self, request: Request<RepinStatusCall>) -> Result<Response<RepinStatusReply>, Status> {
+        Ok(Response::new(control::status(&self.repin, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn change(&self, request: Request<RepinChangeCall>) -> Result<Response<RepinStatusReply>, Status> {
+        Ok(Response::new(control::change(&self.repin, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn maintain(&self, request: Request<MaintainCall>) -> Result<Response<MaintainReply>, Status> {
+        Ok(Response::new(control::maintain(&self.repin, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn r#move(&self, request: Request<MoveCall>) -> Result<Response<Pin>, Status> {
+        Ok(Response::new(control::move_pin(&self.repin, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn unsatisfied(&self, request: Request<UnsatisfiedCall>) -> Result<Response<UnsatisfiedReply>, Status> {
+        Ok(Response::new(control::unsatisfied(&self.repin, whole(request)?, Origin::Forwarded).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl SecretForward for Services {
+    async fn rotate(&self, request: Request<RotateSecretCall>) -> Result<Response<RotateSecretReply>, Status> {
+        Ok(Response::new(self.secret.rotate(whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn store(&self, request: Request<StoreSecretCall>) -> Result<Response<StoreSecretReply>, Status> {
+        let caller = caller(&request)?;
+        self.secret.store_for(caller, request.into_inner()).await?;
+        Ok(Response::new(StoreSecretReply {}))
+    }
+}
+
+#[tonic::async_trait]
+impl SpaceForward for Services {
+    async fn usage(&self, request: Request<UsageCall>) -> Result<Response<UsageReply>, Status> {
+        Ok(Response::new(
+            usage::report(&self.cluster, &self.repin, &self.meter, whole(request)?, Origin::Forwarded).await,
+        ))
+    }
+
+    async fn uploaded(&self, request: Request<UploadedCall>) -> Result<Response<AllowanceReply>, Status> {
+        Ok(Response::new(self.meter.uploaded(&self.cluster, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn fetched(&self, request: Request<FetchedCall>) -> Result<Response<AllowanceReply>, Status> {
+        Ok(Response::new(self.meter.fetched(&self.cluster, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn record_backup(&self, request: Request<RecordBackupCall>) -> Result<Response<ContentBackups>, Status> {
+        Ok(Response::new(content_backups::record(&self.cluster, whole(request)?, Origin::Forwarded).await?))
     }
 }

@@ -1,12 +1,11 @@
-//! `pinfold.consensus.v1.Names` for the services of this peer, and `NamesForward` for members that forward to the leader.
+//! `pinfold.consensus.v1.Names`: the names of the cluster, for the services of this peer.
 
-use pinfold_proto::consensus::names_forward_server::NamesForward;
 use pinfold_proto::consensus::names_server::Names;
 use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, ReadNamesCall, ReadNamesReply};
 use tonic::{Request, Response, Status};
 
 use super::Services;
-use crate::cluster::{Origin, whole};
+use crate::cluster::Origin;
 
 #[tonic::async_trait]
 impl Names for Services {
@@ -17,12 +16,5 @@ impl Names for Services {
 
     async fn change(&self, request: Request<ChangeNameCall>) -> Result<Response<ChangeNameReply>, Status> {
         Ok(Response::new(self.names.change(request.into_inner(), Origin::Own).await?))
-    }
-}
-
-#[tonic::async_trait]
-impl NamesForward for Services {
-    async fn change(&self, request: Request<ChangeNameCall>) -> Result<Response<ChangeNameReply>, Status> {
-        Ok(Response::new(self.names.change(whole(request)?, Origin::Forwarded).await?))
     }
 }

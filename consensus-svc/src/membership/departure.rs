@@ -7,10 +7,9 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::call;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::{Code, Error, PeerId, Result};
-use pinfold_proto::consensus::{DrainPeerCall, RemovePeerCall};
+use pinfold_proto::consensus::{DrainPeerCall, DrainPeerReply, RemovePeerCall, RemovePeerReply};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::Departure;
 use pinfold_proto::types::departure::Phase;
@@ -21,7 +20,7 @@ use tokio::time::Instant;
 use super::checks::{check_no_only_copy, check_quorum_without, is_only_voter};
 use super::supervise::add_second_voter;
 use super::{Membership, propose};
-use crate::cluster::{Cluster, FORWARD_DEADLINE, Origin, Route, unreadable, with_size};
+use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::pinset::PeerTable;
 
 /// Maximum time for which one call waits for a removal. The removal continues afterwards.
@@ -42,16 +41,14 @@ pub async fn remove(membership: &Membership, request: RemovePeerCall, origin: Or
         0 => MAX_WAIT,
         wait_ms => Duration::from_millis(u64::from(wait_ms)).min(MAX_WAIT),
     };
-    let ordered = match cluster.route(origin).await? {
-        Route::Local { term } => order_removal(membership, &peer, &request, term).await?,
-        Route::Remote(leader) => {
-            let mut client = cluster.forward_client(&leader)?;
-            let asked = client.remove_peer(with_size(request));
-            let reply = call("ask the leader to remove a peer", FORWARD_DEADLINE, asked).await?;
-            wait_until_visible(cluster, reply.index).await;
-            reply.departure.unwrap_or_default()
-        }
+    let request = &request;
+    let as_leader = |term| async move {
+        let departure = order_removal(membership, &peer, request, term).await?;
+        Ok(RemovePeerReply { departure: Some(departure), index: cluster.state.applied_index() })
     };
+    let reply = cluster.at_leader(origin, request, Retry::Never, as_leader).await?;
+    wait_until_visible(cluster, reply.index).await;
+    let ordered = reply.departure.unwrap_or_default();
     match origin {
         Origin::Forwarded => Ok(ordered),
         Origin::Own if ordered.node_id == 0 => match unfinished_removal(cluster, &ordered.peer_id) {
@@ -196,20 +193,16 @@ async fn wait_for_removal(membership: &Membership, ordered: Departure, wait: Dur
 pub async fn drain(membership: &Membership, request: DrainPeerCall, origin: Origin) -> Result<Departure> {
     let cluster = &membership.cluster;
     let peer = peer_from_bytes(&request.peer_id)?;
-    match cluster.route(origin).await? {
-        Route::Local { term } => {
-            let mark = storage::Drain { peer_id: peer.to_bytes(), draining: request.draining, removing: false };
-            let row = propose(cluster, term, Kind::Drain(mark)).await?;
-            departure(membership, row.map_or(0, |row| row.node_id), &peer.to_bytes()).await
-        }
-        Route::Remote(leader) => {
-            let mut client = cluster.forward_client(&leader)?;
-            let asked = client.drain_peer(with_size(request));
-            let reply = call("ask the leader to drain a peer", FORWARD_DEADLINE, asked).await?;
-            wait_until_visible(cluster, reply.index).await;
-            Ok(reply.departure.unwrap_or_default())
-        }
-    }
+    let draining = request.draining;
+    let as_leader = |term| async move {
+        let mark = storage::Drain { peer_id: peer.to_bytes(), draining, removing: false };
+        let row = propose(cluster, term, Kind::Drain(mark)).await?;
+        let departure = departure(membership, row.map_or(0, |row| row.node_id), &peer.to_bytes()).await?;
+        Ok(DrainPeerReply { departure: Some(departure), index: cluster.state.applied_index() })
+    };
+    let reply = cluster.at_leader(origin, &request, Retry::Never, as_leader).await?;
+    wait_until_visible(cluster, reply.index).await;
+    Ok(reply.departure.unwrap_or_default())
 }
 
 /// Removes this peer from the cluster. If this takes longer than `timeout`, cancels the removal, so that the peer is

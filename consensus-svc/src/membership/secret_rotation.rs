@@ -23,7 +23,7 @@ use pinfold_proto::types::{RotateSecretCall, RotateSecretReply, SecretDelay};
 
 use super::secret_change::SecretChange;
 use super::{Membership, propose};
-use crate::cluster::{Cluster, FORWARD_DEADLINE, Leader, Origin, Route, with_size};
+use crate::cluster::{Cluster, Leader, Origin, Retry};
 
 /// Deadline for a member to store the secret.
 const STORE_DEADLINE: Duration = Duration::from_secs(5);
@@ -49,15 +49,11 @@ impl SecretRotation {
     /// Reports the progress of the latest change. If the request asks for a new change and none is in progress, starts
     /// one first.
     pub async fn rotate(&self, request: RotateSecretCall, origin: Origin) -> Result<RotateSecretReply> {
+        self.cluster().at_leader(origin, &request, Retry::Never, |term| self.rotate_as_leader(term, &request)).await
+    }
+
+    async fn rotate_as_leader(&self, term: u64, request: &RotateSecretCall) -> Result<RotateSecretReply> {
         let cluster = self.cluster();
-        let term = match cluster.route(origin).await? {
-            Route::Local { term } => term,
-            Route::Remote(leader) => {
-                let mut client = SecretForwardClient::new(cluster.consensus_channel(&leader)?);
-                let changed = client.rotate(with_size(request));
-                return call("ask the leader to change the cluster secret", FORWARD_DEADLINE, changed).await;
-            }
-        };
         let last = self.change();
         if request.start {
             if last.as_ref().is_some_and(SecretChange::is_running) {

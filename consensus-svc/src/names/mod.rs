@@ -11,21 +11,19 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::names::{current, holder, key, pinned};
 use pinfold_common::pin::{PinOptions, PinRequest, check_requester};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
-use pinfold_proto::consensus::names_forward_client::NamesForwardClient;
 use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, Checked, ReadNamesCall, ReadNamesReply};
 use pinfold_proto::storage::SetName;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{Name, Requester};
 
 use self::decide::{Context, decide, no_such_name, subject};
-use crate::cluster::{Cluster, Earlier, FORWARD_DEADLINE, Origin, Route, unreadable, with_size};
+use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::{Coordinator, single};
 use crate::pinset::names::Names;
 use crate::pinset::{Outcome, versions};
@@ -100,29 +98,15 @@ impl Registry {
                 return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
             }
         }
-        let (request, requester) = (&request, requester.as_ref());
-        let attempt = |route, earlier| async move {
-            let changed = match route {
-                Route::Local { term } => self.change_as_leader(term, change, requester).await,
-                Route::Remote(leader) => {
-                    let mut client = NamesForwardClient::new(self.cluster.consensus_channel(&leader)?)
-                        .max_decoding_message_size(MAX_MESSAGE_BYTES);
-                    call("ask the leader to change a name", FORWARD_DEADLINE, client.change(with_size(request.clone())))
-                        .await
-                }
-            };
-            match changed {
-                Err(error)
-                    if error.code == Code::NotFound
-                        && earlier == Earlier::Unknown
-                        && matches!(change, Change::Remove(_)) =>
-                {
-                    Ok(ChangeNameReply::default())
-                }
-                changed => changed,
-            }
+        // Removing a name for the second time would fail.
+        let reply_if_removed = |facts: &Facts| {
+            let is_removed = facts.names.get(subject(change)).is_none_or(|name| name.removed);
+            is_removed.then(ChangeNameReply::default)
         };
-        self.cluster.at_leader(origin, attempt).await
+        let retry =
+            if matches!(change, Change::Remove(_)) { Retry::UnlessDone(&reply_if_removed) } else { Retry::Always };
+        let as_leader = |term| self.change_as_leader(term, change, requester.as_ref());
+        self.cluster.at_leader(origin, &request, retry, as_leader).await
     }
 
     async fn change_as_leader(

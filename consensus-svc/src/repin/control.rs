@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, PeerId, Result};
-use pinfold_proto::consensus::repin_forward_client::RepinForwardClient;
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
@@ -16,13 +14,11 @@ use pinfold_proto::types::{
     MaintainCall, MaintainReply, MoveCall, PeerRepin, Pin, Rebalance, RepinChangeCall, RepinStatusCall,
     RepinStatusReply, UnsatisfiedCall, UnsatisfiedItem, UnsatisfiedReply, peer_repin,
 };
-use tonic::transport::Channel;
 
 use super::plan::away::{maintained_until, maintenance_key};
-
 use super::plan::{AWAITED, BYTES_PER_SECOND, PAUSED, PINS_PER_SECOND, REBALANCE, STOP_LIFTED, gate, moves};
 use super::{Repin, balancing, moving};
-use crate::cluster::{FORWARD_DEADLINE, Origin, Route, unreadable, with_size};
+use crate::cluster::{Origin, Retry, unreadable};
 
 /// Maximum number of pins in one answer that lists pins with too few copies.
 const MAX_LISTED: usize = 1000;
@@ -32,29 +28,18 @@ const PAUSE_POLL: Duration = Duration::from_millis(20);
 /// Maximum time for which a peer can be in maintenance.
 const MAX_MAINTENANCE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Returns a client for the re-pinning service of the leader.
-fn client(repin: &Repin, leader: &PeerId) -> Result<RepinForwardClient<Channel>> {
-    let client = RepinForwardClient::new(repin.cluster.consensus_channel(leader)?);
-    Ok(client.max_decoding_message_size(MAX_MESSAGE_BYTES))
+pub async fn status(repin: &Repin, request: RepinStatusCall, origin: Origin) -> Result<RepinStatusReply> {
+    repin.cluster.at_leader(origin, &request, Retry::Never, |_term| status_as_leader(repin, &request)).await
 }
 
-pub async fn status(repin: &Repin, request: RepinStatusCall, origin: Origin) -> Result<RepinStatusReply> {
-    match repin.cluster.route(origin).await? {
-        Route::Local { .. } => {
-            let mut reply = local_status(repin);
-            // The scan sees only allocations, and not whether the copies are complete.
-            reply.lost = repin.latest_lost().max(reply.lost);
-            if request.loads {
-                reply.loads = balancing::plan(repin).await?;
-            }
-            Ok(reply)
-        }
-        Route::Remote(leader) => {
-            let mut client = client(repin, &leader)?;
-            let status = client.status(with_size(request));
-            call("get the re-pinning status from the leader", FORWARD_DEADLINE, status).await
-        }
+async fn status_as_leader(repin: &Repin, request: &RepinStatusCall) -> Result<RepinStatusReply> {
+    let mut reply = local_status(repin);
+    // The scan sees only allocations, and not whether the copies are complete.
+    reply.lost = repin.latest_lost().max(reply.lost);
+    if request.loads {
+        reply.loads = balancing::plan(repin).await?;
     }
+    Ok(reply)
 }
 
 fn local_status(repin: &Repin) -> RepinStatusReply {
@@ -119,14 +104,18 @@ pub async fn change(repin: &Repin, request: RepinChangeCall, origin: Origin) -> 
     if request.default_rate && request.pins_per_second != 0 {
         return Err(Error::invalid("pins_per_second: cannot be combined with default_rate"));
     }
-    let term = match repin.cluster.route(origin).await? {
-        Route::Local { term } => term,
-        Route::Remote(leader) => {
-            let mut client = client(repin, &leader)?;
-            let changed = client.change(with_size(request));
-            return call("ask the leader to change re-pinning", FORWARD_DEADLINE, changed).await;
-        }
-    };
+    repin
+        .cluster
+        .at_leader(origin, &request, Retry::Never, |term| change_as_leader(repin, term, switch, &request))
+        .await
+}
+
+async fn change_as_leader(
+    repin: &Repin,
+    term: u64,
+    switch: Switch,
+    request: &RepinChangeCall,
+) -> Result<RepinStatusReply> {
     match switch {
         Switch::Keep => {}
         Switch::Pause => repin.set(term, PAUSED, "true".to_owned()).await?,
@@ -171,14 +160,13 @@ pub async fn maintain(repin: &Repin, request: MaintainCall, origin: Origin) -> R
     if request.seconds > MAX_MAINTENANCE.as_secs() {
         return Err(Error::invalid("seconds: maintenance can last for at most one year"));
     }
-    let term = match repin.cluster.route(origin).await? {
-        Route::Local { term } => term,
-        Route::Remote(leader) => {
-            let mut client = client(repin, &leader)?;
-            let done = client.maintain(with_size(request));
-            return call("tell the leader about maintenance", FORWARD_DEADLINE, done).await;
-        }
-    };
+    repin
+        .cluster
+        .at_leader(origin, &request, Retry::Never, |term| maintain_as_leader(repin, term, peer, &request))
+        .await
+}
+
+async fn maintain_as_leader(repin: &Repin, term: u64, peer: PeerId, request: &MaintainCall) -> Result<MaintainReply> {
     let node_id = match repin.cluster.state.facts().peers.member(&request.peer_id) {
         Some(row) => row.node_id,
         None => return Err(Error::not_found(format!("peer {peer} is not a member of this cluster"))),
@@ -193,14 +181,8 @@ pub async fn maintain(repin: &Repin, request: MaintainCall, origin: Origin) -> R
 }
 
 pub async fn unsatisfied(repin: &Repin, request: UnsatisfiedCall, origin: Origin) -> Result<UnsatisfiedReply> {
-    match repin.cluster.route(origin).await? {
-        Route::Local { .. } => Ok(local_unsatisfied(repin, &request)),
-        Route::Remote(leader) => {
-            let mut client = client(repin, &leader)?;
-            let listed = client.unsatisfied(with_size(request));
-            call("get the unsatisfied pins from the leader", FORWARD_DEADLINE, listed).await
-        }
-    }
+    let as_leader = |_term| async { Ok(local_unsatisfied(repin, &request)) };
+    repin.cluster.at_leader(origin, &request, Retry::Never, as_leader).await
 }
 
 fn local_unsatisfied(repin: &Repin, request: &UnsatisfiedCall) -> UnsatisfiedReply {
@@ -223,14 +205,11 @@ fn local_unsatisfied(repin: &Repin, request: &UnsatisfiedCall) -> UnsatisfiedRep
 }
 
 /// Gives a pin to the peers that an operator has named.
-pub async fn move_pin(repin: &Repin, mut request: MoveCall, origin: Origin) -> Result<Pin> {
-    let term = match repin.cluster.route(origin).await? {
-        Route::Local { term } => term,
-        Route::Remote(leader) => {
-            let mut client = client(repin, &leader)?;
-            return call("ask the leader to move a pin", FORWARD_DEADLINE, client.r#move(with_size(request))).await;
-        }
-    };
+pub async fn move_pin(repin: &Repin, request: MoveCall, origin: Origin) -> Result<Pin> {
+    repin.cluster.at_leader(origin, &request, Retry::Never, |term| move_as_leader(repin, term, request.clone())).await
+}
+
+async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Result<Pin> {
     request.peers.sort();
     request.peers.dedup();
     if request.peers.is_empty() {

@@ -16,7 +16,7 @@ use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{MarkStored, Stored};
 
-use crate::cluster::{Cluster, unreadable};
+use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::quotas::{limited, over_quota};
 use crate::pinset::names::size_limit;
 use crate::pinset::owners::Requests;
@@ -77,7 +77,13 @@ impl Meter {
         self.0.lock().get_mut(user).map_or(0, Unpinned::bytes)
     }
 
-    pub fn uploaded(&self, cluster: &Cluster, report: &UploadedCall) -> Result<AllowanceReply> {
+    /// Reports the progress of an upload to the leader. Fails if its user has exceeded the quota.
+    pub async fn uploaded(&self, cluster: &Cluster, report: UploadedCall, origin: Origin) -> Result<AllowanceReply> {
+        let as_leader = |_term| async { self.uploaded_as_leader(cluster, &report) };
+        cluster.at_leader(origin, &report, Retry::Never, as_leader).await
+    }
+
+    fn uploaded_as_leader(&self, cluster: &Cluster, report: &UploadedCall) -> Result<AllowanceReply> {
         let facts = cluster.state.facts();
         let mut users = self.0.lock();
         let Some(quota) = limited(&facts.accounts, &report.user).and_then(|user| user.quota_bytes) else {
@@ -104,7 +110,12 @@ impl Meter {
     }
 
     /// The fetch may go on while at least one user of the pin can afford it.
-    pub async fn fetched(&self, cluster: &Cluster, term: u64, report: FetchedCall) -> Result<AllowanceReply> {
+    pub async fn fetched(&self, cluster: &Cluster, report: FetchedCall, origin: Origin) -> Result<AllowanceReply> {
+        let as_leader = |term| self.fetched_as_leader(cluster, term, report.clone());
+        cluster.at_leader(origin, &report, Retry::Never, as_leader).await
+    }
+
+    async fn fetched_as_leader(&self, cluster: &Cluster, term: u64, report: FetchedCall) -> Result<AllowanceReply> {
         let state = &cluster.state;
         let pin = state.get(&report.cid).await.map_err(unreadable)?;
         let Some(pin) = pin.filter(|pin| pin.metered && !pin.stored && known_size(pin).is_none()) else {

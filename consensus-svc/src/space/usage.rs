@@ -3,17 +3,29 @@
 use std::collections::BTreeSet;
 
 use pinfold_common::time::Timestamp;
-use pinfold_proto::types::{PeerUsage, UsageReply, UserUsage};
+use pinfold_proto::types::{PeerUsage, UsageCall, UsageReply, UserUsage};
 
 use super::growth::History;
 use super::meter::Meter;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Leader, Origin};
 use crate::coordinator::quotas::limited;
 use crate::pinset::tally::{Subject, charged_bytes};
 use crate::repin::Repin;
 
+/// Only the leader knows the running uploads. Every peer knows the rest, so this also works without a leader.
+pub async fn report(cluster: &Cluster, repin: &Repin, meter: &Meter, request: UsageCall, origin: Origin) -> UsageReply {
+    let leader = cluster.leadership.borrow().leader.clone();
+    if origin == Origin::Own
+        && let Leader::Other(leader) = leader
+        && let Ok(reply) = cluster.forward(&leader, request).await
+    {
+        return reply;
+    }
+    local_report(cluster, repin, meter).await
+}
+
 /// Leaves out the largest pins, which the gateway's index knows.
-pub async fn report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageReply {
+async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageReply {
     let sites = repin.read_sites().await.unwrap_or_default();
     let (facts, tallies) = (cluster.state.facts(), cluster.state.tallies());
     let (all, storing) = (tallies.of(&Subject::All), facts.peers.storing().count() as u64);
