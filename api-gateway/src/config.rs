@@ -162,7 +162,8 @@ fn proxy(file: &File, rest: &HttpConfig, anonymous: Anonymous) -> Result<Option<
         // If the name is unknown, ipfs-connector reports the error.
         _ => NodeKind::Kubo,
     };
-    let (browsers, memory) = (browsers(file, &http, rest)?, MemoryLimit::default());
+    let browsers = browsers(file, &http, rest)?;
+    let memory = MemoryLimit::default();
     Ok(Some(ProxyConfig { browsers, http, node, allowed_calls, memory }))
 }
 

@@ -81,7 +81,8 @@ impl Schedule {
 
     /// Returns the pause until the next attempt.
     async fn back_up(&self, cluster: &Cluster, scratch: &Path) -> Duration {
-        let (run, progress) = (self.worker.begin().await, Progress::default());
+        let run = self.worker.begin().await;
+        let progress = Progress::default();
         let pushing = async {
             let pushed = pinfold_backup::push(
                 &Target::create(&self.target, scratch).await?,
@@ -103,7 +104,8 @@ impl Schedule {
             self.record(cluster, pushed.manifest.created.seconds).await?;
             pushed.pruned.map(drop)
         };
-        let (mut pushing, mut counted) = (std::pin::pin!(pushing), 0);
+        let mut pushing = std::pin::pin!(pushing);
+        let mut counted = 0;
         let result = loop {
             let result = tokio::time::timeout(Duration::from_secs(1), &mut pushing).await;
             run.count(progress.bytes() - std::mem::replace(&mut counted, progress.bytes()));

@@ -151,7 +151,8 @@ impl Channels {
             .keep_alive_timeout(KEEP_ALIVE_DEADLINE)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-                let (target, tls) = (target.clone(), tls.clone());
+                let target = target.clone();
+                let tls = tls.clone();
                 async move { target.connect(&tls).await.map(TokioIo::new) }
             }))
     }

@@ -90,7 +90,8 @@ pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
         return Err(Error::invalid("owner_options: too many"));
     }
     for entry in &mut pin.owner_options {
-        let (min, max) = (entry.replication_factor_min, entry.replication_factor_max);
+        let min = entry.replication_factor_min;
+        let max = entry.replication_factor_max;
         let factors = Factors::new(min, max, defaults).map_err(|error| error.context("owner_options"))?;
         (entry.replication_factor_min, entry.replication_factor_max) = (factors.min, factors.max);
         check_depth(pin.kind, entry.max_depth).map_err(|error| error.context("owner_options"))?;

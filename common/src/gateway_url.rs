@@ -10,7 +10,9 @@ use http::Uri;
 /// machine.
 pub fn as_seen_from(peer: &str, listening: &str) -> Option<String> {
     let url: Uri = listening.parse().ok()?;
-    let (scheme, own, port) = (url.scheme_str()?, url.host()?, url.port_u16()?);
+    let scheme = url.scheme_str()?;
+    let own = url.host()?;
+    let port = url.port_u16()?;
     let host = match (reach(own), reach(peer)) {
         // Use a name instead of an IP address: the gateway gives each website a subdomain, and only names can have
         // subdomains.

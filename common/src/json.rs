@@ -45,7 +45,9 @@ pub fn append_go_json(into: &mut Vec<u8>, value: &impl Serialize) {
 
 /// Indents a serialized JSON document by four spaces, as `ctl --enc json` prints it.
 pub fn indent(compact: &[u8]) -> String {
-    let (mut depth, mut in_string, mut escaped) = (0usize, false, false);
+    let mut depth = 0usize;
+    let mut in_string = false;
+    let mut escaped = false;
     let mut bytes = compact.iter().copied().filter(|byte| *byte != b'\n').peekable();
     let mut raw = Vec::with_capacity(compact.len() * 2);
     let newline = |raw: &mut Vec<u8>, depth: usize| {
@@ -330,7 +332,8 @@ pub struct AddedJson {
 
 impl AddedJson {
     pub fn added(name: &str, cid: &Cid, size: u64, allocations: &[PeerId]) -> AddedJson {
-        let (name, cid) = (name.to_owned(), Some(cid.to_string()));
+        let name = name.to_owned();
+        let cid = Some(cid.to_string());
         AddedJson { name, cid, bytes: 0, size, allocations: texts(allocations) }
     }
 

@@ -120,7 +120,8 @@ pub fn forecast(growth: Option<types::Growth>) -> String {
         172_800..63_072_000 => count(seconds / 86_400, "day"),
         _ => count(seconds / 31_536_000, "year"),
     };
-    let (rate, observed) = (size_text(growth.bytes_per_day.unsigned_abs()), span(growth.observed_seconds));
+    let rate = size_text(growth.bytes_per_day.unsigned_abs());
+    let observed = span(growth.observed_seconds);
     match growth.full_in_seconds {
         Some(seconds) => {
             format!("at the rate of the last {observed}, {rate} per day, the cluster is full in {}", span(seconds))

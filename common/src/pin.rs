@@ -296,7 +296,8 @@ impl TryFrom<types::PinOptions> for PinOptions {
 
 /// Checks the size of a pin's metadata, which is stored in the Raft log.
 pub fn check_metadata<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> Result<()> {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for (key, value) in entries {
         count += 1;
         bytes += key.len() + value.len();

@@ -215,7 +215,8 @@ impl SecretFiles {
     fn before(&self, step: Step<'_>) -> Result<File> {
         let file = self.load()?;
         if file.cluster_id == hex::encode(step.cluster_id) && file.step > step.number {
-            let (old, new) = (step.number, file.step);
+            let old = step.number;
+            let new = file.step;
             return Err(Error::unavailable(format!("step {old} of the change of the secret is older than step {new}")));
         }
         Ok(file)

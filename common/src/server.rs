@@ -141,8 +141,12 @@ async fn accept(
         if let Some(oldest) = oldest {
             oldest.cancel();
         }
-        let (tls, permits, accepted, closing) = (tls.clone(), permits.clone(), accepted.clone(), closing.clone());
-        let (handshakes, failures) = (handshakes.clone(), failures.clone());
+        let tls = tls.clone();
+        let permits = permits.clone();
+        let accepted = accepted.clone();
+        let closing = closing.clone();
+        let handshakes = handshakes.clone();
+        let failures = failures.clone();
         tokio::spawn(async move {
             let verified = async {
                 let (stream, peer) = handshake(&tls, tcp).await?;

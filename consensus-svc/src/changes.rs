@@ -249,7 +249,8 @@ impl Follower {
 /// Reads some of the log entries after `index`, up to the entry `last`. Returns the CIDs of the pins that they changed,
 /// and the index of the last entry that was read. `None` if the log no longer has the entry after `index`.
 pub async fn changed_between(log: &Log, index: u64, last: u64) -> store::Result<Option<(Vec<Vec<u8>>, u64)>> {
-    let (mut cids, mut to) = (BTreeSet::new(), index);
+    let mut cids = BTreeSet::new();
+    let mut to = index;
     while cids.len() < MAX_CHANGES && to < last {
         let end = last.min(to + LOG_ENTRIES) + 1;
         let records = log.read(to + 1, end, LOG_BYTES).await?;
@@ -287,7 +288,9 @@ pub fn decode_groups(chunk: &store::Chunk) -> store::Result<Vec<Vec<types::Pin>>
 /// Divides items, which are given with their sizes, into groups of at most [`MESSAGE_BYTES`]. A single larger item gets
 /// a group of its own. There is at least one group, which is empty if there are no items.
 pub fn group_by_size<T>(items: impl IntoIterator<Item = (usize, T)>) -> Vec<Vec<T>> {
-    let (mut groups, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut groups = Vec::new();
+    let mut group = Vec::new();
+    let mut bytes = 0;
     for (size, item) in items {
         if !group.is_empty() && bytes + size > MESSAGE_BYTES {
             groups.push(std::mem::take(&mut group));

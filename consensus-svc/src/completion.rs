@@ -39,10 +39,12 @@ const MAX_PAGE_PAUSE: Duration = Duration::from_secs(1);
 pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
     let work = async {
         // The log index of the last round that left nothing to do.
-        let (mut settled_index, mut pause) = (None, MIN_PAUSE);
+        let mut settled_index = None;
+        let mut pause = MIN_PAUSE;
         loop {
             sleep(pause).await;
-            let (facts, index) = (cluster.state.facts(), cluster.state.applied_index());
+            let facts = cluster.state.facts();
+            let index = cluster.state.applied_index();
             let is_supported = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();
             let Some(term) = cluster.leading_term().filter(|_| is_supported && settled_index != Some(index)) else {
                 continue;

@@ -263,7 +263,8 @@ fn raft_config(file: &File) -> Result<RaftConfig> {
         }
         duration => Ok(duration),
     };
-    let (heartbeat_key, election_key) = ("consensus.raft.heartbeat_timeout", "consensus.raft.election_timeout");
+    let heartbeat_key = "consensus.raft.heartbeat_timeout";
+    let election_key = "consensus.raft.election_timeout";
     let defaults = RaftConfig::default();
     // As in IPFS Cluster, the configured time is how long a follower waits for a heartbeat. The leader therefore sends
     // heartbeats twice as often.
@@ -349,7 +350,8 @@ fn known_peer(text: &str) -> Result<KnownPeer> {
 /// Returns the peers in the values of `--bootstrap`, or else those in `cluster.bootstrap`. Each value of the flag is a
 /// comma-separated list, as in IPFS Cluster. Ignores this peer's own address.
 fn bootstrap_peers(file: &File, lists: &[String], own: &PeerId) -> Result<Vec<KnownPeer>> {
-    let (mut source, mut texts) = ("--bootstrap", Vec::new());
+    let mut source = "--bootstrap";
+    let mut texts = Vec::new();
     texts.extend(lists.iter().flat_map(|list| list.split(',')).map(|text| text.trim().to_owned()));
     texts.retain(|text| !text.is_empty());
     if texts.is_empty() {

@@ -23,7 +23,8 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 pub async fn report(cluster: Arc<Cluster>, repin: Arc<Repin>, shutdown: Shutdown) {
     let work = async {
         loop {
-            let (reporter, repin) = (cluster.clone(), repin.clone());
+            let reporter = cluster.clone();
+            let repin = repin.clone();
             let reports =
                 IntervalStream::new(tokio::time::interval(REPORT_INTERVAL)).map(move |_| report_now(&reporter, &repin));
             let mut monitor = cluster.own_monitor();

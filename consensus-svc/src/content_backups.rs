@@ -30,7 +30,8 @@ pub async fn record(cluster: &Cluster, request: RecordBackupCall, origin: Origin
 }
 
 async fn record_as_leader(cluster: &Cluster, term: u64, request: &RecordBackupCall) -> Result<ContentBackups> {
-    let (before, now) = (of(&cluster.state.facts().settings), Timestamp::now().seconds);
+    let before = of(&cluster.state.facts().settings);
+    let now = Timestamp::now().seconds;
     let after = ContentBackups {
         last_good_seconds: before.last_good_seconds.max(request.good_seconds.min(now)),
         max_age_seconds: request.max_age_seconds.unwrap_or(before.max_age_seconds),

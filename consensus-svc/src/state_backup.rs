@@ -149,7 +149,8 @@ pub fn list(folder: &Path) -> Result<Vec<types::Backup>> {
     let mut backups = Vec::new();
     for entry in entries {
         let entry = entry.map_err(failed)?;
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with('.') || !path.is_dir() {
             continue;
         }

@@ -235,7 +235,8 @@ pub fn print_pin(encoding: Encoding, pin: types::Pin, source: PinSource<'_>) -> 
         }
         Encoding::Text if is_original() => print(&pin_text(&Pin::try_from(pin)?)),
         Encoding::Text => {
-            let (size, owners) = (pinfold_common::phrases::pin_size(&pin), pinfold_common::phrases::owners(&pin));
+            let size = pinfold_common::phrases::pin_size(&pin);
+            let owners = pinfold_common::phrases::owners(&pin);
             let owners = if owners.is_empty() { owners } else { format!(" | Owners: {owners}") };
             print(&format!("{} | Size: {size}{owners}\n", pin_text(&Pin::try_from(pin)?).trim_end()))
         }
@@ -246,14 +247,16 @@ pub fn print_pin(encoding: Encoding, pin: types::Pin, source: PinSource<'_>) -> 
 pub fn pin_text(pin: &Pin) -> String {
     let options = &pin.options;
     let direct = if pin.mode() == PinMode::Direct { "-DIRECT" } else { "" };
-    let (name, kind) = (one_line(&options.name), pin.kind.name().to_uppercase());
+    let name = one_line(&options.name);
+    let kind = pin.kind.name().to_uppercase();
     let mut text = format!("{} | {name} | {kind}{direct} | ", pin.cid);
     if options.is_everywhere() {
         text.push_str("Repl. Factor: -1 | Allocations: [everywhere] | ");
     } else {
         let mut peers: Vec<String> = pin.allocations.iter().map(ToString::to_string).collect();
         peers.sort();
-        let (min, max) = (options.replication_factor_min, options.replication_factor_max);
+        let min = options.replication_factor_min;
+        let max = options.replication_factor_max;
         let _ = write!(text, "Repl. Factor: {min}--{max} | Allocations: [{}] | ", peers.join(" "));
     }
     match pin.max_depth {
@@ -268,7 +271,8 @@ pub fn pin_text(pin: &Pin) -> String {
         true => unset.to_owned(),
         false => time.truncated().to_string().replace('T', " ").replace('Z', ""),
     };
-    let (expires, added) = (date(options.expire_at, "∞"), date(pin.timestamp, "unknown"));
+    let expires = date(options.expire_at, "∞");
+    let added = date(pin.timestamp, "unknown");
     let _ = writeln!(text, " | Metadata: {metadata} | Exp: {expires} | Added: {added}");
     text
 }

@@ -204,7 +204,8 @@ fn tracker(file: &File) -> Result<TrackerConfig> {
     if concurrent_pins > MAX_CONCURRENT_PINS {
         return Err(Error::invalid(format!("{CONCURRENT_PINS}: must not be greater than {MAX_CONCURRENT_PINS}")));
     }
-    let (first_retry, last_retry) = (file.positive_duration(FIRST_RETRY)?, file.positive_duration(LAST_RETRY)?);
+    let first_retry = file.positive_duration(FIRST_RETRY)?;
+    let last_retry = file.positive_duration(LAST_RETRY)?;
     if first_retry > last_retry {
         return Err(Error::invalid(format!("{FIRST_RETRY}: must not be longer than {LAST_RETRY}")));
     }

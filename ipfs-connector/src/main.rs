@@ -51,7 +51,8 @@ fn main() -> ExitCode {
         Some(Command::TakeOver { export }) => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| Error::internal(format!("start the runtime: {error}")))?;
-            let (config, defaults) = (Config::from_file(&file)?, Factors::configured(&file)?);
+            let config = Config::from_file(&file)?;
+            let defaults = Factors::configured(&file)?;
             let pins = runtime.block_on(take_over::run(&config, &export, defaults))?;
             eprintln!("took over {pins} pins on this peer's IPFS node");
             Ok(())

@@ -124,7 +124,8 @@ impl Reclaimer {
     /// A peer that was down when a pin was purged catches up after its start.
     async fn purge_regularly(&self) {
         let mut position = self.collector.tracker.store.position();
-        let (mut done, mut postponed) = (0, HashSet::new());
+        let mut done = 0;
+        let mut postponed = HashSet::new();
         loop {
             sleep(PURGE_INTERVAL).await;
             let index = *position.borrow_and_update();
@@ -182,7 +183,8 @@ impl Reclaimer {
             return Ok(());
         }
         let rows = self.collector.tracker.store.get(&postponed.iter().map(Cid::to_bytes).collect::<Vec<_>>()).await?;
-        let (leased, mut roots) = (self.leased_roots(), Vec::new());
+        let leased = self.leased_roots();
+        let mut roots = Vec::new();
         for root in postponed.clone() {
             if rows.get(&root.to_bytes()).is_some_and(awaits_unpin) {
                 continue;

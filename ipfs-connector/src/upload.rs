@@ -42,8 +42,10 @@ impl Uploads {
     /// Stores an upload, and returns the ID of its lease. Passes one message at a time to the node, so that a slow node
     /// slows down the sender.
     pub async fn store(&self, messages: BoxStream<'static, Result<PutBlocks>>) -> Result<(PutReport, u64)> {
-        let (lease, received) = (self.leases.new_id(), Arc::new(Mutex::new(Received::default())));
-        let (tracker, state) = (self.tracker.clone(), received.clone());
+        let lease = self.leases.new_id();
+        let received = Arc::new(Mutex::new(Received::default()));
+        let tracker = self.tracker.clone();
+        let state = received.clone();
         let blocks = messages.flat_map(move |message| {
             stream::iter(match message.and_then(|message| state.lock().add(message, &tracker)) {
                 Ok(blocks) => blocks.into_iter().map(Ok).collect(),
@@ -51,7 +53,8 @@ impl Uploads {
             })
         });
         // The node protects the blocks until their stream ends, so the lease must begin before that.
-        let (leases, state) = (self.leases.clone(), received.clone());
+        let leases = self.leases.clone();
+        let state = received.clone();
         let leasing = stream::once(async move {
             let roots = state.lock().take_roots();
             leases.add(lease, roots).await.err().map(Err)
@@ -79,7 +82,8 @@ impl Uploads {
         if !running.is_empty()
             && let Ok(permit) = self.waiting_retries.clone().try_acquire_owned()
         {
-            let (tracker, shutdown) = (self.tracker.clone(), self.shutdown.clone());
+            let tracker = self.tracker.clone();
+            let shutdown = self.shutdown.clone();
             tokio::spawn(async move {
                 shutdown.race(tracker.retry_after_attempts(running)).await;
                 drop(permit);

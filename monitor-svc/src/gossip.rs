@@ -126,7 +126,9 @@ struct MemberLink {
 
 impl MemberLink {
     async fn run(mut self) {
-        let (client, state, peer) = (self.client.clone(), self.state.clone(), self.peer);
+        let client = self.client.clone();
+        let state = self.state.clone();
+        let peer = self.peer;
         let testing = test_connections(self.channels.clone(), self.addresses.clone(), state.clone(), peer);
         tokio::join!(pull_until_answered(client, state, peer), testing, self.push_changes());
     }

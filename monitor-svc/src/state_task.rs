@@ -298,7 +298,8 @@ impl StateTask {
                 let warming_up = self.state.is_warming_up();
                 let mean_item_bytes = self.state.mean_item_bytes();
                 let unreachable = self.state.unreachable(now);
-                let (verdicts, sites) = (self.state.verdicts(now), self.state.sites(now));
+                let verdicts = self.state.verdicts(now);
+                let sites = self.state.sites(now);
                 let _ = reply.send(Verdicts { verdicts, warming_up, mean_item_bytes, unreachable, sites });
             }
             Command::Alerts(reply) => {

@@ -249,7 +249,8 @@ fn path_of(part: &Field<'_>, plus: Plus) -> Result<BString> {
 fn attributes_of(field_name: &str) -> Result<Attributes> {
     let mut attributes = Attributes::default();
     let Some((_, query)) = field_name.split_once('?') else { return Ok(attributes) };
-    let (mut seconds, mut nanoseconds) = (None, 0);
+    let mut seconds = None;
+    let mut nanoseconds = 0;
     for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
         let bad = |_| Error::invalid(format!("{key} of a part: {:?} is invalid", shorten(value)));
         match key {

@@ -44,7 +44,8 @@ impl Accounts {
         let accounts =
             Arc::new(Accounts { directory: watch::Sender::new(None), last_contact: Mutex::new(Instant::now()) });
         let channel = channels.to(ServiceKind::Consensus, &channels.own(), address);
-        let (follower, stopped) = (accounts.clone(), shutdown.clone());
+        let follower = accounts.clone();
+        let stopped = shutdown.clone();
         let following = async move {
             stopped.race(follower.run(channel)).await;
         };

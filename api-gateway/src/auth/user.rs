@@ -97,7 +97,8 @@ impl User {
             User::Named(login) => login,
         };
         if login.permission < permission {
-            let (needed, own) = (role_name(permission), role_name(login.permission));
+            let needed = role_name(permission);
+            let own = role_name(login.permission);
             return Err(Error::new(
                 Code::PermissionDenied,
                 format!(

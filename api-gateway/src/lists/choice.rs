@@ -45,8 +45,8 @@ pub struct Loss {
 
 impl Loss {
     pub fn needs_approval(&self) -> bool {
-        let (removed, before) =
-            (self.removed_pins + self.recently_removed_pins, self.pins + self.recently_removed_pins);
+        let removed = self.removed_pins + self.recently_removed_pins;
+        let before = self.pins + self.recently_removed_pins;
         self.removed_pins > 0 && (removed > FEW_PINS.max(before / SHARE_DIVISOR) || self.new_bytes < self.bytes / 2)
     }
 }

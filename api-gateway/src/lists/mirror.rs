@@ -62,7 +62,8 @@ struct Mirror<'a> {
 
 impl Mirror<'_> {
     async fn update(&mut self, run: &Run) -> Result<bool> {
-        let (mirroring, holder) = (self.name.mirroring.clone().unwrap_or_default(), part_holder(self.name).user);
+        let mirroring = self.name.mirroring.clone().unwrap_or_default();
+        let holder = part_holder(self.name).user;
         // Spared pins would count beside their successors, so the same list is not judged again.
         let is_accepted =
             self.part.list == current(self.name) && self.part.held_removals == 0 && self.part.problem.is_empty();
@@ -90,9 +91,12 @@ impl Mirror<'_> {
         }
         let mut loss =
             Loss { recently_removed_pins: self.part.recent_removals, new_bytes: self.part.bytes, ..Loss::default() };
-        let (mut is_pinned, mut unwanted, mut unfinished, mut unwanted_bytes) =
-            (vec![false; chosen.len()], Vec::new(), Vec::new(), 0);
-        let (free_bytes, mut lacking_bytes) = (room.saturating_sub(self.part.bytes), self.part.bytes);
+        let mut is_pinned = vec![false; chosen.len()];
+        let mut unwanted = Vec::new();
+        let mut unfinished = Vec::new();
+        let mut unwanted_bytes = 0;
+        let free_bytes = room.saturating_sub(self.part.bytes);
+        let mut lacking_bytes = self.part.bytes;
         let mut direct = HashSet::new();
         let mut pins = pins(self.operations).await?;
         while let Some(pin) = pins.try_next().await? {
@@ -131,7 +135,8 @@ impl Mirror<'_> {
         let removed: Vec<Vec<u8>> = unwanted.into_iter().map(|(cid, _)| cid).chain(unfinished).collect();
         stream::iter(removed).map(Ok).try_for_each_concurrent(PARALLEL_UNPINS, |cid| self.unpin(cid)).await?;
 
-        let (mut entries, mut batch) = (self.read_list().await?.1, Vec::new());
+        let mut entries = self.read_list().await?.1;
+        let mut batch = Vec::new();
         while let Some(entry) = entries.try_next().await? {
             let Some(at) = place(&self.own, &entry.cid.to_bytes()) else { continue };
             if !is_pinned[at] && chosen[at].1 <= room {

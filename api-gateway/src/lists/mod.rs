@@ -88,7 +88,8 @@ impl Lists {
     async fn input(&self, name: &Name) -> Option<Input> {
         let now = Timestamp::now().seconds;
         if let Some(mirroring) = name.mirroring.as_ref().filter(|_| !name.versions.is_empty()) {
-            let (list, approved) = (current(name).to_vec(), mirroring.approved.clone());
+            let list = current(name).to_vec();
+            let approved = mirroring.approved.clone();
             return Some(Input::Mirror {
                 list,
                 approved,
@@ -108,7 +109,8 @@ impl Lists {
     }
 
     async fn round(&self, name: &Name, all: &[Name], input: Input, last_pause: Duration) -> Round {
-        let (run, started) = (self.worker.begin().await, Instant::now());
+        let run = self.worker.begin().await;
+        let started = Instant::now();
         let is_busy = match input {
             Input::Share { .. } => share::update(&self.operations, name, all, &run).await,
             Input::Mirror { .. } => mirror::update(&self.operations, name, &run).await,

@@ -52,7 +52,8 @@ pub async fn update(operations: &Operations, name: &Name, all: &[Name], run: &Ru
     };
     let mut writer = Some(Writer::new());
     let write = |pin: Option<Pin>| {
-        let (mut blocks, mut root) = (Vec::new(), None);
+        let mut blocks = Vec::new();
+        let mut root = None;
         match (pin, &mut writer) {
             (Some(pin), Some(writer)) => {
                 entry(pin).inspect(|_| run.count(1)).into_iter().for_each(|entry| writer.push(&entry, &mut blocks))

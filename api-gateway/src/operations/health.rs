@@ -63,7 +63,8 @@ impl Operations {
     /// data.
     pub async fn summary(&self, user: &User) -> Result<api::SummaryReply> {
         user.require(Permission::Read)?;
-        let (mut pins, mut monitor) = (self.cluster.pins(), self.cluster.monitor());
+        let mut pins = self.cluster.pins();
+        let mut monitor = self.cluster.monitor();
         let counted = call("count copies", COUNT_DEADLINE, pins.replication(ReplicationCall { list: true }));
         let asked = call("read the health of the peers", READ_DEADLINE, monitor.verdicts(VerdictsCall {}));
         let peers = async {

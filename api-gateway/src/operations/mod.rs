@@ -62,7 +62,8 @@ impl Operations {
         shared_settings: Arc<[KeyValue]>,
         doctor: Doctor,
     ) -> Operations {
-        let (uploads, workers) = (add::AddContext::new(cluster.clone()), vec![index.worker.clone()]);
+        let uploads = add::AddContext::new(cluster.clone());
+        let workers = vec![index.worker.clone()];
         Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers }
     }
 

@@ -150,7 +150,8 @@ impl Operations {
     /// Waits until the pending version of a name is no longer pending, but not longer than `limit`. Fails if another
     /// version has taken its place.
     pub async fn until_moved(&self, mut name: Name, limit: Duration) -> Result<Name> {
-        let (deadline, mut known_stamp) = (Instant::now() + limit.min(MAX_WAIT), None);
+        let deadline = Instant::now() + limit.min(MAX_WAIT);
+        let mut known_stamp = None;
         let Some(awaited) = name.pending.clone() else { return Ok(name) };
         while !names::has_moved(&name, &awaited)? && Instant::now() < deadline {
             let request = ReadNamesCall { name: name.name.clone(), known_stamp, ..ReadNamesCall::default() };

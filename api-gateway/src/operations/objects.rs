@@ -91,7 +91,8 @@ impl Operations {
     pub async fn remove_object(&self, user: &User, id: i64, request_key: Vec<u8>) -> Result<()> {
         user.require(Permission::Pin)?;
         let cid = self.cid_to_remove(user, id, &request_key).await?;
-        let (request_key, requester) = (user.own_key(request_key), user.requester());
+        let request_key = user.own_key(request_key);
+        let requester = user.requester();
         let removed =
             self.cluster.unpin(UnpinCall { cid, request_key, requester, object: id, ..UnpinCall::default() }).await;
         audit::record(user, "remove pin object", &pin_object::id_text(id), &removed);
@@ -123,7 +124,8 @@ impl Operations {
     async fn examine_all(&self, filter: FindObjectsCall, progress: &[Progress]) -> Result<ObjectList> {
         let limit = filter.limit as usize;
         let mut next = filter;
-        let (mut found, mut number) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut number = 0;
         let deadline = Instant::now() + EXAMINE_DEADLINE;
         while number < MAX_EXAMINED && Instant::now() < deadline {
             let reply = self.find(next.clone()).await?;

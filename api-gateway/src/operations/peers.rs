@@ -51,7 +51,8 @@ impl Operations {
 
     pub async fn remove_peer(&self, user: &User, request: RemovePeerCall) -> Result<Departure> {
         user.require(Permission::Admin)?;
-        let (object, is_order) = (peer_name(&request.peer_id), !request.only_wait);
+        let object = peer_name(&request.peer_id);
+        let is_order = !request.only_wait;
         let reply = call("remove the peer", MEMBERSHIP_DEADLINE, self.cluster.peerset().remove(request)).await;
         if is_order {
             audit::record(user, "remove peer", &object, &reply);

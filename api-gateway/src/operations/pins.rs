@@ -95,7 +95,8 @@ impl Operations {
 
     pub(super) async fn unpin_with(&self, user: &User, cid: &Cid, call: UnpinCall) -> Result<PinReply> {
         user.require(Permission::Pin)?;
-        let (request_key, action) = (user.own_key(call.request_key), if call.purge { "purge" } else { "unpin" });
+        let request_key = user.own_key(call.request_key);
+        let action = if call.purge { "purge" } else { "unpin" };
         let unpinned = self
             .cluster
             .unpin(UnpinCall { cid: cid.to_bytes(), request_key, requester: user.requester(), ..call })

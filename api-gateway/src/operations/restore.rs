@@ -87,7 +87,8 @@ impl Operations {
                 request.objects.len()
             )));
         }
-        let (mut batch, mut cids) = (Vec::new(), HashSet::new());
+        let mut batch = Vec::new();
+        let mut cids = HashSet::new();
         for types::ObjectRequest { saved, without_owners, .. } in request.objects {
             let saved = saved.ok_or_else(|| Error::invalid("objects: `saved` is missing"))?;
             // The same limits apply as in an import.

@@ -118,7 +118,8 @@ impl Operations {
         });
         // Check before each message whether the user's credentials have expired. Messages are sent regularly, even if
         // nothing changes.
-        let (accounts, user) = (self.accounts.clone(), user.clone());
+        let accounts = self.accounts.clone();
+        let user = user.clone();
         Ok(replies.map(move |reply| accounts.check_expiry(&user).and(reply)).boxed())
     }
 }

@@ -371,7 +371,8 @@ impl File {
                 tcp.map_or_else(|| self.multiaddr(key), Ok)
             }
             ServiceKind::Monitor | ServiceKind::Connector if !self.is_present(key) => {
-                let (consensus, default) = (self.listen(ServiceKind::Consensus)?, self.multiaddr(key)?);
+                let consensus = self.listen(ServiceKind::Consensus)?;
+                let default = self.multiaddr(key)?;
                 match (consensus.iter().next(), tcp_port(&default)) {
                     (Some(host), Some(port)) => Ok(Multiaddr::empty().with(host).with(Protocol::Tcp(port))),
                     (_, _) => Ok(default),

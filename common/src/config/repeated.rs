@@ -41,8 +41,10 @@ struct Open {
 
 /// `text` must be valid JSON. `effective` is the configuration that results from it and from the environment.
 pub fn keys(source: &str, text: &str, effective: &Value) -> Vec<Repeated> {
-    let (mut open, mut found) = (Vec::<Open>::new(), Vec::new());
-    let (mut offset, mut line) = (0, 1);
+    let mut open = Vec::<Open>::new();
+    let mut found = Vec::new();
+    let mut offset = 0;
+    let mut line = 1;
     while let Some(byte) = text.as_bytes().get(offset) {
         match byte {
             b'\n' => line += 1,

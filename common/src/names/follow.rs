@@ -25,7 +25,8 @@ pub fn follow(consensus: Channel, with_keys: bool, shutdown: Shutdown) -> NamesV
     let (updates, view) = watch::channel(None);
     let mut client = NamesClient::new(consensus).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let following = async move {
-        let (mut known_stamp, mut backoff) = (None, Backoff::new(Duration::from_millis(50), Duration::from_secs(1)));
+        let mut known_stamp = None;
+        let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         loop {
             let request = ReadNamesCall { with_keys, known_stamp, ..ReadNamesCall::default() };
             match call("read the names", DEADLINE, client.read(request)).await {

@@ -48,7 +48,8 @@ pub fn parse_domain(text: &str) -> Result<String> {
 
 /// Parses what a name is to follow: an IPNS key or a domain, alone or in any kind of address. Returns `/ipns/…`.
 pub fn parse_followed(text: &str) -> Result<String> {
-    let (text, help) = (text.trim(), "write /ipns/<key or domain>");
+    let text = text.trim();
+    let help = "write /ipns/<key or domain>";
     let is_bare = parse_peer_id(text).is_ok() && !text.starts_with("Qm") || parse_domain(text).is_ok();
     let path = content_address::to_path(text).ok().filter(|path| path.starts_with("/ipns/"));
     let path =

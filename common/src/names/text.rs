@@ -43,7 +43,8 @@ pub fn ago(time: Option<Time>, now: Timestamp) -> String {
 
 /// Says when a followed name was last checked, and what came of it.
 pub fn following(following: &Following, now: Timestamp) -> String {
-    let (path, checked) = (&following.path, ago(following.checked, now));
+    let path = &following.path;
+    let checked = ago(following.checked, now);
     match (following.checked, following.problem.as_str()) {
         (None, _) => format!("Follows {path}, which has not been checked yet."),
         (Some(_), "") => format!("Follows {path}, last checked {checked}."),
@@ -52,7 +53,8 @@ pub fn following(following: &Following, now: Timestamp) -> String {
 }
 
 pub fn part(part: &MirrorPart) -> String {
-    let (own, all) = (size_text(part.bytes), size_text(part.list_bytes));
+    let own = size_text(part.bytes);
+    let all = size_text(part.list_bytes);
     format!("Keeps {} of {}, with {own} of {all}.", number_text(part.pins), count(part.list_pins, "pin"))
 }
 
@@ -62,7 +64,8 @@ pub fn has_problem(name: &Name) -> bool {
 
 /// What the owner of a name should know or do, in sentences.
 pub fn warnings(name: &Name) -> Vec<String> {
-    let (label, mut warnings) = (&name.name, Vec::new());
+    let label = &name.name;
+    let mut warnings = Vec::new();
     if !name.id.is_empty() && !name.has_key {
         warnings.push(format!(
             "The IPNS key is missing, because the backup had no keys. Run `ctl name key import {label} <file>`, or `ctl \

@@ -95,7 +95,10 @@ struct Coloured(Level, bool);
 impl fmt::Display for Coloured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Coloured(level, is_coloured) = *self;
-        let (red, yellow, green, blue) = (31, 33, 32, 34);
+        let red = 31;
+        let yellow = 33;
+        let green = 32;
+        let blue = 34;
         let colour = match level {
             Level::ERROR => red,
             Level::WARN => yellow,

@@ -134,7 +134,8 @@ impl Catalog {
         const MAX_ENTRY_BYTES: usize = 8 << 20;
         let sql = "SELECT r.id, r.cid, deep, pin, peer, entry FROM reached r LEFT JOIN blocks b ON b.cid = r.cid WHERE r.id > ? ORDER BY r.id LIMIT +?";
         let mut rows = sqlx::query(sql).bind(self.position).bind(limit).fetch(&mut self.connection);
-        let (mut next, mut bytes) = (Vec::new(), 0);
+        let mut next = Vec::new();
+        let mut bytes = 0;
         while bytes < MAX_ENTRY_BYTES
             && let Some(row) = rows.try_next().await.map_err(failed)?
         {

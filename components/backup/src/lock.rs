@@ -45,7 +45,8 @@ impl Holder {
 
 /// Runs `work` while this program holds the lock.
 pub async fn locked<T>(target: &Target, work: impl Future<Output = Result<T>>) -> Result<T> {
-    let (own, path) = (Holder::own(), format!("{FOLDER}/{}", crate::random_name()));
+    let own = Holder::own();
+    let path = format!("{FOLDER}/{}", crate::random_name());
     let content = bytes::Bytes::from(serde_json::to_vec(&own).unwrap_or_default());
     let renew = async {
         // The wall clock also counts the time in which this machine was suspended.

@@ -94,7 +94,8 @@ impl Index {
 
     /// Lists the intact blocks of a pack.
     pub fn from_pack(pack: &Bytes) -> Index {
-        let (mut entries, mut rest) = (Vec::new(), &pack[..]);
+        let mut entries = Vec::new();
+        let mut rest = &pack[..];
         // The first section is the header, which is no block.
         while let Some((mut section, after)) =
             prost::decode_length_delimiter(&mut rest).ok().and_then(|length| rest.split_at_checked(length))
@@ -140,9 +141,11 @@ impl Packer<'_> {
 
     async fn close(&mut self) -> Result<()> {
         self.wait_until(PARALLEL_UPLOADS - 1).await?;
-        let (pack, index) = (std::mem::take(&mut self.pack), std::mem::take(&mut self.index).to_file());
+        let pack = std::mem::take(&mut self.pack);
+        let index = std::mem::take(&mut self.index).to_file();
         self.written_bytes += (pack.len() + index.len()) as u64;
-        let (target, name) = (self.target.clone(), crate::random_name());
+        let target = self.target.clone();
+        let name = crate::random_name();
         self.uploads.push(AbortOnDropHandle::new(tokio::spawn(async move {
             target.put(&pack_path(&name), pack.into()).await?;
             target.put(&index_path(&name), index).await

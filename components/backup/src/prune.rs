@@ -80,7 +80,8 @@ pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Pr
         needed.is_none_or(|needed| (needed as f64) < pack.block_bytes as f64 * (1.0 - waste))
     };
     let mut doomed: Vec<bool> = catalog.packs.iter().zip(&needed).map(is_wasteful).collect();
-    let (mut packer, selected) = (Packer::new(target), doomed.clone());
+    let mut packer = Packer::new(target);
+    let selected = doomed.clone();
     let mut runs = read_reached(target, &mut catalog, move |pack| selected[pack]);
     while let Some(run) = runs.try_next().await? {
         for (_, block) in run.blocks {

@@ -68,7 +68,8 @@ pub async fn push(
 ) -> Result<Pushed> {
     let work = async {
         target.remove_unfinished(PACKS);
-        let (mut uploaded_bytes, mut round) = (0, 1);
+        let mut uploaded_bytes = 0;
+        let mut round = 1;
         let (mut snapshot, missing, unfinished) = loop {
             let mut catalog = Catalog::load(target, Access::Write).await?;
             let mut snapshot = Snapshot::take(target, cluster.export().await?).await?;
@@ -134,7 +135,8 @@ impl Push<'_> {
             if next.is_empty() {
                 return Ok(());
             }
-            let (mut new, mut lacking) = (Vec::new(), Vec::new());
+            let mut new = Vec::new();
+            let mut lacking = Vec::new();
             for (need, entry) in next {
                 match entry {
                     None => new.push(need),

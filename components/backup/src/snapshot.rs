@@ -82,7 +82,8 @@ fn path(name: &str, suffix: &str) -> String {
 
 /// Returns the manifests in a target, the oldest first, and the names of those that are damaged.
 pub async fn snapshots(target: &Target) -> Result<(Vec<Manifest>, Vec<String>)> {
-    let (mut manifests, mut damaged) = (Vec::<Manifest>::new(), Vec::new());
+    let mut manifests = Vec::<Manifest>::new();
+    let mut damaged = Vec::new();
     for file in target.list(FOLDER).await? {
         let Some(name) = file.location.filename().and_then(|name| name.strip_suffix(MANIFEST)) else { continue };
         let Some(bytes) = target.get(file.location.as_ref()).await? else { continue };
@@ -131,8 +132,12 @@ impl Snapshot {
         let name = format!("{}-{}", created.truncated().to_string().replace(':', "-"), &crate::random_name()[..4]);
         let mut manifest = Manifest { name, created, ..Manifest::default() };
         let mut file = BufWriter::new(tempfile::tempfile_in(&target.scratch).map_err(failed)?);
-        let (mut writer, mut hash, mut accounts) = (PinWriter::default(), Context::new(&SHA256), None);
-        let (mut objects, mut expected, mut names) = (0, (0, 0), ListNamesReply::default());
+        let mut writer = PinWriter::default();
+        let mut hash = Context::new(&SHA256);
+        let mut accounts = None;
+        let mut objects = 0;
+        let mut expected = (0, 0);
+        let mut names = ListNamesReply::default();
         while let Some(reply) = export.try_next().await? {
             let mut lines = Vec::new();
             for pin in &reply.pins {
@@ -188,12 +193,14 @@ impl Snapshot {
     }
 
     pub async fn fetch(target: &Target, manifest: Manifest) -> Result<Snapshot> {
-        let (pinset_path, users_path) = (path(&manifest.name, PINSET), path(&manifest.name, USERS));
+        let pinset_path = path(&manifest.name, PINSET);
+        let users_path = path(&manifest.name, USERS);
         let damaged =
             |file: &str| Error::internal(format!("{target}: {file} is damaged; choose another backup with --name"));
         let download = target.store.get(&Path::from(pinset_path.as_str())).await;
         let mut download = download.map_err(target.failed("read the pinset"))?.into_stream();
-        let (mut pinset, mut hash) = (tempfile::tempfile_in(&target.scratch).map_err(failed)?, Context::new(&SHA256));
+        let mut pinset = tempfile::tempfile_in(&target.scratch).map_err(failed)?;
+        let mut hash = Context::new(&SHA256);
         while let Some(bytes) = download.try_next().await.map_err(target.failed("read the pinset"))? {
             hash.update(&bytes);
             pinset.write_all(&bytes).map_err(failed)?;
@@ -204,7 +211,8 @@ impl Snapshot {
         let users =
             target.get(&users_path).await?.filter(|bytes| hex::encode(crate::sha256(bytes)) == manifest.users_sha256);
         let accounts = users.and_then(|bytes| Accounts::decode(bytes).ok()).ok_or_else(|| damaged(&users_path))?;
-        let (names_path, mut names) = (path(&manifest.name, NAMES), ListNamesReply::default());
+        let names_path = path(&manifest.name, NAMES);
+        let mut names = ListNamesReply::default();
         if manifest.names > 0 {
             let bytes = target
                 .get(&names_path)

@@ -82,7 +82,8 @@ impl Target {
     }
 
     fn connect(text: &str, scratch: &LocalPath) -> Result<Target> {
-        let (name, scratch) = (text.to_owned(), scratch.to_owned());
+        let name = text.to_owned();
+        let scratch = scratch.to_owned();
         if text.contains("://") {
             let (store, secrets) = s3(text)?;
             return Ok(Target { store, name, folder: None, secrets, scratch });

@@ -82,7 +82,8 @@ impl Links {
 
 /// Reaches everything that these pins need, as far as the target has it.
 pub async fn walk(catalog: &mut Catalog, pins: impl Iterator<Item = Result<Pin>>) -> Result<Gaps> {
-    let (mut links, mut gaps) = (Links::default(), Gaps::default());
+    let mut links = Links::default();
+    let mut gaps = Gaps::default();
     for pin in pins {
         links.add(catalog, roots(&pin?)).await?;
     }
@@ -136,7 +137,8 @@ pub fn read_reached<'a>(
         Ok::<_, Error>(Some(((pack, run, end), (entries, next))))
     });
     let read = move |(pack, run, end): (usize, Vec<Entry>, u64)| {
-        let (target, path) = (target.clone(), paths[pack].clone());
+        let target = target.clone();
+        let path = paths[pack].clone();
         let reading = AbortOnDropHandle::new(tokio::spawn(async move {
             let start = run[0].offset;
             let bytes = if start < end { target.get_range(&path, start..end).await? } else { Bytes::new() };

@@ -116,7 +116,8 @@ impl Doctor {
         let mut findings = own::services(&own);
         findings.extend(own::alerts(&alerts, &reported));
         findings.extend(copies.iter().flat_map(content::copies));
-        let (election_timeout, uptime) = (election_timeout(&own), uptime(&own));
+        let election_timeout = election_timeout(&own);
+        let uptime = uptime(&own);
         let peers: Vec<AskedPeer> = std::iter::once(own.peer).chain(others).collect();
         findings.extend(peers::connections(&peers));
         findings.extend(peers::clocks(&peers));
@@ -224,7 +225,8 @@ impl Doctor {
                 continue;
             };
             if peer_id != own && targets.iter().all(|target| target.peer_id != peer_id) {
-                let (name, addresses) = (host_port.clone(), vec![(ServiceKind::Consensus, host_port)]);
+                let name = host_port.clone();
+                let addresses = vec![(ServiceKind::Consensus, host_port)];
                 targets.push(Target { peer_id, name, is_voter: false, addresses });
             }
         }
@@ -245,7 +247,8 @@ impl Doctor {
         let mut client = ProcessClient::new(self.channels.to(service, peer, address));
         let mut fastest: Option<Answer> = None;
         for _ in 0..ROUND_TRIPS {
-            let (started, sent) = (Instant::now(), Timestamp::now());
+            let started = Instant::now();
+            let sent = Timestamp::now();
             let described = match tokio::time::timeout(ANSWER_DEADLINE, client.describe(DescribeCall {})).await {
                 Ok(reply) => reply.map_err(explain)?.into_inner(),
                 Err(_) => {

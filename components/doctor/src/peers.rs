@@ -190,7 +190,8 @@ pub fn clocks(peers: &[AskedPeer]) -> Vec<Finding> {
             return None;
         }
         let severity = if difference >= CLOCK_LIMIT { Severity::Failure } else { Severity::Risk };
-        let (amount, name) = (in_words(difference), &peer.name);
+        let amount = in_words(difference);
+        let name = &peer.name;
         let what = match clocks.as_slice() {
             // With only two clocks, it is unknown which one is wrong.
             [(one, _), (other, _)] => format!("The clocks of {} and {} differ by {amount}.", one.name, other.name),

@@ -106,7 +106,8 @@ pub fn may_be_rebound<B>(request: &Request<B>) -> bool {
 
 /// Whether `origin` matches an allowed origin, which may contain one `*`.
 pub fn matches_origin(allowed: &str, origin: &str) -> bool {
-    let (allowed, origin) = (allowed.to_ascii_lowercase(), origin.to_ascii_lowercase());
+    let allowed = allowed.to_ascii_lowercase();
+    let origin = origin.to_ascii_lowercase();
     match allowed.split_once('*') {
         None => allowed == origin,
         Some((start, end)) => {

@@ -199,7 +199,8 @@ impl Table {
         counts.running_requests += 1;
         entry.running_requests += 1;
         if entry.running_requests == 1 {
-            let (client, idle_key) = (entry.client, entry.idle_key);
+            let client = entry.client;
+            let idle_key = entry.idle_key;
             self.unset_idle(client, idle_key);
         }
         Ok(())

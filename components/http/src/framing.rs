@@ -96,7 +96,8 @@ pub struct Progress {
 impl Chunk {
     /// Determines how many bytes at the start of `bytes` belong to the body.
     pub fn advance(self, bytes: &[u8]) -> Result<Progress, Error> {
-        let (mut taken, mut next) = (0, self);
+        let mut taken = 0;
+        let mut next = self;
         loop {
             let rest = &bytes[taken..];
             let line = match next {

@@ -181,7 +181,8 @@ impl<H: Handler> Port<H> {
             }
         };
         if let Some((log, method, uri, version)) = &log {
-            let (status, bytes) = (answer.status(), answer.body().size_hint().exact());
+            let status = answer.status();
+            let bytes = answer.body().size_hint().exact();
             log.record(&Access { client, method, uri, version: *version, status, bytes });
         }
         answer
@@ -274,7 +275,9 @@ async fn accept_all<H: Handler>(listener: TcpListener, tls: Option<TlsAcceptor>,
             metrics::counter!("pinfold_gateway_connections_refused_total").increment(1);
         }
         let Some(connection) = connection else { continue };
-        let (port, tls, shutdown) = (port.clone(), tls.clone(), shutdown.clone());
+        let port = port.clone();
+        let tls = tls.clone();
+        let shutdown = shutdown.clone();
         tasks.spawn(async move {
             close.race(serve_socket(socket, client, tls, port, Arc::new(connection), shutdown)).await;
         });
@@ -363,7 +366,9 @@ async fn serve_stream<S, H>(
     let activity = Arc::<Activity>::default();
     let shared_activity = activity.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (port, connection, activity) = (port.clone(), connection.clone(), shared_activity.clone());
+        let port = port.clone();
+        let connection = connection.clone();
+        let activity = shared_activity.clone();
         request.extensions_mut().insert(CloseConnection(connection.close.clone()));
         // Box the future. Otherwise, idle connections would reserve memory for a running request.
         Box::pin(async move {
@@ -405,7 +410,8 @@ async fn serve_stream<S, H>(
             }
         }
     } else {
-        let (header_bytes, read_header) = (limits.header_bytes, limits.read_header);
+        let header_bytes = limits.header_bytes;
+        let read_header = limits.read_header;
         let io = TokioIo::new(ClientStream::http1(socket, received, header_bytes, read_header, limits.stall));
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder

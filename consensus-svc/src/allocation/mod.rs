@@ -129,7 +129,8 @@ async fn ask(cluster: &Cluster, request: monitor::AllocateRequest) -> Result<Vec
 async fn round(cluster: &Cluster, request: &monitor::AllocateRequest) -> Result<Vec<monitor::Result>> {
     let facts = cluster.state.facts();
     let mut others = other_voters(&facts.peers, cluster.node_id, &cluster.raft.contacts().all()).into_iter();
-    let (mut asked, mut failures) = (FuturesUnordered::new(), Vec::new());
+    let mut asked = FuturesUnordered::new();
+    let mut failures = Vec::new();
     let mut own = cluster.own_monitor();
     let answer = async move {
         let reply = call("allocate", ALLOCATE_DEADLINE, own.allocate(request.clone())).await;

@@ -182,7 +182,8 @@ pub async fn track_leader(cluster: Arc<Cluster>, leadership: watch::Sender<Leade
     loop {
         let had_final_role = leadership.borrow().has_final_role;
         let role = RaftRole::new(&cluster, &status.borrow_and_update(), had_final_role);
-        let (leader, has_final_role) = (role.leader(), role.has_final_role);
+        let leader = role.leader();
+        let has_final_role = role.has_final_role;
         let is = |condition: bool| if condition { 1.0 } else { 0.0 };
         metrics::gauge!("pinfold_consensus_has_leader").set(is(leader != Leader::Nobody));
         metrics::gauge!("pinfold_consensus_is_leader").set(is(matches!(leader, Leader::This { .. })));

@@ -53,7 +53,8 @@ impl Draft {
     pub fn with_requests(existing: Arc<types::Pin>, requests: &Requests, peers: &PeerTable) -> Draft {
         let mut pin = types::Pin { revision: 0, ..existing.as_ref().clone() };
         requests.apply_to(&mut pin);
-        let (before, factors) = (factors_of(&existing), factors_of(&pin));
+        let before = factors_of(&existing);
+        let factors = factors_of(&pin);
         let mut draft = Draft::new(pin, Some(existing), peers);
         let Some((min, max)) = counts(factors).filter(|_| factors != before) else { return draft };
         let mut staying = able(draft.holders.clone(), peers);
@@ -103,7 +104,8 @@ impl Draft {
     /// not get fewer peers than it has, unless its maximum demands it. The allocator adds peers if there are too few.
     pub fn use_preset(&mut self, preset: Vec<Vec<u8>>, holders: Holders, peers: &PeerTable) {
         let (min, max) = counts(factors_of(&self.pin)).unwrap_or_default();
-        let (chosen, mut present) = (able(preset, peers), able(self.holders.clone(), peers));
+        let chosen = able(preset, peers);
+        let mut present = able(self.holders.clone(), peers);
         let existing = self.existing.as_deref();
         let is_move = holders == Holders::Move || existing.is_some_and(is_everywhere);
         let copies = chosen.len().max(if is_move { min } else { present.len().max(min) }).min(max);

@@ -85,10 +85,12 @@ impl PendingJobs {
     /// Takes the oldest ready requests that fit into one batch. `None` if no request is ready.
     pub fn take_batch(&mut self) -> Option<Batch> {
         let mut batch = Batch::default();
-        let (mut items, mut size_bytes) = (0, 0);
+        let mut items = 0;
+        let mut size_bytes = 0;
         while let Some(first) = self.ready.first_entry() {
             let job = &first.get().job;
-            let (more_items, more_bytes) = (job.work.len(), job.size_bytes);
+            let more_items = job.work.len();
+            let more_bytes = job.size_bytes;
             let is_abandoned = job.is_abandoned();
             let fits = batch.jobs.is_empty()
                 || (items + more_items <= MAX_BATCH_ITEMS && size_bytes + more_bytes <= MAX_BATCH_BYTES);

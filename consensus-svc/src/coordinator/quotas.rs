@@ -20,7 +20,8 @@ pub fn limited<'a>(accounts: &'a Accounts, name: &str) -> Option<&'a User> {
 pub fn over_quota(user: &str, quota: u64, used: u64, needed: u64) -> Error {
     let more =
         if needed == 0 { String::new() } else { format!(", and this needs at least {} more", size_text(needed)) };
-    let (used, quota) = (size_text(used), size_text(quota));
+    let used = size_text(used);
+    let quota = size_text(quota);
     let advice = "remove pins, ask for fewer copies, or ask an administrator for a larger quota";
     Error::new(
         Code::OverQuota,
@@ -65,7 +66,8 @@ impl Ledger<'_> {
         let spare = u64::from(draft.replaced.is_some());
         if let Some(most) = user.max_pins.filter(|most| new.pins > old.pins && used.pins >= most.saturating_add(spare))
         {
-            let (used, most) = (number_text(used.pins), number_text(most));
+            let used = number_text(used.pins);
+            let most = number_text(most);
             let advice = "remove pins, or ask an administrator for a higher limit";
             return Err(Error::new(
                 Code::OverQuota,

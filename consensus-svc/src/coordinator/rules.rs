@@ -269,7 +269,8 @@ fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<Vec<u8>>> {
 /// Returns the new version of a pin whose object `user` replaces with one for the CID `successor`. It keeps the old
 /// content until the new one is complete. `None` if the pin needs no change.
 pub fn predecessor(existing: &types::Pin, user: &str, successor: &[u8], now_seconds: i64) -> Option<types::Pin> {
-    let (mut pin, mut requests) = (existing.clone(), Requests::of(existing));
+    let mut pin = existing.clone();
+    let mut requests = Requests::of(existing);
     requests.keep_for_successor(user, successor, now_seconds);
     requests.apply_to(&mut pin);
     (existing.cid != successor && pin != *existing).then_some(pin)
@@ -356,7 +357,8 @@ fn check_expiry(request: &PinRequest, now: Timestamp) -> Result<()> {
 /// `depth_before` is the depth of the request that the new one replaces.
 fn check_repin(new: &types::Pin, existing: Option<&types::Pin>, depth_before: Option<i32>) -> Result<()> {
     let Some(existing) = existing else { return Ok(()) };
-    let (new_type, old_type) = (PinType::from_proto(new.r#type), PinType::from_proto(existing.r#type));
+    let new_type = PinType::from_proto(new.r#type);
+    let old_type = PinType::from_proto(existing.r#type);
     if new_type != old_type {
         return Err(Error::rejected(format!(
             "cannot repin CID with different tracking method, clear state with pin rm to proceed. New: {}. Was: {}",

@@ -63,7 +63,8 @@ impl Pins for Services {
         let call = request.into_inner();
         self.wait_for_unless_stale(call.consistency(), call.min_index).await?;
         let (replies, stream) = mpsc::channel(LIST_QUEUE);
-        let (cluster, stale) = (self.cluster.clone(), self.is_stale());
+        let cluster = self.cluster.clone();
+        let stale = self.is_stale();
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move { shutdown.race(list(cluster, call, stale, replies)).await });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -113,7 +114,8 @@ impl Pins for Services {
 impl Services {
     pub(super) async fn pin_one(&self, call: PinCall) -> Result<PinReply, Error> {
         let asked = call.request.ok_or_else(|| Error::invalid("request: missing"))?;
-        let (user_allocations, wants_object) = (asked.user_allocations.clone(), asked.object.is_some());
+        let user_allocations = asked.user_allocations.clone();
+        let wants_object = asked.object.is_some();
         let receivers = asked.upload.as_ref().map(|upload| upload.receivers.clone()).unwrap_or_default();
         let answer = self.coordinator.pin(vec![asked], call.request_key, Origin::Own).await?;
         let (pin, index) = single(answer)?;

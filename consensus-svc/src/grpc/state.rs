@@ -63,7 +63,8 @@ impl State for Services {
         let config = &self.cluster.config.backup;
         // Backups created on request are never deleted automatically. Without a limit, clients could fill the disk.
         if self.backups().await?.iter().filter(|backup| !backup.automatic).count() >= config.keep {
-            let (keep, folder) = (config.keep, config.folder.display());
+            let keep = config.keep;
+            let folder = config.folder.display();
             let message =
                 format!("{folder} already has {keep} backups made on request, which is the maximum (backup.keep)");
             return Err(Error::new(Code::Exhausted, format!("{message}: move or delete some of them")).into());

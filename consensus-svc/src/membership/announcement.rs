@@ -22,7 +22,8 @@ const ANNOUNCE_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Durati
 /// Keeps this peer's name, addresses and version in the peerset up to date, until `shutdown`. If this peer was removed
 /// while it was stopped, returns the reason for the removal.
 pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option<String> {
-    let (cluster, rejection) = (&membership.cluster, &membership.rejection);
+    let cluster = &membership.cluster;
+    let rejection = &membership.rejection;
     let work = async {
         let mut backoff = ANNOUNCE_PAUSES;
         loop {

@@ -48,7 +48,8 @@ pub fn no_such_name(name: &str) -> Error {
 pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     let label = subject(change);
     names::check_name(label)?;
-    let (stored, now) = (context.names.get(label), context.now);
+    let stored = context.names.get(label);
+    let now = context.now;
     let existence = match change {
         Change::Configure(configure) => configure.existence(),
         Change::Publish(_) | Change::Restore(_) => Existence::Any,

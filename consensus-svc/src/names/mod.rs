@@ -119,9 +119,11 @@ impl Registry {
         // A refusal is right only if this peer still leads, and knows all earlier changes.
         let read_index = self.cluster.raft.read_index_in_term(term).await?;
         self.cluster.wait_applied(read_index).await?;
-        let (names, new_key) = (self.names(), key::generate()?);
+        let names = self.names();
+        let new_key = key::generate()?;
         let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key };
-        let (before, mut after) = (names.get(subject(change)).map(Arc::as_ref), decide(change, &context)?);
+        let before = names.get(subject(change)).map(Arc::as_ref);
+        let mut after = decide(change, &context)?;
         match (self.pin_changes(before, &after).await, change) {
             (Ok(()), _) => {}
             // The owner has to learn why the name stays behind, for example because of a quota.

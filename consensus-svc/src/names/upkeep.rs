@@ -28,7 +28,8 @@ impl Registry {
     /// Runs until `shutdown`.
     pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let work = async {
-            let (mut facts, mut backoff) = (self.cluster.state.watch_facts(), Backoff::new(MIN_PAUSE, MAX_PAUSE));
+            let mut facts = self.cluster.state.watch_facts();
+            let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
             // The revision of each name whose versions have been found in the pinset.
             let mut verified: HashMap<String, u64> = HashMap::new();
             loop {

@@ -60,7 +60,8 @@ async fn to_file(state: &OfflineState, path: &Path) -> Result<()> {
 
 async fn write(state: &OfflineState, out: &mut impl Write) -> Result<(), Failed> {
     let mut after = Vec::new();
-    let (mut lines, mut writer) = (Vec::new(), PinWriter::default());
+    let mut lines = Vec::new();
+    let mut writer = PinWriter::default();
     loop {
         let chunk = state.list(&after).await.map_err(|error| Failed::Read(error.into()))?;
         for pin in changes::decode(&chunk).map_err(|error| Failed::Read(error.into()))? {

@@ -81,7 +81,8 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     }
     let member = Member { cluster_id: initial.cluster_id.clone(), node_id: initial.own.node_id, ..Member::default() };
     let old = replacement.commit(&config.folder, &member, config.backups_rotate)?;
-    let (number, cluster) = (phrases::count(pins, "pin"), hex::encode(&initial.cluster_id));
+    let number = phrases::count(pins, "pin");
+    let cluster = hex::encode(&initial.cluster_id);
     eprintln!("imported {number} into the new cluster {cluster}, whose only member is this peer");
     if let Some(old) = old {
         eprintln!("the old state is in {}", old.display());
@@ -103,7 +104,8 @@ async fn existing(folder: &StateFolder) -> Result<(Arc<types::Accounts>, Arc<Nam
             let renumbered = |name: &Arc<types::Name>| {
                 (name.name.clone(), Arc::new(types::Name { revision: PINS_INDEX, ..name.as_ref().clone() }))
             };
-            let (names, pins) = (state.facts().names.values().map(renumbered).collect(), state.pin_count());
+            let names = state.facts().names.values().map(renumbered).collect();
+            let pins = state.pin_count();
             state.close().await;
             Ok((Arc::new(accounts), Arc::new(names), pins))
         }
@@ -227,7 +229,8 @@ async fn fill(
     let mut pins = Pins::new(reader, overrides.defaults);
     let mut batch: Vec<types::Pin> = Vec::with_capacity(BATCH_PINS);
     let mut objects: Vec<types::PinObject> = Vec::new();
-    let (mut count, mut object_count) = (0, 0);
+    let mut count = 0;
+    let mut object_count = 0;
     let mut last_progress = Instant::now();
     let mut holders = BTreeSet::new();
     while let Some(entry) = pins.next_entry() {

@@ -147,7 +147,8 @@ impl View {
     }
 
     fn remove(&mut self, entry: &Entry, unpin: &storage::Unpin) -> Option<Arc<types::Pin>> {
-        let (index, cid) = (entry.index, unpin.cid.as_slice());
+        let index = entry.index;
+        let cid = unpin.cid.as_slice();
         let before = self.pins.insert(cid.to_vec(), None).flatten()?;
         let expire_at = before.options.as_ref().map_or(0, |options| options.expire_at_seconds);
         self.dirty.removals.push(types::Removal {

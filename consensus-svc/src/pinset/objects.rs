@@ -21,7 +21,8 @@ pub(super) fn add(view: &mut View, entry: &Entry, object: types::PinObject) {
 
 /// Removes an object. Also removes its pin if nobody else needs the pin.
 pub(super) fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> ItemOutcome {
-    let (cid, id) = (unpin.cid.as_slice(), unpin.object);
+    let cid = unpin.cid.as_slice();
+    let id = unpin.object;
     let Some(existing) = row(view, cid) else { return ItemOutcome::Absent };
     match view.dirty.objects.get(&id) {
         // The object was added in the same transaction, so there is no stored row to delete.

@@ -100,7 +100,8 @@ pub fn counted_copies(max: i32, storing: u64) -> u64 {
 
 /// The sums of one pin with this many copies, or -1 for all peers.
 pub fn tally(pin: &Pin, copies: i32) -> Tally {
-    let (bytes, is_everywhere) = (pin.size_bytes, copies < 0);
+    let bytes = pin.size_bytes;
+    let is_everywhere = copies < 0;
     Tally {
         pins: 1,
         unmeasured: u64::from(known_size(pin).is_none()),

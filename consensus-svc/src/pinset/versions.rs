@@ -102,7 +102,8 @@ pub fn settings_of_new_state() -> BTreeMap<String, String> {
 
 /// Fails if the cluster uses features that only later releases have.
 pub fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), String> {
-    let (needed, own) = (required(settings), minor(WIRE_VERSION));
+    let needed = required(settings);
+    let own = minor(WIRE_VERSION);
     if needed <= own {
         return Ok(());
     }

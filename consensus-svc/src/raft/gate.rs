@@ -47,7 +47,8 @@ impl Gate {
             return Err(Error::new(Code::Incompatible, "the message belongs to another cluster"));
         }
         if target.to != self.own {
-            let (to, own) = (target.to, self.own);
+            let to = target.to;
+            let own = self.own;
             return Err(Error::rejected(format!("the message is for node {to:x}, but this is node {own:x}")));
         }
         let from = target.from;

@@ -376,7 +376,8 @@ impl Node {
 
     /// Transfers the leadership whenever the disk hangs for so long that the clients have given up.
     async fn hand_over_when_stalled(self) {
-        let (state, limit) = (&self.0.stores.state, self.0.config.propose_timeout);
+        let state = &self.0.stores.state;
+        let limit = self.0.config.propose_timeout;
         while let Some(waited) = stall::as_leader(state, self.status(), limit).await {
             tracing::warn!(?waited, "the disk of the leader does not answer; check the disk of the state folder");
             // This node learns of the new leader only after it has written its vote, so it often cannot confirm the

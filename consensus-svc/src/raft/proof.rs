@@ -59,7 +59,8 @@ pub fn verify(
     peer: &PeerId,
     signer_of: impl Fn(u64, &PeerId) -> Signer,
 ) -> Result<u64> {
-    let (mut node, mut peer) = (node_id, *peer);
+    let mut node = node_id;
+    let mut peer = *peer;
     let invalid = |why: &str| Error::new(Code::PermissionDenied, format!("proof of admission: {why}"));
     for admission in proof.iter().take(MAX_STATEMENTS) {
         let signature = Signature { public_key: admission.public_key.clone(), bytes: admission.signature.clone() };

@@ -89,7 +89,8 @@ impl ReadIndex {
 
     async fn has_majority(&self, requests: &mut Requests, vote: Vote, membership: &Membership) -> bool {
         let ask = |voter: u64| {
-            let (network, address) = (self.network.clone(), membership.get_node(&voter).cloned());
+            let network = self.network.clone();
+            let address = membership.get_node(&voter).cloned();
             async move {
                 let address = address.ok_or_else(|| Error::internal("the voter has no address"))?;
                 network.confirms_leader(voter, &address, &vote).await

@@ -65,7 +65,8 @@ fn taking_part(facts: &Facts, holders: &Holders) -> Vec<Vec<u8>> {
 }
 
 async fn loads(repin: &Repin, holders: &Holders, sites: Arc<Sites>) -> Result<Loads> {
-    let (peers, tallies) = (taking_part(&repin.cluster.state.facts(), holders), repin.cluster.state.tallies());
+    let peers = taking_part(&repin.cluster.state.facts(), holders);
+    let tallies = repin.cluster.state.tallies();
     let mut loads = in_background(move || Loads::new(&peers, &sites, &tallies)).await?;
     repin.status.lock().incoming().into_iter().for_each(|(peer, incoming)| loads.reserve(&peer, incoming.bytes));
     Ok(loads)
@@ -136,7 +137,9 @@ impl Round {
             (self.unseen, self.after) = (changes::decode(&chunk).map_err(unreadable)?.into(), chunk.next);
         }
         let saturated = repin.saturated();
-        let (mut planned, mut given, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut planned = Vec::new();
+        let mut given = Vec::new();
+        let mut bytes = 0;
         let mut is_waiting = false;
         while let Some(pin) = self.unseen.pop_front_if(|_| allowance.is_left()) {
             let Some(change) = self.loads.plan(&pin, phase, &self.sites, &self.holders) else { continue };
@@ -179,13 +182,16 @@ impl Round {
 /// Returns what each member holds now, and what it would hold after a rebalance.
 pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
     let state = &repin.cluster.state;
-    let (facts, tallies, sites) = (state.facts(), state.tallies(), repin.read_sites().await?);
+    let facts = state.facts();
+    let tallies = state.tallies();
+    let sites = repin.read_sites().await?;
     let holders = repin.holders(&facts.peers);
     let mut loads = loads(repin, &holders, sites.clone()).await?;
     let all = tallies.of(&Subject::All);
     let present = |peer: &Vec<u8>| {
         let tally = tallies.of(&Subject::Peer(peer.clone()));
-        let (bytes, takes_part) = (tally.bytes.saturating_add(all.everywhere_bytes), loads.excess(peer).is_some());
+        let bytes = tally.bytes.saturating_add(all.everywhere_bytes);
+        let takes_part = loads.excess(peer).is_some();
         let capacity_bytes = sites.disk(peer).map_or(0, |disk| disk.capacity_bytes);
         let share = if takes_part { tally.pins } else { 0 };
         PeerLoad {
@@ -208,7 +214,8 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
         }
         return Ok(peers);
     }
-    let (mut pins, mut next) = (Vec::new(), Some(Vec::new()));
+    let mut pins = Vec::new();
+    let mut next = Some(Vec::new());
     while let Some(after) = next {
         let chunk = state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
         pins.extend(

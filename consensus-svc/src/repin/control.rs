@@ -217,10 +217,13 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
     }
     let state = &repin.cluster.state;
     let read = || async { state.get(&request.cid).await.map_err(unreadable)?.ok_or_else(Error::not_in_pinset) };
-    let (facts, sites, pin) = (state.facts(), repin.read_sites().await?, read().await?);
+    let facts = state.facts();
+    let sites = repin.read_sites().await?;
+    let pin = read().await?;
     let holders = repin.holders(&facts.peers);
     for peer in request.peers.iter().filter(|peer| !pin.allocations.contains(peer)) {
-        let (name, is_stocked) = (facts.peers.name(peer), pin.leaving.contains(peer));
+        let name = facts.peers.name(peer);
+        let is_stocked = pin.leaving.contains(peer);
         let row = facts
             .peers
             .member(peer)
@@ -234,7 +237,8 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
             return Err(Error::rejected(format!("{name} {why}")));
         }
         if !is_stocked && (sites.room(peer) < pin.size_bytes || sites.disk(peer).is_some_and(|disk| disk.full)) {
-            let (size, room) = (size_text(pin.size_bytes), size_text(sites.room(peer)));
+            let size = size_text(pin.size_bytes);
+            let room = size_text(sites.room(peer));
             return Err(Error::new(Code::StorageFull, format!("{name} has no room for {size}: it has {room} left")));
         }
     }

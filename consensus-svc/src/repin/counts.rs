@@ -131,7 +131,8 @@ impl Repin {
         if let Some((_, counted)) = counter.latest.as_ref().filter(|(until, _)| asked_at < *until) {
             return Ok(counted.clone());
         }
-        let (facts, index) = (self.cluster.state.facts(), self.cluster.state.applied_index());
+        let facts = self.cluster.state.facts();
+        let index = self.cluster.state.applied_index();
         let holders = self.holders(&facts.peers);
         let is_complete = self.ask_connectors(&mut counter, &facts.peers, &holders, index).await;
         let started = Instant::now();

@@ -131,7 +131,8 @@ impl Repin {
 
     /// Returns what may move now, if the limit on pins per second allows `pins`.
     fn allowance(&self, pins: usize) -> Allowance {
-        let (config, rate) = (&self.cluster.config.repin, self.bytes_per_second());
+        let config = &self.cluster.config.repin;
+        let rate = self.bytes_per_second();
         let is_ahead = !self.debt.lock().wait(rate, Instant::now()).is_zero();
         let pins = if is_ahead { 0 } else { pins.min(budget::batch_size(config.max_unconfirmed_per_peer)) };
         Allowance::new(pins, rate, config.max_unconfirmed_bytes_per_peer)

@@ -35,7 +35,8 @@ pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> R
     let mut questions: Vec<_> = questions.collect();
     exclude_overbooked(repin, &mut questions).await;
     let answers = repin.allocator.choose(questions).await?;
-    let (mut planned, mut given) = (Vec::new(), Vec::new());
+    let mut planned = Vec::new();
+    let mut given = Vec::new();
     for ((pin, _), answer) in batch().zip(answers) {
         let Some(Chosen::Peers(chosen)) = answer.result else { continue };
         let Some(change) = moves::to(pin, chosen.peers, &holders) else { continue };

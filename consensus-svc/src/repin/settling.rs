@@ -133,7 +133,8 @@ impl Round<'_> {
             }
         }
         drop(answers);
-        let (dropped, taken_back) = (settles.len(), moves.len());
+        let dropped = settles.len();
+        let taken_back = moves.len();
         if dropped > 0 {
             let settled = self.settle_pins(settles).await;
             self.repin.status.lock().settled += settled as u64;

@@ -27,7 +27,8 @@ pub(super) async fn run(repin: &Repin) {
     loop {
         sleep(std::mem::replace(&mut pause, MIN_PAUSE)).await;
         let Ok(sites) = repin.read_sites().await else { continue };
-        let (index, holders) = (repin.cluster.state.applied_index(), repin.holders(&repin.cluster.state.facts().peers));
+        let index = repin.cluster.state.applied_index();
+        let holders = repin.holders(&repin.cluster.state.facts().peers);
         if counted.as_ref().is_some_and(|last| last.0 == index && last.1 == holders && last.2.has_same_domains(&sites))
         {
             continue;
@@ -45,7 +46,8 @@ pub(super) async fn run(repin: &Repin) {
 
 /// Returns the number of pins, and the time spent reading.
 async fn count(repin: &Repin, sites: &Sites, holders: &Holders) -> Result<(u64, Duration)> {
-    let (mut count, mut reading) = (0, Duration::ZERO);
+    let mut count = 0;
+    let mut reading = Duration::ZERO;
     let mut next = sites.has_domains().then(Vec::new);
     while let Some(after) = next {
         let started = Instant::now();

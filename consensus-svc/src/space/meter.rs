@@ -98,7 +98,8 @@ impl Meter {
         let storing = facts.peers.storing().count() as u64;
         let copies = counted_copies(report.copies, storing);
         let pinned = charged_bytes(cluster.state.tallies().of(&Subject::User(report.user.clone())), storing);
-        let (used, needed) = (pinned.saturating_add(unpinned.bytes()), report.bytes.saturating_mul(copies));
+        let used = pinned.saturating_add(unpinned.bytes());
+        let needed = report.bytes.saturating_mul(copies);
         let left = quota
             .checked_sub(used.saturating_add(needed))
             .ok_or_else(|| over_quota(&report.user, quota, used, needed))?;
@@ -122,9 +123,11 @@ impl Meter {
             return Ok(UNLIMITED);
         };
         let object_users = state.object_users(vec![&pin]).await.map_err(unreadable)?;
-        let (facts, tallies) = (state.facts(), state.tallies());
+        let facts = state.facts();
+        let tallies = state.tallies();
         let storing = facts.peers.storing().count() as u64;
-        let (bytes, growth) = (report.bytes.max(pin.size_bytes), report.bytes.saturating_sub(pin.size_bytes));
+        let bytes = report.bytes.max(pin.size_bytes);
+        let growth = report.bytes.saturating_sub(pin.size_bytes);
         let mut verdict = None;
         for (name, copies) in Requests::of(&pin).copies_by_user(object_users.of(&pin)) {
             let copies = counted_copies(copies, storing);
@@ -133,8 +136,8 @@ impl Meter {
             }
             let quota = limited(&facts.accounts, &name).and_then(|user| user.quota_bytes).unwrap_or(u64::MAX);
             let charged = charged_bytes(tallies.of(&Subject::User(name.clone())), storing);
-            let (used, needed) =
-                (charged.saturating_sub(pin.size_bytes.saturating_mul(copies)), bytes.saturating_mul(copies));
+            let used = charged.saturating_sub(pin.size_bytes.saturating_mul(copies));
+            let needed = bytes.saturating_mul(copies);
             match quota.checked_sub(used.saturating_add(needed)) {
                 Some(left) => verdict = Some(Ok(allowance(bytes, left, copies))),
                 None => verdict = verdict.or_else(|| Some(Err(over_quota(&name, quota, used, needed)))),

@@ -23,7 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(15);
 pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
     let work = async {
         loop {
-            let (facts, now) = (cluster.state.facts(), Timestamp::now().seconds);
+            let facts = cluster.state.facts();
+            let now = Timestamp::now().seconds;
             let all = cluster.state.tallies().of(&Subject::All);
             let bytes = charged_bytes(all, facts.peers.storing().count() as u64);
             metrics::gauge!("pinfold_consensus_content_bytes").set(all.bytes as f64);

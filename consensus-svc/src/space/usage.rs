@@ -27,8 +27,10 @@ pub async fn report(cluster: &Cluster, repin: &Repin, meter: &Meter, request: Us
 /// Leaves out the largest pins, which the gateway's index knows.
 async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageReply {
     let sites = repin.read_sites().await.unwrap_or_default();
-    let (facts, tallies) = (cluster.state.facts(), cluster.state.tallies());
-    let (all, storing) = (tallies.of(&Subject::All), facts.peers.storing().count() as u64);
+    let facts = cluster.state.facts();
+    let tallies = cluster.state.tallies();
+    let all = tallies.of(&Subject::All);
+    let storing = facts.peers.storing().count() as u64;
 
     let with_pins = tallies.0.iter().filter_map(|(subject, tally)| match subject {
         Subject::User(name) if tally.pins > 0 => Some(name),
@@ -36,7 +38,8 @@ async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageR
     });
     let names: BTreeSet<&String> = with_pins.chain(facts.accounts.users.iter().map(|user| &user.name)).collect();
     let user = |name: &String| {
-        let (tally, limits) = (tallies.of(&Subject::User(name.clone())), limited(&facts.accounts, name));
+        let tally = tallies.of(&Subject::User(name.clone()));
+        let limits = limited(&facts.accounts, name);
         let unpinned_bytes = meter.unpinned_bytes(name);
         UserUsage {
             name: name.clone(),

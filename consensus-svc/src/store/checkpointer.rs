@@ -93,7 +93,8 @@ impl Checkpointer {
     pub fn background(path: &Path, failure: &Failure, limit_bytes: u64) -> Result<Checkpointer> {
         let file = File::open(path).map(Arc::new).map_err(Error::io("open a database to sync it"))?;
         let limit = limit_bytes / page_bytes(&file);
-        let (path, failure) = (path.to_owned(), failure.clone());
+        let path = path.to_owned();
+        let failure = failure.clone();
         let large_bytes = LARGE_FACTOR * limit_bytes;
         let background = Background {
             path,
@@ -146,7 +147,8 @@ impl Checkpointer {
         // the writer copies the remaining pages itself.
         let is_much_pending =
             self.pending >= self.limit / INLINE_FRACTION && finished.is_none_or(|last| self.pending < last.before / 2);
-        let (is_full, is_step_due) = (self.is_full(), self.is_step_due());
+        let is_full = self.is_full();
+        let is_step_due = self.is_step_due();
         match &mut self.background {
             Some(background) if is_full && is_much_pending || !is_full && is_step_due => background.start(self.pending),
             Some(_) | None if is_full => {
@@ -198,7 +200,9 @@ impl Background {
     /// Starts a checkpoint. `before` is the number of pages to copy.
     fn start(&mut self, before: u64) {
         self.started_at = Some(Instant::now());
-        let (path, file, failure) = (self.path.clone(), self.file.clone(), self.failure.clone());
+        let path = self.path.clone();
+        let file = self.file.clone();
+        let failure = self.failure.clone();
         self.running = Some(tokio::spawn(async move {
             let blocked = checkpoint_in_background(&path, &file).await.map_err(|error| error.in_file(&path));
             // Report the error now, because the writer may be idle for a long time.
@@ -219,7 +223,8 @@ impl Background {
             return;
         }
         self.unsynced = 0;
-        let (path, failure) = (self.path.clone(), self.failure.clone());
+        let path = self.path.clone();
+        let failure = self.failure.clone();
         self.syncing = Some(tokio::task::spawn_blocking(move || {
             if let Err(error) = sync_wal(&path) {
                 failure.set(&error.in_file(&path));

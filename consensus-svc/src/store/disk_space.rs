@@ -16,7 +16,9 @@ pub fn require_disk_space(folder: &Path, copy_bytes: u64) -> io::Result<()> {
     if free_bytes >= needed_bytes {
         return Ok(());
     }
-    let (folder, free, needed) = (folder.display(), size_text(free_bytes), size_text(needed_bytes));
+    let folder = folder.display();
+    let free = size_text(free_bytes);
+    let needed = size_text(needed_bytes);
     let error = format!("the disk with {folder} has {free} of free space, but {needed} are needed");
     Err(io::Error::new(io::ErrorKind::StorageFull, error))
 }

@@ -102,7 +102,8 @@ impl Stores {
     /// Replaces the state with a copy of `file`, or with an empty state. Returns the new path of the old database. Both
     /// databases must be closed.
     pub async fn replace_state(folder: &Path, file: Option<&Path>) -> Result<PathBuf> {
-        let (folder, file) = (folder.to_owned(), file.map(Path::to_owned));
+        let folder = folder.to_owned();
+        let file = file.map(Path::to_owned);
         let replaced = tokio::task::spawn_blocking(move || state::replace(&folder, file.as_deref()));
         let state::Replaced { damaged, state: earlier } = replaced.await.map_err(|_| Error::Closed)??;
         if let Some(earlier) = earlier
@@ -129,7 +130,8 @@ impl Stores {
 /// and by any number after a snapshot was installed.
 fn check_log_matches_state(folder: &Path, log: &Log, state: &State) -> Result<()> {
     let LogStatus { purged, last } = log.status();
-    let (purged, last) = (purged.map(|id| id.index), last.map(|id| id.index));
+    let purged = purged.map(|id| id.index);
+    let last = last.map(|id| id.index);
     let meta = state.meta();
     let applied = meta.applied.map(|id| id.index);
     let count = |index: Option<u64>| index.map_or(0, |index| index + 1);

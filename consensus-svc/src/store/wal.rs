@@ -72,7 +72,9 @@ fn scan(mut wal: impl Read) -> io::Result<Option<String>> {
         return Ok(Some("the header is damaged".to_owned()));
     }
     let mut frame = vec![0; FRAME_HEADER_BYTES + page_bytes];
-    let (mut frame_number, mut damaged_frame, mut has_commit_after) = (0_u64, None, false);
+    let mut frame_number = 0_u64;
+    let mut damaged_frame = None;
+    let mut has_commit_after = false;
     while fill(&mut wal, &mut frame)? {
         frame_number += 1;
         let is_same_generation = frame[8..16] == header[16..24];

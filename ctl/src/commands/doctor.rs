@@ -74,7 +74,9 @@ pub fn text(report: &Report) -> String {
     let mut text = String::new();
     for finding in &report.findings {
         let label = finding.severity.name().to_uppercase();
-        let (what, why, action) = (output::one_line(&finding.what), output::one_line(&finding.why), &finding.action);
+        let what = output::one_line(&finding.what);
+        let why = output::one_line(&finding.why);
+        let action = &finding.action;
         let _ = writeln!(text, "{label:<8} {what}\n         {why}\n         -> {action}\n");
     }
     let peers = match report.peers.as_slice() {

@@ -58,7 +58,8 @@ pub fn run(global: &Global, mut arguments: Join) -> Outcome {
         }
         output::note(format_args!("using the existing configuration in {}", path.display()));
     } else {
-        let (origin, settings) = (Origin::Invitation(invitation), init::environment());
+        let origin = Origin::Invitation(invitation);
+        let settings = init::environment();
         init::create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &[], settings })?;
     }
     // Replace this process, because other users of the machine can see its arguments, which contain the cluster secret.

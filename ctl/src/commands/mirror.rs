@@ -93,7 +93,8 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
             ..ConfigureName::default()
         };
         client.names().configure(request).await?;
-        let (page, api) = (peer.url(), &peer.api);
+        let page = peer.url();
+        let api = &peer.api;
         output::print(&format!(
             "This mirror stores up to {} in {}, and offers it to everybody on IPFS.\nWeb page: {page}ui/names/{NAME}\n\
              For other commands: export PINFOLD_HOST={api}\nCtrl-C stops the mirror.\n",
@@ -121,7 +122,8 @@ fn settings(arguments: &Mirror, folder: &Path, link: &str) -> Outcome<Overrides>
     for text in &arguments.set {
         settings.push(init::setting(text)?);
     }
-    let (peer, link_file) = (folder.join("peer0"), folder.join("link"));
+    let peer = folder.join("peer0");
+    let link_file = folder.join("link");
     if !peer.join(FILE_NAME).exists() {
         std::fs::create_dir_all(folder)
             .and_then(|()| std::fs::write(link_file, link))
@@ -138,7 +140,8 @@ fn settings(arguments: &Mirror, folder: &Path, link: &str) -> Outcome<Overrides>
 
 /// Shows the progress, and says each piece of news once.
 async fn watch(client: &Client) -> Outcome {
-    let (bar, mut told) = (progress::pins(Encoding::Text, Some(0)), Vec::new());
+    let bar = progress::pins(Encoding::Text, Some(0));
+    let mut told = Vec::new();
     loop {
         // The supervisor reports a service that has failed.
         if let Ok(news) = news(client, &bar).await {

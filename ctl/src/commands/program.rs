@@ -103,7 +103,8 @@ impl Cli {
 
 /// Accepts `--flag=true` and `--flag=false` for every flag without a value, as programs in Go do.
 fn without_switch_values(definition: &clap::Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let (mut commands, mut has_options) = (vec![definition], true);
+    let mut commands = vec![definition];
+    let mut has_options = true;
     let convert = |argument: OsString| {
         let text = argument.to_str().unwrap_or_default();
         has_options &= text != "--";

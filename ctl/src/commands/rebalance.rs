@@ -100,7 +100,8 @@ async fn change(client: &Client, switch: Switch) -> Outcome<RepinStatusReply> {
 /// [`STALL_TIMEOUT`], for example because a peer is down.
 async fn follow(client: &Client, mut now: RepinStatusReply, moves: u64) -> Outcome {
     let bar = progress_bar(moves);
-    let (missing_before, moved_before) = (now.missing, now.rebalance.unwrap_or_default().moved);
+    let missing_before = now.missing;
+    let moved_before = now.rebalance.unwrap_or_default().moved;
     let mut last_progress = (Instant::now(), now.unconfirmed);
     loop {
         let run = now.rebalance.unwrap_or_default();
@@ -193,7 +194,8 @@ impl Plan {
             };
             let after =
                 if load.gives + load.takes > 0 { format!(" → {}", fill(load.share_bytes)) } else { String::new() };
-            let (name, size) = (self.members.label(&peer), output::size_text(load.bytes));
+            let name = self.members.label(&peer);
+            let size = output::size_text(load.bytes);
             let _ = writeln!(
                 text,
                 "{name} | Pins: {}, {size} | Fill: {}{after} | {}",

@@ -47,9 +47,13 @@ pub async fn export(client: &Client, arguments: StateExport) -> Outcome {
 
 async fn write(mut stream: tonic::Streaming<api::ExportReply>, out: &mut impl Write, path: &Path) -> Outcome {
     let failed = |error: std::io::Error| Failure::local(format!("writing {}", path.display()), error);
-    let (mut written, mut total, mut index) = (0, 0, 0);
-    let (mut objects, mut total_objects) = (0, 0);
-    let (mut lines, mut writer) = (Vec::new(), PinWriter::default());
+    let mut written = 0;
+    let mut total = 0;
+    let mut index = 0;
+    let mut objects = 0;
+    let mut total_objects = 0;
+    let mut lines = Vec::new();
+    let mut writer = PinWriter::default();
     while let Some(reply) = stream.message().await? {
         (total, index, total_objects) = (reply.total, reply.index, reply.total_objects);
         for pin in &reply.pins {
@@ -78,7 +82,8 @@ async fn write(mut stream: tonic::Streaming<api::ExportReply>, out: &mut impl Wr
             "left out {left_out} of the Pinning Service API: only administrators can export them"
         ));
     } else if objects != total_objects {
-        let (received, total) = (output::number_text(objects), output::count(total_objects, "pin object"));
+        let received = output::number_text(objects);
+        let total = output::count(total_objects, "pin object");
         return Err(Failure::local("exporting", format!("received only {received} of {total}")));
     } else if objects > 0 {
         output::note(format_args!("exported {} of the Pinning Service API", output::count(objects, "pin object")));

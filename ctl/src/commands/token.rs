@@ -74,7 +74,8 @@ pub async fn create(client: &Client, encoding: Encoding, arguments: TokenCreate)
             Timestamp::now().seconds.saturating_add(i64::try_from(duration.as_secs()).unwrap_or(i64::MAX))
         }
     };
-    let (role, owner) = (Role::from(role).into(), owner.unwrap_or_default());
+    let role = Role::from(role).into();
+    let owner = owner.unwrap_or_default();
     let request = api::CreateTokenRequest { name, role, expire_at_seconds, owner };
     let created = client.accounts().create_token(request).await?.into_inner();
     match encoding {
@@ -90,7 +91,8 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
     let tokens = client.accounts().list_tokens(api::ListTokensRequest {}).await?.into_inner().tokens;
     let mut list = output::List::new(encoding, &["ID", "NAME", "OWNER", "ROLE", "EXPIRES"]);
     for token in tokens {
-        let (role, created) = (role_name(token.role()), time(token.created));
+        let role = role_name(token.role());
+        let created = time(token.created);
         let expires = (token.expire_at_seconds != 0).then(|| Timestamp::from_seconds(token.expire_at_seconds));
         let cells = || {
             let expires = expires.map_or_else(|| "never".to_owned(), |at| at.to_string());

@@ -17,7 +17,8 @@ pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     if encoding == Encoding::Json {
         return output::print_json(&usage_json(&usage)?);
     }
-    let (content, copies) = (size_text(usage.content_bytes), size_text(usage.copy_bytes));
+    let content = size_text(usage.content_bytes);
+    let copies = size_text(usage.copy_bytes);
     let unmeasured = if usage.unmeasured == 0 {
         String::new()
     } else {

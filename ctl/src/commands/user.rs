@@ -117,8 +117,10 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
     let users = client.accounts().list_users(api::ListUsersRequest {}).await?.into_inner().users;
     let mut list = output::List::new(encoding, &["NAME", "ROLE", "CREATED", "QUOTA", "MAX PINS"]);
     for user in users {
-        let (role, created) = (role_name(user.role()), time(user.created));
-        let (quota, max_pins) = (user.quota_bytes.map(output::size_text), user.max_pins.map(output::number_text));
+        let role = role_name(user.role());
+        let created = time(user.created);
+        let quota = user.quota_bytes.map(output::size_text);
+        let max_pins = user.max_pins.map(output::number_text);
         let limits: String = [("quota", &quota), ("max pins", &max_pins)]
             .into_iter()
             .filter_map(|(name, limit)| Some(format!(" | {name} {}", limit.as_ref()?)))

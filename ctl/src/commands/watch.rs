@@ -78,7 +78,8 @@ fn json(event: &api::PinEvent) -> Outcome<String> {
         Some(found) => FoundPinWriter::default().append(&mut pin, found)?,
         None => pin.extend_from_slice(b"null"),
     }
-    let (id, changed) = (serde_json::json!(event.cursor), serde_json::json!(changed));
+    let id = serde_json::json!(event.cursor);
+    let changed = serde_json::json!(changed);
     let pin = String::from_utf8_lossy(&pin);
     Ok(format!("{{\"id\":{id},\"event\":\"{kind}\",\"changed\":{changed},\"pin\":{pin}}}\n"))
 }

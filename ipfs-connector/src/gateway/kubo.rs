@@ -69,8 +69,8 @@ impl Blocks {
 
 impl BlockSource for Blocks {
     async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
-        let (mut fetches, mut blocks) =
-            (stream::iter(cids).map(|cid| self.block(cid)).buffered(PARALLEL_FETCHES), Vec::new());
+        let mut fetches = stream::iter(cids).map(|cid| self.block(cid)).buffered(PARALLEL_FETCHES);
+        let mut blocks = Vec::new();
         while let Some(block) = fetches.next().await {
             match block {
                 Ok(block) => blocks.push(block),

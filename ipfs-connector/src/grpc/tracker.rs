@@ -270,7 +270,8 @@ async fn recover_all(shared: &Shared, replies: &Replies) {
 }
 
 async fn send(replies: &Replies, infos: Vec<PinInfo>) -> Result<(), Ended> {
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
     for info in infos {
         let size = info.encoded_len();
         if chunk.len() == CHUNK || (!chunk.is_empty() && bytes + size > CHUNK_BYTES) {

@@ -95,7 +95,9 @@ fn at_least(progress: PinProgress, minimum: PinProgress) -> PinProgress {
 fn connect_to_origins(shared: &Shared, origins: &[Multiaddr]) -> JoinSet<()> {
     let mut connecting = JoinSet::new();
     for origin in origins.iter().take(MAX_ORIGINS_DIALED) {
-        let (rpc, origin, deadline) = (shared.rpc.clone(), origin.clone(), shared.config.request_timeout);
+        let rpc = shared.rpc.clone();
+        let origin = origin.clone();
+        let deadline = shared.config.request_timeout;
         connecting.spawn(async move {
             let mut backoff = REDIAL;
             loop {

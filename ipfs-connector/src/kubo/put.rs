@@ -33,7 +33,8 @@ pub async fn put(rpc: &Rpc, blocks: Blocks, stall_timeout: Duration) -> Result<P
     let mut blocks = bounded(blocks);
     let Some(first) = blocks.next().await else { return Ok(PutReport::default()) };
     let first = first?;
-    let (upload, sent) = (Upload::new(), Arc::new(Mutex::new(Sent::default())));
+    let upload = Upload::new();
+    let sent = Arc::new(Mutex::new(Sent::default()));
     let blocks = stream::once(async { Ok(first) }).chain(blocks).boxed();
     let form = multipart::Form::new().part(
         "file",

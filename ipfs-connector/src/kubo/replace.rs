@@ -89,7 +89,8 @@ async fn look_up_all(shared: &Shared, root: &Cid) -> Result<()> {
 /// Returns a directory of 3 MB with links to blocks that do not exist. It contains each group twice, because keys that
 /// were used only once do not displace those that were used more often. The next garbage collection removes it.
 fn absent_keys() -> Result<(Cid, Vec<Block>)> {
-    let (mut groups, mut blocks) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut blocks = Vec::new();
     for group in 0..GROUPS {
         let key = |number: u32| Cid::new_v1(RAW, Code::Sha2_256.digest(format!("absent {group} {number}").as_bytes()));
         blocks.extend(directory::of((0..KEYS_PER_GROUP).map(key))?);

@@ -54,7 +54,8 @@ fn is_due(following: &Following, attempts: Option<&Attempts>) -> bool {
 
 impl Checker {
     pub async fn run(self) {
-        let (mut attempts, mut running) = (HashMap::<String, Attempts>::new(), FuturesUnordered::new());
+        let mut attempts = HashMap::<String, Attempts>::new();
+        let mut running = FuturesUnordered::new();
         loop {
             let names = self.names.borrow().clone().unwrap_or_default();
             attempts.retain(|label, _| names.binary_search_by(|name| name.name.cmp(label)).is_ok());

@@ -53,8 +53,10 @@ impl Publisher {
             if self.due(&attempts, &HashSet::new()).is_none() {
                 continue;
             }
-            let (run, mut result) = (self.worker.begin().await, Ok(()));
-            let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
+            let run = self.worker.begin().await;
+            let mut result = Ok(());
+            let mut running = FuturesUnordered::new();
+            let mut busy = HashSet::new();
             loop {
                 while let Some(name) = self.due(&attempts, &busy).filter(|_| busy.len() < PARALLEL_NAMES) {
                     busy.insert(name.id.clone());
@@ -95,7 +97,8 @@ impl Publisher {
     }
 
     async fn publish(&self, name: &Name) -> Result<()> {
-        let (key, value) = (key::decode(&name.key)?, format!("/ipfs/{}", text::cid(current(name))));
+        let key = key::decode(&name.key)?;
+        let value = format!("/ipfs/{}", text::cid(current(name)));
         let id = key.public().to_peer_id();
         // After a restore or the import of a key, the network may have a record that would win.
         let wins =
@@ -105,10 +108,8 @@ impl Publisher {
                 Outranked { name: name.name.clone(), own_sequence: name.sequence, found_sequence: found.sequence };
             return report(&self.consensus, Change::Outranked(outranked)).await;
         }
-        let (ttl, expiry) = (
-            Duration::from_secs(name.ttl_seconds.into()),
-            Timestamp::from_seconds(Timestamp::now().seconds + LIFETIME_SECONDS),
-        );
+        let ttl = Duration::from_secs(name.ttl_seconds.into());
+        let expiry = Timestamp::from_seconds(Timestamp::now().seconds + LIFETIME_SECONDS);
         let record = Record::sign(&key, value, name.sequence, ttl, expiry).map_err(Error::internal)?;
         match self.records.publish(&id, &record).await {
             // Servers refuse the record if another peer has just sent one that expires a moment later.

@@ -44,7 +44,8 @@ impl Duties {
             else {
                 return;
             };
-            let (mut members, current) = (self.members.clone(), candidates.clone().unwrap_or_default());
+            let mut members = self.members.clone();
+            let current = candidates.clone().unwrap_or_default();
             tokio::select! {
                 () = async { drop(members.wait_for(|members| members.candidates != candidates).await) } => {}
                 Err(error) = self.follow(&current) => {
@@ -59,7 +60,8 @@ impl Duties {
     async fn follow(&self, candidates: &Candidates) -> Result<()> {
         let changes = self.store.row_changes();
         let mut latest = changes.latest();
-        let (mut seen, mut comparison) = (*latest.borrow(), Comparison::Table(Vec::new()));
+        let mut seen = *latest.borrow();
+        let mut comparison = Comparison::Table(Vec::new());
         // Whether changes were missed since the comparison began.
         let mut has_gap = false;
         loop {

@@ -31,7 +31,8 @@ pub struct Members {
 
 /// Keeps `members` up to date. `monitor` is the address of this peer's monitor.
 pub async fn follow(channels: Channels, monitor: String, peers: PeersHandle, members: watch::Sender<Members>) {
-    let (own, started) = (channels.own(), Instant::now());
+    let own = channels.own();
+    let started = Instant::now();
     // The node of each member, and whether it can announce. A monitor that has restarted does not know this for a while.
     let mut known: HashMap<PeerId, (PeerId, bool)> = HashMap::new();
     loop {

@@ -48,7 +48,8 @@ pub struct Participant {
 impl Participant {
     /// `monitor` is the address of this peer's monitor.
     pub async fn run(self, store: Store, channels: Channels, monitor: String, peers: PeersHandle, shutdown: Shutdown) {
-        let (network, (updates, members)) = (self.network.clone(), watch::channel(Members::default()));
+        let network = self.network.clone();
+        let (updates, members) = watch::channel(Members::default());
         let duties = network.announcer().cloned().map(|announcer| Duties {
             store: store.clone(),
             announcer,
@@ -142,7 +143,8 @@ impl Content for ClusterContent {
 
     async fn pin_modes(&self, cids: &[Cid]) -> Result<Vec<Option<PinMode>>> {
         let keys: Vec<Vec<u8>> = cids.iter().flat_map(spellings).map(|cid| cid.to_bytes()).collect();
-        let (items, needed) = (self.rows(&keys).await?, self.parts.node.needed(cids).await?);
+        let items = self.rows(&keys).await?;
+        let needed = self.parts.node.needed(cids).await?;
         let mode = |(cid, (is_needed, _)): (&Cid, (bool, _))| {
             let pins = spellings(cid).filter_map(|cid| items.get(&cid.to_bytes()));
             let modes = pins.filter(|item| item.assignment != Assignment::Removed).map(|item| item.mode);
@@ -155,7 +157,8 @@ impl Content for ClusterContent {
         let keys: Vec<Vec<u8>> = pins.iter().map(Cid::to_bytes).collect();
         let (complete, open): (Vec<Item>, Vec<Item>) =
             self.rows(&keys).await?.into_values().partition(Item::is_complete);
-        let (view, own) = (self.peers.current(), self.channels.own());
+        let view = self.peers.current();
+        let own = self.channels.own();
         let others = view.peerset.peers.iter().filter(|peer| peer.peer_id != own && peer.state != PeerState::Away);
         let answers = join_all(others.map(|peer| self.complete_on(peer, &open))).await;
         let complete: HashSet<Vec<u8>> =

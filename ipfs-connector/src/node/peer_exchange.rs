@@ -157,7 +157,8 @@ fn request_many(channel: Channel, root: Cid, cids: Vec<Cid>) -> BoxStream<'stati
 }
 
 async fn request(channel: Channel, want: Want, reader: Reader) -> Result<Option<Bytes>, tonic::Status> {
-    let (cids, root) = (vec![want.cid.to_bytes()], want.root.to_bytes());
+    let cids = vec![want.cid.to_bytes()];
+    let root = want.root.to_bytes();
     let wanted = stream::iter([GetBlocks { cids, root, for_stranger: reader == Reader::Stranger }]);
     let mut answers = client(channel).get(wanted).await?.into_inner();
     let answer = answers.message().await?;

@@ -141,7 +141,8 @@ async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, 
 /// Unlike a pin, a repair continues after a block that nobody has. Two copies with different gaps then complete each
 /// other.
 fn repair(worker: &Worker, item: &Item, cid: Cid) -> PinEvents {
-    let (wanted, pin) = (worker.wanted.clone(), item.cid.clone());
+    let wanted = worker.wanted.clone();
+    let pin = item.cid.clone();
     let events = worker.node.verify(cid, item.mode, Check::Repair).map(move |event| match event? {
         VerifyEvent::Progress(findings) => Ok(PinEvent::Progress(findings.progress)),
         VerifyEvent::Done(findings) => {

@@ -90,7 +90,8 @@ impl Check {
     fn report(&self, found: Findings, is_regular: bool) {
         if found.lost > 0 {
             tracing::warn!(found.listed, found.lost, found.adopted, "the IPFS node lost pins; pinning them again");
-            let (lost, listed) = (found.lost, found.listed);
+            let lost = found.lost;
+            let listed = found.listed;
             self.health.set_notice(format!(
                 "the IPFS node lost {lost} pins and still has {listed}; pinning the lost ones again \
                  (was its repository emptied or restored?)"
@@ -121,7 +122,8 @@ impl Check {
             let Some(last) = items.last() else { return Ok(found) };
             after = last.cid.clone();
             let recent_ms = since_ms..=now_ms();
-            let (mut updates, mut missing) = (Vec::new(), Vec::new());
+            let mut updates = Vec::new();
+            let mut missing = Vec::new();
             for item in items {
                 match compare_with_list(&item, listing.covers(&item.cid, item.mode), &recent_ms, rebuilt_index) {
                     Finding::Consistent => {}

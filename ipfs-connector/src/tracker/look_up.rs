@@ -50,7 +50,9 @@ pub async fn prepare(worker: Arc<Worker>, items: Vec<Item>, cancel: Cancellation
 /// Writes the results of several look-ups at once, and reports them to the scheduler.
 async fn record(worker: &Worker, chunk: Vec<LookedUp>) {
     let rules = worker.store.rules();
-    let (mut prepared, mut updates, mut updated) = (Vec::with_capacity(chunk.len()), Vec::new(), Vec::new());
+    let mut prepared = Vec::with_capacity(chunk.len());
+    let mut updates = Vec::new();
+    let mut updated = Vec::new();
     for LookedUp { item, outcome, latency } in chunk {
         let position = prepared.len();
         prepared.push(Prepared { cid: item.cid.clone(), ready: None, latency });

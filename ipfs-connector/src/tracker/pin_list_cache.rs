@@ -74,7 +74,8 @@ impl PinListCache {
     /// Requests a list if enough pins are queued to make it worthwhile.
     pub fn request_if_useful(&self) {
         let counts = self.store.counts();
-        let (waiting, pinned) = (counts.of(TrackerStatus::PinQueued), counts.of(TrackerStatus::Pinned));
+        let waiting = counts.of(TrackerStatus::PinQueued);
+        let pinned = counts.of(TrackerStatus::Pinned);
         let is_worth_it = waiting >= MIN_WAITING && pinned <= MAX_PINNED_PER_WAITING * waiting;
         if is_worth_it && !self.node.capabilities().answers_at_once {
             self.requested.notify_one();
@@ -110,7 +111,8 @@ impl PinListCache {
 
     /// Reads the node's list of pins. Returns `None` if the list is incomplete.
     async fn read_list(&self) -> Result<Option<CachedList>> {
-        let (began, since_ms) = (Instant::now(), now_ms());
+        let began = Instant::now();
+        let since_ms = now_ms();
         let reconnects = *self.health.reconnects().borrow();
         let pinned_before = self.store.counts().of(TrackerStatus::Pinned);
         let sample = self.store.page(&[], TrackerStatus::Pinned.bit(), SAMPLE_SIZE).await?;

@@ -307,7 +307,8 @@ impl QueueTask {
 
     fn publish(&self) {
         let running = &self.worker.running;
-        let (before, slots) = (running.pin_slots(), self.scheduler.pin_slots());
+        let before = running.pin_slots();
+        let slots = self.scheduler.pin_slots();
         if slots < before {
             tracing::info!(slots, before, "the IPFS node is slow; running fewer pins concurrently");
         }

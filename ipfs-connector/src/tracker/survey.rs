@@ -118,7 +118,8 @@ impl Survey {
 
     /// Checks every copy, even if some checks fail. Returns one of these errors.
     async fn check_all(&self) -> Result<()> {
-        let (mut after, mut outcome) = (Vec::new(), Ok(()));
+        let mut after = Vec::new();
+        let mut outcome = Ok(());
         loop {
             let items = self.store.page(&after, TrackerStatus::Pinned.bit(), PAGE).await?;
             let Some(last) = items.last() else { return outcome };

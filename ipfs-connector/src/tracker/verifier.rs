@@ -105,7 +105,8 @@ impl Verifier {
     }
 
     async fn hash(&self, cid: &[u8]) -> Result<()> {
-        let (started, index) = (Instant::now(), *self.store.position().borrow());
+        let started = Instant::now();
+        let index = *self.store.position().borrow();
         let item = self.store.get(&[cid.to_vec()]).await?.remove(cid);
         let Some(item) = item.filter(Item::is_complete) else {
             return Ok(());

@@ -72,7 +72,8 @@ impl Drop for StagedFile {
 impl BlockFiles {
     /// Creates the folders, and deletes unfinished files.
     pub fn open(folder: &Path) -> io::Result<BlockFiles> {
-        let (blocks, incoming) = (folder.join(BLOCKS), folder.join(INCOMING));
+        let blocks = folder.join(BLOCKS);
+        let incoming = folder.join(INCOMING);
         fs::create_dir_all(&blocks)?;
         fs::create_dir_all(&incoming)?;
         for entry in fs::read_dir(&incoming)? {
@@ -104,7 +105,8 @@ impl BlockFiles {
     pub fn read(&self, cid: &Cid, is_cache_allowed: bool) -> io::Result<Found> {
         let key = Key::of(cid);
         let read = File::open(self.path(&key)).and_then(|mut file| {
-            let (version, mut data) = (FileVersion::of(&file.metadata()?), Vec::new());
+            let version = FileVersion::of(&file.metadata()?);
+            let mut data = Vec::new();
             file.read_to_end(&mut data).map(|_| (version, data))
         });
         let (version, data) = match present(read) {
@@ -142,7 +144,8 @@ impl BlockFiles {
 
     fn write(&self, data: &[u8]) -> io::Result<(File, StagedFile)> {
         let path = self.incoming.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
-        let (mut file, staged) = (File::create_new(&path)?, StagedFile(path));
+        let mut file = File::create_new(&path)?;
+        let staged = StagedFile(path);
         file.write_all(data)?;
         Ok((file, staged))
     }

@@ -34,7 +34,10 @@ impl CidStack {
             return Ok(());
         }
         let bytes: Vec<u8> = self.top.drain(..SEGMENT).flat_map(|cid| cid.to_bytes()).collect();
-        let (file, folder, offset, length) = (self.file.take(), self.folder.clone(), self.file_bytes(), bytes.len());
+        let file = self.file.take();
+        let folder = self.folder.clone();
+        let offset = self.file_bytes();
+        let length = bytes.len();
         let write = move || {
             let file = file.map_or_else(|| tempfile::tempfile_in(folder).map(Arc::new), Ok)?;
             file.write_all_at(&bytes, offset).map(|()| file)

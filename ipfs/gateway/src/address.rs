@@ -287,7 +287,8 @@ pub fn without_port(host: &str) -> &str {
 /// Splits a host such as `<root>.ipfs.localhost:8080` into the namespace, the root and the gateway.
 fn subdomain<'a>(host: &'a str, gateways: &[String]) -> Option<(Namespace, String, &'a str)> {
     for (at, _) in host.match_indices('.') {
-        let (labels, gateway) = (&host[..at], &host[at + 1..]);
+        let labels = &host[..at];
+        let gateway = &host[at + 1..];
         if !gateways.iter().any(|known| is_host(gateway, known)) {
             continue;
         }

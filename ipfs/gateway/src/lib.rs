@@ -78,7 +78,8 @@ impl Gateway {
     pub async fn new(config: Options, node: impl Node, records: Records) -> Result<Gateway> {
         let denylist = Denylist::load(config.denylists.clone()).await?;
         let names = Names::new(config.sites.clone(), records);
-        let (node, memory) = (Box::new(node), MemoryLimit::default());
+        let node = Box::new(node);
+        let memory = MemoryLimit::default();
         Ok(Gateway(Arc::new(Shared { node, config, denylist, names, memory })))
     }
 
@@ -91,7 +92,8 @@ impl Gateway {
     pub fn set_sites(&self, sites: impl IntoIterator<Item = Site>) {
         let gateways: Vec<String> =
             self.0.config.subdomain_hosts.iter().map(|host| address::without_port(host).to_ascii_lowercase()).collect();
-        let (mut subdomains, mut others) = (BTreeMap::new(), BTreeMap::new());
+        let mut subdomains = BTreeMap::new();
+        let mut others = BTreeMap::new();
         for Site { label, names, root } in sites {
             let hosts = gateways.iter().map(String::as_str).chain(["localhost"]);
             subdomains.extend(hosts.map(|host| (format!("{label}.{host}"), root)));

@@ -39,7 +39,8 @@ fn parse_one(text: &str, size: u64) -> Option<Range<u64>> {
         ("", last) => Some(size.saturating_sub(number(last)?)..size),
         (first, "") => Some(number(first)?.min(size)..size),
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             (first <= last).then(|| first.min(size)..last.saturating_add(1).min(size))
         }
     }

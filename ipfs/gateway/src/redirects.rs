@@ -128,7 +128,8 @@ fn expand(template: &str, values: &HashMap<&str, String>) -> Result<String, Stri
     let mut rest = template;
     while let Some(at) = rest.find(':') {
         check_length(&expanded)?;
-        let (before, after) = (&rest[..at], &rest[at + 1..]);
+        let before = &rest[..at];
+        let after = &rest[at + 1..];
         let length = after.find(|character: char| !character.is_alphanumeric() && character != '_');
         let (name, tail) = after.split_at(length.unwrap_or(after.len()));
         expanded.push_str(before);

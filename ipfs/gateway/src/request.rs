@@ -16,14 +16,16 @@ use super::{Shared, pages, tar, trustless, web};
 use crate::Search;
 
 pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Result<Reply, Failure> {
-    let (path, query) = (head.uri.path(), head.uri.query());
+    let path = head.uri.path();
+    let query = head.uri.query();
     let host = host(head);
     let host_kind = if shared.names.is_site(&without_port(host).to_ascii_lowercase()) {
         HostKind::Website
     } else {
         HostKind::Gateway
     };
-    let (parameters, accept) = (Query::parse(query), header(&head.headers, "accept"));
+    let parameters = Query::parse(query);
+    let accept = header(&head.headers, "accept");
     let wish = negotiate(&parameters, accept);
     let is_verifiable = wish.format.is_some_and(Format::is_verifiable);
     let trust = if is_verifiable { Trust::Verifying } else { Trust::Trusting };

@@ -25,7 +25,8 @@ pub async fn archive(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure>
         return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, "only files and directories can be sent as tar"));
     }
     let mut archive = write_tar(call.blocks.clone(), resolved.cid.to_string(), resolved.cid).boxed();
-    let (mut checked, mut bytes) = (Vec::new(), 0);
+    let mut checked = Vec::new();
+    let mut bytes = 0;
     while bytes < CHECKED_BYTES
         && let Some(data) = archive.try_next().await?
     {

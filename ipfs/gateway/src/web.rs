@@ -195,7 +195,9 @@ async fn directory(
         };
     }
     let folder_bytes = call.resource.url().len();
-    let (mut entries, mut paths_bytes, mut is_cut) = (Vec::new(), 0, false);
+    let mut entries = Vec::new();
+    let mut paths_bytes = 0;
+    let mut is_cut = false;
     let mut links = list(call.blocks.clone(), kind).boxed();
     while let Some(link) = links.try_next().await? {
         paths_bytes += folder_bytes + link.name.len();
@@ -312,7 +314,8 @@ async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Repl
     call.check_path(shared, &segments)?;
     let resolved = call.find(&segments).await?;
     shared.denylist.check_cids(&resolved.roots)?;
-    let (mut cid, mut kind) = (resolved.cid, load(&call.blocks, &resolved.cid).await?.kind);
+    let mut cid = resolved.cid;
+    let mut kind = load(&call.blocks, &resolved.cid).await?.kind;
     if let EntityKind::Directory(_) | EntityKind::Shard(_) = kind
         && let Some(index) = find_index(shared, call, &segments, cid).await?
     {

@@ -61,8 +61,8 @@ impl Record {
         ttl: Duration,
         expiry: Timestamp,
     ) -> Result<Record, String> {
-        let (validity, ttl_nanos) =
-            (expiry.to_string().into_bytes(), u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX));
+        let validity = expiry.to_string().into_bytes();
+        let ttl_nanos = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
         let data = ipld_core::ipld!({
             "Value": value.as_bytes().to_vec(), "Validity": validity.clone(), "ValidityType": EXPIRY, "Sequence": sequence,
             "TTL": ttl_nanos,
@@ -153,7 +153,8 @@ impl Values {
             Some(Ipld::Bytes(value)) => Ok(value),
             Some(_) | None => Err(invalid(key)),
         };
-        let (value, validity) = (bytes("Value")?, bytes("Validity")?);
+        let value = bytes("Value")?;
+        let validity = bytes("Validity")?;
         let number = |key: &str| match map.get(key) {
             Some(Ipld::Integer(number)) => Ok(*number),
             Some(_) | None => Err(invalid(key)),

@@ -62,8 +62,10 @@ impl<'a> Fill<'a> {
         report: &'a (dyn Fn(PinProgress) + Sync),
     ) -> Fill<'a> {
         let scratch = inner.store.scratch();
-        let (seen, pending) = (KeySet::new(scratch), CidStack::new(scratch));
-        let (progress, is_resumed) = (earlier.unwrap_or_default(), earlier.is_some());
+        let seen = KeySet::new(scratch);
+        let pending = CidStack::new(scratch);
+        let progress = earlier.unwrap_or_default();
+        let is_resumed = earlier.is_some();
         Fill { inner, root, mode, seen, pending, progress, is_resumed, rate, report, next_report: Instant::now() }
     }
 
@@ -78,11 +80,13 @@ impl<'a> Fill<'a> {
 
     async fn fill(&mut self, roots: Vec<Cid>) -> Result<()> {
         self.push(roots).await?;
-        let (inner, timeout) = (self.inner, self.inner.config.pin_timeout);
+        let inner = self.inner;
+        let timeout = self.inner.config.pin_timeout;
         let mut batches: SelectAll<Groups<'a>> = SelectAll::new();
         // Links are followed only when their block is on disk. From then on, the store keeps what they lead to.
         let mut storing: FuturesOrdered<BoxFuture<'a, Result<Vec<Verified>>>> = FuturesOrdered::new();
-        let (mut waiting_bytes, mut stalled_at) = (0, Instant::now() + timeout);
+        let mut waiting_bytes = 0;
+        let mut stalled_at = Instant::now() + timeout;
         loop {
             while batches.len() < PARALLEL_BATCHES {
                 let cids = self.pop().await?;
@@ -220,7 +224,8 @@ fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_
         if cids.is_empty() {
             return Some((fetch(inner, root, missing), None));
         }
-        let (store, wanted) = (inner.store.clone(), cids.clone());
+        let store = inner.store.clone();
+        let wanted = cids.clone();
         let run = match apart(async move { store.get_run(&wanted, Reader::Member).await }).await {
             Ok(run) => run,
             Err(error) => return Some((stream::iter([Err(error)]).boxed(), None)),

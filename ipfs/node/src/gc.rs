@@ -80,7 +80,8 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
     if !store.has_garbage(Cutoff::Age(0)).await? {
         return Ok(());
     }
-    let (lease, mut keep) = (store.lease_for_collection(), keep.ready_chunks(ROOTS_AT_ONCE));
+    let lease = store.lease_for_collection();
+    let mut keep = keep.ready_chunks(ROOTS_AT_ONCE);
     while let Some(roots) = keep.next().await {
         store.hold(&lease, &roots.into_iter().collect::<Result<Vec<Cid>>>()?).await?;
     }

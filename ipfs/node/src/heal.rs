@@ -122,7 +122,8 @@ async fn report_while_held_up(
 /// copy may have come to count since the last run.
 /// Returns `None` if the node no longer exists.
 async fn replace_all(inner: &Weak<Inner>, run: &mut Run, is_new: bool) -> Option<Result<()>> {
-    let (mut after, mut outcome) = (0, Ok(()));
+    let mut after = 0;
+    let mut outcome = Ok(());
     loop {
         let node = inner.upgrade()?;
         // So many blocks are replaced only slowly, and unrecorded ones not at all.

@@ -261,7 +261,8 @@ impl Drop for Running<'_> {
 /// Each method makes one attempt, and can be cancelled by dropping its future or stream.
 impl EmbeddedNode {
     pub fn node_id(&self) -> NodeId {
-        let (peer_id, network) = (self.0.peer_id, self.network());
+        let peer_id = self.0.peer_id;
+        let network = self.network();
         let own = network
             .into_iter()
             .flat_map(|network| network.swarm().addresses.all())

@@ -46,7 +46,8 @@ async fn pin(
     store.pin_started(&cid, mode).await?;
     let progress = if state.is(mode) {
         // Whoever pins something again has doubts about it, so the index is not trusted.
-        let (blocks, report) = (DiskBlocks::new(inner), |findings: &Findings| report(findings.progress));
+        let blocks = DiskBlocks::new(inner);
+        let report = |findings: &Findings| report(findings.progress);
         let purpose = Purpose::Pin { stall_timeout: inner.config.pin_timeout };
         Walk::new(&blocks, cid, purpose, &report).run(mode).await?.progress
     } else {

@@ -62,9 +62,10 @@ impl BlockExchange for Race {
 
     async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
         let winner = self.winners.get(&want.root);
-        let (first, has_ended) = (winner.unwrap_or(1), AtomicBool::new(false));
-        let (mut one, other) =
-            (Box::pin(self.ask(first, want, &has_ended)), Box::pin(self.ask(1 - first, want, &has_ended)));
+        let first = winner.unwrap_or(1);
+        let has_ended = AtomicBool::new(false);
+        let mut one = Box::pin(self.ask(first, want, &has_ended));
+        let other = Box::pin(self.ask(1 - first, want, &has_ended));
         let early = if winner.is_some() { timeout(HEAD_START, &mut one).await.ok() } else { None };
         let (answer, slower) = match early {
             Some(answer) => (answer, other),
@@ -78,7 +79,9 @@ impl BlockExchange for Race {
 
             answer => [answer, slower.await],
         };
-        let (mut texts, mut is_busy, mut is_unknown) = (Vec::new(), false, false);
+        let mut texts = Vec::new();
+        let mut is_busy = false;
+        let mut is_unknown = false;
         for answer in answers.into_iter().flatten() {
             (is_busy, is_unknown) =
                 (is_busy || matches!(answer, Answer::Busy(_)), is_unknown || matches!(answer, Answer::Unknown(_)));

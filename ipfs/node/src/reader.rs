@@ -59,7 +59,8 @@ impl NodeBlocks {
     }
 
     async fn fetch(&self, cid: Cid) -> Result<Verified> {
-        let (want, peers) = (Want { cid, root: self.root }, self.inner.peers.for_reader(self.reader));
+        let want = Want { cid, root: self.root };
+        let peers = self.inner.peers.for_reader(self.reader);
         let max_outside_bytes = match self.reach {
             Reach::Disk => return Err(NodeError::NoProviders(format!("block {cid}: not on this node's disk"))),
             Reach::Cluster => return peers.fetch(want, BLOCK_DEADLINE).await,

@@ -104,7 +104,9 @@ impl Sources {
     }
 
     pub(crate) async fn ask_all(&self, want: Want) -> Answer {
-        let (mut reason, mut all_answered, mut is_busy) = (Vec::new(), true, false);
+        let mut reason = Vec::new();
+        let mut all_answered = true;
+        let mut is_busy = false;
         for exchange in &self.exchanges {
             let fetching = match self.reader {
                 Reader::Member => exchange.fetch(want),

@@ -85,7 +85,8 @@ async fn scrub_once(store: &Store, worker: &Worker, due_at: &AtomicI64, is_reque
 /// Ends early if an operator asks for a new pass.
 async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: bool, run: &mut Run) -> Result<()> {
     store.save_scrub_state(state, 0).await?;
-    let (mut saved, mut hashed_since) = (Instant::now(), now());
+    let mut saved = Instant::now();
+    let mut hashed_since = now();
     loop {
         let began = Instant::now();
         let Some((position, blocks, damaged)) = store.scrub_after(state.position).await? else { break };

@@ -128,7 +128,8 @@ impl Iterator for DirectoryBlocks {
             let Some((hash, first)) = pending.first() else {
                 let shard = self.path.pop()?;
                 let attributes = if level == 0 { self.attributes } else { Attributes::default() };
-                let (index, (block, node)) = (shard.index, shard.close(self.format, attributes));
+                let index = shard.index;
+                let (block, node) = shard.close(self.format, attributes);
                 if let Some(parent) = self.path.last_mut() {
                     parent.links.push(&link_name(index, b"", fanout), &node.cid.to_bytes(), node.dag_bytes);
                 }

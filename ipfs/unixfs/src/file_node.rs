@@ -55,7 +55,8 @@ impl FileNode {
     pub fn select(&self, range: &Range<u64>) -> (Bytes, Vec<Piece>) {
         let own_bytes = self.data.len() as u64;
         // Both positions fit into a `usize`, because they are not greater than `own_bytes`.
-        let (from, to) = (range.start.min(own_bytes) as usize, range.end.min(own_bytes) as usize);
+        let from = range.start.min(own_bytes) as usize;
+        let to = range.end.min(own_bytes) as usize;
         let data = if from < to { self.data.slice(from..to) } else { Bytes::new() };
         let mut start = own_bytes;
         let mut pieces = Vec::new();

@@ -4,7 +4,8 @@ const C1: u64 = 0x87c3_7b91_1142_53d5;
 const C2: u64 = 0x4cf5_ad43_2745_937f;
 
 pub fn murmur3_x64_64(data: &[u8]) -> u64 {
-    let (mut h1, mut h2) = (0_u64, 0_u64);
+    let mut h1 = 0_u64;
+    let mut h2 = 0_u64;
     let mut blocks = data.chunks_exact(16);
     for block in &mut blocks {
         let (low, high) = block.split_at(8);

@@ -132,7 +132,8 @@ pub fn safe_redirects() -> redirect::Policy {
 }
 
 fn is_safe(first: &Url, next: &Url) -> bool {
-    let (old, new) = (first.host_str().unwrap_or_default(), next.host_str().unwrap_or_default());
+    let old = first.host_str().unwrap_or_default();
+    let new = next.host_str().unwrap_or_default();
     let is_within_host = new == old || first.domain().is_some() && new.ends_with(&format!(".{old}"));
     let is_same_server = is_within_host && first.scheme() == next.scheme() && first.port() == next.port();
     let is_private_address = new.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| !is_public(ip));

@@ -70,7 +70,8 @@ impl ServerAddress {
         if let Some(Protocol::Unix(path)) = address.iter().next() {
             return Ok(at(Socket::Unix(Path::new("/").join(path.as_ref())), false));
         }
-        let (mut port, mut uses_tls) = (None, false);
+        let mut port = None;
+        let mut uses_tls = false;
         for part in address.iter().skip(1) {
             match part {
                 Protocol::Tcp(number) if port.is_none() => port = Some(number),

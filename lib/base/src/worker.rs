@@ -266,7 +266,9 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        let (ended, duration, error) = (Instant::now(), self.started.elapsed(), self.error.take());
+        let ended = Instant::now();
+        let duration = self.started.elapsed();
+        let error = self.error.take();
         self.worker.0.send_modify(|status| {
             let items = status.running.take().unwrap_or(0);
             status.last_run = Some(LastRun { ended, duration, items, damaged: self.damaged, error });

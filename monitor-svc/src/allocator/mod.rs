@@ -150,7 +150,8 @@ fn allocate_between(ranking: &mut Ranking, item: &Item, min: usize, max: usize) 
         Growth::IfBelowMin if held >= min => return Outcome::Peers(stored),
         Growth::IfBelowMin | Growth::ToMax | Growth::ForBlocks => {}
     }
-    let (needed, wanted) = (min.saturating_sub(held), max - held);
+    let needed = min.saturating_sub(held);
+    let wanted = max - held;
     let candidates = classes.priority.len() + classes.available.len() + classes.degraded.len();
     if candidates < needed {
         let excluded: HashSet<PeerId> = item.exclude.iter().copied().collect();

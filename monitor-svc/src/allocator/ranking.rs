@@ -353,7 +353,8 @@ impl Ranking {
     /// The rank that a peer would have with `more_bytes`.
     fn rank_with(&self, index: u32, more_bytes: f64) -> Rank {
         let Rank { items, hash, .. } = self.ranks[index as usize];
-        let (bytes, size) = (self.bytes[index as usize] + more_bytes, self.peer(index).size);
+        let bytes = self.bytes[index as usize] + more_bytes;
+        let size = self.peer(index).size;
         let weighed = self.levels.iter().zip(self.weights_of(index)).skip(self.group_levels);
         let mut weighed = weighed.map(|(level, weight)| level.correction.apply(*weight, bytes, items, size));
         let key = weighed.next().unwrap_or(0.0);
@@ -464,7 +465,8 @@ impl Ranking {
     fn compare_peers(&self, first: u32, second: u32, want: Want) -> Ordering {
         let rank =
             |index: u32| if want.bytes > 0.0 { self.rank_with(index, want.bytes) } else { self.ranks[index as usize] };
-        let (a, b) = (rank(first), rank(second));
+        let a = rank(first);
+        let b = rank(second);
         self.is_tight(first, want)
             .cmp(&self.is_tight(second, want))
             .then_with(|| b.key.total_cmp(&a.key))

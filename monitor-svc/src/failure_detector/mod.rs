@@ -88,7 +88,8 @@ impl FailureDetector {
             self.timeouts_since = now;
         }
         self.observed = self.observed.max(now);
-        let (timeouts_since, default_ttl) = (self.timeouts_since, self.default_ttl);
+        let timeouts_since = self.timeouts_since;
+        let default_ttl = self.default_ttl;
         for member in self.members.values_mut() {
             member.count_returns(now, now >= member.suspect_from(timeouts_since, default_ttl));
         }

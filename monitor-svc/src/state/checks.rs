@@ -98,7 +98,8 @@ impl MonitorState {
     fn check_details(&mut self, info: &PeerInfo, now: Now) {
         let peer = info.peer_id;
         let Some(detail) = self.last_pings.get(&peer).map(|last_ping| last_ping.detail.clone()) else { return };
-        let (name, ping) = (display_name(info), self.last_ping(&peer, now));
+        let name = display_name(info);
+        let ping = self.last_ping(&peer, now);
         let error = detail.ipfs.map(|ipfs| ipfs.error).unwrap_or_default();
         let node_down = detail.ipfs_down.then(|| (ping.clone(), format!("the IPFS node of {name} is down: {error}")));
         self.set_alert(peer, IPFS, node_down, now);
@@ -116,7 +117,8 @@ impl MonitorState {
 
     /// Fires an alert while the member is flapping, even if it responds at the moment.
     fn check_flapping(&mut self, info: &PeerInfo, now: Now) {
-        let (peer, name) = (info.peer_id, display_name(info));
+        let peer = info.peer_id;
+        let name = display_name(info);
         let flapping = self.detector.flapping(&peer, now.instant).map(|flapping| {
             let returns = flapping.returns;
             let what = format!(
@@ -128,7 +130,8 @@ impl MonitorState {
     }
 
     fn check_metrics(&mut self, info: &PeerInfo, now: Now) {
-        let (peer, peername) = (info.peer_id, display_name(info));
+        let peer = info.peer_id;
+        let peername = display_name(info);
         let full = [FREESPACE, REPOSIZE].iter().filter_map(|name| self.metrics.newest(&peer, name)).find_map(|entry| {
             let is_full = !entry.metric().valid && !entry.is_expired(now.instant);
             let what = || format!("{peername} accepts no new pins: {}", entry.metric().note);

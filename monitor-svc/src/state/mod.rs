@@ -149,7 +149,8 @@ impl MonitorState {
 
     /// Drops data about former members, and data that has expired.
     fn drop_outdated(&mut self, now: Now) {
-        let (detector, own) = (&self.detector, self.settings.own);
+        let detector = &self.detector;
+        let own = self.settings.own;
         let is_kept = |peer: &PeerId| *peer == own || detector.is_member(peer);
         self.metrics.retain(is_kept, now.instant);
         self.reservations.retain(is_kept);
@@ -231,7 +232,8 @@ impl MonitorState {
 
     fn record(&mut self, from: PeerId, metrics: Vec<Metric>, ping: Option<PingDetail>, now: Now) {
         for metric in metrics {
-            let (is_ping, ttl) = (metric.name == PING, Duration::from_millis(metric.ttl_ms));
+            let is_ping = metric.name == PING;
+            let ttl = Duration::from_millis(metric.ttl_ms);
             match self.accept(from, metric, Delivery::Direct, now) {
                 Ok(Update::Stored) if is_ping => self.detector.record_ping(&from, now.instant, ttl),
                 Ok(Update::Stored | Update::Outdated) => {}

@@ -155,7 +155,8 @@ impl pins_server::Pins for PinsApi {
         let user = user_of(&request)?;
         let api::GetRequest { cid, consistent } = request.into_inner();
         let reply = self.0.get(&user, &cid_from_bytes(&cid)?, consistency(consistent)).await?;
-        let (index, stale) = (reply.index, reply.stale);
+        let index = reply.index;
+        let stale = reply.stale;
         Ok(Response::new(api::PinnedItem { pin: Some(found(reply)?), index, stale }))
     }
 
@@ -266,7 +267,8 @@ impl PinsApi {
         let cids = cids.iter().map(|cid| cid_from_bytes(cid)).collect::<Result<Vec<Cid>, Error>>()?;
         let operations = self.0.clone();
         let items = stream::iter(cids).map(move |cid| {
-            let (operations, user) = (operations.clone(), user.clone());
+            let operations = operations.clone();
+            let user = user.clone();
             async move {
                 let item = operations.status(&user, &cid, scope, Asked::Holders).await?;
                 Ok(api::StatusAllReply { items: vec![item] })

@@ -8,7 +8,8 @@ use pinfold_common::query::{Plus, unescape_bytes};
 const SPECIAL: &[u8] = b"()<>@,;:\\\"/[]?=";
 
 pub fn file_name(header: &[u8]) -> Option<Vec<u8>> {
-    let (mut rest, mut plain) = (header.split_once_str(";")?.1, None);
+    let mut rest = header.split_once_str(";")?.1;
+    let mut plain = None;
     while let Some((key, after)) = rest.split_once_str("=") {
         let (value, tail) = value(after.trim_ascii_start());
         let key = key.trim_ascii();

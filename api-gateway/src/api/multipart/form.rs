@@ -64,9 +64,11 @@ async fn read(
             return Err(error);
         }
     };
-    let (is_wrapped, first_name) = (known.is_wrapped(), known.first_name.clone());
+    let is_wrapped = known.is_wrapped();
+    let first_name = known.first_name.clone();
     let _ = form.send(Ok(known));
-    let (mut next, mut count) = (Some(first), 0);
+    let mut next = Some(first);
+    let mut count = 0;
     while let Some(file) = next {
         count += 1;
         check_count(count)?;

@@ -132,7 +132,8 @@ impl Shared {
             }
             Route::Get { id } => output::status(StatusCode::OK, &self.operations.object(user, object_id(id)?).await?),
             Route::Replace { id } => {
-                let (id, request) = (object_id(id)?, input::pin(body).await?);
+                let id = object_id(id)?;
+                let request = input::pin(body).await?;
                 let created = self.operations.create_object(user, request, Some(id), key()?).await?;
                 output::status(StatusCode::ACCEPTED, &created)
             }

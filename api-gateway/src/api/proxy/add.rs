@@ -40,7 +40,8 @@ impl Call<'_> {
     pub(super) async fn add(&self, body: Body) -> Result<Answer> {
         let boundary = multipart::boundary(&self.parts.headers)?;
         let params = AddParams { expected_bytes: http_body::Body::size_hint(&body).lower(), ..self.add_params()? };
-        let (is_wrapped, cids) = (params.wrap_with_directory, self.cids);
+        let is_wrapped = params.wrap_with_directory;
+        let cids = self.cids;
         let (started, _) = oneshot::channel();
         let read = |inputs| multipart::feed(body, boundary, inputs, started);
         let running = self.operations.start_add(self.user.clone(), ready(Ok(params)), read);

@@ -81,7 +81,8 @@ impl Call<'_> {
     }
 
     pub(super) async fn block_put(&self, body: Body) -> Result<Answer> {
-        let (format, store) = (self.block_format()?, self.block_store()?);
+        let format = self.block_format()?;
+        let store = self.block_store()?;
         let files = Files::read(&self.parts.headers, body, self.operations.upload_budget())?;
         respond::lines(files.process(move |file| put(file, store.clone(), format))).await
     }
@@ -133,7 +134,8 @@ pub(super) fn codec_of_name(parameter: &str, name: &str) -> Result<u64> {
 /// Stores the content of a file as a block, and describes the block.
 async fn put(file: File, store: BlockStore, format: BlockFormat) -> Result<Bytes> {
     let data = file.content().await?;
-    let (cid, size) = (format.cid(&data)?, data.len());
+    let cid = format.cid(&data)?;
+    let size = data.len();
     store.store(cid, data).await?;
     Ok(to_go_json(&BlockObject { key: store.cids.write(&cid), size }).into())
 }

@@ -15,7 +15,8 @@ type Content = BoxStream<'static, Result<bytes::Bytes>>;
 impl Call<'_> {
     /// Sends the content of one or more files.
     pub(super) async fn cat(&self) -> Result<Answer> {
-        let (offset, length) = (self.integer("offset")?.unwrap_or(0_u64), self.integer("length")?.unwrap_or(0));
+        let offset = self.integer("offset")?.unwrap_or(0_u64);
+        let length = self.integer("length")?.unwrap_or(0);
         let has_length = !self.query.get("length").is_empty();
         let blocks = self.blocks()?;
         let (first, others) = match self.arguments()? {

@@ -75,7 +75,8 @@ impl Call<'_> {
             true => Detail::TypesAndSizes,
             false => Detail::NamesOnly,
         };
-        let (blocks, cids) = (self.blocks()?, self.cids);
+        let blocks = self.blocks()?;
+        let cids = self.cids;
         let order = if self.query.flag("stream", false)? { Order::AsStored } else { Order::ByName };
         let paths = self.arguments()?.to_vec();
         let opened = stream::iter(paths).then(move |path| {
@@ -115,7 +116,9 @@ async fn entries(blocks: ClusterBlocks, cid: Cid, order: Order, detail: Detail, 
         return Ok(stream::empty().boxed());
     }
     let mut links = list(blocks.clone(), kind).boxed().fuse();
-    let (mut first, mut memory, mut name_bytes) = (Vec::new(), blocks.memory().reservation(), 0);
+    let mut first = Vec::new();
+    let mut memory = blocks.memory().reservation();
+    let mut name_bytes = 0;
     while order == Order::ByName
         && first.len() < MAX_SORTED
         && let Some(link) = links.try_next().await?
@@ -127,7 +130,8 @@ async fn entries(blocks: ClusterBlocks, cid: Cid, order: Order, detail: Detail, 
     }
     first.sort_by(|one, other| one.name.cmp(&other.name));
     let described = stream::iter(first).map(Ok).chain(links).map(move |link| {
-        let (blocks, _counted) = (blocks.clone(), &memory);
+        let blocks = blocks.clone();
+        let _counted = &memory;
         async move { describe(&blocks, link?, detail, cids).await }.boxed()
     });
     Ok(described.buffered(PARALLEL_READS).boxed())

@@ -162,7 +162,8 @@ impl Shared {
             None => query.pairs().filter(|(key, _)| *key == "arg").map(|(_, value)| value.to_owned()).collect(),
         };
         let memory = self.config.memory.reader(CloseConnection::signal_of(&parts.extensions));
-        let (cids, limit) = (CidText::of(&query)?, time_limit(&query)?);
+        let cids = CidText::of(&query)?;
+        let limit = time_limit(&query)?;
         let call = Call { operations: &self.operations, user, memory, parts, query, cids, arguments };
         respond::within(limit, call.handle(command, body)).await
     }

@@ -50,7 +50,8 @@ impl Call<'_> {
             ));
         }
         self.id_text(&Name::default())?;
-        let (cid, label) = (self.operations.resolve(&self.user, &path).await?, self.name_of_key().await?);
+        let cid = self.operations.resolve(&self.user, &path).await?;
+        let label = self.name_of_key().await?;
         if !self.query.get("ttl").is_empty() {
             let ttl = parse_duration(self.query.get("ttl")).map_err(|error| error.context("parameter ttl invalid"))?;
             let ttl_seconds = Some(u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX).max(1));

@@ -114,7 +114,8 @@ impl Call<'_> {
     }
 
     pub(super) fn version(&self) -> Answer {
-        let (commit, system) = (format!("pinfold-{VERSION}"), format!("{ARCH}/{OS}"));
+        let commit = format!("pinfold-{VERSION}");
+        let system = format!("{ARCH}/{OS}");
         respond::json(&VersionObject { version: KUBO_VERSION, commit, repo: REPO_VERSION, system, golang: "" })
     }
 

@@ -171,7 +171,8 @@ fn definition(command: Command, name: &str) -> Option<&'static Definition> {
 /// Returns the query with Kubo's options under their long names, Booleans as `true` or `false`, and decimal integers.
 /// Other parameters stay as they are: they may be options of the cluster, and Kubo ignores unknown ones too.
 pub fn normalize(command: Command, query: &Query<'_>) -> Result<Query<'static>> {
-    let (mut options, mut others) = (BTreeMap::new(), Vec::new());
+    let mut options = BTreeMap::new();
+    let mut others = Vec::new();
     for (spelling, text) in query.pairs() {
         let Some(Definition { names, kind, handling }) = definition(command, spelling) else {
             others.push((spelling.to_owned(), text.to_owned()));

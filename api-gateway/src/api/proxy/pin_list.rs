@@ -76,7 +76,8 @@ impl Wanted {
 
 impl Call<'_> {
     pub(super) async fn pin_ls(&self) -> Result<Answer> {
-        let (wanted, name) = (Wanted::parse(self.query.get("type"))?, self.query.get("name").to_owned());
+        let wanted = Wanted::parse(self.query.get("type"))?;
+        let name = self.query.get("name").to_owned();
         let format = Format { cids: self.cids, has_names: self.query.flag("names", false)? || !name.is_empty() };
         let entries = match self.arguments.as_slice() {
             // Indirect pins have no names.
@@ -133,7 +134,8 @@ impl Call<'_> {
 
     /// Returns the pins of the content at these paths. Fails if a path is not pinned.
     async fn named(&self, paths: &[String], wanted: Wanted) -> Result<Vec<Entry>> {
-        let (mut entries, mut open) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut open = Vec::new();
         for path in paths {
             let cid = self.operations.resolve(&self.user, path).await?;
             let pin = self.operations.get(&self.user, &cid, Consistency::Local).await?.pin;

@@ -142,7 +142,8 @@ impl Call<'_> {
 
     /// Lists the pins of which no peer has a complete copy. With `verbose`, lists all pins.
     pub(super) async fn pin_verify(&self) -> Result<Answer> {
-        let (is_verbose, cids) = (self.query.flag("verbose", false)?, self.cids);
+        let is_verbose = self.query.flag("verbose", false)?;
+        let cids = self.cids;
         let is_quiet = self.query.flag("quiet", false)?;
         if is_verbose && is_quiet {
             return Err(Error::invalid("the --verbose and --quiet options can not be used at the same time"));

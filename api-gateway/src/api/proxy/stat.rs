@@ -69,7 +69,8 @@ struct FileStat {
 
 impl Call<'_> {
     pub(super) async fn dag_stat(&self) -> Result<Answer> {
-        let (mut summary, mut in_any_dag) = (Summary::default(), Visited::default());
+        let mut summary = Summary::default();
+        let mut in_any_dag = Visited::default();
         for path in self.arguments()? {
             let blocks = self.blocks()?;
             let root = end_of(&blocks, path).await?;
@@ -97,7 +98,8 @@ impl Call<'_> {
     }
 
     pub(super) async fn files_stat(&self) -> Result<Answer> {
-        let (path, blocks) = (self.argument()?, self.blocks()?);
+        let path = self.argument()?;
+        let blocks = self.blocks()?;
         if !path.starts_with("/ipfs/") {
             return Err(Error::invalid("an embedded node has no mutable files, so the path must begin with /ipfs/"));
         }
@@ -144,7 +146,9 @@ pub(super) async fn visit_all(
     root: Cid,
     mut visit: impl FnMut(&Cid, u64) -> Result<()>,
 ) -> Result<Option<Error>> {
-    let (mut traversal, mut seen, mut missing) = (Traversal::new(blocks, root), Visited::default(), None);
+    let mut traversal = Traversal::new(blocks, root);
+    let mut seen = Visited::default();
+    let mut missing = None;
     loop {
         match traversal.next().await {
             Ok(Some((edge, block))) => {

@@ -24,7 +24,8 @@ const MAX_DIALS: usize = 32;
 impl Call<'_> {
     pub(super) async fn swarm_peers(&self) -> Result<Answer> {
         let is_verbose = self.query.flag("verbose", false)?;
-        let (has_direction, has_latency) = (self.query.flag("direction", false)?, self.query.flag("latency", false)?);
+        let has_direction = self.query.flag("direction", false)?;
+        let has_latency = self.query.flag("latency", false)?;
         let mut connections = self.operations.swarm(&self.user).await?.connections;
         connections.sort_by(|one, other| one.address.cmp(&other.address));
         let mut peers = Vec::new();

@@ -29,7 +29,8 @@ impl Call<'_> {
     }
 
     pub(super) async fn publish(&self, name: &str, body: Body) -> Result<Answer> {
-        let (operations, wait) = (&self.rest.operations, self.parsed("wait", parse_duration)?);
+        let operations = &self.rest.operations;
+        let wait = self.parsed("wait", parse_duration)?;
         let request = PublishName {
             name: name.to_owned(),
             cid: Vec::new(),

@@ -211,9 +211,12 @@ impl Call<'_> {
                 cids.len()
             )));
         }
-        let (operations, user, scope) = (self.rest.operations.clone(), self.user.clone(), self.scope());
+        let operations = self.rest.operations.clone();
+        let user = self.user.clone();
+        let scope = self.scope();
         let items = stream::iter(cids).map(move |cid| {
-            let (operations, user) = (operations.clone(), user.clone());
+            let operations = operations.clone();
+            let user = user.clone();
             async move { line_of(&operations.status(&user, &cid, scope, Asked::Holders).await?) }
         });
         Ok(respond::stream(items.buffer_unordered(MAX_CONCURRENT_LOOKUPS).boxed()).await)

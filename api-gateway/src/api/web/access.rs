@@ -205,7 +205,8 @@ pub async fn add_user(web: &Web, visitor: &Visitor, head: &Request<()>, form: &Q
     let is_first = visitor.user.name().is_empty();
     // The form for the first user has no role, because that user is always an administrator.
     let role = if is_first { Role::Unspecified } else { parse_role(form.get("role"))? };
-    let (name, password) = (form.get("name").trim().to_owned(), form.get("password").to_owned());
+    let name = form.get("name").trim().to_owned();
+    let password = form.get("password").to_owned();
     web.operations.add_user(&visitor.user, name.clone(), role.into(), password.clone()).await?;
     if !is_first {
         return Ok(redirect(&format!("{ROOT}access?done=user-added")));

@@ -131,7 +131,8 @@ fn peers_with_held(picture: &Picture) -> impl Iterator<Item = &PeerHealth> {
 
 /// Lists the first removals that wait for approval on a peer.
 async fn held_by(web: &Web, visitor: &Visitor, peer: &PeerHealth) -> Held {
-    let (id, name) = (peer.peer_id.clone(), peer.peername.clone());
+    let id = peer.peer_id.clone();
+    let name = peer.peername.clone();
     let request = HeldRequest { peer: id.clone(), only_count: false };
     let mut held = Held { peer: id, name, count: peer.held_unpins, items: Vec::new() };
     let Ok(mut replies) = web.operations.held(&visitor.user, &request) else { return held };
@@ -228,7 +229,8 @@ pub async fn approve(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<A
     let mut replies = stream::select_all(replies.collect::<Result<Vec<_>>>()?);
     // Approving many removals can take longer than a browser waits, so it continues in a separate task.
     let approving = tokio::spawn(async move {
-        let (mut approved, mut errors) = (0, Vec::new());
+        let mut approved = 0;
+        let mut errors = Vec::new();
         while let Some(reply) = replies.next().await {
             approved += reply.approved;
             if !reply.error.is_empty() {
@@ -251,7 +253,8 @@ pub async fn approve(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<A
 /// page showed, because the user has not seen all of them.
 async fn approvals_of_all(web: &Web, visitor: &Visitor, shown: u64) -> Result<Vec<ApproveRequest>> {
     let picture = web.observed.picture(&web.operations, &visitor.user).await?;
-    let (mut counts, mut requests) = (Vec::new(), Vec::new());
+    let mut counts = Vec::new();
+    let mut requests = Vec::new();
     for peer in peers_with_held(&picture) {
         counts.push(count_held(web, visitor, peer));
         requests.push(ApproveRequest { peer: peer.peer_id.clone(), cids: Vec::new(), all: true });

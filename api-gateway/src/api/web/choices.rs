@@ -92,7 +92,8 @@ fn parse_factors(text: &str) -> Option<(i32, i32)> {
         return Some((-1, -1));
     }
     let (min, max) = text.split_once('-').unwrap_or((text, text));
-    let (min, max) = (min.parse().ok()?, max.parse().ok()?);
+    let min = min.parse().ok()?;
+    let max = max.parse().ok()?;
     (1 <= min && min <= max).then_some((min, max))
 }
 

@@ -236,7 +236,8 @@ impl Web {
         if let Err(error) = check_form(form_token, form.get("token")) {
             return login_page(form_token, next, Some(&error));
         }
-        let (name, password) = (form.get("name").trim().to_owned(), form.get("password").to_owned());
+        let name = form.get("name").trim().to_owned();
+        let password = form.get("password").to_owned();
         self.log_in(head, name, password, next).await.unwrap_or_else(|error| login_page(form_token, next, Some(&error)))
     }
 
@@ -323,7 +324,8 @@ fn status_of(error: &Error) -> StatusCode {
 }
 
 fn error_page(visitor: &Visitor, error: &Error) -> Answer {
-    let (section, pace) = (Section::Other, Pace::Never);
+    let section = Section::Other;
+    let pace = Pace::Never;
     let content = Content { title: "Error".to_owned(), section, pace, markup: problem(error) };
     respond::html(status_of(error), document(visitor, &content, None))
 }

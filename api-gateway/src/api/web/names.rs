@@ -33,7 +33,8 @@ fn page_of(name: &str) -> String {
 }
 
 pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
-    let (names, now) = (web.operations.names(&visitor.user).await?, Timestamp::now());
+    let names = web.operations.names(&visitor.user).await?;
+    let now = Timestamp::now();
     let markup = html! {
         h1 { "Names" }
         p.lead { "A name moves to a new version only when that version is stored safely." }
@@ -73,7 +74,9 @@ pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
 }
 
 pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> {
-    let (name, now, page) = (web.operations.name(&visitor.user, label).await?, Timestamp::now(), page_of(label));
+    let name = web.operations.name(&visitor.user, label).await?;
+    let now = Timestamp::now();
+    let page = page_of(label);
     let url = web.observed.gateway(&web.operations, visitor).await.and_then(|gateway| text::url(&name, &gateway));
     let may_change =
         visitor.may(Permission::Admin) || visitor.may(Permission::Pin) && visitor.user.name() == name.owner;
@@ -170,7 +173,9 @@ pub async fn create(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<An
 
 pub async fn upload(web: &Arc<Web>, visitor: &Visitor, name: &str, headers: &HeaderMap, body: Body) -> Result<Answer> {
     let request = PublishName { name: name.to_owned(), ..PublishName::default() };
-    let (operations, user, asked) = (web.operations.clone(), visitor.user.clone(), request.clone());
+    let operations = web.operations.clone();
+    let user = visitor.user.clone();
+    let asked = request.clone();
     let params = move |form: crate::api::multipart::Form| async move {
         Ok(AddParams { wrap_with_directory: form.is_wrapped(), ..operations.version_params(&user, &asked).await? })
     };

@@ -68,7 +68,8 @@ impl<T: Send + Sync + 'static> Shared<T> {
         let known = answers.borrow_and_update().as_ref().map(|answer| (answer.at.elapsed(), answer.cost));
         if known.is_none_or(|(age, cost)| age >= MIN_INTERVAL.max(cost)) {
             if let Ok(turn) = self.turn.clone().try_lock_owned() {
-                let (this, asked) = (self.clone(), ask());
+                let this = self.clone();
+                let asked = ask();
                 tokio::spawn(async move {
                     let started = Instant::now();
                     let value = Arc::new(asked.await);
@@ -126,7 +127,8 @@ impl Observed {
 
     /// The number of pins, if it is known.
     pub async fn pins(&self, operations: &Operations, user: &User) -> Option<u64> {
-        let (operations, user) = (operations.clone(), user.clone());
+        let operations = operations.clone();
+        let user = user.clone();
         let summary = self.summary.get(|| async move { operations.summary(&user).await }).await?;
         match &*summary {
             Ok(summary) if summary.pins_error.is_empty() => Some(summary.pins),
@@ -136,7 +138,8 @@ impl Observed {
 
     /// The URL at which the visitor can open content in the IPFS gateway of this peer.
     pub async fn gateway(&self, operations: &Operations, visitor: &Visitor) -> Option<String> {
-        let (operations, user) = (operations.clone(), visitor.user.clone());
+        let operations = operations.clone();
+        let user = visitor.user.clone();
         let ask = || async move { operations.id(&user).await.map(|peer| peer.gateway).unwrap_or_default() };
         let listening = self.gateway.get(ask).await?;
         gateway_url::as_seen_from(&visitor.host, &listening)

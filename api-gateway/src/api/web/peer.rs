@@ -183,7 +183,8 @@ pub enum Service {
 }
 
 pub async fn drain(web: &Web, visitor: &Visitor, text: &str, service: Service) -> Result<Answer> {
-    let (id, draining) = (parse_peer_id(text)?, service == Service::End);
+    let id = parse_peer_id(text)?;
+    let draining = service == Service::End;
     let call = DrainPeerCall { peer_id: id.to_bytes(), draining };
     web.operations.drain_peer(&visitor.user, call).await?;
     let done = if draining { "draining" } else { "kept" };

@@ -24,7 +24,8 @@ impl Progress {
             Some(start) => start,
             None => *self.start.insert(begin),
         };
-        let (elapsed, done) = (now.saturating_sub(since), all - left);
+        let elapsed = now.saturating_sub(since);
+        let done = all - left;
         if elapsed < MIN_SECONDS || done == 0 {
             return None;
         }

@@ -72,7 +72,8 @@ async fn ask(
     cids: Vec<Cid>,
     root: Option<Cid>,
 ) -> Result<Option<BoxStream<'static, Result<FoundBlock>>>> {
-    let (peer_id, name) = (peer.peer_id, peer.name.clone());
+    let peer_id = peer.peer_id;
+    let name = peer.name.clone();
     let root = root.map(|root| root.to_bytes()).unwrap_or_default();
     let request =
         stream::iter([GetBlocks { cids: cids.iter().map(Cid::to_bytes).collect(), root, for_stranger: false }]);

@@ -103,7 +103,8 @@ impl Holder<'_> {
         let none =
             types::PinInfo { status: TrackerStatus::ClusterError.to_proto().into(), ..types::PinInfo::default() };
         let info = self.info.unwrap_or(&none);
-        let (status, reason) = (TrackerStatus::from_proto(info.status), info.reason());
+        let status = TrackerStatus::from_proto(info.status);
+        let reason = info.reason();
         let mut text = format!("{}: {}", self.name, explanation(status, reason, info.next_try.is_some()));
         if status == TrackerStatus::Pinning {
             text += &format!(" Blocks so far: {}.", info.blocks);

@@ -89,7 +89,8 @@ pub fn approve(cluster: &Cluster, request: api::ApproveRequest) -> Result<BoxStr
     let asked: FuturesUnordered<_> = selected_members(cluster, &request.peer)?
         .into_iter()
         .map(|peer| {
-            let (mut tracker, cids) = (cluster.tracker(&peer), request.cids.clone());
+            let mut tracker = cluster.tracker(&peer);
+            let cids = request.cids.clone();
             async move {
                 let answer = call("approve unpins", APPROVE_DEADLINE, tracker.approve(ApproveCall { cids })).await;
                 let (approved, error) = match answer {

@@ -51,7 +51,9 @@ pub fn peers(cluster: &Cluster) -> BoxStream<'static, api::PeerId> {
     let asked: FuturesUnordered<_> = members(&view, cluster.own, Scope::AllPeers)
         .into_iter()
         .map(|peer| {
-            let (mut tracker, view, departures) = (cluster.tracker(&peer), view.clone(), departures.clone());
+            let mut tracker = cluster.tracker(&peer);
+            let view = view.clone();
+            let departures = departures.clone();
             let sites = sites.clone();
             async move {
                 let answer = call("describe the peer", PEER_DEADLINE, tracker.describe(DescribeCall {})).await;

@@ -93,7 +93,8 @@ pub async fn add_progress(cluster: &Cluster, cid: &Cid, entries: &mut [api::Peer
 
 /// Returns the names of the public peers that have announced a CID, each with the last time.
 pub async fn announcements(cluster: &Cluster, cid: &Cid) -> Vec<(String, Timestamp)> {
-    let (view, directory) = (cluster.view(), cluster.directory().await);
+    let view = cluster.view();
+    let directory = cluster.directory().await;
     let public =
         view.peerset.peers.iter().filter(|peer| directory.get(&peer.peer_id).is_some_and(|known| known.ipfs.public));
     let asked = public.map(|peer| async move {

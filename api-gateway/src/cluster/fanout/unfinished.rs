@@ -180,8 +180,8 @@ fn merge(peers: &[(Vec<u8>, Option<UnfinishedReply>)], out_of_reach: Vec<Vec<u8>
         combine(pin, &holders.collect::<Vec<Option<Progress>>>())
     };
     let incomplete = latest.into_values().filter_map(|pin| {
-        let (with_copies, without) =
-            (progress_if_former(pin, Progress::Pinned), progress_if_former(pin, Progress::Queued));
+        let with_copies = progress_if_former(pin, Progress::Pinned);
+        let without = progress_if_former(pin, Progress::Queued);
         let progress = (with_copies == without).then_some(without);
         (progress != Some(Progress::Pinned)).then(|| (pin.cid.clone(), progress))
     });

@@ -128,7 +128,8 @@ impl Batch {
     async fn write(&mut self, store: &Store) -> Result<()> {
         match self {
             Batch::Changes { changes, cursor } => {
-                let (changes, cursor) = (std::mem::take(changes), cursor.take());
+                let changes = std::mem::take(changes);
+                let cursor = cursor.take();
                 if changes.is_empty() && cursor == store.pinset_cursor() || cursor.is_none() {
                     return Ok(());
                 }

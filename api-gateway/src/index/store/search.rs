@@ -72,7 +72,8 @@ impl Store {
         let Some(plan) = plan(&mut reader, query, unreachable).await? else { return Ok(Hits::default()) };
         let least = query.since.map_or(i64::MIN, |since| id_range(since).start);
         let mut before = before.unwrap_or(i64::MAX).min(query.until.map_or(i64::MAX, |until| id_range(until).end));
-        let (mut slice, mut examined) = (FIRST_SLICE, 0);
+        let mut slice = FIRST_SLICE;
+        let mut examined = 0;
         let mut entries = Vec::new();
         while examined < MAX_EXAMINED {
             let Candidates { ids, count, last } = plan.candidates(&mut reader, before, least, slice).await?;

@@ -129,7 +129,8 @@ impl Writer {
         let status = sqlx::query(sql).fetch_one(&mut connection).await.map_err(&failed)?;
         let peer_rows = sqlx::query("SELECT peer, run, change FROM peers").fetch_all(&mut connection).await;
         let cursors = peer_rows.map_err(&failed)?.into_iter().map(|row| {
-            let (run, change) = (row.get::<i64, _>(1) as u64, row.get::<i64, _>(2) as u64);
+            let run = row.get::<i64, _>(1) as u64;
+            let change = row.get::<i64, _>(2) as u64;
             (row.get(0), StatusCursor { run, change })
         });
         let pinset = status.get::<Option<Vec<u8>>, _>(3).and_then(|bytes| Cursor::decode(bytes.as_slice()).ok());

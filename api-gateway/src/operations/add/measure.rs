@@ -76,8 +76,8 @@ impl Meter {
 impl Drop for Meter {
     fn drop(&mut self) {
         if self.report_at_bytes.is_some_and(|limit| limit != u64::MAX) {
-            let (target, report) =
-                (self.target.clone(), UploadedCall { state: State::Ended.into(), ..self.report.clone() });
+            let target = self.target.clone();
+            let report = UploadedCall { state: State::Ended.into(), ..self.report.clone() };
             // If this fails, the leader forgets the upload after a while.
             tokio::spawn(async move { drop(target.report_upload(report).await) });
         }

@@ -211,7 +211,8 @@ where
     let (sender, input) = mpsc::channel(INPUT_QUEUE_SIZE);
     let (output, events) = mpsc::channel(EVENT_QUEUE_SIZE);
     let budget = context.budget.clone();
-    let (adding, reading) = (add(context, ReceiverStream::new(input), output), read(sender));
+    let adding = add(context, ReceiverStream::new(input), output);
+    let reading = read(sender);
     let work = tokio::spawn(async move { tokio::join!(adding, reading).0 });
     RunningUpload { events, budget, work: AbortOnDropHandle::new(work) }
 }

@@ -137,7 +137,8 @@ const DEFAULT_HASH: &str = "sha2-256";
 
 impl AddParams {
     pub(super) fn cid_format(&self) -> Result<CidFormat> {
-        let (hash, defaults) = (HashFunction::of_name(&self.hash)?, self.profile.format());
+        let hash = HashFunction::of_name(&self.hash)?;
+        let defaults = self.profile.format();
         let version = match self.cid_version {
             0 => defaults.version,
             1 => cid::Version::V1,

@@ -43,8 +43,10 @@ pub(super) struct Outcome {
 impl Pinning<'_> {
     /// `others` are the roots before `last`.
     pub async fn run(&self, others: &[Cid], last: Cid) -> Result<Outcome> {
-        let (mut index, mut failed) = (0, Vec::<(PeerId, Error)>::new());
-        let (mut holders, mut left_out) = (BTreeSet::new(), BTreeSet::new());
+        let mut index = 0;
+        let mut failed = Vec::<(PeerId, Error)>::new();
+        let mut holders = BTreeSet::new();
+        let mut left_out = BTreeSet::new();
         let mut note = |(pinned, failures): (Pinned, Vec<(PeerId, Error)>)| {
             index = index.max(pinned.index);
             holders.extend(self.holders(&pinned.pin));
@@ -88,7 +90,8 @@ impl Pinning<'_> {
         let unprotected = staying().filter(|receiver| receiver.is_unprotected && !pin.is_remote_for(&receiver.peer));
         let confirmed = join_all(unprotected.map(|receiver| confirm(receiver.peer))).await;
         let mut failed: Vec<(PeerId, Error)> = confirmed.into_iter().filter_map(Result::err).collect();
-        let (mut safe, mut needed) = (staying().count() - failed.len(), self.min_copies);
+        let mut safe = staying().count() - failed.len();
+        let mut needed = self.min_copies;
         if safe < needed && !departing.is_empty() {
             // Peers that are being removed do not count, so wait until other holders have fetched the content.
             let mut others = self.holders(pin);

@@ -171,7 +171,8 @@ impl<'a> Upload<'a> {
 
     /// Stores and pins the content, then sends the last event.
     pub async fn finish(mut self, roots: Vec<Cid>, dag: Dag) -> Result<Done> {
-        let (last, output) = (self.pending_event.take(), self.output.clone());
+        let last = self.pending_event.take();
+        let output = self.output.clone();
         let done = self.store_and_pin(roots, dag).await?;
         if let Some(last) = last {
             // The upload has succeeded, even if the client has disconnected.

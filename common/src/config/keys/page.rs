@@ -66,7 +66,9 @@ fn add_section(page: &mut String, section: &Section) {
     for key in keys {
         let name = key.split().1;
         let default = if key.default == "\"\"" { String::new() } else { format!("`{}`", key.default) };
-        let (kind, effect, variable) = (key.kind.name(), key.description(), environment_name(key.path));
+        let kind = key.kind.name();
+        let effect = key.description();
+        let variable = environment_name(key.path);
         let _ = writeln!(page, "| `{name}` | {kind} | {default} | {effect} | `{variable}` |");
     }
 }

@@ -47,7 +47,8 @@ where
     let vote = first.vote;
     let input = stream::once(std::future::ready(first)).chain(merge_commits(input));
     let in_flight = InFlight::default();
-    let (sent, wire_target) = (in_flight.clone(), context.wire_target(target));
+    let sent = in_flight.clone();
+    let wire_target = context.wire_target(target);
     let mut first_target = Some(context.target_with_proof(target));
     let requests = input.map(move |request| {
         sent.lock().push_back(Instant::now());

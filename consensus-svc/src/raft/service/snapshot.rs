@@ -37,7 +37,8 @@ impl Service {
             return Ok(wire::SnapshotReply { vote: Some(vote_to_proto(&own_vote)) });
         }
         if header.format > StateSnapshot::FORMAT {
-            let (found, known) = (header.format, StateSnapshot::FORMAT);
+            let found = header.format;
+            let known = StateSnapshot::FORMAT;
             tracing::warn!(found, known, "refused a snapshot of a later Pinfold: upgrade this peer");
             let why = format!("snapshot: has format {found}, but this peer supports up to {known}: upgrade it");
             return Err(Error::new(Code::Incompatible, why));

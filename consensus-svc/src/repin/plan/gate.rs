@@ -98,7 +98,8 @@ fn away(peers: &PeerTable) -> impl Iterator<Item = u64> {
 
 /// Returns a reason to stop if too many members are away, or if all members of at least two failure domains are away.
 fn too_much_away(rules: &Rules, peers: &PeerTable, assessment: &Assessment) -> Option<String> {
-    let (members, away) = (peers.members().count(), away(peers).count());
+    let members = peers.members().count();
+    let away = away(peers).count();
     if away > 0 && away as f64 >= members as f64 * rules.stop_fraction {
         return Some(format!("{away} of {members} members are away"));
     }

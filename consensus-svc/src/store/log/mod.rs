@@ -269,7 +269,8 @@ impl Log {
             .await
             .map_err(Error::sqlite("read log entries"))
             .inspect_err(|error| self.0.failure.set_if_fatal(error, self.0.readers.path()))?;
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for row in rows {
             if bytes > max_bytes {
                 break;

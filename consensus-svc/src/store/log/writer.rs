@@ -232,7 +232,8 @@ impl Writer {
                 self.checkpointer.wrote(1, group.bytes.len());
                 // Store no commit index beyond these entries, because it would be useless after a crash.
                 let committed = committed.filter(|id| id.index <= group.last).map(|id| id.to_proto().encode_to_vec());
-                let (first, last) = (group.first as i64, group.last as i64);
+                let first = group.first as i64;
+                let last = group.last as i64;
                 let sum = group_sum(first, last, committed.as_deref(), &group.bytes);
                 query = query.bind(first).bind(last).bind(committed).bind(group.bytes).bind(sum);
             }

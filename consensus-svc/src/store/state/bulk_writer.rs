@@ -45,7 +45,8 @@ impl BulkWriter {
         pins: BTreeMap<Vec<u8>, Arc<types::Pin>>,
         mut loaded: HashMap<Vec<u8>, ExistingRow>,
     ) -> Result<()> {
-        let (mut inserts, mut updates) = (Vec::new(), Vec::new());
+        let mut inserts = Vec::new();
+        let mut updates = Vec::new();
         let mut removed: Vec<(Allocation, i64)> = Vec::new();
         let mut added: Vec<(Allocation, i64)> = Vec::new();
         for (cid, pin) in pins {

@@ -134,7 +134,8 @@ impl State {
         if rows.is_empty() {
             return Ok((Vec::new(), rows));
         }
-        let (mut ids, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+        let mut ids = Vec::with_capacity(rows.len());
+        let mut bytes = 0;
         for row in rows {
             bytes += field::<i64>(row, 1)? as usize;
             if bytes > MAX_FOUND_BYTES && !ids.is_empty() {
@@ -156,7 +157,8 @@ impl State {
         mut rows: &[SqliteRow],
         call: &FindObjectsCall,
     ) -> Result<Found> {
-        let (mut found, mut bytes) = (Found::default(), 0);
+        let mut found = Found::default();
+        let mut bytes = 0;
         while !rows.is_empty() {
             let (objects, rest) = self.read_objects(connection, rows).await?;
             rows = rest;

@@ -173,7 +173,8 @@ pub async fn objects_after(connection: &mut SqliteConnection, after: i64, limit:
     let row = sqlx::query(sql).bind(after).bind(limit as i64).fetch_one(connection).await;
     let row = row.map_err(Error::sqlite(READING))?;
     let mut values = field::<Option<&[u8]>>(&row, 0)?.unwrap_or_default();
-    let (mut sizes, mut sums) = (JoinedNumbers::new(&row, 1)?, JoinedNumbers::new(&row, 2)?);
+    let mut sizes = JoinedNumbers::new(&row, 1)?;
+    let mut sums = JoinedNumbers::new(&row, 2)?;
     let mut objects = Vec::with_capacity(limit);
     while let Some(size) = sizes.next()? {
         let value = split_bytes(&mut values, size)?;

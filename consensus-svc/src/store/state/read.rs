@@ -75,7 +75,8 @@ async fn concatenated_pins(
 fn chunk_in(row: &SqliteRow, limit: usize, index: u64) -> Result<Chunk> {
     let next = if field::<i64>(row, 0)? == limit as i64 { field(row, 1)? } else { None };
     let mut values: Bytes = field::<Option<Vec<u8>>>(row, 2)?.unwrap_or_default().into();
-    let (mut sizes, mut sums) = (JoinedNumbers::new(row, 3)?, JoinedNumbers::new(row, 4)?);
+    let mut sizes = JoinedNumbers::new(row, 3)?;
+    let mut sums = JoinedNumbers::new(row, 4)?;
     let mut pins = Vec::with_capacity(limit);
     while let Some(size) = sizes.next()? {
         let size = usize::try_from(size).ok().filter(|size| *size <= values.len()).ok_or_else(mismatch)?;
@@ -270,7 +271,8 @@ impl State {
         let row = row.map_err(|error| self.unreadable(error))?;
         let applied = field::<Option<&[u8]>>(&row, 0)?.map(|bytes| decode::<storage::LogId>(bytes, "a log ID"));
         let index = applied.transpose()?.map_or(0, |applied| applied.index);
-        let (lineage, pins) = (field::<i64>(&row, 1)? as u64, field::<i64>(&row, 2)? as u64);
+        let lineage = field::<i64>(&row, 1)? as u64;
+        let pins = field::<i64>(&row, 2)? as u64;
         let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
         let mut after = Some(Vec::new());
         while let Some(from) = after {

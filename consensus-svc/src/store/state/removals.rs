@@ -80,7 +80,8 @@ impl State {
         };
         let mut reader = self.reader().await?;
         let mut rows = query.fetch(&mut *reader);
-        let (mut reply, mut bytes) = (RemovalsReply::default(), 0);
+        let mut reply = RemovalsReply::default();
+        let mut bytes = 0;
         while let Some(row) =
             futures::TryStreamExt::try_next(&mut rows).await.map_err(|error| self.unreadable(error))?
         {

@@ -693,7 +693,8 @@ pub async fn load_status(connection: &mut SqliteConnection) -> Result<(View, Met
     if let Some(sum) = field::<Option<i64>>(&row, 9)? {
         let numbers =
             [field(&row, 3)?, field(&row, 4)?, field(&row, 5)?, field(&row, 6)?, field(&row, 7)?, field(&row, 8)?];
-        let (applied, membership) = (applied.unwrap_or_default(), membership.unwrap_or_default());
+        let applied = applied.unwrap_or_default();
+        let membership = membership.unwrap_or_default();
         if status_sum(applied, membership, field(&row, 2)?, &numbers) != sum {
             return Err(Error::damaged("the status row of the state is damaged: its checksum does not match"));
         }

@@ -91,7 +91,8 @@ impl Rows {
             let values = vec!["(?,?,?)"; rows.len()].join(",");
             self.write(&format!("INSERT OR REPLACE INTO tallies VALUES {values}"), rows.len(), |arguments| {
                 for (subject, tally) in rows {
-                    let (name, bytes) = (subject.to_bytes(), tally.encode_to_vec());
+                    let name = subject.to_bytes();
+                    let bytes = tally.encode_to_vec();
                     let sum = checksum::of(&[&name, &bytes]);
                     arguments.add(name)?;
                     arguments.add(bytes)?;
@@ -126,7 +127,8 @@ impl Rows {
 }
 
 async fn count_all(connection: &mut SqliteConnection) -> Result<Tallies> {
-    let (mut tallies, mut next) = (Tallies::default(), Some(Vec::new()));
+    let mut tallies = Tallies::default();
+    let mut next = Some(Vec::new());
     while let Some(after) = next {
         let read = chunk(connection, &after, CHUNK_ROWS, 0).await?;
         let pins = read.pins.iter().map(|bytes| decode_pin(bytes)).collect::<Result<Vec<Pin>>>()?;

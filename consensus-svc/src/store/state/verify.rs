@@ -124,14 +124,19 @@ impl Totals {
     fn add_rows(&mut self, row: &SqliteRow, holder_numbers: &HashMap<Vec<u8>, i64>) -> Result<()> {
         let mut ids = JoinedNumbers::new(row, 1)?;
         let bytes = |column: usize| Ok::<_, Error>(field::<Option<&[u8]>>(row, column)?.unwrap_or_default());
-        let (mut cids, mut cid_sizes) = (bytes(2)?, JoinedNumbers::new(row, 3)?);
-        let (mut kinds, mut expiries) = (JoinedNumbers::new(row, 4)?, JoinedNumbers::new(row, 5)?);
-        let (mut values, mut value_sizes) = (bytes(6)?, JoinedNumbers::new(row, 7)?);
+        let mut cids = bytes(2)?;
+        let mut cid_sizes = JoinedNumbers::new(row, 3)?;
+        let mut kinds = JoinedNumbers::new(row, 4)?;
+        let mut expiries = JoinedNumbers::new(row, 5)?;
+        let mut values = bytes(6)?;
+        let mut value_sizes = JoinedNumbers::new(row, 7)?;
         let mut sums = JoinedNumbers::new(row, 8)?;
         while let Some(id) = ids.next()? {
-            let (cid, value) =
-                (split_bytes(&mut cids, cid_sizes.required()?)?, split_bytes(&mut values, value_sizes.required()?)?);
-            let (kind, expiry, sum) = (kinds.required()?, expiries.optional()?, sums.optional()?);
+            let cid = split_bytes(&mut cids, cid_sizes.required()?)?;
+            let value = split_bytes(&mut values, value_sizes.required()?)?;
+            let kind = kinds.required()?;
+            let expiry = expiries.optional()?;
+            let sum = sums.optional()?;
             checksum::check(&[value], sum, "a pin")?;
             let pin = decode_pin(value)?;
             if cid != pin.cid || kind != i64::from(pin.r#type) || expiry != expire_at(&pin) {
@@ -169,7 +174,8 @@ async fn hash_cid_index(connection: &mut SqliteConnection) -> Result<i64> {
         let query = sqlx::query(CIDS).bind(after.as_slice()).bind(ROWS_PER_QUERY);
         let row = query.fetch_one(&mut *connection).await.map_err(Error::sqlite(VERIFYING))?;
         let mut bytes = field::<Option<&[u8]>>(&row, 0)?.unwrap_or_default();
-        let (mut sizes, mut ids) = (JoinedNumbers::new(&row, 1)?, JoinedNumbers::new(&row, 2)?);
+        let mut sizes = JoinedNumbers::new(&row, 1)?;
+        let mut ids = JoinedNumbers::new(&row, 2)?;
         let mut before: &[u8] = &after;
         while let Some(size) = sizes.next()? {
             let cid = split_bytes(&mut bytes, size)?;

@@ -131,7 +131,8 @@ impl Writer {
 
     /// Applies all batches in one transaction. Returns true if the writer must end.
     async fn apply_batches(&mut self, batches: Vec<Batch>) -> bool {
-        let (mut records, mut callers) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut callers = Vec::new();
         let mut unlogged = 0;
         for batch in batches {
             callers.push((batch.records.len(), batch.done, batch.permit));
@@ -256,7 +257,8 @@ impl Writer {
     /// Returns the sums that have changed.
     async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<Vec<u8>, ExistingRow>) -> Result<Tallies> {
         let recount = Recount::begin(&mut self.rows, dirty, &loaded).await?;
-        let (mut inserts, mut updates) = (Vec::new(), Vec::new());
+        let mut inserts = Vec::new();
+        let mut updates = Vec::new();
         let mut deletes = Vec::new();
         let mut removed: Vec<(Allocation, i64)> = Vec::new();
         let mut added: Vec<(Allocation, i64)> = Vec::new();

@@ -251,7 +251,8 @@ fn mtime(time: SystemTime) -> api::Mtime {
         Ok(after) => api::Mtime { seconds: after.as_secs().cast_signed(), nanoseconds: after.subsec_nanos() },
         Err(before) => {
             let before = before.duration();
-            let (seconds, nanoseconds) = (before.as_secs().cast_signed(), before.subsec_nanos());
+            let seconds = before.as_secs().cast_signed();
+            let nanoseconds = before.subsec_nanos();
             match nanoseconds {
                 0 => api::Mtime { seconds: -seconds, nanoseconds },
                 1.. => api::Mtime { seconds: -seconds - 1, nanoseconds: 1_000_000_000 - nanoseconds },

@@ -57,7 +57,8 @@ pub async fn add(
     arguments: &Add,
     mut show: impl FnMut(&[api::Added]) -> Outcome,
 ) -> Outcome<api::Done> {
-    let (inputs, walk) = (inputs(arguments)?, Walk::new(&arguments.files)?);
+    let inputs = inputs(arguments)?;
+    let walk = Walk::new(&arguments.files)?;
     let total = total_size(&inputs, &walk)?;
     let bar = progress::bytes(encoding, total);
     if arguments.quieter {
@@ -125,7 +126,8 @@ async fn receive(
     let mut replies = client.add().add(requests).await?.into_inner().ready_chunks(REPLIES_AT_ONCE);
     let mut progress = UploadProgress { file: String::new(), finished_bytes: 0, file_bytes: 0 };
     while let Some(batch) = replies.next().await {
-        let (mut results, mut end) = (Vec::new(), None);
+        let mut results = Vec::new();
+        let mut end = None;
         for reply in batch {
             match reply.map(|reply| reply.reply) {
                 Ok(Some(add_reply::Reply::Added(added))) => {
@@ -209,7 +211,8 @@ async fn wait_for(client: &Client, root: &Cid, done: &api::Done, arguments: &Add
 }
 
 async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOptions> {
-    let (files, shape) = (&arguments.files, &arguments.shape);
+    let files = &arguments.files;
+    let shape = &arguments.shape;
     if arguments.wrap_with_directory && arguments.format == "car" {
         return Err(Failure::local("reading --format", "CAR files cannot be added with --wrap-with-directory"));
     }

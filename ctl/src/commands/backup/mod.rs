@@ -112,7 +112,8 @@ pub async fn run(global: &Global, command: Backup) -> Outcome {
             if !Target::is_named_by(&target) && arguments.cids.is_empty() && arguments.name.is_none() {
                 return pinset::restore(global, &arguments);
             }
-            let (choice, cids) = (Choice { target, name: arguments.name }, arguments.cids.into_iter().map(|cid| cid.0));
+            let choice = Choice { target, name: arguments.name };
+            let cids = arguments.cids.into_iter().map(|cid| cid.0);
             restore::run(&Client::connect(global).await?, encoding, &choice, cids.collect()).await
         }
     }

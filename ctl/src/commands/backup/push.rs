@@ -75,7 +75,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
     let max_age_seconds = arguments.alert_after.map(|age| age.as_secs());
     client.state().record_backup(types::RecordBackupCall { good_seconds: 0, max_age_seconds }).await?;
     let target = Target::create(&arguments.target, &std::env::temp_dir()).await.map_err(failed)?;
-    let (cluster, progress) = (Api { client, name_keys: arguments.with_keys }, Progress::default());
+    let cluster = Api { client, name_keys: arguments.with_keys };
+    let progress = Progress::default();
     let pushing = pinfold_backup::push(&target, &cluster, arguments.keep.map(|keep| keep as usize), &progress);
     let pushed =
         with_bar(encoding, None, &progress, pushing).await.map_err(|error| Failure::local("backing up", error))?;
@@ -87,8 +88,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
             "expired": pruned.map(|pruned| pruned.backups), "freed": pruned.map(|pruned| pruned.freed_bytes),
         }))?,
         Encoding::Text => {
-            let (pins, size, uploaded) =
-                (count(manifest.pins, "pin"), size_text(manifest.size), size_text(pushed.uploaded_bytes));
+            let pins = count(manifest.pins, "pin");
+            let size = size_text(manifest.size);
+            let uploaded = size_text(pushed.uploaded_bytes);
             output::print(&format!("{} | {pins} | {size} | uploaded {uploaded}\n", manifest.name))?;
             if let Some(pruned) = pruned.filter(|pruned| pruned.backups > 0) {
                 output::note(format_args!(

@@ -52,9 +52,11 @@ struct Restore<'a> {
 pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTreeSet<Cid>) -> Outcome {
     let (target, manifest) = choice.open().await?;
     let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
-    let (is_chosen, name) = (!cids.is_empty(), snapshot.manifest.name.clone());
+    let is_chosen = !cids.is_empty();
+    let name = snapshot.manifest.name.clone();
     let is_wanted = |pin: &Pin| !is_chosen || cids.contains(&pin.cid);
-    let (mut unknown, mut total) = (cids.clone(), 0u64);
+    let mut unknown = cids.clone();
+    let mut total = 0u64;
     let mut requested = BTreeSet::new();
     for entry in snapshot.entries().map_err(failed)? {
         match entry.map_err(failed)? {
@@ -139,7 +141,8 @@ impl Restore<'_> {
         }
         for ((.., holders), mut pins) in groups {
             while !pins.is_empty() {
-                let (mut bytes, mut message_bytes) = (0u64, 0);
+                let mut bytes = 0u64;
+                let mut message_bytes = 0;
                 let mut fits = |pin: &Pin| {
                     bytes = bytes.saturating_add(pin.size_bytes);
                     message_bytes += types::Pin::from(pin.clone()).encoded_len();
@@ -176,8 +179,8 @@ impl Restore<'_> {
         self.gaps.blocks += gaps.blocks;
         self.lost_blocks += if pins[0].stored { gaps.blocks } else { 0 };
         self.gaps.pins.extend(gaps.pins.into_iter().take(20usize.saturating_sub(self.gaps.pins.len())));
-        let (count, expected_bytes) =
-            (pins.len() as u64, pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes)));
+        let count = pins.len() as u64;
+        let expected_bytes = pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes));
         let mut message = api::RestorePinsRequest {
             pins: pins.into_iter().map(Into::into).collect(),
             peers,
@@ -197,7 +200,8 @@ impl Restore<'_> {
                         }
                         bytes = 0;
                     }
-                    let (cid, data) = (block.cid().to_bytes(), block.into_data());
+                    let cid = block.cid().to_bytes();
+                    let data = block.into_data();
                     bytes += cid.len() + data.len();
                     self.bytes += data.len() as u64;
                     self.bar.inc(data.len() as u64);
@@ -298,7 +302,8 @@ impl Restore<'_> {
             output::note(format_args!("the backup lacks {}", gaps_text(&self.gaps)));
         }
         if self.damaged_blocks > 0 || self.lost_blocks > 0 {
-            let (missing, damaged) = (count(self.lost_blocks, "block"), count(self.damaged_blocks, "block"));
+            let missing = count(self.lost_blocks, "block");
+            let damaged = count(self.damaged_blocks, "block");
             return Err(Failure::local(
                 "restoring",
                 format_args!(

@@ -23,7 +23,8 @@ pub async fn ls(encoding: Encoding, target: &str) -> Outcome {
             (_, false) => " | without keys",
         };
         let cluster: String = manifest.cluster_id.chars().take(8).collect();
-        let (pins, size) = (count(manifest.pins, "pin"), size_text(manifest.size));
+        let pins = count(manifest.pins, "pin");
+        let size = size_text(manifest.size);
         match encoding {
             Encoding::Json => output::print_json(manifest),
             Encoding::Text => {
@@ -43,7 +44,9 @@ pub async fn pins(encoding: Encoding, choice: &Choice) -> Outcome {
 
 pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcome {
     let (target, manifest) = choice.open().await?;
-    let (name, pins, progress) = (manifest.name.clone(), manifest.pins, Progress::default());
+    let name = manifest.name.clone();
+    let pins = manifest.pins;
+    let progress = Progress::default();
     let verified = with_bar(encoding, None, &progress, pinfold_backup::verify(&target, manifest, repair, &progress))
         .await
         .map_err(failed)?;
@@ -80,7 +83,8 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
 }
 
 pub async fn prune(encoding: Encoding, target: &str, keep: Option<u32>) -> Outcome {
-    let (target, progress) = (open(target).await?, Progress::default());
+    let target = open(target).await?;
+    let progress = Progress::default();
     let retention = Retention { keep: keep.map_or(usize::MAX, |keep| keep as usize), cluster_id: None, thorough: true };
     let pruned = with_bar(encoding, None, &progress, pinfold_backup::prune(&target, &retention, &progress))
         .await

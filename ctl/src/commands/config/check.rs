@@ -22,7 +22,8 @@ use crate::output;
 const CHECK_DEADLINE: Duration = Duration::from_secs(60);
 
 pub async fn run(global: &Global) -> Outcome {
-    let (args, folder) = (args(global), folder(global)?);
+    let args = args(global);
+    let folder = folder(global)?;
     let Findings { mut problems, warnings } = findings(&Programs::find(), &folder)
         .await
         .map_err(|error| Failure::local("checking the configuration", error))?;
@@ -70,7 +71,8 @@ struct Findings {
 }
 
 async fn findings(programs: &Programs, folder: &std::path::Path) -> Result<Findings, LocalError> {
-    let (mut problems, mut warnings) = (Vec::new(), BTreeSet::new());
+    let mut problems = Vec::new();
+    let mut warnings = BTreeSet::new();
     for service in SERVICES {
         let mut command = Command::new(programs.path(service.name())?);
         command.arg("--config").arg(folder).arg("--check-config").stdin(Stdio::null()).kill_on_drop(true);

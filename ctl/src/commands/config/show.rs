@@ -70,7 +70,8 @@ fn explanations(file: &File, keys: &[&Key]) -> pinfold_common::Result<String> {
             Use::Ignored => format!("{}: has no effect\n  {description}\n", key.path),
             Use::Alias(of) => format!("{}: old name of {of}\n", key.path),
             Use::Shown | Use::Hidden => {
-                let (value, origin) = (displayed_value(file, key)?, origin(file, key));
+                let value = displayed_value(file, key)?;
+                let origin = origin(file, key);
                 let missing = match missing_section(file, key) {
                     None => String::new(),
                     Some(section) => format!("  Without effect: the section {} is missing.\n", section.path),

@@ -229,7 +229,8 @@ async fn journal() -> Item {
 async fn system(folder: &Path) -> Item {
     let mut text = String::new();
     let uname = rustix::system::uname();
-    let (name, release) = (uname.sysname().to_string_lossy(), uname.release().to_string_lossy());
+    let name = uname.sysname().to_string_lossy();
+    let release = uname.release().to_string_lossy();
     let _ = writeln!(text, "{name} {release} {}", uname.machine().to_string_lossy());
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
     let _ = writeln!(text, "{}", output::count(processors, "processor"));

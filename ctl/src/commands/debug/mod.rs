@@ -51,7 +51,8 @@ impl Item {
 }
 
 pub async fn bundle(global: &Global, arguments: Bundle) -> Outcome {
-    let (args, folder) = (config::args(global), config::folder(global)?);
+    let args = config::args(global);
+    let folder = config::folder(global)?;
     if !folder.is_dir() {
         let message = format!("{} does not exist; specify the folder of the peer with --config", folder.display());
         return Err(Failure::local("collecting debug information", message));

@@ -37,7 +37,8 @@ pub async fn save(
     let unreadable = |error| explain(&arguments.path, error);
     let mut content = write_archive(blocks, name, cid, archive).await.map_err(unreadable)?;
     let file = std::fs::create_dir_all(folder).and_then(|()| PartialFile::create(&path));
-    let (mut file, mut bytes) = (file.map_err(|error| failed(&error))?, 0);
+    let mut file = file.map_err(|error| failed(&error))?;
+    let mut bytes = 0;
     let bar = progress::bytes(encoding, None);
     while let Some(data) = content.try_next().await.map_err(unreadable)? {
         file.write_all(&data).map_err(|error| failed(&error))?;

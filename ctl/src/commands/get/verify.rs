@@ -13,7 +13,9 @@ use pinfold_common::Cid;
 
 /// Returns the number of correct bytes at the start of `file`.
 pub async fn verified_bytes<S: BlockSource>(blocks: &S, root: &FileNode, file: &File) -> Result<u64, ReadError> {
-    let (mut node, mut pending, mut at) = (root.clone(), Vec::new(), 0);
+    let mut node = root.clone();
+    let mut pending = Vec::new();
+    let mut at = 0;
     loop {
         let (data, parts) = node.select(&(0..node.size_bytes()));
         if !data.is_empty() && read(file, at, data.len()).as_ref() != Some(&data) {

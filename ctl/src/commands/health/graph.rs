@@ -77,7 +77,8 @@ fn dot(graph: &ConnectGraphJson) -> String {
     let names_by_id = |vertices: &[Vertex<'_>]| -> BTreeMap<String, String> {
         vertices.iter().map(|vertex| (vertex.group.to_owned(), vertex.name.clone())).collect()
     };
-    let (peer_names, node_names) = (names_by_id(&peers), names_by_id(&nodes));
+    let peer_names = names_by_id(&peers);
+    let node_names = names_by_id(&nodes);
     let mut text = "digraph cluster {\n/* The nodes of the connectivity graph */\n".to_owned();
     text.push_str("/* The cluster-service peers */\n");
     subgraph(&mut text, "min", &peers);

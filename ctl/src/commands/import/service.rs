@@ -145,7 +145,8 @@ impl Service {
                     Start::At(oldest) => Start::After(oldest.clone()),
                     Start::Newest | Start::After(_) if claims_end && received < PAGE_PINS => break,
                     Start::Newest | Start::After(_) => {
-                        let (received, all) = (output::number_text(received), output::count(page.count, "pin"));
+                        let received = output::number_text(received);
+                        let all = output::count(page.count, "pin");
                         let message = format!("the service keeps returning the same {received} of {all}");
                         return Err(self.failure(&message));
                     }
@@ -202,7 +203,8 @@ impl Service {
     }
 
     async fn fetch(&self) -> Outcome<Page> {
-        let (mut backoff, mut failures) = (Backoff::new(FIRST_PAUSE, MAX_PAUSE), 0);
+        let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
+        let mut failures = 0;
         let deadline = Instant::now() + RATE_LIMIT_DEADLINE;
         loop {
             let (message, pause) = match self.fetch_once().await {

@@ -91,7 +91,8 @@ impl Exchange {
             created.and_then(|owner| give_one(&aside, owner.uid(), owner.gid())).map_err(of(""))?;
         }
         for name in &self.old {
-            let (from, to) = (folder.join(name), aside.join(name));
+            let from = folder.join(name);
+            let to = aside.join(name);
             // If `to` exists, the old file was already moved before an interruption. `from` may then be a new file with
             // the same name.
             if exists(&from) && !exists(&to) {

@@ -96,7 +96,8 @@ pub async fn run(global: &Global, arguments: &Migrate) -> Outcome {
 /// Creates the new peer in `work`, with its pinset. Returns a description for the operator.
 async fn prepare(original: &Original, work: &Path, arguments: &Migrate) -> Outcome<(Summary, String)> {
     let failed = |error: io::Error| Failure::local(format!("preparing {}", work.display()), error);
-    let (peer, export) = (work.join("peer"), work.join(PINSET));
+    let peer = work.join("peer");
+    let export = work.join(PINSET);
     let (file, converted) = new_peer::write(original, &peer, arguments).await?;
     let mut copy = BufWriter::new(std::fs::File::create(&export).map_err(failed)?);
     let summary = read_pinset(original, &file, &mut copy, arguments)?;

@@ -52,7 +52,8 @@ pub async fn write(original: &Original, folder: &Path, arguments: &Migrate) -> O
     write_atomically(&folder.join(FILE_NAME), &text, PRIVATE).map_err(failed)?;
     original.identity.save(folder).map_err(|error| Failure::local("writing the identity", error))?;
     for path in certificates(&converted.settings, &original.folder) {
-        let (from, to) = (original.folder.join(&path), folder.join(&path));
+        let from = original.folder.join(&path);
+        let to = folder.join(&path);
         to.parent().map_or(Ok(()), create_private_folder).map_err(failed)?;
         std::fs::copy(&from, &to).map_err(|error| Failure::local(format!("copying {}", from.display()), error))?;
     }

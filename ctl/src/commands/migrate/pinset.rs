@@ -52,7 +52,8 @@ pub fn copy(
     let now = Timestamp::now();
     let mut summary = Summary::default();
     let mut times: HashMap<i64, Expiry> = HashMap::new();
-    let (mut line, mut writer) = (Vec::new(), PinWriter::default());
+    let mut line = Vec::new();
+    let mut writer = PinWriter::default();
     for pin in Pins::new(export, defaults) {
         let mut pin = pin.map_err(|error| failed(&error))?;
         if never_expire.iter().any(|time| time.seconds == pin.options.expire_at.seconds) {

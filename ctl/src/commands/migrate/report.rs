@@ -30,7 +30,8 @@ impl Report<'_> {
             let names = converted.without_effect.join(", ");
             differences.push(format!("These settings were removed, because they have no effect: {names}."));
         }
-        let (pins, here) = (count(summary.pins, "pin"), number_text(summary.here));
+        let pins = count(summary.pins, "pin");
+        let here = number_text(summary.here);
         let mut text = format!("{peer}\n{pins}, {here} of them on this peer\n");
         add_list(&mut text, "What will be different", &differences);
         add_list(&mut text, "Please check", &self.expiries());

@@ -26,7 +26,8 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
             (false, Some(pending)) => format!("version {} is pending", pending.number).into(),
             (false, None) => name.domains.join(", ").into(),
         };
-        let (number, changed) = (current.number.to_string(), text::ago(current.time, Timestamp::now()));
+        let number = current.number.to_string();
+        let changed = text::ago(current.time, Timestamp::now());
         table.add(vec![
             (&name.name).into(),
             text::kind(name).into(),
@@ -73,7 +74,8 @@ pub fn describe(encoding: Encoding, name: &Name) -> Outcome {
     if encoding == Encoding::Json {
         return output::print_json(&text::to_json(name));
     }
-    let (min, max) = (name.replication_factor_min, name.replication_factor_max);
+    let min = name.replication_factor_min;
+    let max = name.replication_factor_max;
     let each = if min == 0 || max == 0 { String::new() } else { format!(", each with {}", copies(min, max)) };
     let owner =
         if name.owner.is_empty() { String::new() } else { format!(" belongs to {}, and", user_name(&name.owner)) };

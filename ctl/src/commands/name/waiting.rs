@@ -29,9 +29,11 @@ pub struct Waiting {
 
 impl Waiting {
     pub async fn report(&self, client: &Client, encoding: Encoding, mut name: Name) -> Outcome {
-        let (awaited, started) = (name.pending.clone(), Instant::now());
+        let awaited = name.pending.clone();
+        let started = Instant::now();
         if let Some(awaited) = awaited.as_ref().filter(|_| !self.no_wait) {
-            let (bar, mut is_explained) = (progress::items(encoding, "complete copies"), false);
+            let bar = progress::items(encoding, "complete copies");
+            let mut is_explained = false;
             while !has_moved(&name, awaited).map_err(Failure::Api)? {
                 if !self.wait_timeout.is_zero() && started.elapsed() >= self.wait_timeout {
                     bar.suspend(|| {

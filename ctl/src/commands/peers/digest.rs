@@ -20,7 +20,9 @@ pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     let sha256 = hex::encode(reply.sha256);
     match encoding {
         Encoding::Json => {
-            let (index, lineage, pins) = (reply.index, reply.lineage, reply.pins);
+            let index = reply.index;
+            let lineage = reply.lineage;
+            let pins = reply.pins;
             output::print_json(&DigestJson { sha256, index, lineage, pins })
         }
         Encoding::Text => {

@@ -50,7 +50,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinFollow) -> O
         ..Following::default()
     };
     let request = ConfigureName { following: Some(following), ..arguments.settings.request(&label) };
-    let (mut name, started) = (client.names().configure(request).await?.into_inner(), Instant::now());
+    let mut name = client.names().configure(request).await?.into_inner();
+    let started = Instant::now();
     while name.following.as_ref().is_some_and(|following| following.checked == old.checked)
         && started.elapsed() < FIRST_CHECK_DEADLINE
     {

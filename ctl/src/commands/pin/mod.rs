@@ -117,7 +117,8 @@ impl PinCommand {
 /// Returns a pin, or `None` if the CID is not pinned.
 pub async fn find(client: &Client, cid: &Cid) -> Outcome<Option<types::Pin>> {
     let send = || {
-        let (mut pins, request) = (client.pins(), api::GetRequest { cid: cid.to_bytes(), consistent: false });
+        let mut pins = client.pins();
+        let request = api::GetRequest { cid: cid.to_bytes(), consistent: false };
         async move { pins.get(request).await }
     };
     match bulk::retrying(send).await {

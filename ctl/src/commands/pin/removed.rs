@@ -67,13 +67,15 @@ pub async fn list(client: &Client, encoding: Encoding) -> Outcome {
 fn print(list: &mut List, encoding: Encoding, removal: &Removal) -> Outcome {
     let pin = removal.pin.clone().unwrap_or_default();
     let label = label(&pin).to_owned();
-    let (cid, name) = (cid_from_bytes(&pin.cid)?.to_string(), pin.options.unwrap_or_default().name);
+    let cid = cid_from_bytes(&pin.cid)?.to_string();
+    let name = pin.options.unwrap_or_default().name;
     let state = match (removal.purged, removal.expired) {
         (true, _) => "purged",
         (false, true) => "expired",
         (false, false) => "removed",
     };
-    let (time, user) = (time_of(removal).to_string(), &removal.user);
+    let time = time_of(removal).to_string();
+    let user = &removal.user;
     let cells = || Ok([&cid, state, &label, &time, user].map(Into::into).to_vec());
     list.add(cells, || match encoding {
         Encoding::Json => {

@@ -107,7 +107,8 @@ impl Report {
     }
 
     fn conclusion(&self) -> String {
-        let (complete, all) = (self.complete_copies, self.peers.len());
+        let complete = self.complete_copies;
+        let all = self.peers.len();
         if self.ok {
             format!("Complete copies: {complete} of {all}.")
         } else if complete > 0 {

@@ -76,8 +76,8 @@ impl Builder<'_> {
 
     fn file(&mut self, path: &Path) -> Outcome<Node> {
         let mut splitter = Splitter::new(PROFILE.chunker("")?);
-        let (mut builder, mut blocks) =
-            (FileBuilder::new(PROFILE.format(), Layout::Balanced, Attributes::default()), Vec::new());
+        let mut builder = FileBuilder::new(PROFILE.format(), Layout::Balanced, Attributes::default());
+        let mut blocks = Vec::new();
         self.read(path, |data, blocks| {
             splitter.feed(data);
             while let Some(chunk) = splitter.next_chunk() {
@@ -110,7 +110,8 @@ impl Builder<'_> {
 
     /// Passes the content of a file to `convert` in pieces, and emits the blocks that it returns.
     fn read(&mut self, path: &Path, mut convert: impl FnMut(&[u8], &mut Vec<Block>) -> Outcome) -> Outcome {
-        let (mut file, mut blocks) = (File::open(path).map_err(|error| failed(path, error))?, Vec::new());
+        let mut file = File::open(path).map_err(|error| failed(path, error))?;
+        let mut blocks = Vec::new();
         self.buffer.resize(READ_BYTES, 0);
         while let length @ 1.. = file.read(&mut self.buffer).map_err(|error| failed(path, error))? {
             convert(&self.buffer[..length], &mut blocks)?;

@@ -97,7 +97,9 @@ fn read(
     let failed =
         |error: io::Error| Failure::local("keeping the changes in a temporary file; TMPDIR chooses its folder", error);
     let mut spool = (!known.is_empty()).then(tempfile::tempfile).transpose().map_err(failed)?;
-    let (mut message, mut message_bytes, mut sent) = (UploadVersionRequest::default(), 0, 0);
+    let mut message = UploadVersionRequest::default();
+    let mut message_bytes = 0;
+    let mut sent = 0;
     let mut emit = |Block { cid, data }| {
         let cid = cid.to_bytes();
         if known.contains(&cid) {

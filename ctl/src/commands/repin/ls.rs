@@ -15,7 +15,9 @@ pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
         let reply = client.repin().unsatisfied(UnsatisfiedCall { after, limit: 0 }).await?.into_inner();
         for item in &reply.items {
             let cid = ids::cid_from_bytes(&item.cid)?.to_string();
-            let (live, needed, candidates) = (item.live, item.needed, item.candidates);
+            let live = item.live;
+            let needed = item.needed;
+            let candidates = item.candidates;
             match encoding {
                 Encoding::Text => output::print(&format!(
                     "{cid} | Copies: {live} of {needed} | Candidates: {candidates} | {}\n",

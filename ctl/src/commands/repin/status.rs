@@ -68,14 +68,16 @@ fn text(status: &RepinStatusReply) -> String {
         number_text(status.lost)
     );
     let _ = writeln!(text, "  > Cannot get more copies now: {}", number_text(status.unsatisfied));
-    let (moved, unconfirmed) = (number_text(status.moved), number_text(status.unconfirmed));
+    let moved = number_text(status.moved);
+    let unconfirmed = number_text(status.unconfirmed);
     let _ = writeln!(text, "  > Moved: {moved}, waiting for new copies: {unconfirmed}");
     if status.missing > 0 {
         let _ = writeln!(text, "  > Moved, but no peer has the content: {}", number_text(status.missing));
     }
     let rebalance = status.rebalance.unwrap_or_default();
     if rebalance.running {
-        let (moved, left) = (number_text(rebalance.moved), number_text(rebalance.left));
+        let moved = number_text(rebalance.moved);
+        let left = number_text(rebalance.left);
         let _ = writeln!(
             text,
             "  > Rebalancing: {moved} moved, {left} left; {} so far",

@@ -53,7 +53,8 @@ impl Rules {
     fn backoff_ms(&self, attempts: u32, reason: Reason, jitter: f64) -> i64 {
         let longest = if is_caused_by_node(reason) { MAX_NODE_BACKOFF_MS } else { i64::MAX };
         let limited = |ms: i64| Duration::from_millis(ms.min(longest).unsigned_abs());
-        let (first, last) = (limited(self.first_backoff_ms), limited(self.last_backoff_ms));
+        let first = limited(self.first_backoff_ms);
+        let last = limited(self.last_backoff_ms);
         let pause = Backoff::new(first, last.max(first)).after(attempts.max(1));
         (pause.as_millis() as f64 * (0.75 + 0.5 * jitter.clamp(0.0, 1.0))) as i64
     }

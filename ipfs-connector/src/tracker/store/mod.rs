@@ -258,8 +258,10 @@ impl Store {
         let statements = Arc::new(Statements::new());
         let (commands, queue) = mpsc::channel(COMMAND_QUEUE);
         let writer = writer::Writer::new(connection, statements.clone(), shared.clone(), policy);
-        let (closing, closed) = (CancellationToken::new(), CancellationToken::new());
-        let (stop, end) = (closing.clone(), closed.clone().drop_guard());
+        let closing = CancellationToken::new();
+        let closed = CancellationToken::new();
+        let stop = closing.clone();
+        let end = closed.clone().drop_guard();
         let writing = async move {
             writer.run(queue, stop).await;
             drop(end);

@@ -108,7 +108,8 @@ impl StatusChanges {
         let list = self.0.list.lock();
         let start = usize::try_from(change.checked_sub(list.forgotten())?).ok();
         let start = start.filter(|start| *start <= list.cids.len())?;
-        let (mut cids, mut next) = (Vec::new(), change);
+        let mut cids = Vec::new();
+        let mut next = change;
         for cid in list.cids.range(start..) {
             if cids.len() == max {
                 break;

@@ -55,7 +55,8 @@ impl Shared {
             *value = setting(connection, key).await?;
         }
         let [released_at, is_rebuild, blocks, bytes] = values;
-        let (blocks, bytes) = (blocks.cast_unsigned(), bytes.cast_unsigned());
+        let blocks = blocks.cast_unsigned();
+        let bytes = bytes.cast_unsigned();
         *self.adoption.lock() =
             (released_at != 0).then_some(Adoption { released_at, is_rebuild: is_rebuild != 0, blocks, bytes });
         Ok(())
@@ -191,7 +192,8 @@ impl Store {
         let mut is_read = false;
         // With this setting, SQLite uses as much of the file as it can.
         if let Ok(mut old) = pinfold_sqlite::options(path, 512).pragma("writable_schema", "on").connect().await {
-            let (mut after, mut skip) = (0_i64, 1_i64);
+            let mut after = 0_i64;
+            let mut skip = 1_i64;
             while skip < 1 << 40 {
                 let query = "SELECT id, function, data FROM small WHERE id > ? ORDER BY id LIMIT +?";
                 let rows = sqlx::query_as(query).bind(after).bind(AT_ONCE as i64).fetch(&mut old).take(AT_ONCE);
@@ -268,7 +270,8 @@ impl Store {
             WHERE state = 1 AND needed LIMIT 2048";
         let rows: Vec<(i64, Vec<u8>, u64)> =
             self.shared.run("list blocks", sqlx::query_as(query).fetch_all(&self.shared.database.readers)).await?;
-        let (mut cids, mut bytes) = (Vec::new(), 0);
+        let mut cids = Vec::new();
+        let mut bytes = 0;
         for (id, hash, size) in rows.into_iter() {
             let Some(cid) = Node::cid(id, hash) else {
                 return Err(self.shared.database.report_damage("a block has an invalid hash"));

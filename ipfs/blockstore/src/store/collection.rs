@@ -107,7 +107,10 @@ async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) 
         FROM blocks b INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at <= ? ORDER BY released_at LIMIT +?";
     let rows: Vec<(i64, Vec<u8>, u64, bool, bool)> =
         sqlx::query_as(garbage).bind(cutoff.time()).bind(limit).fetch_all(&mut *writing).await?;
-    let (mut ids, mut removed, mut files, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut ids = Vec::new();
+    let mut removed = Vec::new();
+    let mut files = Vec::new();
+    let mut bytes = 0;
     for (id, hash, size, is_file, is_linked) in rows {
         if is_linked {
             return Ok(Step::Inconsistent);

@@ -133,7 +133,8 @@ impl Store {
                 sqlx::query_scalar(query).bind(first).bind(first + ROWS_AT_ONCE).fetch_all(readers).await?;
             self.shared
                 .blocking(move |files| {
-                    let (count, mut missing) = (hashes.len() as u64, Vec::new());
+                    let count = hashes.len() as u64;
+                    let mut missing = Vec::new();
                     for key in hashes.into_iter().map(Key::from_bytes) {
                         if files.size(&key)?.is_none() {
                             missing.push((key, "its file has vanished".to_owned()));

@@ -242,14 +242,19 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Cha
 async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
     let mut writing = shared.begin().await?;
     let before = read(&mut writing, changes.iter().map(|change| change.cid.to_bytes()).collect()).await?;
-    let (mut after, mut outcomes) = (HashMap::new(), Vec::new());
+    let mut after = HashMap::new();
+    let mut outcomes = Vec::new();
     for Change { cid, step, .. } in changes {
         let row = after.entry(*cid).or_insert_with(|| before.get(cid).map(|(_, row)| *row));
         *row = step.apply(*cid, *row);
         outcomes.push(row.is_some_and(|row| matches!(step, Step::Done(mode) if row.state().covers(*mode))));
     }
     let mut last: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM pins").fetch_one(&mut *writing).await?;
-    let (mut rows, mut links, mut removed, mut changed, mut ended) = (vec![], vec![], vec![], vec![], vec![]);
+    let mut rows = vec![];
+    let mut links = vec![];
+    let mut removed = vec![];
+    let mut changed = vec![];
+    let mut ended = vec![];
     for (cid, row) in after {
         let old = before.get(&cid);
         let Some(row) = row else {
@@ -257,7 +262,8 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
             continue;
         };
         last += i64::from(old.is_none());
-        let (id, roots) = (old.map_or(last, |(id, _)| *id), row.roots());
+        let id = old.map_or(last, |(id, _)| *id);
+        let roots = row.roots();
         rows.push(json!([id, hex::encode(cid.to_bytes()), number_of(row.pinned), number_of(row.pinning)]));
         changed.extend(old.is_some_and(|(_, old)| old.roots() != roots).then_some(id));
         ended.extend((row.pinning.is_none() && !roots.is_empty()).then_some(id));

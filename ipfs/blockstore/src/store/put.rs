@@ -85,7 +85,8 @@ impl Store {
         if is_new {
             self.shared.wait_for_room().await;
         }
-        let (store, (answer, answered)) = (self.clone(), oneshot::channel());
+        let store = self.clone();
+        let (answer, answered) = oneshot::channel();
         // The files are written in the background, so that the caller can receive the next blocks meanwhile.
         tokio::spawn(async move {
             let prepared = store.shared.blocking(move |files| {
@@ -114,7 +115,8 @@ impl Store {
 
 impl Arrival {
     fn of(block: Verified) -> Arrival {
-        let (cid, data) = (*block.cid(), block.into_data());
+        let cid = *block.cid();
+        let data = block.into_data();
         let children = Node::children(&cid, &data);
         Arrival { node: Node::of(&cid), function: cid.hash().code(), data, children, staged: None }
     }
@@ -127,7 +129,8 @@ impl Arrival {
 /// Writes queued blocks until the store is dropped.
 pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Group>) {
     while let Some(first) = queue.recv().await {
-        let (mut weight, mut batch) = (first.weight, vec![first]);
+        let mut weight = first.weight;
+        let mut batch = vec![first];
         while weight < BATCH_BYTES
             && let Ok(next) = queue.try_recv()
         {
@@ -219,7 +222,8 @@ async fn write_small<'a>(
         sqlx::query_scalar("SELECT max(ifnull(max(id), 0), ifnull((SELECT seq FROM sqlite_sequence), 0)) FROM small")
             .fetch_one(&mut *connection)
             .await?;
-    let (mut ids, mut rows) = (HashMap::new(), Vec::new());
+    let mut ids = HashMap::new();
+    let mut rows = Vec::new();
     for (arrival, _) in arrivals.iter().filter(|(arrival, _)| arrival.is_small()) {
         ids.entry(&arrival.node.key).or_insert_with(|| {
             let existing = stored.get(&arrival.node.key).and_then(Option::as_ref);
@@ -247,7 +251,9 @@ async fn write_links(
     arrivals: &[(&Arrival, &Origin)],
     ids: &[i64],
 ) -> sqlx::Result<()> {
-    let (mut links, mut invalid, mut leased) = (Vec::new(), Vec::new(), HashMap::<i64, Vec<i64>>::new());
+    let mut links = Vec::new();
+    let mut invalid = Vec::new();
+    let mut leased = HashMap::<i64, Vec<i64>>::new();
     for ((arrival, origin), id) in arrivals.iter().zip(ids) {
         links.extend(arrival.children.iter().flatten().map(|child| (*id, child)));
         invalid.extend(arrival.children.is_none().then_some(*id));

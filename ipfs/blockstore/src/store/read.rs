@@ -54,7 +54,8 @@ impl Store {
             // All blocks are read on one blocking thread, because switching threads for each would be slower.
             self.shared
                 .blocking(move |files| {
-                    let (mut run, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+                    let mut run = Vec::with_capacity(rows.len());
+                    let mut bytes = 0;
                     for (cid, (is_stored, is_removed, data)) in cids.into_iter().zip(rows) {
                         let found = match data {
                             _ if is_removed && reader == Reader::Stranger => Found::Absent,
@@ -74,7 +75,8 @@ impl Store {
                 })
                 .await
         };
-        let (mut blocks, mut damaged) = (Vec::new(), Vec::new());
+        let mut blocks = Vec::new();
+        let mut damaged = Vec::new();
         for (cid, found) in self.shared.run("read blocks", work).await? {
             blocks.push(match found {
                 Found::Intact(block) => Some(block),

@@ -32,7 +32,8 @@ pub struct ScrubState {
 impl Store {
     pub async fn scrub_state(&self) -> Result<ScrubState> {
         let work = async {
-            let (mut connection, mut values) = (self.shared.database.readers.acquire().await?, [0; KEYS.len()]);
+            let mut connection = self.shared.database.readers.acquire().await?;
+            let mut values = [0; KEYS.len()];
             for (value, key) in values.iter_mut().zip(KEYS) {
                 *value = setting(&mut connection, key).await?;
             }
@@ -68,7 +69,10 @@ impl Store {
             let rows: Vec<Row> = query.fetch_all(&self.shared.database.readers).await?;
             self.shared
                 .blocking(move |files| {
-                    let (mut last, mut bytes, mut small, mut large) = (None, 0, Vec::new(), Vec::new());
+                    let mut last = None;
+                    let mut bytes = 0;
+                    let mut small = Vec::new();
+                    let mut large = Vec::new();
                     for (id, hash, size, data) in rows {
                         let key = Key::from_bytes(hash);
                         match (key.to_cid(), data) {

@@ -88,9 +88,11 @@ impl Store {
 impl Shared {
     /// This needs no blocking thread, because its system calls do not wait for the disk.
     pub(super) fn usage(&self) -> Usage {
-        let (totals, adoption) = (*self.totals.lock(), *self.adoption.lock());
+        let totals = *self.totals.lock();
+        let adoption = *self.adoption.lock();
         let (known_blocks, known_bytes) = adoption.map_or((0, 0), |adoption| (adoption.blocks, adoption.bytes));
-        let (blocks, bytes) = (totals.blocks.max(known_blocks), totals.bytes.max(known_bytes));
+        let blocks = totals.blocks.max(known_blocks);
+        let bytes = totals.bytes.max(known_bytes);
         let disk = Disk::of(&self.options.folder).ok();
         let max_bytes = self.options.storage_max_bytes.unwrap_or_else(|| {
             let used = totals.file_bytes + self.database.file_bytes() + (bytes - totals.bytes);
@@ -112,7 +114,8 @@ impl Shared {
     pub(super) async fn wait_for_room(&self) {
         let deadline = Instant::now() + ROOM_DEADLINE;
         loop {
-            let (usage, queued) = (self.usage(), (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64);
+            let usage = self.usage();
+            let queued = (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64;
             let has_to_wait = usage.reclaimable_bytes > 0 && usage.free_bytes() < queued && Instant::now() < deadline;
             self.room.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
             if usage.reclaimable_bytes > 0 && self.shortage(&usage) > 0 {

@@ -43,7 +43,8 @@ impl Inner {
         }
         let complete = content.are_complete(&pins.iter().map(|pin| pin.cid).collect::<Vec<_>>()).await?;
         for (lane, is_new) in [(Lane::Roots, true), (Lane::Sweep, false)] {
-            let (mut keys, mut stages) = (Vec::new(), Vec::new());
+            let mut keys = Vec::new();
+            let mut stages = Vec::new();
             for (pin, is_complete) in pins.iter().zip(&complete).filter(|(pin, _)| pin.is_new == is_new) {
                 let is_ready = *is_complete && content.allows(&pin.cid);
                 keys.extend((is_ready && !is_identity(&pin.cid)).then_some((pin.id, pin.cid)));
@@ -90,7 +91,8 @@ struct Listing<'a> {
 impl Listing<'_> {
     /// Returns false if a block is missing, because its holders are down or the pin has been removed.
     async fn walk(&mut self, pin: Pin) -> Result<bool> {
-        let (mut pending, mut seen) = (vec![pin.cid], HashSet::new());
+        let mut pending = vec![pin.cid];
+        let mut seen = HashSet::new();
         while !pending.is_empty() {
             let blocks =
                 self.read(pin.cid, &pending.iter().rev().take(BLOCKS_AT_ONCE).copied().collect::<Vec<_>>()).await?;

@@ -110,7 +110,8 @@ impl Announcer {
     }
 
     pub(crate) async fn run(&self, content: Arc<dyn Content>) {
-        let (inner, content) = (&self.0, &content);
+        let inner = &self.0;
+        let content = &content;
         tokio::join!(
             repeat(&inner.listing, || inner.list_roots(&**content)),
             repeat(&inner.listing, || inner.list_contents(&**content)),
@@ -137,7 +138,8 @@ async fn repeat<F: Future<Output = Result<()>>>(worker: &Worker, work: impl Fn()
 impl Inner {
     /// Makes the keys of all slots due that have begun since the last call, and waits for the next slot.
     async fn sweep(&self) -> Result<()> {
-        let (current, last) = (now() / SLOT_SECONDS, self.store.slot().await.map_err(failed)?);
+        let current = now() / SLOT_SECONDS;
+        let last = self.store.slot().await.map_err(failed)?;
         // If the clock was set back, the sweep continues from the new time.
         for slot in (last + 1).clamp(current + 1 - SLOTS, current + i64::from(last == current))..=current {
             self.store.renew(self.region_of(slot), Some(slot), now()).await.map_err(failed)?;

@@ -54,9 +54,11 @@ impl Inner {
             .flat_map(|(lane, bits)| (0..1 << bits).map(move |number| (lane, Region::numbered(number, bits))));
         // A slice may be begun again after this time. It is `None` while a step runs.
         let mut free_at: HashMap<Slice, Option<Instant>> = slices.map(|slice| (slice, Some(Instant::now()))).collect();
-        let (mut steps, mut outcome) = (JoinSet::new(), Ok(()));
+        let mut steps = JoinSet::new();
+        let mut outcome = Ok(());
         let start = |steps: &mut JoinSet<_>, slice: Slice, range: RangeInclusive<Position>, has_failed: bool| {
-            let (inner, content) = (self.clone(), content.clone());
+            let inner = self.clone();
+            let content = content.clone();
             steps.spawn(async move { (slice, has_failed, inner.step(&*content, slice.0, range).await) });
         };
         while !self.sending.is_requested() {
@@ -113,7 +115,8 @@ impl Inner {
         }
         let skipped = Step { announced: 0, last: *found.region().range().end(), failure: unsound() };
         let Some((region, servers)) = explore(&*self.dht, found).await else { return Ok(Some(skipped)) };
-        let (mut next, end) = (step.last, *region.range().end().min(range.end()));
+        let mut next = step.last;
+        let end = *region.range().end().min(range.end());
         for _ in 0..PAGES {
             let keys = self.store.due(lane, next..=end, PAGE_KEYS).await.map_err(failed)?;
             let Some(last) = keys.last() else { break };
@@ -147,7 +150,8 @@ impl Inner {
                     .map(|()| share)
             })
             .collect();
-        let (mut takers, mut why) = (vec![0; keys.len()], "too few servers of the DHT have taken the records");
+        let mut takers = vec![0; keys.len()];
+        let mut why = "too few servers of the DHT have taken the records";
         for sent in stream::iter(sending).buffer_unordered(CLOSEST).collect::<Vec<_>>().await {
             match sent {
                 Ok(share) => share.into_iter().for_each(|at| takers[at] += 1),

@@ -206,7 +206,8 @@ impl Store {
     /// Makes the keys of a region due, and forgets those of removed pins. Keys that were announced a short time ago are
     /// left out, unless there is no `slot`.
     pub async fn renew(&self, region: Region, slot: Option<i64>, now: i64) -> Result<()> {
-        let (first, last) = (blob(*region.range().start()), blob(*region.range().end()));
+        let first = blob(*region.range().start());
+        let last = blob(*region.range().end());
         let mut writing = self.writer.begin().await?;
         let forget =
             "DELETE FROM keys WHERE position BETWEEN ? AND ? AND NOT EXISTS (SELECT 1 FROM pins WHERE id = pin)";

@@ -141,7 +141,8 @@ impl Inner {
 
     /// Asks one holder after the other, beginning with `next`. A slow holder does not keep the next one waiting.
     async fn ask_holders(&self, dag: &Dag, cid: Cid, mut next: Option<(Arc<Link>, Turn)>) -> Option<Verified> {
-        let (mut tried, mut orders) = (Vec::new(), FuturesUnordered::new());
+        let mut tried = Vec::new();
+        let mut orders = FuturesUnordered::new();
         loop {
             if let Some((link, turn)) = next.take() {
                 tried.push(link.supplier.peer);
@@ -169,8 +170,11 @@ impl Inner {
     async fn canvass(&self, dag: &Dag, want: Want, found: mpsc::Sender<(Arc<Link>, Answer)>) -> String {
         let _turn = self.canvasses.acquire().await;
         let patience = if dag.origins.lock().is_empty() { Duration::ZERO } else { ORIGIN_PATIENCE };
-        let (started, mut asked, mut questions) = (Instant::now(), HashSet::new(), FuturesUnordered::new());
-        let (mut searching, mut report) = (std::pin::pin!(self.search(dag, want)), None);
+        let started = Instant::now();
+        let mut asked = HashSet::new();
+        let mut questions = FuturesUnordered::new();
+        let mut searching = std::pin::pin!(self.search(dag, want));
+        let mut report = None;
         let mut ticks = interval(CONNECTIONS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while started.elapsed() < CANVASS_DEADLINE {
@@ -215,7 +219,8 @@ impl Inner {
             let mut running = dag.search.lock();
             let shared = running.as_ref().and_then(WeakShared::upgrade).filter(|search| search.peek().is_none());
             let shared = shared.unwrap_or_else(|| {
-                let (search, origins) = (self.search.clone(), dag.origins.lock().clone());
+                let search = self.search.clone();
+                let origins = dag.origins.lock().clone();
                 async move { search.connect(want.root, &origins).await }.boxed().shared()
             });
             *running = shared.downgrade();
@@ -244,13 +249,15 @@ impl BlockExchange for Fetcher {
     }
 
     async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
-        let (inner, dag) = (&self.0, self.0.dag(&want.root));
+        let inner = &self.0;
+        let dag = self.0.dag(&want.root);
         if let Some(block) = inner.ask_holders(&dag, want.cid, inner.free_holder(&dag, &[]).await).await {
             return Ok(Some(block));
         }
         let (found, mut holders) = mpsc::channel::<(Arc<Link>, Answer)>(MAX_HOLDERS);
         let fetching = async {
-            let (mut orders, mut next_start) = (FuturesUnordered::new(), Instant::now());
+            let mut orders = FuturesUnordered::new();
+            let mut next_start = Instant::now();
             let order = async |link: Arc<Link>, answer| match answer {
                 Answer::Has => Some(inner.order(&link, want.cid, link.supplier.turn(Kind::Block).await?).await),
                 answer => Some((link.supplier.peer, answer)),
@@ -272,7 +279,8 @@ impl BlockExchange for Fetcher {
                 }
             }
         };
-        let (mut fetching, mut canvass) = (std::pin::pin!(fetching), std::pin::pin!(inner.canvass(&dag, want, found)));
+        let mut fetching = std::pin::pin!(fetching);
+        let mut canvass = std::pin::pin!(inner.canvass(&dag, want, found));
         tokio::select! {
             biased;
             report = &mut canvass => fetching.await.map(Some).ok_or(FetchError::NoProviders(format!("bitswap: {report}"))),
@@ -290,7 +298,8 @@ impl BlockExchange for Fetcher {
         let inner = self.0.clone();
         // One block at a time waits for room, so that it sees new holders and the latest block sizes.
         let asking = stream::iter(cids).then(move |cid| {
-            let (inner, dag) = (inner.clone(), dag.clone());
+            let inner = inner.clone();
+            let dag = dag.clone();
             async move { (inner.free_holder(&dag, &[]).await, inner, dag, cid) }
         });
         let asking = asking.map(|(first, inner, dag, cid)| async move { inner.ask_holders(&dag, cid, first).await });

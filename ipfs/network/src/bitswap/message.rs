@@ -100,7 +100,8 @@ struct Presence {
 impl Payload {
     /// The prefix is that of the block's CID, which must be the one that was asked for.
     pub fn of(block: Verified) -> Payload {
-        let (cid, mut prefix) = (block.cid(), Vec::new());
+        let cid = block.cid();
+        let mut prefix = Vec::new();
         for number in [cid.version().into(), cid.codec(), cid.hash().code(), cid.hash().size().into()] {
             encode_varint(number, &mut prefix);
         }

@@ -35,7 +35,8 @@ impl Outbox {
     }
 
     pub async fn send(&mut self, message: Message) -> io::Result<()> {
-        let (bytes, was_open) = (self.memory.hold(message.encode().into()), self.stream.is_some());
+        let bytes = self.memory.hold(message.encode().into());
+        let was_open = self.stream.is_some();
         match self.write(&bytes).await {
             Err(error) if was_open && error.kind() != io::ErrorKind::TimedOut => self.write(&bytes).await,
             written => written,

@@ -68,7 +68,8 @@ impl Rooms {
                     .await?;
                 continue;
             }
-            let (own, mut reservation) = (take(&link.room, length).await?, link.arriving.reservation());
+            let own = take(&link.room, length).await?;
+            let mut reservation = link.arriving.reservation();
             let mut bytes = Vec::with_capacity(length);
             for start in (0..length).step_by(PIECE_BYTES) {
                 bytes.resize(length.min(start + PIECE_BYTES), 0);

@@ -82,7 +82,8 @@ impl Search {
 
     async fn named_by_routers(&self, look_up: Option<LookUp>, found: mpsc::Sender<Contact>) {
         let Some(look_up) = look_up else { return };
-        let (mut answers, mut seen) = (look_up.answers(), HashSet::new());
+        let mut answers = look_up.answers();
+        let mut seen = HashSet::new();
         loop {
             let current = answers.borrow_and_update().clone();
             for node in

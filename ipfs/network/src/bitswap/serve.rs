@@ -110,7 +110,9 @@ impl Server {
         {
             tracing::debug!(%error, "cannot look for blocks that a node wants");
         }
-        let (mut messages, mut message, mut bytes) = (Vec::new(), Message::default(), 0);
+        let mut messages = Vec::new();
+        let mut message = Message::default();
+        let mut bytes = 0;
         for ((cid, wanted), found) in wants.into_iter().zip(found) {
             match found {
                 Found::Later => continue,
@@ -152,7 +154,9 @@ impl Server {
             (0..wants.len()).filter(|at| is_member || self.content.allows(&wants[*at].0)).collect();
         let turn = self.turn(is_member, 0).await;
         let sizes = self.content.sizes(&cids_at(&allowed)).await?;
-        let (mut stored, mut absent, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut stored = Vec::new();
+        let mut absent = Vec::new();
+        let mut bytes = 0;
         for (at, size) in allowed.into_iter().zip(sizes) {
             match size {
                 None => absent.push(at),

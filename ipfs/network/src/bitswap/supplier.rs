@@ -111,7 +111,8 @@ impl Supplier {
 
     pub async fn ask(&self, cid: Cid, kind: Kind, _turn: Turn) -> Answer {
         let (answer, mut answered) = oneshot::channel();
-        let (_waiting, asked_at) = (self.register(cid, kind, answer), Instant::now());
+        let _waiting = self.register(cid, kind, answer);
+        let asked_at = Instant::now();
         let Patience { silence, drought, total } = if kind == Kind::Block { FOR_BLOCK } else { FOR_HAVE };
         let deadline = || {
             let State { progress_at, delivered_at, .. } = *self.state.lock();
@@ -214,7 +215,8 @@ impl Supplier {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let (mut state, hash) = (self.supplier.state.lock(), self.cid.hash());
+        let mut state = self.supplier.state.lock();
+        let hash = self.cid.hash();
         // A node forgets a want when it sends the block, but keeps it after any other answer.
         let Some(waiters) = state.waiters.get_mut(hash) else { return };
         waiters.retain(|waiter| waiter.id != self.id);

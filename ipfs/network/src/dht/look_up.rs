@@ -52,9 +52,12 @@ enum State {
 
 /// Asks ever closer servers, until the closest ones have all answered.
 pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl FnMut(&mut Reply) + Send) -> Found {
-    let (target, end) = (position(&request.key), Instant::now() + DEADLINE);
+    let target = position(&request.key);
+    let end = Instant::now() + DEADLINE;
     let mut known: BTreeMap<Position, (Contact, State)> = BTreeMap::new();
-    let (mut named, mut running, mut requests) = (dht.seeds(target), FuturesUnordered::new(), 0);
+    let mut named = dht.seeds(target);
+    let mut running = FuturesUnordered::new();
+    let mut requests = 0;
     let is_complete = loop {
         for server in named.drain(..) {
             let entry =
@@ -69,7 +72,8 @@ pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl F
             known.iter_mut().filter(|(_, (_, state))| *state != State::Failed).take(CLOSEST)
         {
             if *state == State::Named && running.len() < PARALLEL_REQUESTS && requests < MAX_REQUESTS {
-                let (distance, server) = (*distance, server.clone());
+                let distance = *distance;
+                let server = server.clone();
                 running.push(async move { (distance, dht.ask(&server, request).await) });
                 (*state, requests) = (State::Asked, requests + 1);
             }

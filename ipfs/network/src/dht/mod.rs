@@ -70,7 +70,8 @@ pub(crate) struct Dht {
 
 impl Dht {
     pub fn new(swarm: Arc<Swarm>, config: &NetworkConfig, file: PathBuf) -> Dht {
-        let (mut table, trust) = (Table::new(&swarm.own), config.trust_in_strangers);
+        let mut table = Table::new(&swarm.own);
+        let trust = config.trust_in_strangers;
         // Without the file, the bootstrap nodes lead to the network.
         let saved = text::read(&file, MAX_FILE_BYTES).ok().flatten().unwrap_or_default();
         let saved: Vec<Multiaddr> = saved.lines().filter_map(|line| line.parse().ok()).collect();
@@ -99,8 +100,8 @@ impl Dht {
 
     pub async fn save(&self) -> io::Result<()> {
         let Some(addresses) = self.table.lock().take_changed() else { return Ok(()) };
-        let (file, text) =
-            (self.file.clone(), addresses.iter().map(|address| address.to_string() + "\n").collect::<String>());
+        let file = self.file.clone();
+        let text = addresses.iter().map(|address| address.to_string() + "\n").collect::<String>();
         tokio::task::spawn_blocking(move || write_atomically(&file, text.as_bytes(), PRIVATE)).await?
     }
 
@@ -111,13 +112,15 @@ impl Dht {
 
     /// Reports providers as they are named, possibly more than once.
     pub async fn find_providers(&self, cid: &Cid, mut report: impl FnMut(Contact) + Send) -> Result<()> {
-        let (_turn, request) = (self.look_ups.acquire().await, Request::new(GET_PROVIDERS, cid.hash().to_bytes()));
+        let _turn = self.look_ups.acquire().await;
+        let request = Request::new(GET_PROVIDERS, cid.hash().to_bytes());
         self.checked(look_up(self, &request, |reply| reply.providers.drain(..).for_each(&mut report)).await).map(drop)
     }
 
     /// Reports the values that servers have for a key. They have not been verified.
     pub async fn get_value(&self, key: Vec<u8>, mut report: impl FnMut(Vec<u8>) + Send) -> Result<()> {
-        let (_turn, request) = (self.look_ups.acquire().await, Request::new(GET_VALUE, key));
+        let _turn = self.look_ups.acquire().await;
+        let request = Request::new(GET_VALUE, key);
         self.checked(look_up(self, &request, |reply| reply.value.take().into_iter().for_each(&mut report)).await)
             .map(drop)
     }
@@ -134,7 +137,8 @@ impl Dht {
 
     /// Finds the addresses of a node. The look-up connects to the node if it can.
     pub async fn find_node(&self, peer: PeerId) -> Option<Contact> {
-        let (_turn, mut addresses) = (self.look_ups.acquire().await, Vec::new());
+        let _turn = self.look_ups.acquire().await;
+        let mut addresses = Vec::new();
         let collect = |reply: &mut Reply| {
             addresses
                 .extend(reply.closer.iter().filter(|node| node.peer == peer).flat_map(|node| node.addresses.clone()))
@@ -146,7 +150,8 @@ impl Dht {
     /// Tells a server that this node provides the blocks with these multihashes.
     pub async fn provide(&self, server: &Contact, keys: Vec<Vec<u8>>) -> io::Result<()> {
         let connection = self.connect(server).await.ok_or(io::ErrorKind::NotConnected)?;
-        let (_hold, mut stream) = (connection.hold(), open(&connection).await?);
+        let _hold = connection.hold();
+        let mut stream = open(&connection).await?;
         let addresses: Vec<Vec<u8>> =
             self.swarm.addresses.seen_from(&connection).iter().map(Multiaddr::to_vec).collect();
         if addresses.is_empty() {

@@ -32,7 +32,8 @@ impl Table {
 
     /// Servers that have been known for longer keep their places. `server` has the one address that has worked.
     pub fn add(&mut self, server: Contact) {
-        let (at, range) = (position_of(&server.peer), range_of(&server));
+        let at = position_of(&server.peer);
+        let range = range_of(&server);
         let others = || self.servers.iter().filter(|(other, _)| **other != at);
         let as_far = others().filter(|(other, _)| common_bits(self.own, **other) == common_bits(self.own, at)).count();
         let neighbours = others().filter(|(_, other)| range.is_some() && range_of(other) == range).count();

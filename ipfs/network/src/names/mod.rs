@@ -113,7 +113,10 @@ impl Names {
     }
 
     pub async fn resolve(&self, name: &str) -> Result<Named, Failure> {
-        let (mut name, mut path, mut ttl, mut signer) = (name.to_owned(), Vec::new(), None, None);
+        let mut name = name.to_owned();
+        let mut path = Vec::new();
+        let mut ttl = None;
+        let mut signer = None;
         for _ in 0..MAX_STEPS {
             let spelling = key_of(&name).map_or_else(|| name.to_ascii_lowercase(), |key| peer_id_base36(&key));
             if let Some(cid) = self.own.read().get(&spelling).copied() {

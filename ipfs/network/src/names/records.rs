@@ -79,7 +79,9 @@ impl Records {
             }
             .boxed()
         }));
-        let (mut records, mut problem, mut deadline) = (Vec::new(), None, Instant::now() + DEADLINE);
+        let mut records = Vec::new();
+        let mut problem = None;
+        let mut deadline = Instant::now() + DEADLINE;
         while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
             match answer {
                 Ok(Some(record)) => {

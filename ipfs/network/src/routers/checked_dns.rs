@@ -15,7 +15,8 @@ pub struct CheckedDns {
 
 impl Resolve for CheckedDns {
     fn resolve(&self, name: Name) -> Resolving {
-        let (trust, is_proxy) = (self.trust, self.proxy.as_deref() == Some(name.as_str()));
+        let trust = self.trust;
+        let is_proxy = self.proxy.as_deref() == Some(name.as_str());
         Box::pin(async move {
             // reqwest replaces the port.
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;

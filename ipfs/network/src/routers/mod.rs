@@ -136,7 +136,8 @@ impl Routers {
 
     /// Asks all routers at the same time who provides a CID.
     pub fn find(&self, cid: &Cid) -> LookUp {
-        let (inner, cid) = (self.0.clone(), Cid::new_v1(cid.codec(), *cid.hash()));
+        let inner = self.0.clone();
+        let cid = Cid::new_v1(cid.codec(), *cid.hash());
         let named = |url: &Url| Answer { router: url.host_str().unwrap_or_default().to_owned(), ..Answer::default() };
         let routers = inner.urls.iter().map(named).collect();
         let (progress, answers) = watch::channel(Answers { routers, is_complete: false });

@@ -17,7 +17,10 @@ pub fn gateway_url(address: &str) -> Option<Url> {
         ("dns" | "dns4" | "dns6", name) => Host::parse(name).ok()?,
         _ => return None,
     };
-    let (mut port, mut is_http, mut has_tls, mut path) = (None, false, false, String::new());
+    let mut port = None;
+    let mut is_http = false;
+    let mut has_tls = false;
+    let mut path = String::new();
     while let Some(protocol) = parts.next() {
         match protocol {
             "tcp" => port = Some(parts.next()?.parse().ok()?),

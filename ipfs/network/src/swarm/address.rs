@@ -65,7 +65,8 @@ pub struct Contact {
 impl Contact {
     /// Leaves out the addresses that cannot or must not be dialed.
     pub fn new(peer: PeerId, addresses: impl IntoIterator<Item = Multiaddr>, trust: Trust) -> Contact {
-        let (mut direct, mut relayed) = (Vec::new(), Vec::new());
+        let mut direct = Vec::new();
+        let mut relayed = Vec::new();
         for mut address in addresses.into_iter().filter(|address| address.len() <= MAX_ADDRESS_BYTES) {
             let list = match Route::of(&address) {
                 None => continue,

@@ -58,7 +58,8 @@ impl Swarm {
             Some(connection) => connection,
             None => self.dial_directly(relay, route.target, trust).await?,
         };
-        let (hold, slot) = (relay.hold(), self.slots.take(None, &self.shutdown)?);
+        let hold = relay.hold();
+        let slot = self.slots.take(None, &self.shutdown)?;
         let address = relay.address.clone().with(Protocol::P2p(relay.peer)).with(Protocol::P2pCircuit);
         let pipe = async { Ok(Box::new(relay::connect(&relay, peer).await?) as Pipe) };
         self.establish(peer, address, pipe, slot, Some(hold)).await
@@ -98,7 +99,8 @@ impl Swarm {
 
 /// Starts the attempts one after the other, and returns the first connection.
 async fn first(attempts: Vec<Attempt<'_>>) -> Option<Arc<Connection>> {
-    let (mut waiting, mut running) = (attempts.into_iter(), FuturesUnordered::new());
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
     loop {
         running.extend(waiting.next());
         tokio::select! {

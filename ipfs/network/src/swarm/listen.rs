@@ -53,7 +53,8 @@ pub(super) struct Outside {
 impl Addresses {
     /// A port that cannot be opened does not stop the node, because it can still dial.
     pub(super) fn bind(config: &NetworkConfig) -> (Addresses, Vec<TcpListener>) {
-        let (mut listeners, mut problem) = (Vec::new(), None);
+        let mut listeners = Vec::new();
+        let mut problem = None;
         for socket in &config.listen {
             match listen(*socket) {
                 Ok(listener) => listeners.push(listener),
@@ -168,7 +169,8 @@ impl Swarm {
             match listener.accept().await {
                 Ok((tcp, from)) => {
                     let Some(slot) = self.slots.take(Some(from.ip()), &self.shutdown) else { continue };
-                    let (swarm, end) = (self.clone(), slot.end.clone());
+                    let swarm = self.clone();
+                    let end = slot.end.clone();
                     tokio::spawn(async move {
                         if let Some(Err(error)) =
                             end.race(within(HANDSHAKE_DEADLINE, swarm.accept(tcp, from, slot))).await

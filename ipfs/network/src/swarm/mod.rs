@@ -129,7 +129,8 @@ impl Swarm {
         slot: Slot,
         relay: Option<Hold>,
     ) -> io::Result<Arc<Connection>> {
-        let (peer, id) = (secured.0, slot.id);
+        let peer = secured.0;
+        let id = slot.id;
         if peer == self.own {
             return Err(invalid("this is the node's own address"));
         }

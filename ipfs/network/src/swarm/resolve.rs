@@ -23,7 +23,8 @@ pub struct Resolver(OnceLock<Option<TokioResolver>>);
 impl Resolver {
     /// Returns the permitted sockets at which `peer` is said to listen.
     pub async fn sockets(&self, target: Target, peer: PeerId, trust: Trust) -> Vec<SocketAddr> {
-        let (mut targets, mut sockets) = (vec![target], Vec::new());
+        let mut targets = vec![target];
+        let mut sockets = Vec::new();
         for _ in 0..MAX_LOOK_UPS {
             match targets.pop() {
                 None => break,

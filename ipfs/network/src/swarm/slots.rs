@@ -76,7 +76,8 @@ impl Slots {
             table.entries.remove(&least)?.end.trigger();
         }
         table.last_id += 1;
-        let (id, end) = (table.last_id, parent.child());
+        let id = table.last_id;
+        let end = parent.child();
         table.entries.insert(id, Entry { source, used_at: None, holds: 0, end: end.clone() });
         Some(Slot { slots: self.clone(), id, end })
     }

@@ -43,7 +43,8 @@ impl Meter {
     }
 
     pub(super) fn sample(&self, after: Duration) {
-        let (mut sample, total) = (self.sample.lock(), self.total());
+        let mut sample = self.sample.lock();
+        let total = self.total();
         *sample = (total, (total - sample.0) as f64 / after.as_secs_f64());
     }
 }

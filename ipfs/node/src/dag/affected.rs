@@ -33,7 +33,8 @@ pub async fn files(blocks: &dyn LocalBlocks, root: Cid, missing: &HashSet<Cid>, 
     let missing: HashSet<_> = missing.iter().map(Cid::hash).collect();
     let mut reads_left = MIN_READS.max(dag_blocks.saturating_mul(READS_PER_BLOCK));
     let mut pending: Vec<(Cid, Arc<str>)> = vec![(root, root.to_string().into())];
-    let (mut paths, mut is_partial) = (BTreeSet::new(), false);
+    let mut paths = BTreeSet::new();
+    let mut is_partial = false;
     while let Some((cid, path)) = pending.pop() {
         if paths.len() == MAX_PATHS || reads_left == 0 {
             is_partial = true;

@@ -209,7 +209,8 @@ fn parse_header(bytes: &[u8]) -> Result<Version> {
 /// Returns the start and the end of the embedded version 1 file. The file must not start before `from`.
 fn parse_v2_header(bytes: &[u8], from: u64) -> Result<(u64, u64)> {
     let mut numbers = &bytes[V2_CHARACTERISTICS_BYTES..];
-    let (begin, len) = (numbers.get_u64_le(), numbers.get_u64_le());
+    let begin = numbers.get_u64_le();
+    let len = numbers.get_u64_le();
     if begin < from || begin - from > MAX_PADDING_BYTES {
         return Err(Error::invalid(format!(
             "data offset {begin} is not between {from} and {}",

@@ -172,7 +172,8 @@ impl<S: BlockSource> Writer<S> {
         if !is_new || is_identity(block.cid()) && !self.sends_inline {
             return Ok(());
         }
-        let (cid, data) = (*block.cid(), block.into_data());
+        let cid = *block.cid();
+        let data = block.into_data();
         let mut section = Vec::with_capacity(cid.encoded_len() + 4);
         begin_section(&cid, data.len(), &mut section);
         self.buffer.put_slice(&section);
@@ -186,7 +187,8 @@ impl<S: BlockSource> Writer<S> {
 
     /// Decides which children of a block are needed, and adds them to the walk.
     fn follow(&mut self, need: Need, block: &Verified) -> Result<(), ReadError> {
-        let (cid, data) = (block.cid(), block.data());
+        let cid = block.cid();
+        let data = block.data();
         match need {
             Need::Block => {}
             Need::All if is_leaf(cid) => {}

@@ -51,7 +51,8 @@ pub fn list<S: BlockSource>(source: S, kind: EntityKind) -> impl Stream<Item = R
 
 /// Returns the entries in this node, and adds the nodes below it to the walk.
 fn take_entries<S: BlockSource>(shard: &Shard, depth: u32, walk: &mut Walk<S, u32>) -> VecDeque<Link> {
-    let (mut entries, mut shards) = (VecDeque::new(), Vec::new());
+    let mut entries = VecDeque::new();
+    let mut shards = Vec::new();
     for child in shard.children() {
         match child {
             Child::Entry(entry) => entries.push_back(entry),

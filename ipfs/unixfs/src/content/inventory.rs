@@ -12,7 +12,8 @@ const BLOCKS_AT_ONCE: usize = 64;
 
 /// Returns the binary CIDs of the blocks below `root`, and of `root` itself. It stops when it has about `limit` of them.
 pub async fn inventory<S: BlockSource>(source: &S, root: Cid, limit: usize) -> Result<HashSet<Vec<u8>>, ReadError> {
-    let (mut found, mut unread) = (HashSet::from([root.to_bytes()]), vec![root]);
+    let mut found = HashSet::from([root.to_bytes()]);
+    let mut unread = vec![root];
     unread.retain(|cid| !is_leaf(cid));
     while !unread.is_empty() && found.len() < limit {
         let blocks = source.blocks(unread.iter().rev().take(BLOCKS_AT_ONCE).copied().collect()).await?;

@@ -32,7 +32,8 @@ pub async fn resolve<S: BlockSource, N: AsRef<[u8]>>(source: &S, root: Cid, path
     }
     let mut resolved = Resolved { cid: root, roots: vec![root], proof: Vec::new(), remainder: Vec::new() };
     let text = |name: &N| String::from_utf8_lossy(name.as_ref()).into_owned();
-    let (mut path, mut depth) = (path, 0);
+    let mut path = path;
+    let mut depth = 0;
     while let Some(name) = path.first() {
         let current = read_block(source, &resolved.cid).await?;
         match follow(&current, path, depth)? {

@@ -43,7 +43,8 @@ impl<S: BlockSource> Traversal<S> {
         block: &Verified,
         mut is_wanted: impl FnMut(&Cid) -> Result<bool, ReadError>,
     ) -> Result<(), ReadError> {
-        let (parent, data) = (block.cid(), block.data());
+        let parent = block.cid();
+        let data = block.data();
         let children: Vec<(Cid, Bytes, u64)> =
             match (parent.codec() == codec::DAG_PB).then(|| dag_pb_links(parent, data)) {
                 Some(Ok(named)) => named.into_iter().map(|link| (link.cid, link.name, link.dag_bytes)).collect(),

@@ -215,7 +215,8 @@ impl<S: BlockSource, T> Walk<S, T> {
     fn choose_batch(&mut self) -> (u64, Vec<Cid>) {
         self.last_batch += 1;
         let max_blocks = if self.permit.is_some() { BATCH_BLOCKS } else { 1 };
-        let (mut cids, mut bytes) = (Vec::new(), 0);
+        let mut cids = Vec::new();
+        let mut bytes = 0;
         for (visit, state) in self.pending.iter_mut().rev().take((BATCHES_AHEAD + 1) * BATCH_BLOCKS) {
             match state {
                 State::Waiting => {}

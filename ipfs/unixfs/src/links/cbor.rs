@@ -39,7 +39,8 @@ impl<'a> Scanner<'a> {
     fn value(&mut self, add: Add<'_>) -> Result<(), String> {
         // Number of values that the open containers of known length still need. Within a container of indefinite
         // length, the count starts again, and the outer one waits in `outer`.
-        let (mut needed, mut outer) = (1_u64, Vec::new());
+        let mut needed = 1_u64;
+        let mut outer = Vec::new();
         while needed > 0 || !outer.is_empty() {
             let head = self.head()?;
             if head == (SIMPLE, None) {

@@ -156,7 +156,9 @@ pub fn table(pins: &[FoundPin], now: Timestamp) -> Markup {
 fn row(found: &FoundPin, now: Timestamp) -> Markup {
     let pin = found.pin.clone().unwrap_or_default();
     let cid = cid_from_bytes(&pin.cid).map(|cid| cid.to_string()).unwrap_or_default();
-    let (name, size, owners) = (label(&pin).to_owned(), pin_size(&pin), owners(&pin));
+    let name = label(&pin).to_owned();
+    let size = pin_size(&pin);
+    let owners = owners(&pin);
     let options = pin.options.unwrap_or_default();
     let (tone, copies) = summary(found);
     html! {

@@ -167,7 +167,8 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
 
 /// Parses a search, and the change to make to the pins that it finds.
 fn parse(query: &Query<'_>) -> Result<(Search, Option<Change>)> {
-    let (mut search, change) = (Search::parse(query)?, Change::parse(query)?);
+    let mut search = Search::parse(query)?;
+    let change = Change::parse(query)?;
     if change == Some(Change::Retry) && search.show == Show::All {
         search.show = Show::Failed;
     }
@@ -187,7 +188,9 @@ struct Preview {
 async fn preview(web: &Web, visitor: &Visitor, search: &Search, change: Option<&Change>) -> Result<Preview> {
     let started = Instant::now();
     let query = conditions(web, visitor, search).await?;
-    let (mut number, mut shown, mut after) = (0, Vec::new(), String::new());
+    let mut number = 0;
+    let mut shown = Vec::new();
+    let mut after = String::new();
     loop {
         let page = SearchPage { after, limit: COUNTED_AT_ONCE };
         let found = web.operations.search(&visitor.user, &query, page).await?;
@@ -267,7 +270,8 @@ pub fn change(web: &Arc<Web>, visitor: &Visitor, form: &Query<'_>) -> Result<Ans
     let content = Content { title: "Changing pins".to_owned(), section: Section::Pins, pace: Pace::Never, markup };
     let page = document(visitor, &content, None).into_string();
     let (start, end) = page.split_once(PROGRESS).unwrap_or((&page, ""));
-    let (start, end) = (Bytes::from(start.to_owned()), Bytes::from(end.to_owned()));
+    let start = Bytes::from(start.to_owned());
+    let end = Bytes::from(end.to_owned());
     let run = Run::new(web.clone(), visitor.clone(), search, change, allowed);
     let steps = stream::unfold(Some(run), |run| async move {
         let mut run = run?;
@@ -372,7 +376,9 @@ impl Run {
 
     /// Sends one request for each pin. Stops if the cluster does not answer, because the next requests would fail too.
     async fn change_each(&mut self, pins: Vec<types::Pin>) -> Result<()> {
-        let (operations, user, change) = (self.web.operations.clone(), self.visitor.user.clone(), self.change.clone());
+        let operations = self.web.operations.clone();
+        let user = self.visitor.user.clone();
+        let change = self.change.clone();
         let mut outcomes = stream::iter(pins)
             .map(move |pin| change_one(operations.clone(), user.clone(), change.clone(), pin))
             .buffer_unordered(PARALLEL);

@@ -35,7 +35,8 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
         web.operations.announcements(&visitor.user, &cid),
         web.observed.gateway(&web.operations, visitor)
     );
-    let (entry, mut peers) = (entry?.pin, peers?);
+    let entry = entry?.pin;
+    let mut peers = peers?;
     peers.sort_by(|one, other| one.peername.cmp(&other.peername));
     let other_version = match other_version(&cid).filter(|_| entry.is_none()) {
         Some(other) => web.operations.get(&visitor.user, &other, Consistency::Local).await?.pin.map(|_| other),

@@ -133,7 +133,8 @@ impl Search {
         if words(&text).len() > MAX_WORDS {
             return Err(Error::invalid(format!("a search can have at most {MAX_WORDS} words")));
         }
-        let (owner, larger) = (query.get("owner").trim().to_owned(), query.get("larger").trim().to_owned());
+        let owner = query.get("owner").trim().to_owned();
+        let larger = query.get("larger").trim().to_owned();
         if !larger.is_empty() {
             parse_size(&larger)?;
         }

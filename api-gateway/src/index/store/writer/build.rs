@@ -33,7 +33,8 @@ impl Writer {
         if *self.shared.stage.borrow() == Stage::Built {
             return Ok(());
         }
-        let (mut pace, mut run) = (Pace::default(), worker.begin().await);
+        let mut pace = Pace::default();
+        let mut run = worker.begin().await;
         let lists = self.collect(&mut pace).await?;
         sqlx::raw_sql(schema::START_BUILDING).execute(&mut self.connection).await.map_err(Failure::of(WRITING))?;
         self.write_lists(lists, &mut pace, &mut run).await?;
@@ -52,7 +53,8 @@ impl Writer {
     /// Receives updates until the lists are complete, or until waiting any longer is not worthwhile.
     async fn collect(&mut self, pace: &mut Pace) -> Result<Lists, Failure> {
         let mut lists = Lists::create().await?;
-        let (mut patience, mut backlog) = (Patience::default(), Backlog::default());
+        let mut patience = Patience::default();
+        let mut backlog = Backlog::default();
         let mut group = Vec::with_capacity(MAX_UPDATES);
         while !patience.is_over(self.time_to_wait(lists.received(), &backlog), Instant::now()) {
             pace.wait().await;
@@ -65,7 +67,8 @@ impl Writer {
             };
             let statuses = count(|update| matches!(update, Update::Statuses { .. } | Update::AllStatuses { .. }));
             backlog.record(statuses, count(|update| matches!(update, Update::Pinset { .. })), Instant::now());
-            let (mut positions, mut left) = (Positions::default(), Vec::new());
+            let mut positions = Positions::default();
+            let mut left = Vec::new();
             let mut callers = Vec::with_capacity(group.len());
             for Request { update, done } in group.drain(..) {
                 record_position(&update, &mut positions, &mut left);
@@ -83,7 +86,8 @@ impl Writer {
     }
 
     fn time_to_wait(&self, pins: u64, backlog: &Backlog) -> Option<Duration> {
-        let (progress, members) = (*self.shared.progress.borrow(), self.members());
+        let progress = *self.shared.progress.borrow();
+        let members = self.members();
         let contacts = self.shared.contacts.lock();
         let changing = backlog.exists(members.len()).then_some(Some(Contact::Incomplete));
         time_to_wait(pins, progress, members.iter().map(|peer| contacts.get(peer).copied()).chain(changing))

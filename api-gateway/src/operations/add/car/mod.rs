@@ -74,7 +74,8 @@ impl Import<'_> {
     where
         S: Stream<Item = Result<Input>> + Unpin,
     {
-        let (mut reader, bytes_before) = (CarReader::default(), self.stats.bytes);
+        let mut reader = CarReader::default();
+        let bytes_before = self.stats.bytes;
         let is_first = self.files.is_empty();
         let in_file = |error: Error| if is_first { error } else { error.context(&name) };
         loop {

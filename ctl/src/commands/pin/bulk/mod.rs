@@ -134,7 +134,8 @@ impl<'a> Bulk<'a> {
         self.flush().await?;
         let call = api::PinPathRequest { path, request: Some(request), request_key: request_key() };
         let send = || {
-            let (mut pins, call) = (self.client.pins(), call.clone());
+            let mut pins = self.client.pins();
+            let call = call.clone();
             async move { pins.pin_path(call).await }
         };
         match retrying(send).await {
@@ -164,7 +165,8 @@ impl<'a> Bulk<'a> {
         self.pending = requests.len() as u64;
         let call = api::PinManyRequest { requests, request_key: request_key() };
         let send = || {
-            let (mut pins, call) = (self.client.pins(), call.clone());
+            let mut pins = self.client.pins();
+            let call = call.clone();
             async move { pins.pin_many(call).await }
         };
         let results = retrying(send).await?.into_inner().results;
@@ -206,7 +208,9 @@ impl<'a> Bulk<'a> {
             .map(|pin| async move {
                 let request_key = request_key();
                 let send = || {
-                    let (mut pins, cid, request_key) = (client.pins(), pin.cid.clone(), request_key.clone());
+                    let mut pins = client.pins();
+                    let cid = pin.cid.clone();
+                    let request_key = request_key.clone();
                     async move {
                         match step {
                             Step::Unpin { purge } => pins.unpin(api::UnpinRequest { cid, request_key, purge }).await,

@@ -34,7 +34,8 @@ pub async fn wait(mut pending: CidFile, client: &Client, encoding: Encoding, tim
     bar.set_message("fetched");
     loop {
         let round = Instant::now();
-        let (mut left, mut running) = (CidFile::new()?, 0_u64);
+        let mut left = CidFile::new()?;
+        let mut running = 0_u64;
         let mut cids = pending.read()?;
         while let Some(batch) = cids.next_batch()? {
             for (cid, state) in states(client, batch).await? {
@@ -84,7 +85,8 @@ pub async fn complete_pins(client: &Client, cids: Vec<Vec<u8>>) -> Outcome<HashS
 async fn states(client: &Client, cids: Vec<Vec<u8>>) -> Outcome<Vec<(Cid, State)>> {
     let request = api::StatusAllRequest { cids, ..api::StatusAllRequest::default() };
     let send = || {
-        let (mut pins, request) = (client.pins(), request.clone());
+        let mut pins = client.pins();
+        let request = request.clone();
         async move {
             let mut replies = pins.status_all(request).await?.into_inner();
             let mut items = Vec::new();

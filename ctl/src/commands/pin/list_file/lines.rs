@@ -145,7 +145,8 @@ fn added(line: &str) -> Option<(&str, &str)> {
 
 /// Returns the number of the last line without a path. Fails if the output ends before its root.
 fn last_wrapper(copy: &File) -> io::Result<u64> {
-    let (mut wrapper, mut unfinished) = (0, None);
+    let mut wrapper = 0;
+    let mut unfinished = None;
     for line in significant_lines(copy)? {
         let (number, line) = line?;
         let Some((_, path)) = added(&line) else { continue };

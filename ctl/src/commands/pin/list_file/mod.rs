@@ -84,7 +84,8 @@ impl List {
 
 /// Copies the text, and refuses lines that no list has. Returns whether the text is JSON.
 fn copy_text(text: &mut impl io::BufRead, copy: &mut impl io::Write) -> io::Result<bool> {
-    let (mut line, mut is_json) = (Vec::new(), None);
+    let mut line = Vec::new();
+    let mut is_json = None;
     for number in 1.. {
         line.clear();
         if text.take(MAX_LINE_BYTES + 1).read_until(b'\n', &mut line)? == 0 {

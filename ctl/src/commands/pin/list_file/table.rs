@@ -69,7 +69,8 @@ impl Table {
     }
 
     fn with_titles(line: u64, delimiter: u8, titles: &StringRecord) -> Table {
-        let (address, name) = (column(titles, &ADDRESS_TITLES).unwrap_or_default(), column(titles, &NAME_TITLES));
+        let address = column(titles, &ADDRESS_TITLES).unwrap_or_default();
+        let name = column(titles, &NAME_TITLES);
         Table { delimiter, has_quoting: true, titles_until: line, columns: titles.len(), address, name }
     }
 
@@ -81,7 +82,8 @@ impl Table {
                 Ok(Table { delimiter, has_quoting: true, titles_until: 0, columns: 3, address: 0, name: Some(2) })
             }
             [address @ (0 | 1)] if !cells.get(1 - address).is_some_and(is_figure) => {
-                let (columns, name) = (cells.len(), (cells.len() > 1).then_some(1 - address));
+                let columns = cells.len();
+                let name = (cells.len() > 1).then_some(1 - address);
                 Ok(Table { delimiter, has_quoting: true, titles_until: 0, columns, address, name })
             }
             _ => Err(problem(line, "the meaning of the columns is unclear; add a first line such as cid,size,name")),
@@ -110,7 +112,8 @@ impl Table {
         let is_cut_short =
             (2..self.columns).contains(&row.len()) && self.name.max(Some(self.address)) >= Some(row.len());
         if row.iter().skip(self.columns).any(|cell| !cell.is_empty()) || is_cut_short && self.address > 0 {
-            let (found, expected) = (row.len(), self.columns);
+            let found = row.len();
+            let expected = self.columns;
             let advice = "put names that contain the separator in quotation marks";
             return Err(problem(line, format!("{found} columns, but the first line has {expected}; {advice}")));
         }
@@ -155,7 +158,8 @@ fn broken_quotation(copy: &File, delimiter: u8) -> io::Result<Option<u64>> {
     let mut open_since = None;
     for (number, line) in (1..).zip(from_start(copy)?.lines()) {
         let line = line?;
-        let (mut bytes, mut is_at_start) = (line.trim_end().bytes().peekable(), open_since.is_none());
+        let mut bytes = line.trim_end().bytes().peekable();
+        let mut is_at_start = open_since.is_none();
         while let Some(byte) = bytes.next() {
             match (byte, open_since) {
                 (b'"', None) if is_at_start => open_since = Some(number),
