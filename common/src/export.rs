@@ -53,10 +53,11 @@ impl<R: Read> Pins<R> {
 
     /// Returns the next pin or pin object.
     pub fn next_entry(&mut self) -> Option<Result<Entry>> {
-        let object = self.objects.next()?;
-        Some(
-            object.and_then(|(line, object)| self.entry(object).map_err(|error| error.context(format!("line {line}")))),
-        )
+        let (line, object) = match self.objects.next()? {
+            Ok(numbered) => numbered,
+            Err(error) => return Some(Err(error)),
+        };
+        Some(self.entry(object).map_err(|error| error.context(format!("line {line}"))))
     }
 }
 
@@ -78,8 +79,10 @@ impl<R: Read> Iterator for Pins<R> {
 pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
     let options = &mut pin.options;
     let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, defaults)?;
-    (options.replication_factor_min, options.replication_factor_max) = (factors.min, factors.max);
+    options.replication_factor_min = factors.min;
+    options.replication_factor_max = factors.max;
     check_depth(pin.kind, pin.max_depth)?;
+
     if pin.owners.len() > MAX_OWNERS + 1 || pin.owners.iter().any(|owner| !is_owner(owner)) {
         return Err(Error::invalid("owners: too many or too long"));
     }
@@ -93,9 +96,11 @@ pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
         let min = entry.replication_factor_min;
         let max = entry.replication_factor_max;
         let factors = Factors::new(min, max, defaults).map_err(|error| error.context("owner_options"))?;
-        (entry.replication_factor_min, entry.replication_factor_max) = (factors.min, factors.max);
+        entry.replication_factor_min = factors.min;
+        entry.replication_factor_max = factors.max;
         check_depth(pin.kind, entry.max_depth).map_err(|error| error.context("owner_options"))?;
     }
+
     // Check the limits that apply to every stored pin.
     PinOptions::try_from(pinfold_proto::types::PinOptions::from(pin.options.clone()))?;
     Ok(pin)

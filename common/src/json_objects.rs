@@ -40,14 +40,23 @@ impl<R: Read, T: DeserializeOwned> Iterator for Objects<R, T> {
         self.position.object_bytes.store(0, Relaxed);
         let object = self.objects.next()?;
         let line = self.position.lines.load(Relaxed) + 1;
-        Some(object.map(|object| (line, object)).map_err(|error| {
-            let text = error.to_string();
-            let text = text.split(" at line ").next().unwrap_or_default();
-            // If the object spans several lines, the JSON library knows the exact line of the error.
-            let line = if error.line() == 0 { line } else { error.line() as u64 };
-            Error::invalid(if text.starts_with("line ") { text.to_owned() } else { format!("line {line}: {text}") })
-        }))
+        Some(match object {
+            Ok(object) => Ok((line, object)),
+            Err(error) => Err(with_line_number(&error, line)),
+        })
     }
+}
+
+/// Converts an error of the JSON parser. `current_line` is used if the error has no line of its own.
+fn with_line_number(error: &serde_json::Error, current_line: u64) -> Error {
+    let message = error.to_string();
+    let text = message.split(" at line ").next().unwrap_or_default();
+    if text.starts_with("line ") {
+        return Error::invalid(text.to_owned());
+    }
+    // If the object spans several lines, the JSON library knows the exact line of the error.
+    let line = if error.line() == 0 { current_line } else { error.line() as u64 };
+    Error::invalid(format!("line {line}: {text}"))
 }
 
 /// Counts lines and bytes, and replaces the brackets and commas of an outer array with spaces.
@@ -70,17 +79,33 @@ struct Syntax {
 impl Syntax {
     /// Returns the byte that the JSON parser gets instead.
     fn follow(&mut self, byte: u8) -> u8 {
-        match (byte, self.depth, self.is_in_array) {
-            _ if self.is_escaped => self.is_escaped = false,
-            (b'\\', ..) if self.is_in_string => self.is_escaped = true,
-            (b'"', ..) => self.is_in_string = !self.is_in_string,
-            _ if self.is_in_string => {}
-            (b'{', ..) => self.depth += 1,
-            (b'}', ..) => self.depth = self.depth.saturating_sub(1),
-            (b'[', 0, false) | (b']' | b',', 0, true) => {
-                self.is_in_array = byte != b']';
+        if self.is_escaped {
+            self.is_escaped = false;
+            return byte;
+        }
+        if self.is_in_string {
+            match byte {
+                b'\\' => self.is_escaped = true,
+                b'"' => self.is_in_string = false,
+                _ => {}
+            }
+            return byte;
+        }
+
+        let is_outermost = self.depth == 0;
+        match byte {
+            b'"' => self.is_in_string = true,
+            b'{' => self.depth += 1,
+            b'}' => self.depth = self.depth.saturating_sub(1),
+            b'[' if is_outermost && !self.is_in_array => {
+                self.is_in_array = true;
                 return b' ';
             }
+            b']' if is_outermost && self.is_in_array => {
+                self.is_in_array = false;
+                return b' ';
+            }
+            b',' if is_outermost && self.is_in_array => return b' ',
             _ => {}
         }
         byte
@@ -92,11 +117,16 @@ impl<R: Read> Read for Elements<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(first) = buffer.first_mut() else { return Ok(0) };
         if self.text.read(std::slice::from_mut(first))? == 0 {
-            let is_cut = self.syntax.is_in_array;
-            return if is_cut { Err(io::Error::other("the array does not end; is the file complete?")) } else { Ok(0) };
+            if self.syntax.is_in_array {
+                return Err(io::Error::other("the array does not end; is the file complete?"));
+            }
+            return Ok(0);
         }
+
         *first = self.syntax.follow(*first);
-        self.position.lines.fetch_add(u64::from(*first == b'\n'), Relaxed);
+        if *first == b'\n' {
+            self.position.lines.fetch_add(1, Relaxed);
+        }
         if self.position.object_bytes.fetch_add(1, Relaxed) >= self.max_object_bytes {
             return Err(io::Error::other(format!("an object of more than {} bytes", self.max_object_bytes)));
         }

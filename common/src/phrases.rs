@@ -106,20 +106,36 @@ pub fn owner(owner: &str) -> String {
 pub fn owners(pin: &types::Pin) -> String {
     const MAX_NAMED: usize = 3;
     let mut parts: Vec<String> = pin.owners.iter().take(MAX_NAMED).map(|name| owner(name)).collect();
-    parts.extend(pin.owners.len().checked_sub(MAX_NAMED).filter(|more| *more > 0).map(|more| format!("{more} more")));
-    parts.extend((pin.objects > 0).then(|| count(pin.objects, "pin request")));
+    if pin.owners.len() > MAX_NAMED {
+        parts.push(format!("{} more", pin.owners.len() - MAX_NAMED));
+    }
+    if pin.objects > 0 {
+        parts.push(count(pin.objects, "pin request"));
+    }
     parts.join(", ")
+}
+
+/// Describes a duration in the largest unit that it contains at least twice.
+fn span(seconds: u64) -> String {
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+    const YEAR: u64 = 365 * DAY;
+    if seconds < 2 * HOUR {
+        count(seconds / MINUTE, "minute")
+    } else if seconds < 2 * DAY {
+        count(seconds / HOUR, "hour")
+    } else if seconds < 2 * YEAR {
+        count(seconds / DAY, "day")
+    } else {
+        count(seconds / YEAR, "year")
+    }
 }
 
 /// Says how fast the pins grow, and when the cluster will be full.
 pub fn forecast(growth: Option<types::Growth>) -> String {
     let Some(growth) = growth else { return "it is too early to say when the cluster will be full".to_owned() };
-    let span = |seconds: u64| match seconds {
-        0..7200 => count(seconds / 60, "minute"),
-        7200..172_800 => count(seconds / 3600, "hour"),
-        172_800..63_072_000 => count(seconds / 86_400, "day"),
-        _ => count(seconds / 31_536_000, "year"),
-    };
+
     let rate = size_text(growth.bytes_per_day.unsigned_abs());
     let observed = span(growth.observed_seconds);
     match growth.full_in_seconds {
@@ -133,15 +149,18 @@ pub fn forecast(growth: Option<types::Growth>) -> String {
 
 /// Says what a rebalance changes on a peer.
 pub fn load_change(load: &types::PeerLoad) -> String {
-    let sends =
-        (load.gives > 0).then(|| format!("sends {}, {}", count(load.gives, "pin"), size_text(load.gives_bytes)));
-    let received = (load.share_bytes + load.gives_bytes).saturating_sub(load.bytes);
-    let receives = (load.takes > 0).then(|| format!("receives {}, {}", count(load.takes, "pin"), size_text(received)));
-    match (load.takes_part, sends.into_iter().chain(receives).collect::<Vec<_>>().join("; ")) {
-        (false, _) => "excluded: unavailable, draining, in maintenance, or its IPFS node is down".to_owned(),
-        (true, change) if change.is_empty() => "no change".to_owned(),
-        (true, change) => change,
+    if !load.takes_part {
+        return "excluded: unavailable, draining, in maintenance, or its IPFS node is down".to_owned();
     }
+    let mut changes = Vec::new();
+    if load.gives > 0 {
+        changes.push(format!("sends {}, {}", count(load.gives, "pin"), size_text(load.gives_bytes)));
+    }
+    if load.takes > 0 {
+        let received = (load.share_bytes + load.gives_bytes).saturating_sub(load.bytes);
+        changes.push(format!("receives {}, {}", count(load.takes, "pin"), size_text(received)));
+    }
+    if changes.is_empty() { "no change".to_owned() } else { changes.join("; ") }
 }
 
 #[cfg(test)]

@@ -175,7 +175,10 @@ pub fn known_size(pin: &types::Pin) -> Option<u64> {
 
 /// The name by which people recognise a pin: its own, or else that of the uploaded file.
 pub fn label(pin: &types::Pin) -> &str {
-    pin.options.as_ref().map(|options| options.name.as_str()).filter(|name| !name.is_empty()).unwrap_or(&pin.file_name)
+    match &pin.options {
+        Some(options) if !options.name.is_empty() => &options.name,
+        Some(_) | None => &pin.file_name,
+    }
 }
 
 impl Pin {

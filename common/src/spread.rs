@@ -13,7 +13,9 @@ pub fn crowding<'a, T: PartialEq + 'a>(own: &[T], others: impl IntoIterator<Item
     let mut crowding = Crowding::default();
     for other in others {
         let shared = own.iter().zip(other).take_while(|(own, other)| own == other);
-        shared.zip(&mut crowding).for_each(|(_, count)| *count = count.saturating_add(1));
+        for count in crowding.iter_mut().take(shared.count()) {
+            *count = count.saturating_add(1);
+        }
     }
     crowding
 }

@@ -80,27 +80,32 @@ impl State {
 pub fn details(worker: &types::Worker) -> String {
     let offset = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     let items = |number| count(number, &worker.unit);
-    let last_run = worker.last_run.as_ref().map(|run| {
+
+    let mut parts = Vec::new();
+    if let Some(ms) = worker.paused_for_ms {
+        parts.push(format!("continues {}", relative_text(offset(ms))));
+    }
+    if let Some(percent) = worker.throttle_percent
+        && percent < FULL_SPEED
+    {
+        parts.push(format!("throttled to {percent}%"));
+    }
+    if let Some(number) = worker.running_items {
+        parts.push(format!("{} so far", items(number)));
+    } else if let Some(run) = &worker.last_run {
         let when = relative_text(-offset(run.ended_ago_ms));
-        match run.error.as_str() {
+        parts.push(match run.error.as_str() {
             "" if run.damaged > 0 => format!("last run {when}, {}, {} damaged", items(run.items), run.damaged),
             "" => format!("last run {when}, {}", items(run.items)),
             error => format!("last run {when}: {error}"),
-        }
-    });
-    let parts = [
-        worker.paused_for_ms.map(|ms| format!("continues {}", relative_text(offset(ms)))),
-        worker
-            .throttle_percent
-            .filter(|percent| *percent < FULL_SPEED)
-            .map(|percent| format!("throttled to {percent}%")),
-        worker.running_items.map(|number| format!("{} so far", items(number))).or(last_run),
-        worker
-            .next_run_in_ms
-            .filter(|_| worker.paused_for_ms.is_none())
-            .map(|ms| format!("next run {}", relative_text(offset(ms)))),
-    ];
-    let parts: Vec<String> = parts.into_iter().flatten().collect();
+        });
+    }
+    if let Some(ms) = worker.next_run_in_ms
+        && worker.paused_for_ms.is_none()
+    {
+        parts.push(format!("next run {}", relative_text(offset(ms))));
+    }
+
     if parts.is_empty() { "has not run since the start".to_owned() } else { parts.join("; ") }
 }
 

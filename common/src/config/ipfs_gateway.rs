@@ -27,7 +27,10 @@ impl File {
     /// its own gateway, and this one has not been asked for.
     pub fn ipfs_gateway(&self) -> Result<Option<IpfsGateway>> {
         let listen = self.multiaddrs(LISTEN)?;
-        if listen.is_empty() || self.string("ipfs.backend")? != "embedded" && !self.bool("ipfs.gateway.with_kubo")? {
+        if listen.is_empty() {
+            return Ok(None);
+        }
+        if self.string("ipfs.backend")? != "embedded" && !self.bool("ipfs.gateway.with_kubo")? {
             return Ok(None);
         }
         let (scheme, own) = match self.port_certificate("ipfs.gateway")? {

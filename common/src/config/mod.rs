@@ -196,12 +196,13 @@ impl File {
     /// warning, because the configuration is loaded before logging starts.
     pub fn warning(&self) -> Option<String> {
         let names: Vec<&str> = self.ignored.iter().map(|ignored| ignored.name.as_str()).collect();
-        let ignored = (!names.is_empty()).then(|| {
-            format!("these settings have no effect in Pinfold; `ctl config check` says why: {}", names.join(", "))
-        });
-        let repeated = self.repeated.iter().map(|repeated| format!("{repeated}; only the last one has an effect"));
-        let warnings: Vec<String> = repeated.chain(ignored).collect();
-        (!warnings.is_empty()).then(|| warnings.join("; "))
+        let mut warnings: Vec<String> =
+            self.repeated.iter().map(|repeated| format!("{repeated}; only the last one has an effect")).collect();
+        if !names.is_empty() {
+            let names = names.join(", ");
+            warnings.push(format!("these settings have no effect in Pinfold; `ctl config check` says why: {names}"));
+        }
+        if warnings.is_empty() { None } else { Some(warnings.join("; ")) }
     }
 
     /// Like [`try_with`](File::try_with), but panics if the value is invalid. For tests.

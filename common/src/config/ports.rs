@@ -39,19 +39,24 @@ impl File {
     /// The addresses without which a service does not start, each with its key.
     fn listen_addresses(&self) -> Result<Vec<(&'static str, Multiaddr)>> {
         let mut found = Vec::new();
-        let mut lists = vec![listen_key_name(ServiceKind::Gateway)];
+
         for service in [ServiceKind::Consensus, ServiceKind::Monitor, ServiceKind::Connector, ServiceKind::Gateway] {
             if service != ServiceKind::Gateway {
                 found.push((listen_key_name(service), self.listen(service)?));
             }
-            found.extend(metrics_key(service).zip(self.metrics_listen(service)?));
+            let metrics_address = self.metrics_listen(service)?;
+            if let (Some(key), Some(address)) = (metrics_key(service), metrics_address) {
+                found.push((key, address));
+            }
         }
-        lists.extend(["api.pinsvcapi.http_listen_multiaddress", "api.ipfsproxy.http_listen_multiaddress"]);
+
+        let mut optional = vec!["api.pinsvcapi.http_listen_multiaddress", "api.ipfsproxy.http_listen_multiaddress"];
         if self.string("ipfs.backend")? == "embedded" {
-            lists.push("ipfs.gateway.http_listen_multiaddress");
+            optional.push("ipfs.gateway.http_listen_multiaddress");
         }
-        // The other ports stay closed if their default address cannot be used.
-        for (_, key) in lists.into_iter().enumerate().filter(|(at, key)| *at == 0 || self.is_present(key)) {
+        // An optional port stays closed if its default address cannot be used.
+        let configured = optional.into_iter().filter(|key| self.is_present(key));
+        for key in std::iter::once(listen_key_name(ServiceKind::Gateway)).chain(configured) {
             found.extend(self.multiaddrs(key)?.into_iter().map(|address| (key, address)));
         }
         Ok(found)

@@ -35,8 +35,14 @@ impl fmt::Display for Repeated {
 struct Open {
     /// The latest key. Always `None` in an array.
     key: Option<String>,
-    /// For each key so far, its line and the offset of its value.
-    seen: HashMap<String, (usize, usize)>,
+    /// The latest occurrence of each key so far.
+    seen: HashMap<String, Occurrence>,
+}
+
+struct Occurrence {
+    line: usize,
+    /// Where the value of the key begins in the text.
+    value_offset: usize,
 }
 
 /// `text` must be valid JSON. `effective` is the configuration that results from it and from the environment.
@@ -49,23 +55,27 @@ pub fn keys(source: &str, text: &str, effective: &Value) -> Vec<Repeated> {
         match byte {
             b'\n' => line += 1,
             b'{' | b'[' => open.push(Open::default()),
-            b'}' | b']' => drop(open.pop()),
+            b'}' | b']' => {
+                open.pop();
+            }
             b'"' => {
                 let Some((Value::String(name), length)) = value_at(text, offset) else { break };
                 offset += length;
-                let (Some(value), Some(object)) = (text[offset..].trim_start().strip_prefix(':'), open.last_mut())
-                else {
-                    continue;
-                };
+                // A string is a key only if a colon follows it.
+                let Some(value) = text[offset..].trim_start().strip_prefix(':') else { continue };
+                let Some(object) = open.last_mut() else { continue };
+
                 object.key = Some(name.clone());
-                if let Some((first_line, start)) = object.seen.insert(name, (line, text.len() - value.len())) {
-                    let key = open.iter().filter_map(|level| level.key.as_deref()).collect::<Vec<_>>().join(".");
+                let occurrence = Occurrence { line, value_offset: text.len() - value.len() };
+                if let Some(first) = object.seen.insert(name, occurrence) {
+                    let path: Vec<&str> = open.iter().filter_map(|level| level.key.as_deref()).collect();
+                    let key = path.join(".");
                     let dropped_protection =
-                        value_at(text, start).and_then(|(first, _)| dropped(&key, &first, effective));
+                        value_at(text, first.value_offset).and_then(|(value, _)| dropped(&key, &value, effective));
                     found.push(Repeated {
                         source: source.to_owned(),
                         key,
-                        first_line,
+                        first_line: first.line,
                         second_line: line,
                         dropped_protection,
                     });

@@ -61,11 +61,15 @@ fn multiaddress(key: &Key, text: &str) -> Result<Value> {
     if text.is_empty() {
         return Ok(text.into());
     }
-    let as_written = address::parse_multiaddr(text).map(|_| text.into());
-    let Some(port) = default_port(key).filter(|_| !text.starts_with('/')) else { return as_written };
+    let port = match default_port(key) {
+        Some(port) if !text.starts_with('/') => port,
+        Some(_) | None => return address::parse_multiaddr(text).map(|_| text.into()),
+    };
+
     let server = ServerAddress::parse(text, port)?;
     let converted = server.to_multiaddr()?;
-    if !key.path.contains("announce") && !key.path.ends_with("node_multiaddress") {
+    let is_listen_address = !key.path.contains("announce") && !key.path.ends_with("node_multiaddress");
+    if is_listen_address {
         let host = address::host_port(&converted)?;
         let host = host.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
         if host != "localhost" && host.parse::<IpAddr>().is_err() {
@@ -84,15 +88,18 @@ fn multiaddress(key: &Key, text: &str) -> Result<Value> {
 /// The port in the default of a key, or in that of its listen address. `None` for addresses that need a peer ID.
 fn default_port(key: &Key) -> Option<u16> {
     let section = key.split().0;
-    let listening = match (key.usage, section) {
-        (Use::Alias(other), _) => other.to_owned(),
-        _ if !key.path.ends_with("announce_multiaddress") && key.path != "cluster.listen_multiaddress" => {
-            key.path.to_owned()
+    let has_own_default = !key.path.ends_with("announce_multiaddress") && key.path != "cluster.listen_multiaddress";
+    let listening = if let Use::Alias(other) = key.usage {
+        other.to_owned()
+    } else if has_own_default {
+        key.path.to_owned()
+    } else {
+        match section {
+            "cluster" => "services.consensus.listen_multiaddress".to_owned(),
+            "services.gateway" => "api.restapi.http_listen_multiaddress".to_owned(),
+            "ipfs.gateway" => "ipfs.gateway.http_listen_multiaddress".to_owned(),
+            _ => format!("{section}.listen_multiaddress"),
         }
-        (_, "cluster") => "services.consensus.listen_multiaddress".to_owned(),
-        (_, "services.gateway") => "api.restapi.http_listen_multiaddress".to_owned(),
-        (_, "ipfs.gateway") => "ipfs.gateway.http_listen_multiaddress".to_owned(),
-        (_, _) => format!("{section}.listen_multiaddress"),
     };
     let default = address::parse_multiaddr(Key::find(&listening)?.default.trim_matches('"')).ok()?;
     default.iter().find_map(|part| if let Protocol::Tcp(port) = part { Some(port) } else { None })
@@ -127,9 +134,12 @@ pub fn from_text(key: &Key, text: &str) -> Result<Value> {
         Kind::Number => text.trim().parse::<f64>().map_err(|_| bad("a number"))?.into(),
         Kind::Bool => parse_switch(text).ok_or_else(|| bad("true or false"))?.into(),
         Kind::Map => {
-            let pairs = parts().map(|part| part.split_once(':').ok_or_else(|| bad("key:value,key:value")));
-            let pairs = pairs.map(|pair| pair.map(|(key, value)| (key.to_owned(), Value::String(value.to_owned()))));
-            Value::Object(pairs.collect::<Result<_>>()?)
+            let mut entries = serde_json::Map::new();
+            for part in parts() {
+                let (name, value) = part.split_once(':').ok_or_else(|| bad("key:value,key:value"))?;
+                entries.insert(name.to_owned(), Value::String(value.to_owned()));
+            }
+            Value::Object(entries)
         }
         Kind::Lists => serde_json::from_str(text).map_err(|_| bad("a JSON object whose values are lists"))?,
     };

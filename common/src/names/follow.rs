@@ -16,6 +16,9 @@ use crate::tasks::finite;
 
 /// It exceeds the time for which consensus-svc waits for a change.
 const DEADLINE: Duration = Duration::from_secs(20);
+/// Limits of the pause after a failed request.
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// All names, sorted, each with only its current version. `None` until consensus-svc has answered.
 pub type NamesView = watch::Receiver<Option<Arc<[Name]>>>;
@@ -26,12 +29,13 @@ pub fn follow(consensus: Channel, with_keys: bool, shutdown: Shutdown) -> NamesV
     let mut client = NamesClient::new(consensus).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let following = async move {
         let mut known_stamp = None;
-        let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let request = ReadNamesCall { with_keys, known_stamp, ..ReadNamesCall::default() };
             match call("read the names", DEADLINE, client.read(request)).await {
-                Ok(reply) if known_stamp.replace(reply.stamp) == Some(reply.stamp) => {}
+                Ok(reply) if known_stamp == Some(reply.stamp) => {}
                 Ok(reply) => {
+                    known_stamp = Some(reply.stamp);
                     updates.send_replace(Some(reply.names.into()));
                     backoff.reset();
                 }
@@ -42,13 +46,11 @@ pub fn follow(consensus: Channel, with_keys: bool, shutdown: Shutdown) -> NamesV
             }
         }
     };
+
     let stop = shutdown.clone();
-    tokio::spawn(finite(
-        "names",
-        async move {
-            stop.race(following).await;
-        },
-        shutdown,
-    ));
+    let task = async move {
+        stop.race(following).await;
+    };
+    tokio::spawn(finite("names", task, shutdown));
     view
 }

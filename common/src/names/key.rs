@@ -21,10 +21,11 @@ fn encode(key: &Keypair) -> Result<Vec<u8>> {
 }
 
 pub fn decode(bytes: &[u8]) -> Result<Keypair> {
-    let key = Some(bytes)
-        .filter(|bytes| bytes.len() <= MAX_BYTES)
-        .and_then(|bytes| Keypair::from_protobuf_encoding(bytes).ok());
-    key.ok_or_else(|| Error::invalid("this is no private key as `ipfs key export` writes it by default"))
+    let invalid = || Error::invalid("this is no private key as `ipfs key export` writes it by default");
+    if bytes.len() > MAX_BYTES {
+        return Err(invalid());
+    }
+    Keypair::from_protobuf_encoding(bytes).map_err(|_| invalid())
 }
 
 /// The IPNS name of a key.
@@ -34,11 +35,16 @@ pub fn id(bytes: &[u8]) -> Result<PeerId> {
 
 /// Reads a file that `ipfs key export` has written: in its default format, or an Ed25519 key in PEM.
 pub fn from_file(bytes: Vec<u8>) -> Result<Vec<u8>> {
-    let pem =
-        crate::text::decode(&bytes).ok().and_then(|text| PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()).ok());
-    let seed = pem.and_then(|der| der.secret_pkcs8_der().strip_prefix(&ED25519_PREFIX).map(<[u8]>::to_vec));
-    match seed.and_then(|seed| Keypair::ed25519_from_bytes(seed).ok()) {
-        Some(key) => encode(&key),
-        None => decode(&bytes).map(|_| bytes),
+    if let Some(key) = ed25519_from_pem(&bytes) {
+        return encode(&key);
     }
+    decode(&bytes)?;
+    Ok(bytes)
+}
+
+fn ed25519_from_pem(bytes: &[u8]) -> Option<Keypair> {
+    let text = crate::text::decode(bytes).ok()?;
+    let der = PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()).ok()?;
+    let seed = der.secret_pkcs8_der().strip_prefix(&ED25519_PREFIX)?;
+    Keypair::ed25519_from_bytes(seed.to_vec()).ok()
 }

@@ -50,16 +50,24 @@ pub fn parse_domain(text: &str) -> Result<String> {
 pub fn parse_followed(text: &str) -> Result<String> {
     let text = text.trim();
     let help = "write /ipns/<key or domain>";
-    let is_bare = parse_peer_id(text).is_ok() && !text.starts_with("Qm") || parse_domain(text).is_ok();
-    let path = content_address::to_path(text).ok().filter(|path| path.starts_with("/ipns/"));
-    let path =
-        path.or_else(|| is_bare.then(|| format!("/ipns/{text}"))).filter(|path| path.len() <= MAX_FOLLOWED_BYTES);
-    let path = path.ok_or_else(|| Error::invalid(format!("{:?} is no name that can change; {help}", shorten(text))))?;
+    let invalid = |why: &str| Error::invalid(format!("{:?} {why}; {help}", shorten(text)));
+
+    let is_bare_key = parse_peer_id(text).is_ok() && !text.starts_with("Qm");
+    let is_bare = is_bare_key || parse_domain(text).is_ok();
+    let path = match content_address::to_path(text) {
+        Ok(path) if path.starts_with("/ipns/") => Some(path),
+        Ok(_) | Err(_) => is_bare.then(|| format!("/ipns/{text}")),
+    };
+    let Some(path) = path.filter(|path| path.len() <= MAX_FOLLOWED_BYTES) else {
+        return Err(invalid("is no name that can change"));
+    };
+
     let mut segments = path.split('/').filter(|segment| !segment.is_empty()).skip(1);
-    let root = segments.next().unwrap_or_default();
-    let root = parse_peer_id(root).map(|key| peer_id_base36(&key)).or_else(|_| parse_domain(root));
-    let root =
-        root.map_err(|_| Error::invalid(format!("{:?} has neither a key nor a domain; {help}", shorten(text))))?;
+    let first = segments.next().unwrap_or_default();
+    let root = match parse_peer_id(first) {
+        Ok(key) => peer_id_base36(&key),
+        Err(_) => parse_domain(first).map_err(|_| invalid("has neither a key nor a domain"))?,
+    };
     Ok(segments.fold(format!("/ipns/{root}"), |path, segment| format!("{path}/{segment}")))
 }
 

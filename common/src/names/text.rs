@@ -38,7 +38,10 @@ pub fn kind(name: &Name) -> &'static str {
 }
 
 pub fn ago(time: Option<Time>, now: Timestamp) -> String {
-    time.map_or("never".to_owned(), |time| relative_text((time.seconds - now.seconds).min(-1).saturating_mul(1000)))
+    let Some(time) = time else { return "never".to_owned() };
+    // The time is shown as past, even if the clocks differ.
+    let offset_seconds = (time.seconds - now.seconds).min(-1);
+    relative_text(offset_seconds.saturating_mul(1000))
 }
 
 /// Says when a followed name was last checked, and what came of it.
@@ -77,7 +80,9 @@ pub fn warnings(name: &Name) -> Vec<String> {
         let pins = count(part.held_removals, "pin");
         warnings.push(format!("The list would remove {pins}. They stay until you run `ctl name approve {label}`."));
     }
-    warnings.extend((!part.problem.is_empty()).then(|| format!("The list is not mirrored in full: {}.", part.problem)));
+    if !part.problem.is_empty() {
+        warnings.push(format!("The list is not mirrored in full: {}.", part.problem));
+    }
     warnings
 }
 

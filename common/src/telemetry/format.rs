@@ -94,16 +94,18 @@ struct Coloured(Level, bool);
 
 impl fmt::Display for Coloured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // ANSI codes of foreground colours.
+        const RED: u8 = 31;
+        const GREEN: u8 = 32;
+        const YELLOW: u8 = 33;
+        const BLUE: u8 = 34;
+
         let Coloured(level, is_coloured) = *self;
-        let red = 31;
-        let yellow = 33;
-        let green = 32;
-        let blue = 34;
         let colour = match level {
-            Level::ERROR => red,
-            Level::WARN => yellow,
-            Level::INFO => green,
-            _ => blue,
+            Level::ERROR => RED,
+            Level::WARN => YELLOW,
+            Level::INFO => GREEN,
+            _ => BLUE,
         };
         match is_coloured {
             true => write!(f, "\x1b[{colour}m{:<5}\x1b[0m", level.as_str()),
