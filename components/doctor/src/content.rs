@@ -81,7 +81,9 @@ fn pins(number: u64, cids: &[Vec<u8>]) -> String {
     let named = cids.iter().take(MAX_NAMED).filter_map(|cid| cid_from_bytes(cid).ok());
     let mut names: Vec<String> = named.map(|cid| cid.to_string()).collect();
     let more = number.saturating_sub(names.len() as u64);
-    names.extend((more > 0).then(|| format!("{more} more")));
+    if more > 0 {
+        names.push(format!("{more} more"));
+    }
     format!("{} ({})", count(number, "pin"), list(&names))
 }
 

@@ -35,10 +35,20 @@ fn garbage_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
 }
 
 fn manual_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
-    node.collects_only_on_request.then(|| Finding::new(Severity::Advice, "manual-collection",
-format!("{name} frees space only when somebody runs `ctl ipfs gc`."),
-format!("The content of removed pins stays on its disk, and its IPFS gateway serves it. At present, that is {}.", size_text(node.garbage_bytes)),
-"Set ipfs.embedded.collect_automatically to true, and restart the peer. Removed content then goes after 7 days."))
+    if !node.collects_only_on_request {
+        return None;
+    }
+    let garbage = size_text(node.garbage_bytes);
+    Some(Finding::new(
+        Severity::Advice,
+        "manual-collection",
+        format!("{name} frees space only when somebody runs `ctl ipfs gc`."),
+        format!(
+            "The content of removed pins stays on its disk, and its IPFS gateway serves it. At present, that is \
+             {garbage}."
+        ),
+        "Set ipfs.embedded.collect_automatically to true, and restart the peer. Removed content then goes after 7 days.",
+    ))
 }
 
 fn storage(name: &str, node: &NodeSettingsReply) -> Option<Finding> {

@@ -130,9 +130,11 @@ impl Doctor {
         }
         let members = peerset.peers.len() as u64;
         findings.extend(nodes.iter().flat_map(|(name, node)| ipfs::settings(name, node, members)));
-        findings.extend(
-            nodes.iter().filter_map(|(name, node)| Some(network::findings(name, node.network.as_ref()?))).flatten(),
-        );
+        for (name, node) in &nodes {
+            if let Some(state) = &node.network {
+                findings.extend(network::findings(name, state));
+            }
+        }
         if let Some(backups) = backups {
             let interval = self.file.duration("backup.interval")?;
             findings.extend(machine::backups(&backups, interval, uptime, Timestamp::now().seconds));

@@ -11,32 +11,34 @@ pub fn findings(name: &str, network: &NetworkState) -> Vec<Finding> {
 }
 
 fn publicity(name: &str, network: &NetworkState) -> Option<Finding> {
+    if !network.public {
+        return None;
+    }
     let audience = if network.private_swarm { "its private swarm" } else { "the IPFS network" };
     let reach = match (network.reachable, network.public_addresses.as_slice()) {
         (Some(true), addresses @ [_, ..]) => format!(" It can be reached from outside at {}.", list(addresses)),
         _ => String::new(),
     };
-    network.public.then(|| {
-        Finding::new(
-            Severity::Advice,
-            "public-cluster",
-            format!("The cluster is public: {name} serves and announces the pins of all users on {audience}.{reach}"),
-            "Others can keep whatever they have fetched, even after its pin is removed.",
-            "Nothing, if you want this. Otherwise, set ipfs.embedded.network to fetch, and restart the peer.",
-        )
-    })
+    Some(Finding::new(
+        Severity::Advice,
+        "public-cluster",
+        format!("The cluster is public: {name} serves and announces the pins of all users on {audience}.{reach}"),
+        "Others can keep whatever they have fetched, even after its pin is removed.",
+        "Nothing, if you want this. Otherwise, set ipfs.embedded.network to fetch, and restart the peer.",
+    ))
 }
 
 fn dht(name: &str, network: &NetworkState) -> Option<Finding> {
-    (network.public && network.dht_servers == 0 && !network.private_swarm).then(|| {
-        Finding::new(
-            Severity::Risk,
-            "no-dht",
-            format!("{name} has not reached any server of the DHT."),
-            "It cannot announce content, so other IPFS nodes do not find it.",
-            "Allow outgoing TCP connections and DNS requests, and check ipfs.embedded.bootstrap.",
-        )
-    })
+    if !network.public || network.dht_servers > 0 || network.private_swarm {
+        return None;
+    }
+    Some(Finding::new(
+        Severity::Risk,
+        "no-dht",
+        format!("{name} has not reached any server of the DHT."),
+        "It cannot announce content, so other IPFS nodes do not find it.",
+        "Allow outgoing TCP connections and DNS requests, and check ipfs.embedded.bootstrap.",
+    ))
 }
 
 fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
@@ -46,12 +48,13 @@ fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
     let is_fine = match (network.public, network.reachable) {
         (true, Some(true)) => has_address,
         (true, _) => false,
-        // Such a peer asks nobody to try, and one on loopback is not meant to be reached.
+        // Such a peer requests no dial-backs, and one on loopback is not meant to be reached.
         (false, reachable) => reachable == Some(true) || has_address || port.is_none(),
     };
     if is_fine || network.private_swarm {
         return None;
     }
+
     let what = match network.reachable {
         Some(true) => format!("{name} does not know its public address."),
         Some(false) => format!("{name} cannot be reached from outside: other IPFS nodes have tried in vain."),
@@ -68,11 +71,10 @@ fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
              ipfs.embedded.announce_multiaddress to /ip4/<public address>/tcp/{port}."
         ),
     };
-    let (severity, why) = match network.public {
-        true => (Severity::Risk, "Other IPFS nodes can fetch content only from a peer that they can reach."),
-        false => {
-            (Severity::Advice, "It cannot fetch from IPFS nodes that are behind another NAT. Everything else works.")
-        }
+    let (severity, why) = if network.public {
+        (Severity::Risk, "Other IPFS nodes can fetch content only from a peer that they can reach.")
+    } else {
+        (Severity::Advice, "It cannot fetch from IPFS nodes that are behind another NAT. Everything else works.")
     };
     Some(Finding::new(severity, "unreachable", what, why, action))
 }

@@ -70,7 +70,8 @@ pub fn connections(peers: &[AskedPeer]) -> Vec<Finding> {
     let voters = || peers.iter().filter(|peer| peer.is_voter);
     let running = voters().filter(|peer| peer.is_own || peer.consensus().is_some()).count();
     // Removing a peer is a change like any other, so it needs a majority.
-    let if_gone = if voters().count() > 0 && 2 * running <= voters().count() {
+    let lacks_majority = voters().count() > 0 && 2 * running <= voters().count();
+    let if_gone = if lacks_majority {
         "the remaining peers have no majority, so `ctl peers rm` cannot work: stop this peer, and run \
          `consensus-svc state recover`"
     } else {
