@@ -44,7 +44,7 @@ pub struct Item {
     pub growth: Growth,
     /// Size of the pinned content in bytes; 0 if unknown.
     pub size_bytes: u64,
-    /// Other peers that have the blocks already, and therefore need no room.
+    /// Other peers that have the blocks already, and therefore need no free space.
     pub stocked: Vec<PeerId>,
 }
 
@@ -165,6 +165,7 @@ fn allocate_between(ranking: &mut Ranking, item: &Item, min: usize, max: usize) 
         let full = count_full(ranking, &excluded, &classes.current) + classes.too_small.len();
         return Outcome::TooFew(TooFew { needed, wanted, candidates, unsuitable, full });
     }
+
     let mut picks: Vec<u32> = Vec::new();
     for class in [&classes.priority, &classes.available, &classes.degraded] {
         let holders = [&classes.current[..], &picks].concat();
@@ -213,7 +214,8 @@ fn classify(ranking: &Ranking, item: &Item) -> Classes {
     classes.degraded = ranking.degraded.iter().copied().filter(is_free).collect();
     if item.size_bytes > 0 {
         let stocked = indices(&item.stocked);
-        let is_too_small = |index: &mut u32| ranking.room(*index) < item.size_bytes as f64 && !stocked.contains(index);
+        let is_too_small =
+            |index: &mut u32| ranking.unreserved_bytes(*index) < item.size_bytes as f64 && !stocked.contains(index);
         for class in [&mut classes.priority, &mut classes.available, &mut classes.degraded] {
             classes.too_small.extend(class.extract_if(.., is_too_small));
         }

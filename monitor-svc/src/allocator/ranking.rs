@@ -23,7 +23,7 @@ use super::reservations::Reservations;
 
 /// Maximum number of metrics in `allocate_by`.
 pub const MAX_LEVELS: usize = 8;
-/// A pin of unknown size prefers peers with this much room, or with half as much as the peer that has most.
+/// A pin of unknown size prefers peers with this much free space, or with half as much as the peer that has most.
 const AMPLE_BYTES: f64 = (1 << 30) as f64;
 
 /// Whether the copies on a member count as replicas, and whether the member may get new pins.
@@ -239,11 +239,15 @@ impl Ranking {
             let size = capacity(member).map_or(1.0, |capacity| capacity / mean_capacity);
             ranking.add(index, member, size, &mut group_numbers, reservations);
         }
+
+        let has_several_groups = group_numbers[..group_levels].iter().any(|groups| groups.len() > 1);
         let machines = group_numbers[group_levels].len();
-        ranking.has_domains = group_numbers[..group_levels].iter().any(|groups| groups.len() > 1)
-            || (2..members.len()).contains(&machines);
-        let most_room = ranking.available.iter().map(|index| ranking.room(*index)).fold(0.0, f64::max);
-        ranking.ample_bytes = AMPLE_BYTES.min(most_room / 2.0);
+        let some_share_a_machine = machines > 1 && machines < members.len();
+        ranking.has_domains = has_several_groups || some_share_a_machine;
+
+        let most_free_bytes =
+            ranking.available.iter().map(|index| ranking.unreserved_bytes(*index)).fold(0.0, f64::max);
+        ranking.ample_bytes = AMPLE_BYTES.min(most_free_bytes / 2.0);
         ranking
     }
 
@@ -280,10 +284,13 @@ impl Ranking {
                 domains.push(group.unwrap_or(0));
             }
         }
+
+        let machine = member.domains.last().map_or("", String::as_str);
         let machines = &mut group_numbers[self.group_levels];
         let next = machines.len() as u32;
-        domains.push(*machines.entry(member.domains.last().map_or("", String::as_str)).or_insert(next));
+        domains.push(*machines.entry(machine).or_insert(next));
         self.domains.push(domains);
+
         let ineligibility = match member.availability {
             Availability::Available | Availability::Degraded => missing,
             Availability::Suspect
@@ -332,7 +339,7 @@ impl Ranking {
     }
 
     /// The free space of a peer after its reservations.
-    pub(super) fn room(&self, index: u32) -> f64 {
+    pub(super) fn unreserved_bytes(&self, index: u32) -> f64 {
         self.peer(index).free_bytes - self.bytes[index as usize]
     }
 
@@ -398,12 +405,15 @@ impl Ranking {
         let mut picks = Vec::new();
         while picks.len() < count {
             let others = || holders.iter().chain(&picks).map(|index| self.domains[*index as usize].as_slice());
-            let judge = |index: &u32| {
-                ((crowding(&self.domains[*index as usize], others()), self.is_tight(*index, want)), *index)
+            // Lower is better: the spread over failure domains counts first, then the free space.
+            let score = |index: u32| {
+                let crowded = crowding(&self.domains[index as usize], others());
+                (crowded, self.is_low_on_space(index, want))
             };
-            let judged: Vec<_> = members.iter().filter(|index| !picks.contains(*index)).map(judge).collect();
-            let Some((least, _)) = judged.iter().min() else { break };
-            let fitting = judged.iter().filter(|(verdict, _)| verdict == least).map(|(_, index)| *index).collect();
+            let candidates = members.iter().copied().filter(|index| !picks.contains(index));
+            let scored: Vec<_> = candidates.map(|index| (score(index), index)).collect();
+            let Some((lowest, _)) = scored.iter().min() else { break };
+            let fitting = scored.iter().filter(|(score, _)| score == lowest).map(|(_, index)| *index).collect();
             picks.extend(self.best_in_groups(fitting, want));
         }
         picks
@@ -420,8 +430,8 @@ impl Ranking {
     }
 
     /// Whether a pin of unknown size should avoid the peer.
-    fn is_tight(&self, index: u32, want: Want) -> bool {
-        want.bytes == 0.0 && self.room(index) < self.ample_bytes
+    fn is_low_on_space(&self, index: u32, want: Want) -> bool {
+        want.bytes == 0.0 && self.unreserved_bytes(index) < self.ample_bytes
     }
 
     fn group_of(&self, number: usize, index: u32) -> u32 {
@@ -467,8 +477,8 @@ impl Ranking {
             |index: u32| if want.bytes > 0.0 { self.rank_with(index, want.bytes) } else { self.ranks[index as usize] };
         let a = rank(first);
         let b = rank(second);
-        self.is_tight(first, want)
-            .cmp(&self.is_tight(second, want))
+        self.is_low_on_space(first, want)
+            .cmp(&self.is_low_on_space(second, want))
             .then_with(|| b.key.total_cmp(&a.key))
             .then_with(|| b.rest.total_cmp(&a.rest))
             .then_with(|| a.items.total_cmp(&b.items))

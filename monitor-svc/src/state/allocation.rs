@@ -114,9 +114,9 @@ impl MonitorState {
     fn domains(&self, info: &PeerInfo) -> Vec<String> {
         let tags = self.settings.allocate_by.iter().take_while(|name| name.starts_with(TAG_PREFIX));
         let value = |name: &String| self.metrics.newest(&info.peer_id, name).map(|entry| entry.metric().value.clone());
-        tags.map(|name| value(name).unwrap_or_default())
-            .chain([machine(&info.addresses.consensus).to_owned()])
-            .collect()
+        let mut domains: Vec<String> = tags.map(|name| value(name).unwrap_or_default()).collect();
+        domains.push(machine(&info.addresses.consensus).to_owned());
+        domains
     }
 
     fn disk(&self, info: &PeerInfo) -> Option<Disk> {
@@ -126,8 +126,10 @@ impl MonitorState {
     }
 
     fn availability(&self, info: &PeerInfo, now: Now) -> Availability {
+        if info.witness {
+            return Availability::Witness;
+        }
         match info.state {
-            _ if info.witness => return Availability::Witness,
             PeerState::Draining => return Availability::Draining,
             PeerState::Away | PeerState::Removed => return Availability::Away,
             PeerState::Healthy => {}
