@@ -46,9 +46,11 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
             let facts = cluster.state.facts();
             let index = cluster.state.applied_index();
             let is_supported = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();
-            let Some(term) = cluster.leading_term().filter(|_| is_supported && settled_index != Some(index)) else {
+            let Some(term) = cluster.leading_term() else { continue };
+            if !is_supported || settled_index == Some(index) {
                 continue;
-            };
+            }
+
             let mut round = Round {
                 cluster: &cluster,
                 term,
@@ -59,13 +61,24 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
                 reading: Duration::ZERO,
             };
             match round.run().await {
-                Ok(()) => settled_index = (!round.has_work).then_some(index),
+                Ok(()) if round.has_work => settled_index = None,
+                Ok(()) => settled_index = Some(index),
                 Err(error) => tracing::debug!(%error, "cannot check which pins are complete; retrying"),
             }
             pause = MIN_PAUSE.max(round.reading * ROUND_PAUSE_FACTOR);
         }
     };
     shutdown.race(work).await;
+}
+
+/// What the holders of a pin have said about its size.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopySize {
+    /// No holder has reported a complete copy.
+    Unknown,
+    /// A holder has a complete copy, and is still measuring it.
+    Pending,
+    Measured(u64),
 }
 
 struct Round<'a> {
@@ -84,26 +97,43 @@ struct Round<'a> {
 impl Round<'_> {
     async fn run(&mut self) -> Result<()> {
         let mut next = Some(Vec::new());
-        while let Some(after) = next.filter(|_| self.cluster.leading_term() == Some(self.term)) {
+        while let Some(after) = next
+            && self.cluster.leading_term() == Some(self.term)
+        {
             let started = Instant::now();
             let chunk = self.cluster.state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
             let pins = changes::decode(&chunk).map_err(unreadable)?;
             self.reading += started.elapsed();
-            self.mark_stored(pins.iter().filter(|pin| needs_mark(pin)).collect()).await?;
-            self.end_predecessors(pins.into_iter().filter(|pin| successors(pin).next().is_some()).collect()).await?;
+
+            let unmarked = pins.iter().filter(|pin| needs_mark(pin)).collect();
+            self.mark_stored(unmarked).await?;
+            let predecessors = pins.into_iter().filter(|pin| successors(pin).next().is_some()).collect();
+            self.end_predecessors(predecessors).await?;
+
             next = chunk.next;
             sleep((started.elapsed() * PAGE_PAUSE_FACTOR).min(MAX_PAGE_PAUSE)).await;
         }
         Ok(())
     }
 
-    /// Asks one holder after the other for the size of its copy.
+    /// Records which of these pins have a complete copy, and their sizes.
     async fn mark_stored(&mut self, pins: Vec<&types::Pin>) -> Result<()> {
         self.has_work |= !pins.is_empty();
-        let mut found: Vec<Option<Option<u64>>> = vec![None; pins.len()];
+        let sizes = self.ask_for_sizes(&pins).await;
+        let marks: Vec<storage::Stored> =
+            pins.into_iter().zip(sizes).filter_map(|(pin, size)| mark(pin, size)).collect();
+        if !marks.is_empty() {
+            self.cluster.propose(self.term, Kind::MarkStored(storage::MarkStored { pins: marks })).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks one holder after the other for the size of its copy. Returns one result per pin, in order.
+    async fn ask_for_sizes(&mut self, pins: &[&types::Pin]) -> Vec<CopySize> {
+        let mut found = vec![CopySize::Unknown; pins.len()];
         for peer in self.peers.storing().map(|row| &row.peer_id) {
             let open: Vec<usize> =
-                (0..pins.len()).filter(|at| found[*at].is_none() && is_holder(pins[*at], peer)).collect();
+                (0..pins.len()).filter(|at| found[*at] == CopySize::Unknown && is_holder(pins[*at], peer)).collect();
             if open.is_empty() || !self.may_ask(peer) {
                 continue;
             }
@@ -113,25 +143,15 @@ impl Round<'_> {
                 continue;
             };
             // While one holder is measuring its copy, the others are not asked.
-            open.into_iter()
-                .zip(sizes)
-                .for_each(|(at, size)| found[at] = (size.pending || size.bytes.is_some()).then_some(size.bytes));
+            for (at, size) in open.into_iter().zip(sizes) {
+                found[at] = match size.bytes {
+                    Some(bytes) => CopySize::Measured(bytes),
+                    None if size.pending => CopySize::Pending,
+                    None => CopySize::Unknown,
+                };
+            }
         }
-        let mark = |(pin, found): (&types::Pin, Option<Option<u64>>)| {
-            let size = found.filter(|size| size.is_some() || !pin.stored)?;
-            Some(storage::Stored {
-                cid: pin.cid.clone(),
-                expected_revision: pin.revision,
-                size_bytes: size.unwrap_or(0),
-                measured: size.is_some(),
-                unfinished: false,
-            })
-        };
-        let pins: Vec<storage::Stored> = pins.into_iter().zip(found).filter_map(mark).collect();
-        if !pins.is_empty() {
-            self.cluster.propose(self.term, Kind::MarkStored(storage::MarkStored { pins })).await?;
-        }
-        Ok(())
+        found
     }
 
     fn may_ask(&self, peer: &Vec<u8>) -> bool {
@@ -147,11 +167,13 @@ impl Round<'_> {
         let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
         let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
         let found: BTreeMap<Vec<u8>, types::Pin> = found.into_iter().collect();
+
         let mut complete = HashSet::new();
         for group in found.values().collect::<Vec<_>>().chunks(PAGE) {
             let confirmed = copies::with_minimum(self.cluster, self.peers, group.to_vec(), &mut self.silent).await;
             complete.extend(confirmed.into_iter().map(|pin| pin.cid.as_slice()));
         }
+
         for pin in pins {
             let mut requests = Requests::of(&pin);
             requests.end_succeeded(|cid| complete.contains(cid));
@@ -167,6 +189,23 @@ impl Round<'_> {
 /// Pins without blocks have a known size, and cannot be lost.
 fn needs_mark(pin: &types::Pin) -> bool {
     if pin.measured { !pin.stored } else { known_size(pin).is_none() }
+}
+
+/// Returns what to record about a pin, or `None` if there is nothing new.
+fn mark(pin: &types::Pin, size: CopySize) -> Option<storage::Stored> {
+    let bytes = match size {
+        CopySize::Unknown => return None,
+        CopySize::Pending if pin.stored => return None,
+        CopySize::Pending => None,
+        CopySize::Measured(bytes) => Some(bytes),
+    };
+    Some(storage::Stored {
+        cid: pin.cid.clone(),
+        expected_revision: pin.revision,
+        size_bytes: bytes.unwrap_or(0),
+        measured: bytes.is_some(),
+        unfinished: false,
+    })
 }
 
 fn successors(pin: &types::Pin) -> impl Iterator<Item = &Vec<u8>> {

@@ -32,13 +32,11 @@ pub async fn record(cluster: &Cluster, request: RecordBackupCall, origin: Origin
 async fn record_as_leader(cluster: &Cluster, term: u64, request: &RecordBackupCall) -> Result<ContentBackups> {
     let before = of(&cluster.state.facts().settings);
     let now = Timestamp::now().seconds;
+    let is_newly_expected = before.max_age_seconds == 0 && request.max_age_seconds.is_some_and(|seconds| seconds > 0);
     let after = ContentBackups {
         last_good_seconds: before.last_good_seconds.max(request.good_seconds.min(now)),
         max_age_seconds: request.max_age_seconds.unwrap_or(before.max_age_seconds),
-        expected_since_seconds: match (before.max_age_seconds, request.max_age_seconds) {
-            (0, Some(1..)) => now,
-            _ => before.expected_since_seconds,
-        },
+        expected_since_seconds: if is_newly_expected { now } else { before.expected_since_seconds },
     };
     if after != before {
         let value = hex::encode(after.encode_to_vec());

@@ -38,7 +38,11 @@ pub async fn with_minimum<'p>(
             silent.insert(peer.clone());
             continue;
         };
-        open.into_iter().zip(answers).for_each(|(at, answer)| missing[at] -= usize::from(answer == Answer::Held));
+        for (at, answer) in open.into_iter().zip(answers) {
+            if answer == Answer::Held {
+                missing[at] -= 1;
+            }
+        }
     }
     pins.into_iter().zip(missing).filter_map(|(pin, missing)| (missing == 0).then_some(pin)).collect()
 }

@@ -145,9 +145,8 @@ pub async fn measure(cluster: &Cluster, peers: &PeerTable, peer: &[u8], about: &
     let mut client = client(cluster, peers, peer)?;
     let items =
         about.iter().map(|pin| Held { cid: pin.cid.clone(), revision: pin.revision, hashed_since: 0 }).collect();
-    let reply =
-        call("ask the connector for the sizes of its copies", ANSWER_DEADLINE, client.measure(MeasureCall { items }))
-            .await?;
+    let asked = client.measure(MeasureCall { items });
+    let reply = call("ask the connector for the sizes of its copies", ANSWER_DEADLINE, asked).await?;
     check_count(reply.sizes.len(), about.len())?;
     Ok(reply.sizes)
 }

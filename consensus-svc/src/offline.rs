@@ -104,8 +104,8 @@ pub async fn run(file: &File, command: StateCommand) -> Result<()> {
         && let Some(backup) = arguments.from.as_deref().filter(|from| !from.join(crate::store::LOG_FILE).exists())
     {
         // Nothing changes a backup, so it can be read while the peer runs.
-        return export::run_on(backup, &config.folder.join(format!("raft.scratch.{}", std::process::id())), arguments)
-            .await;
+        let scratch = config.folder.join(format!("raft.scratch.{}", std::process::id()));
+        return export::run_on(backup, &scratch, arguments).await;
     }
     finish_replacement(&config.raft, &config.folder, config.backups_rotate)?;
     let folder = StateFolder::lock(&config.raft)?;

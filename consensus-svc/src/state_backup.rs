@@ -214,9 +214,11 @@ async fn create_if_due(cluster: &Cluster, worker: &Worker) -> Result<()> {
         metrics::gauge!("pinfold_last_backup_timestamp_seconds").set(created.seconds as f64);
     }
     if !is_due(&intact, config.interval) {
-        worker.expect_run_in(config.interval.saturating_sub(newest(&intact).and_then(age).unwrap_or_default()));
+        let newest_age = newest(&intact).and_then(age).unwrap_or_default();
+        worker.expect_run_in(config.interval.saturating_sub(newest_age));
         return Ok(());
     }
+
     let run = worker.begin().await;
     let made = create(&cluster.config, &cluster.state, Keys::Without, Origin::Schedule).await;
     run.count(made.as_ref().map_or(0, |backup| backup.pins));

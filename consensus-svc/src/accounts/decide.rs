@@ -44,8 +44,12 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
         Change::EndSession(session) => end_session(&mut accounts, session, now),
         Change::SetLimits(limits) => {
             let user = find_user(&mut accounts, &limits.name)?;
-            user.quota_bytes = limits.quota_bytes.or(user.quota_bytes.filter(|_| !limits.clear_quota));
-            user.max_pins = limits.max_pins.or(user.max_pins.filter(|_| !limits.clear_max_pins));
+            if limits.quota_bytes.is_some() || limits.clear_quota {
+                user.quota_bytes = limits.quota_bytes;
+            }
+            if limits.max_pins.is_some() || limits.clear_max_pins {
+                user.max_pins = limits.max_pins;
+            }
         }
         Change::Restore(saved) => restore(&mut accounts, saved, now)?,
     }
@@ -119,9 +123,15 @@ fn restore(accounts: &mut Accounts, mut saved: Accounts, now: Timestamp) -> Resu
     }
     // The first user must be an administrator.
     saved.users.sort_by_key(|user| user.role() != Role::Admin);
-    saved.users.into_iter().try_for_each(|user| add_user(accounts, user))?;
+    for user in saved.users {
+        add_user(accounts, user)?;
+    }
+
     saved.tokens.retain(|token| token.expire_at_seconds == 0 || token.expire_at_seconds > now.seconds);
-    saved.tokens.into_iter().try_for_each(|token| add_token(accounts, token, now))
+    for token in saved.tokens {
+        add_token(accounts, token, now)?;
+    }
+    Ok(())
 }
 
 fn remove_user(accounts: &mut Accounts, name: &str) -> Result<()> {
@@ -177,8 +187,10 @@ fn end_session(accounts: &mut Accounts, session: EndedSession, now: Timestamp) {
 
 fn reset_admin(accounts: &mut Accounts, user: User, now: Timestamp) -> Result<()> {
     check_name(&user.name)?;
-    let before = find_user(accounts, &user.name)
-        .map_or(User { created: Some(now.into()), ..User::default() }, |existing| existing.clone());
+    let before = match find_user(accounts, &user.name) {
+        Ok(existing) => existing.clone(),
+        Err(_) => User { created: Some(now.into()), ..User::default() },
+    };
     accounts.users.retain(|existing| existing.name != user.name);
     accounts.users.push(User {
         name: user.name,

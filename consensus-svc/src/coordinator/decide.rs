@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pinfold_common::names::payer;
+use pinfold_common::pin::PinRequest;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::{monitor, storage, types};
@@ -96,6 +97,7 @@ impl Decider {
         attempt: usize,
     ) -> Result<Vec<Item>, (Error, Vec<Item>)> {
         let facts = self.cluster.state.facts();
+
         let is_limited = |item: &Item| {
             let requester = open[item.job].job.work.requester(item.offset);
             requester.is_some_and(|requester| quotas::limited(&facts.accounts, payer(&requester.user)).is_some())
@@ -128,6 +130,7 @@ impl Decider {
         let tallies = if quota_turn.is_some() { self.cluster.state.tallies() } else { Arc::default() };
         let storing = facts.peers.storing().count() as u64;
         let mut ledger = Ledger { accounts: &facts.accounts, before: &tallies, storing, added: Default::default() };
+
         let mut to_read = Vec::new();
         // The results of operations that need no log entry.
         let mut results: Vec<(Item, Result<types::Pin>)> = Vec::new();
@@ -281,8 +284,10 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
             Work::Pin(requests) => {
                 let request = &requests[item.offset];
                 let is_restore = request.object.as_ref().is_some_and(|object| object.saved.is_some());
-                let own = (scope == ReadScope::All || is_restore).then(|| request.cid.to_bytes());
-                cids.extend(own.into_iter().chain(rules::other_cids(request)));
+                if scope == ReadScope::All || is_restore {
+                    cids.push(request.cid.to_bytes());
+                }
+                cids.extend(rules::other_cids(request));
             }
             Work::Unpin { cid, .. } => cids.push(cid.clone()),
         }
@@ -293,10 +298,10 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
 /// IDs of the pin objects that these operations remove or restore.
 fn named_objects(open: &[OpenJob], items: &[Item]) -> Vec<i64> {
     let named = items.iter().map(|item| match &open[item.job].job.work {
-        Work::Pin(requests) => requests[item.offset]
-            .object
-            .as_ref()
-            .map_or(0, |object| object.saved.as_ref().map_or(object.replaced_id, |saved| saved.id)),
+        Work::Pin(requests) => match &requests[item.offset].object {
+            Some(object) => object.saved.as_ref().map_or(object.replaced_id, |saved| saved.id),
+            None => 0,
+        },
         Work::Unpin { object, .. } => *object,
     });
     named.filter(|id| *id != 0).collect()
@@ -338,13 +343,11 @@ fn propose_item(
         // be refused later.
         versions::check_members(&facts.settings, &facts.peers, versions::PIN_OBJECTS)?;
     }
+
     let has_new_fields = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT);
-    let user = |requester: &Option<types::Requester>| {
-        requester
-            .as_ref()
-            .filter(|_| has_new_fields.is_ok())
-            .map(|requester| requester.user.clone())
-            .unwrap_or_default()
+    let user = |requester: &Option<types::Requester>| match requester {
+        Some(requester) if has_new_fields.is_ok() => requester.user.clone(),
+        Some(_) | None => String::new(),
     };
     let put = |mut draft: Draft| {
         if has_new_fields.is_err() {
@@ -352,45 +355,15 @@ fn propose_item(
         }
         Ok(Proposal::Put(Box::new(draft)))
     };
+
     match &job.work {
         Work::Pin(requests) => {
             let request = &requests[offset];
-            let existing_pin = rows.pins.get(&request.cid.to_bytes()).cloned();
-            let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
-            let context = RuleContext { defaults: cluster.config.factors, now, peers: &facts.peers };
-            let saved_object = request.object.as_ref().and_then(|object| object.saved.as_ref());
-            let is_restore = saved_object.is_some() || request.saved.is_some();
-            if is_restore {
+            if is_restore(request) {
                 has_new_fields.clone()?;
             }
-            if let Some(saved) = saved_object {
-                let pin = existing_pin.clone().ok_or_else(Error::not_in_pinset)?;
-                if rows.objects.get(&saved.id).is_some_and(|object| object.cid == saved.cid) {
-                    return put(Draft::new(pin.as_ref().clone(), Some(pin), &facts.peers));
-                }
-            }
-            let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
-            if let Some(object) = request.object.as_ref().filter(|object| object.replaced_id != 0) {
-                let cid = &object.replaced_cid;
-                let pin = rows.pin_of_object(object.replaced_id, cid, request.requester.as_ref())?;
-                let user = rows.objects.get(&object.replaced_id).map_or("", |object| object.user.as_str());
-                draft.predecessor = rules::predecessor(pin, user, &draft.pin.cid, now.seconds);
-                draft.replaced = Some(storage::Unpin {
-                    cid: cid.clone(),
-                    expected_revision: pin.revision,
-                    object: object.replaced_id,
-                    ..storage::Unpin::default()
-                });
-            }
-            // A user who brings back a removed pin is charged like for a new one.
-            if !is_restore || owners::restricted_user(request.requester.as_ref()).is_some() && request.object.is_none()
-            {
-                let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
-                ledger.admit(payer(owners::name_of(request.requester.as_ref())), &mut draft, object_users)?;
-                draft.pin.metered |=
-                    draft.pin.objects == 0 && pinset::names::size_limit(&facts.names, &draft.pin.owners).is_some();
-            }
-            put(draft)
+            let context = RuleContext { defaults: cluster.config.factors, now, peers: &facts.peers };
+            put(draft_pin(request, rows, facts, ledger, context)?)
         }
         Work::Unpin { cid, requester, object, .. } if *object != 0 => {
             let pin = rows.pin_of_object(*object, cid, requester.as_ref())?;
@@ -422,6 +395,58 @@ fn propose_item(
             put(Draft::with_requests(existing_pin.clone(), &requests, &facts.peers))
         }
     }
+}
+
+/// Whether the request brings back a saved pin or pin object.
+fn is_restore(request: &PinRequest) -> bool {
+    request.saved.is_some() || request.object.as_ref().is_some_and(|object| object.saved.is_some())
+}
+
+/// Applies the rules to a pin request, and counts it against the quota of its user.
+fn draft_pin(
+    request: &PinRequest,
+    rows: Rows,
+    facts: &Facts,
+    ledger: &mut Ledger,
+    context: RuleContext,
+) -> Result<Draft> {
+    let existing_pin = rows.pins.get(&request.cid.to_bytes()).cloned();
+    let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
+    if let Some(saved) = request.object.as_ref().and_then(|object| object.saved.as_ref()) {
+        let pin = existing_pin.clone().ok_or_else(Error::not_in_pinset)?;
+        let is_restored_already = rows.objects.get(&saved.id).is_some_and(|object| object.cid == saved.cid);
+        if is_restored_already {
+            return Ok(Draft::new(pin.as_ref().clone(), Some(pin), &facts.peers));
+        }
+    }
+
+    let requester = request.requester.as_ref();
+    let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
+    if let Some(object) = &request.object
+        && object.replaced_id != 0
+    {
+        let cid = &object.replaced_cid;
+        let pin = rows.pin_of_object(object.replaced_id, cid, requester)?;
+        let user = rows.objects.get(&object.replaced_id).map_or("", |object| object.user.as_str());
+        draft.predecessor = rules::predecessor(pin, user, &draft.pin.cid, context.now.seconds);
+        draft.replaced = Some(storage::Unpin {
+            cid: cid.clone(),
+            expected_revision: pin.revision,
+            object: object.replaced_id,
+            ..storage::Unpin::default()
+        });
+    }
+
+    // A user who brings back a removed pin is charged like for a new one.
+    let is_charged = !is_restore(request) || (owners::restricted_user(requester).is_some() && request.object.is_none());
+    if is_charged {
+        let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
+        ledger.admit(payer(owners::name_of(requester)), &mut draft, object_users)?;
+        if draft.pin.objects == 0 && pinset::names::size_limit(&facts.names, &draft.pin.owners).is_some() {
+            draft.pin.metered = true;
+        }
+    }
+    Ok(draft)
 }
 
 /// Fails if a large pin is to be removed with a key whose stored results are too large already. The removed pin would

@@ -56,12 +56,17 @@ impl Draft {
         let before = factors_of(&existing);
         let factors = factors_of(&pin);
         let mut draft = Draft::new(pin, Some(existing), peers);
-        let Some((min, max)) = counts(factors).filter(|_| factors != before) else { return draft };
-        let mut staying = able(draft.holders.clone(), peers);
+        if factors == before {
+            return draft;
+        }
+        let Some((min, max)) = counts(factors) else { return draft };
+
+        let mut staying = eligible(draft.holders.clone(), peers);
         if staying.len() < min {
             // Keep all copies while so few peers are available.
             let options = draft.pin.options.get_or_insert_default();
-            (options.replication_factor_min, options.replication_factor_max) = (before.min, before.max);
+            options.replication_factor_min = before.min;
+            options.replication_factor_max = before.max;
             requests.record_in(&mut draft.pin);
             return draft;
         }
@@ -104,20 +109,23 @@ impl Draft {
     /// not get fewer peers than it has, unless its maximum demands it. The allocator adds peers if there are too few.
     pub fn use_preset(&mut self, preset: Vec<Vec<u8>>, holders: Holders, peers: &PeerTable) {
         let (min, max) = counts(factors_of(&self.pin)).unwrap_or_default();
-        let chosen = able(preset, peers);
-        let mut present = able(self.holders.clone(), peers);
+        let chosen = eligible(preset, peers);
+        let mut present = eligible(self.holders.clone(), peers);
         let existing = self.existing.as_deref();
         let is_move = holders == Holders::Move || existing.is_some_and(is_everywhere);
-        let copies = chosen.len().max(if is_move { min } else { present.len().max(min) }).min(max);
+        let at_least = if is_move { min } else { present.len().max(min) };
+        let copies = chosen.len().max(at_least).min(max);
         if present.len() > copies {
             present.sort_by_key(|peer| !chosen.contains(peer));
         }
+
         // The holders of a direct pin have only the root block.
         let was_direct = existing.is_some_and(|pin| PinMode::of_depth(pin.max_depth) == PinMode::Direct);
         let (mut allocations, others) = if is_move || was_direct { (chosen, present) } else { (present, chosen) };
         let others: Vec<Vec<u8>> = others.into_iter().filter(|peer| !allocations.contains(peer)).collect();
         allocations.extend(others);
         allocations.truncate(copies);
+
         if allocations.len() < min {
             let growth = monitor::item::Growth::IfBelowMin;
             self.allocate = Some(self.question(allocations.clone(), self.receivers.clone(), growth, peers));
@@ -133,6 +141,8 @@ impl Draft {
         peers: &PeerTable,
     ) -> monitor::Item {
         let factors = factors_of(&self.pin);
+        let former_holders = self.existing.iter().flat_map(|pin| &pin.leaving);
+        let with_blocks = former_holders.chain(&self.holders).chain(&self.receivers);
         monitor::Item {
             cid: self.pin.cid.clone(),
             replication_factor_min: factors.min,
@@ -143,20 +153,16 @@ impl Draft {
             exclude: peers.members().map(|row| row.peer_id.clone()).filter(|peer| !peers.can_take(peer)).collect(),
             growth: growth as i32,
             size_bytes: self.pin.size_bytes,
-            stocked: self
-                .existing
-                .iter()
-                .flat_map(|pin| &pin.leaving)
-                .chain(&self.holders)
-                .chain(&self.receivers)
-                .cloned()
-                .collect(),
+            stocked: with_blocks.cloned().collect(),
         }
     }
 
     /// Removes the fields that members with an older release do not know. All owners then inherit the pin's options.
     pub fn without_new_fields(&mut self) {
-        (self.pin.stored, self.pin.measured, self.pin.metered, self.pin.size_bytes) = (false, false, false, 0);
+        self.pin.stored = false;
+        self.pin.measured = false;
+        self.pin.metered = false;
+        self.pin.size_bytes = 0;
         self.pin.file_name.clear();
         self.pin.owner_options.clear();
         self.predecessor = None;
@@ -180,7 +186,7 @@ fn same_peers(left: &[Vec<u8>], right: &[Vec<u8>]) -> bool {
 }
 
 /// Leaves out the peers that cannot take pins.
-fn able(mut list: Vec<Vec<u8>>, peers: &PeerTable) -> Vec<Vec<u8>> {
+fn eligible(mut list: Vec<Vec<u8>>, peers: &PeerTable) -> Vec<Vec<u8>> {
     list.retain(|peer| peers.can_take(peer));
     list
 }
@@ -195,7 +201,9 @@ fn factors_of(pin: &types::Pin) -> Factors {
 
 /// The minimum and the maximum number of copies; `None` for all peers.
 fn counts(factors: Factors) -> Option<(usize, usize)> {
-    usize::try_from(factors.min).ok().zip(usize::try_from(factors.max).ok()).filter(|(min, _)| *min > 0)
+    let min = usize::try_from(factors.min).ok()?;
+    let max = usize::try_from(factors.max).ok()?;
+    if min == 0 { None } else { Some((min, max)) }
 }
 
 /// Whether all peers hold this pin.

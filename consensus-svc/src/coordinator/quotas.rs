@@ -13,7 +13,9 @@ use crate::pinset::tally::{Sign, Subject, Tallies, charged_bytes, combine, tally
 /// Returns the user with this name, if the user has a limit.
 pub fn limited<'a>(accounts: &'a Accounts, name: &str) -> Option<&'a User> {
     let at = accounts.users.binary_search_by(|user| user.name.as_str().cmp(name)).ok()?;
-    Some(&accounts.users[at]).filter(|user| user.quota_bytes.or(user.max_pins).is_some())
+    let user = &accounts.users[at];
+    let has_limit = user.quota_bytes.is_some() || user.max_pins.is_some();
+    has_limit.then_some(user)
 }
 
 /// The error for a request that needs `needed` more bytes. 0 stands for an unknown size.
@@ -46,9 +48,9 @@ impl Ledger<'_> {
         let user = limited(self.accounts, name);
         let was_metered = draft.existing.as_ref().is_none_or(|pin| pin.metered);
         let has_quota = user.is_some_and(|user| user.quota_bytes.is_some());
-        let is_open = known_size(&draft.pin).is_none() && !draft.pin.stored;
+        let has_unknown_size = known_size(&draft.pin).is_none() && !draft.pin.stored;
         // A pin that somebody else needs without a quota is fetched in any case.
-        draft.pin.metered = has_quota && was_metered && (is_open || draft.existing.is_some());
+        draft.pin.metered = has_quota && was_metered && (has_unknown_size || draft.existing.is_some());
         let Some(user) = user else { return Ok(()) };
 
         let share = |pin: &Pin, has_object: bool| {
@@ -64,7 +66,10 @@ impl Ledger<'_> {
 
         // A replaced object stays only until its successor is complete.
         let spare = u64::from(draft.replaced.is_some());
-        if let Some(most) = user.max_pins.filter(|most| new.pins > old.pins && used.pins >= most.saturating_add(spare))
+        let adds_pin = new.pins > old.pins;
+        if let Some(most) = user.max_pins
+            && adds_pin
+            && used.pins >= most.saturating_add(spare)
         {
             let used = number_text(used.pins);
             let most = number_text(most);
@@ -74,14 +79,17 @@ impl Ledger<'_> {
                 format!("quota exceeded: {name} has {used} of {most} pins; {advice}"),
             ));
         }
-        let bytes = |tally| charged_bytes(tally, self.storing);
-        let needed = bytes(new).saturating_sub(bytes(old));
-        if let Some(quota) = user.quota_bytes
-            && (needed > 0 && bytes(used).saturating_add(needed) > quota
-                || is_open && new.pins > old.pins && bytes(used) >= quota)
-        {
-            return Err(over_quota(name, quota, bytes(used), needed));
+
+        if let Some(quota) = user.quota_bytes {
+            let bytes = |tally| charged_bytes(tally, self.storing);
+            let needed = bytes(new).saturating_sub(bytes(old));
+            let would_exceed = needed > 0 && bytes(used).saturating_add(needed) > quota;
+            let is_used_up = bytes(used) >= quota;
+            if would_exceed || (has_unknown_size && adds_pin && is_used_up) {
+                return Err(over_quota(name, quota, bytes(used), needed));
+            }
         }
+
         self.added.change(subject, Sign::Add, combine(new, Sign::Subtract, old));
         Ok(())
     }

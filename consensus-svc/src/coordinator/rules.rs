@@ -61,7 +61,8 @@ fn with_kept_options<'a>(
     let Some(existing) = existing.filter(|_| kept != types::Kept::default()) else { return Ok(Cow::Borrowed(request)) };
     let old = PinOptions::try_from(existing.options.clone().unwrap_or_default())?;
     let whole = owners::as_request(existing, "");
-    let own = own.or(kept.inherit.then_some(&whole));
+    let own = if own.is_none() && kept.inherit { Some(&whole) } else { own };
+
     let mut complete = request.clone();
     let options = &mut complete.options;
     if let Some(own) = own {
@@ -73,7 +74,8 @@ fn with_kept_options<'a>(
         }
     }
     // Administrators change the pin as a whole, so a factor that they leave out stays as it is.
-    if let Some(factors) = may_override(request).then_some(&whole).or(own) {
+    let factors = if may_override(request) { Some(&whole) } else { own };
+    if let Some(factors) = factors {
         if kept.replication_factor_min {
             options.replication_factor_min = factors.replication_factor_min;
         }
@@ -114,21 +116,24 @@ pub fn pin(
         check_depth(asked.kind, asked.max_depth)?;
         return update(asked, existing, source.ok_or_else(Error::not_in_pinset)?, context);
     }
+
     let user = owners::name_of(asked.requester.as_ref());
     // A restored pin that had only objects belongs to nobody until the first of them is back.
     let takes_over = |pin: &&types::Pin| {
         pin.owners.is_empty() && pin.objects == 0 && asked.object.as_ref().is_some_and(|object| object.without_owners)
     };
     let mut requests = existing.as_deref().filter(|pin| !takes_over(pin)).map(Requests::of).unwrap_or_default();
-    let earlier = earlier_request(&requests, user, context.now).filter(|_| asked.object.is_none()).cloned();
+    let earlier = if asked.object.is_none() { earlier_request(&requests, user, context.now).cloned() } else { None };
     let request = &*with_kept_options(asked, existing.as_deref(), earlier.as_ref())?;
     check_depth(request.kind, request.max_depth)?;
+
     let mut options = types::PinOptions::from(request.options.clone());
     options.pin_update = Vec::new();
     let wanted = Factors::new(options.replication_factor_min, options.replication_factor_max, context.defaults)?;
     options.replication_factor_min = wanted.min;
     options.replication_factor_max = wanted.max;
     check_expiry(request, context.now)?;
+
     let object =
         request.object.as_ref().map(|object| object.saved.clone().unwrap_or_else(|| new_object(request, &options)));
     let mut pin = types::Pin {
@@ -140,6 +145,7 @@ pub fn pin(
         objects: existing.as_ref().map_or(0, |pin| pin.objects) + u64::from(object.is_some()),
         ..types::Pin::default()
     };
+
     let own = owners::as_request(&pin, user);
     // Users cannot make their own recursive pin direct, and administrators not that of anybody.
     let depth_before = if may_override(request) && !request.kept.max_depth {
@@ -149,6 +155,7 @@ pub fn pin(
     };
     check_repin(&pin, existing.as_deref(), depth_before)?;
     check_type(&pin)?;
+
     if object.is_some() {
         pin.options = pin.options.map(|asked| owners::options_with_object(asked, existing.as_deref()));
         requests.add_object(own);
@@ -159,20 +166,28 @@ pub fn pin(
     }
     requests.apply_to(&mut pin);
     describe_content(&mut pin, existing.as_deref(), request.upload.as_ref());
+
     let mut draft = Draft::new(pin, existing, context.peers);
     draft.object = object;
     draft.receivers = receivers(request, context.peers)?;
+    choose_peers(&mut draft, request, &requests, context.peers);
+    Ok(draft)
+}
+
+/// Gives a pin the peers that were chosen for its upload, or leaves the choice to the allocator.
+fn choose_peers(draft: &mut Draft, request: &PinRequest, requests: &Requests, peers: &PeerTable) {
     if is_everywhere(&draft.pin) || request.kind == PinType::Meta {
         draft.set_allocations(Vec::new());
     } else if request.allocations.is_empty() && draft.receivers.is_empty() {
-        draft.ask_allocator(peers_to_bytes(&request.user_allocations), context.peers);
+        draft.ask_allocator(peers_to_bytes(&request.user_allocations), peers);
     } else {
+        let user = owners::name_of(request.requester.as_ref());
         let may_move = !request.user_allocations.is_empty() && !requests.has_others(user);
+        let holders = if may_move { Holders::Move } else { Holders::Stay };
         let preset =
             if request.allocations.is_empty() { draft.receivers.clone() } else { peers_to_bytes(&request.allocations) };
-        draft.use_preset(preset, if may_move { Holders::Move } else { Holders::Stay }, context.peers);
+        draft.use_preset(preset, holders, peers);
     }
-    Ok(draft)
 }
 
 /// Name, metadata and origins exist once for each pin. If others need the pin too, only administrators can change them.
@@ -182,8 +197,10 @@ fn keep_labels_of_others(
     existing: Option<&types::Pin>,
     requests: &Requests,
 ) {
-    let user = owners::restricted_user(request.requester.as_ref());
-    if let Some(existing) = existing.filter(|_| user.is_some_and(|user| requests.has_others(user))) {
+    if let Some(existing) = existing
+        && let Some(user) = owners::restricted_user(request.requester.as_ref())
+        && requests.has_others(user)
+    {
         pin.options.clone_from(&existing.options);
     }
 }
@@ -207,7 +224,8 @@ fn describe_content(pin: &mut types::Pin, existing: Option<&types::Pin>, upload:
         // A direct pin had only the root block.
         let is_same = old.max_depth == pin.max_depth;
         pin.stored = old.stored && (is_same || PinMode::of_depth(pin.max_depth) == PinMode::Direct);
-        (pin.size_bytes, pin.measured) = if is_same { (old.size_bytes, old.measured) } else { (0, false) };
+        pin.size_bytes = if is_same { old.size_bytes } else { 0 };
+        pin.measured = is_same && old.measured;
         pin.metered = old.metered;
         pin.file_name.clone_from(&old.file_name);
     }
@@ -234,10 +252,14 @@ fn restore(
         Some(existing) => types::Pin { revision: 0, ..existing.clone() },
         None => {
             let mut pin = types::Pin::from(check_saved(Pin::try_from(saved.clone())?, context.defaults)?);
-            (pin.cid, pin.revision) = (request.cid.to_bytes(), 0);
+            pin.cid = request.cid.to_bytes();
+            pin.revision = 0;
             pin.owner_options.retain(|entry| !entry.for_objects);
             // A successor may be restored later or never, and its absence would end this pin.
-            pin.owner_options.iter_mut().for_each(|entry| (entry.successor, entry.was_object) = (Vec::new(), false));
+            for entry in &mut pin.owner_options {
+                entry.successor = Vec::new();
+                entry.was_object = false;
+            }
             pin
         }
     };
@@ -257,8 +279,10 @@ fn restore(
 /// Returns the members that have received the blocks of an upload. Fails if all receivers have left the cluster.
 fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<Vec<u8>>> {
     // A gateway with an older release names them only in `allocations`.
-    let named =
-        request.upload.as_ref().map_or_else(|| peers_to_bytes(&request.allocations), |upload| upload.receivers.clone());
+    let named = match &request.upload {
+        Some(upload) => upload.receivers.clone(),
+        None => peers_to_bytes(&request.allocations),
+    };
     let members: Vec<Vec<u8>> = named.into_iter().filter(|peer| peers.member(peer).is_some()).collect();
     if members.is_empty() && request.upload.is_some() {
         return Err(Error::unavailable("the peers that received the upload have left the cluster; upload it again"));
@@ -315,6 +339,7 @@ fn update(
     if request.options.expire_at >= context.now {
         own.expire_at_seconds = request.options.expire_at.seconds;
     }
+
     let mut pin = types::Pin {
         cid: request.cid.to_bytes(),
         r#type: source.r#type,
@@ -330,13 +355,16 @@ fn update(
     if !request.options.name.is_empty() {
         options.name = request.options.name.clone();
     }
+
     let mut requests = existing.as_deref().map(Requests::of).unwrap_or_default();
-    check_repin(&pin, existing.as_deref(), earlier_request(&requests, user, context.now).map(|own| own.max_depth))?;
+    let depth_before = earlier_request(&requests, user, context.now).map(|own| own.max_depth);
+    check_repin(&pin, existing.as_deref(), depth_before)?;
     check_type(&pin)?;
     keep_labels_of_others(&mut pin, request, existing.as_deref(), &requests);
     requests.set(own);
     requests.apply_to(&mut pin);
     describe_content(&mut pin, existing.as_deref(), None);
+
     let mut draft = Draft::new(pin, existing, context.peers);
     if is_everywhere(&draft.pin) {
         draft.set_allocations(Vec::new());

@@ -38,11 +38,8 @@ async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall)
     let mut result = allocator.choose(vec![item.clone()]).await?.pop().and_then(|result| result.result);
     // The upload may fit anyway, because repeated blocks are stored once.
     if item.size_bytes > 0 && matches!(result, Some(monitor::result::Result::TooFew(_))) {
-        result = allocator
-            .choose(vec![monitor::Item { size_bytes: 0, ..item }])
-            .await?
-            .pop()
-            .and_then(|result| result.result);
+        let without_size = monitor::Item { size_bytes: 0, ..item };
+        result = allocator.choose(vec![without_size]).await?.pop().and_then(|result| result.result);
     }
     match result {
         Some(monitor::result::Result::Peers(peers)) if !peers.peers.is_empty() => Ok(AllocateReply {
@@ -65,7 +62,9 @@ pub(super) async fn adapt_to_older_members(cluster: &Cluster, request: &mut PinR
     if !has_new_fields || versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok() {
         return;
     }
-    (request.upload, request.kept.inherit) = (None, false);
+    request.upload = None;
+    request.kept.inherit = false;
+
     // The peers were chosen before the root was known. An older leader would give an existing pin exactly these peers,
     // however many copies it needs.
     let is_pinned = matches!(cluster.state.get(&request.cid.to_bytes()).await, Ok(Some(_)));

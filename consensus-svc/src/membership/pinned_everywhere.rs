@@ -128,7 +128,7 @@ impl EverywhereCheck {
     ) -> Result<()> {
         let names_peer =
             |pin: &types::Pin| pin.allocations.iter().chain(&pin.leaving).any(|peer| *peer == removed.peer_id);
-        pins.retain(|pin| factors(pin).is_none() && !removed.witness || names_peer(pin));
+        pins.retain(|pin| (factors(pin).is_none() && !removed.witness) || names_peer(pin));
         let began_at = *self.began_at.get_or_insert(membership.cluster.state.applied_index());
         for page in pins.chunks(PAGE) {
             if let Err(error) = check_copies(membership, peers, removed, page, began_at).await {

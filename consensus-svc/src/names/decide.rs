@@ -8,7 +8,7 @@ use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{Checked, Outranked};
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{Name, NameVersion, PublishName, ReleasedVersion, Requester};
+use pinfold_proto::types::{MirrorPart, Name, NameVersion, PublishName, ReleasedVersion, Requester};
 
 use super::settings::{self, MAX_VERSIONS};
 use crate::pinset::names::Names;
@@ -48,8 +48,23 @@ pub fn no_such_name(name: &str) -> Error {
 pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     let label = subject(change);
     names::check_name(label)?;
-    let stored = context.names.get(label);
-    let now = context.now;
+    let mut name = name_to_change(change, context)?;
+    if restricted_user(context.requester).is_some_and(|user| user != name.owner) {
+        let why = format!("the name {label} belongs to another user; only they or an administrator can change it");
+        return Err(Error::new(Code::PermissionDenied, why));
+    }
+
+    let before = name.clone();
+    apply(&mut name, change, context)?;
+    if name.ttl_seconds != before.ttl_seconds && !name.removed {
+        name.sequence = next_sequence(name.sequence, context.now);
+    }
+    Ok(with_releases(&before, name, context.now))
+}
+
+/// Returns the stored name that a change is about, or a new one if the change may create it.
+fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
+    let label = subject(change);
     let existence = match change {
         Change::Configure(configure) => configure.existence(),
         Change::Publish(_) | Change::Restore(_) => Existence::Any,
@@ -59,63 +74,66 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
         | Change::Outranked(_)
         | Change::Mirrored(_) => Existence::MustExist,
     };
-    let mut name = match (stored, existence) {
+
+    match (context.names.get(label), existence) {
         (Some(name), Existence::Any | Existence::MustBeNew) if name.removed => {
-            return Err(Error::unavailable(format!("the name {label} is still being removed; try again in a moment")));
+            Err(Error::unavailable(format!("the name {label} is still being removed; try again in a moment")))
         }
-        (Some(_), Existence::MustBeNew) => return Err(Error::rejected(format!("the name {label} exists already"))),
-        (Some(name), Existence::Any | Existence::MustExist) if !name.removed => name.as_ref().clone(),
-        (_, Existence::MustExist) => return Err(no_such_name(label)),
-        _ if context.names.len() >= MAX_NAMES => {
-            return Err(Error::rejected(format!("there are {MAX_NAMES} names already, which is the maximum")));
+        (Some(_), Existence::MustBeNew) => Err(Error::rejected(format!("the name {label} exists already"))),
+        (Some(name), Existence::MustExist) if name.removed => Err(no_such_name(label)),
+        (Some(name), Existence::Any | Existence::MustExist) => Ok(name.as_ref().clone()),
+        (None, Existence::MustExist) => Err(no_such_name(label)),
+        (None, Existence::Any | Existence::MustBeNew) => {
+            if context.names.len() >= MAX_NAMES {
+                return Err(Error::rejected(format!("there are {MAX_NAMES} names already, which is the maximum")));
+            }
+            settings::new_name(label, name_of(context.requester), context.new_key)
         }
-        _ => settings::new_name(label, name_of(context.requester), context.new_key)?,
-    };
-    if restricted_user(context.requester).is_some_and(|user| user != name.owner) {
-        let why = format!("the name {label} belongs to another user; only they or an administrator can change it");
-        return Err(Error::new(Code::PermissionDenied, why));
     }
-    let before = name.clone();
+}
+
+fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
+    let label = subject(change);
+    let now = context.now;
     match change {
         Change::PublishList(_) if name.sharing.is_none() => return Err(no_such_name(label)),
-        Change::PublishList(request) => publish(&mut name, request, context)?,
+        Change::PublishList(request) => publish(name, request, context)?,
         Change::Publish(request) => {
-            names::check_published(&name).and_then(|()| publish(&mut name, request, context))?
+            names::check_published(name)?;
+            publish(name, request, context)?;
         }
         Change::Configure(request) => {
-            settings::configure(&mut name, request, context.names, context.requester, context.new_key)?
+            settings::configure(name, request, context.names, context.requester, context.new_key)?;
         }
         Change::Remove(_) => {
-            name = Name {
-                name: name.name,
-                owner: name.owner,
-                revision: name.revision,
-                released: name.released,
+            let old = std::mem::take(name);
+            *name = Name {
+                name: old.name,
+                owner: old.owner,
+                revision: old.revision,
+                released: old.released,
                 removed: true,
                 ..Name::default()
+            };
+        }
+        Change::Restore(saved) => {
+            if !context.names.contains_key(label) {
+                *name = settings::restored(saved, context.names)?;
+                name.sequence = next_sequence(saved.sequence, now);
             }
         }
-        Change::Restore(_) if stored.is_some() => {}
-        Change::Restore(saved) => {
-            name = Name { sequence: next_sequence(saved.sequence, now), ..settings::restored(saved, context.names)? }
+        Change::Checked(report) => checked(name, report, now)?,
+        Change::Outranked(Outranked { own_sequence, found_sequence, .. }) => {
+            if *own_sequence == name.sequence {
+                name.sequence = next_sequence(name.sequence.max(*found_sequence), now);
+            }
         }
-        Change::Checked(report) => checked(&mut name, report, now)?,
-        Change::Outranked(Outranked { own_sequence, found_sequence, .. }) if *own_sequence == name.sequence => {
-            name.sequence = next_sequence(name.sequence.max(*found_sequence), now);
-        }
-        Change::Outranked(_) => {}
         Change::Mirrored(report) => {
-            let part = report
-                .part
-                .clone()
-                .map(|part| pinfold_proto::types::MirrorPart { problem: cut(&part.problem), ..part });
-            name.mirroring.as_mut().ok_or_else(|| no_such_name(label))?.part = part;
+            let mirroring = name.mirroring.as_mut().ok_or_else(|| no_such_name(label))?;
+            mirroring.part = report.part.clone().map(|part| MirrorPart { problem: cut(&part.problem), ..part });
         }
     }
-    if name.ttl_seconds != before.ttl_seconds && !name.removed {
-        name.sequence = next_sequence(name.sequence, now);
-    }
-    Ok(with_releases(&before, name, now))
+    Ok(())
 }
 
 /// Sequence numbers also follow the clock, so that they go on rising after a restore from an old backup.
@@ -145,7 +163,11 @@ fn propose(name: &mut Name, cid: &[u8], user: &str, now: Timestamp) -> Result<()
     if name.released.len() >= MAX_RELEASED {
         return Err(Error::new(Code::Exhausted, "too many old versions wait to be unpinned; try again in a moment"));
     }
-    name.pending = (cid != current(name)).then(|| NameVersion {
+    if cid == current(name) {
+        name.pending = None;
+        return Ok(());
+    }
+    name.pending = Some(NameVersion {
         number: name.versions.first().map_or(0, |current| current.number).saturating_add(1),
         cid: cid.to_vec(),
         time: Some(now.into()),
@@ -164,20 +186,26 @@ fn checked(name: &mut Name, report: &Checked, now: Timestamp) -> Result<()> {
         !report.signer.is_empty() && report.signer == following.signer && report.sequence < following.sequence;
     if optional_cid(&report.cid)?.is_none() || is_older {
         // Another peer may have better ways to look up names.
-        let is_fresh =
-            |at: &pinfold_proto::types::Time| now.seconds - at.seconds < i64::from(following.interval_seconds);
-        if !following.resolved.as_ref().is_some_and(is_fresh) {
-            let older =
-                || format!("the record has the sequence number {}, after {}", report.sequence, following.sequence);
-            following.problem = if is_older { older() } else { cut(&report.problem) };
+        let interval_seconds = i64::from(following.interval_seconds);
+        let is_fresh = following.resolved.is_some_and(|at| now.seconds - at.seconds < interval_seconds);
+        if !is_fresh {
+            following.problem = if is_older {
+                format!("the record has the sequence number {}, after {}", report.sequence, following.sequence)
+            } else {
+                cut(&report.problem)
+            };
             following.checked = Some(now.into());
         }
         return Ok(());
     }
-    (following.checked, following.resolved) = (Some(now.into()), Some(now.into()));
+
+    following.checked = Some(now.into());
+    following.resolved = Some(now.into());
     if !report.signer.is_empty() {
-        (following.signer, following.sequence) = (report.signer.clone(), report.sequence);
+        following.signer = report.signer.clone();
+        following.sequence = report.sequence;
     }
+
     if following.too_large == report.cid {
         following.problem = too_large_text(following.max_size_bytes);
         return Ok(());
@@ -197,8 +225,11 @@ fn too_large_text(limit: u64) -> String {
 /// Returns a followed name after its pending version has been refused.
 pub fn refused(before: &Name, now: Timestamp) -> Name {
     let mut name = before.clone();
-    if let Some((following, pending)) = name.following.as_mut().zip(name.pending.take()) {
-        (following.too_large, following.problem) = (pending.cid, too_large_text(following.max_size_bytes));
+    if let Some(pending) = name.pending.take()
+        && let Some(following) = &mut name.following
+    {
+        following.too_large = pending.cid;
+        following.problem = too_large_text(following.max_size_bytes);
     }
     with_releases(before, name, now)
 }
@@ -228,6 +259,7 @@ fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
         version.kept = kept.contains(&version.cid);
     }
     kept.extend(name.pending.iter().map(|pending| pending.cid.clone()));
+
     name.released.retain(|released| !kept.contains(&released.cid));
     for cid in pinned(before).filter(|cid| !kept.contains(cid)) {
         if name.released.iter().all(|released| released.cid != *cid) {

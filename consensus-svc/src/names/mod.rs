@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::ids::{cid_from_bytes, shorten};
 use pinfold_common::names::{current, holder, key, pinned};
 use pinfold_common::pin::{PinOptions, PinRequest, check_requester};
 use pinfold_common::time::Timestamp;
@@ -48,7 +48,9 @@ pub fn shown(name: &Name, with_key: bool) -> Name {
 fn stamp(facts: &Facts) -> u64 {
     let mut hasher = DefaultHasher::new();
     facts.cluster_id.hash(&mut hasher);
-    facts.names.values().for_each(|name| (&name.name, name.revision).hash(&mut hasher));
+    for name in facts.names.values() {
+        (&name.name, name.revision).hash(&mut hasher);
+    }
     hasher.finish()
 }
 
@@ -65,23 +67,24 @@ impl Registry {
         self.cluster.wait_applied(request.min_index).await?;
         let mut facts = self.cluster.state.watch_facts();
         let is_news = |facts: &Arc<Facts>| request.known_stamp != Some(stamp(facts));
-        drop(tokio::time::timeout(WATCH_TIME, facts.wait_for(is_news)).await);
+        // After a timeout, the reply has the same stamp and no names.
+        let _ = tokio::time::timeout(WATCH_TIME, facts.wait_for(is_news)).await;
         let facts = facts.borrow().clone();
+
         let mut all = facts.names.values().filter(|name| !name.removed);
-        let names = match request.name.as_str() {
-            _ if !is_news(&facts) => Vec::new(),
-            "" => all
-                .map(|name| Name {
-                    versions: name.versions.iter().take(1).cloned().collect(),
-                    ..shown(name, request.with_keys)
-                })
-                .collect(),
-            label => {
-                let found = all
-                    .find(|name| name.name == label)
-                    .ok_or_else(|| no_such_name(&pinfold_common::ids::shorten(label)))?;
-                vec![shown(found, request.with_keys)]
-            }
+        let names = if !is_news(&facts) {
+            Vec::new()
+        } else if request.name.is_empty() {
+            let with_current_version = |name: &Arc<Name>| Name {
+                versions: name.versions.iter().take(1).cloned().collect(),
+                ..shown(name, request.with_keys)
+            };
+            all.map(with_current_version).collect()
+        } else {
+            let Some(found) = all.find(|name| name.name == request.name) else {
+                return Err(no_such_name(&shorten(&request.name)));
+            };
+            vec![shown(found, request.with_keys)]
         };
         Ok(ReadNamesReply { names, stamp: stamp(&facts) })
     }
@@ -98,6 +101,7 @@ impl Registry {
                 return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
             }
         }
+
         // Removing a name for the second time would fail.
         let reply_if_removed = |facts: &Facts| {
             let is_removed = facts.names.get(subject(change)).is_none_or(|name| name.removed);
@@ -119,20 +123,19 @@ impl Registry {
         // A refusal is right only if this peer still leads, and knows all earlier changes.
         let read_index = self.cluster.raft.read_index_in_term(term).await?;
         self.cluster.wait_applied(read_index).await?;
+
         let names = self.names();
         let new_key = key::generate()?;
         let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key };
         let before = names.get(subject(change)).map(Arc::as_ref);
         let mut after = decide(change, &context)?;
-        match (self.pin_changes(before, &after).await, change) {
-            (Ok(()), _) => {}
+        if let Err(error) = self.pin_changes(before, &after).await {
+            let Change::Checked(report) = change else { return Err(error) };
             // The owner has to learn why the name stays behind, for example because of a quota.
-            (Err(error), Change::Checked(report)) => {
-                let problem = format!("cannot pin the new version: {error}");
-                after = decide(&Change::Checked(Checked { cid: Vec::new(), problem, ..report.clone() }), &context)?;
-            }
-            (Err(error), _) => return Err(error),
+            let problem = format!("cannot pin the new version: {error}");
+            after = decide(&Change::Checked(Checked { cid: Vec::new(), problem, ..report.clone() }), &context)?;
         }
+
         let mut index = if before == Some(&after) { read_index } else { self.commit(term, &after).await? };
         if after.removed {
             // If this fails, the upkeep finishes the removal.
@@ -165,7 +168,9 @@ impl Registry {
         let request = PinRequest { options, requester: Some(holder(name)), ..PinRequest::new(cid_from_bytes(cid)?) };
         let mut request = pinfold_proto::types::PinRequest::from(request);
         request.user_allocations = previous.map(|pin| pin.allocations).unwrap_or_default();
-        single(self.coordinator.pin(vec![request], Vec::new(), Origin::Forwarded).await?).map(drop)
+        let answer = self.coordinator.pin(vec![request], Vec::new(), Origin::Forwarded).await?;
+        single(answer)?;
+        Ok(())
     }
 
     /// Writes a name whose revision is that of its previous state. Returns the log index.
@@ -173,14 +178,11 @@ impl Registry {
         let is_gone = name.removed && name.released.is_empty();
         let value = (!is_gone).then(|| Box::new(name.clone()));
         let command = SetName { name: name.name.clone(), expected_revision: name.revision, value };
-        match self.cluster.propose(term, Kind::SetName(command)).await? {
-            (index, Outcome::Done) => self
-                .cluster
-                .wait_applied(index)
-                .await
-                .map(|()| index)
-                .map_err(|error| Error::outcome_unknown(error.message)),
-            _ => Err(Error::unavailable(format!("the name {} has changed in the meantime", name.name))),
+        let (index, outcome) = self.cluster.propose(term, Kind::SetName(command)).await?;
+        if !matches!(outcome, Outcome::Done) {
+            return Err(Error::unavailable(format!("the name {} has changed in the meantime", name.name)));
         }
+        self.cluster.wait_applied(index).await.map_err(|error| Error::outcome_unknown(error.message))?;
+        Ok(index)
     }
 }

@@ -53,11 +53,13 @@ pub fn configure(
             "only administrators can add domains, share pins and mirror them",
         ));
     }
+
     set_source(name, request)?;
     name.keep = request.keep.unwrap_or(name.keep);
     name.ttl_seconds = request.ttl_seconds.unwrap_or(name.ttl_seconds);
     name.replication_factor_min = request.replication_factor_min.unwrap_or(name.replication_factor_min);
     name.replication_factor_max = request.replication_factor_max.unwrap_or(name.replication_factor_max);
+
     for domain in &request.remove_domains {
         let domain = parse_domain(domain)?;
         name.domains.retain(|own| *own != domain);
@@ -67,6 +69,7 @@ pub fn configure(
     }
     name.domains.sort();
     name.domains.dedup();
+
     if let Some(key) = &request.key {
         if name.following.is_some() {
             return Err(Error::rejected(format!("{} follows another name, so it has no key", name.name)));
@@ -83,14 +86,21 @@ pub fn configure(
 
 /// Sets where the versions come from. A name keeps its kind, so that nobody replaces a website by mistake.
 fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
-    let kind = (request.following.is_some(), request.sharing.is_some(), request.mirror_space_bytes.is_some());
-    match kind {
-        (false, false, false) => return Ok(()),
-        (true, false, _) | (false, true, false) => {}
-        _ => return Err(Error::invalid("a name can either follow another one, also as a mirror, or share pins")),
+    let follows = request.following.is_some();
+    let shares = request.sharing.is_some();
+    let mirrors = request.mirror_space_bytes.is_some();
+    if !follows && !shares && !mirrors {
+        return Ok(());
     }
+    let is_valid = if follows { !shares } else { !mirrors };
+    if !is_valid {
+        return Err(Error::invalid("a name can either follow another one, also as a mirror, or share pins"));
+    }
+
     let is_new = name.revision == 0;
-    if !is_new && kind != (name.following.is_some(), name.sharing.is_some(), name.mirroring.is_some()) {
+    let is_same_kind =
+        follows == name.following.is_some() && shares == name.sharing.is_some() && mirrors == name.mirroring.is_some();
+    if !is_new && !is_same_kind {
         return Err(Error::rejected(format!(
             "{} exists already ({}); choose another name",
             name.name,
@@ -101,6 +111,7 @@ fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
     if is_new {
         name.keep = if request.sharing.is_some() { KEPT_LISTS } else { 1 };
     }
+
     let Some(asked) = &request.following else { return Ok(()) };
     let path = parse_followed(&asked.path)?;
     let old = name.following.take().unwrap_or_default();
@@ -112,7 +123,8 @@ fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
     // Without `resolved`, the next look-up is due.
     name.following =
         Some(Following { path, interval_seconds, max_size_bytes, resolved: None, too_large: Vec::new(), ..old });
-    (name.id, name.key) = Default::default();
+    name.id = Vec::new();
+    name.key = Vec::new();
 
     if let Some(space_bytes) = request.mirror_space_bytes {
         let list = current(name).to_vec();
@@ -126,28 +138,43 @@ fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
     Ok(())
 }
 
+fn check_range(what: &str, value: u32, max: u32) -> Result<()> {
+    if !(1..=max).contains(&value) {
+        return Err(Error::invalid(format!("{what}: {value} is not between 1 and {max}")));
+    }
+    Ok(())
+}
+
 fn check(name: &Name, all: &Names) -> Result<()> {
-    let in_range = |what: &str, value: u32, max: u32| match (1..=max).contains(&value) {
-        true => Ok(()),
-        false => Err(Error::invalid(format!("{what}: {value} is not between 1 and {max}"))),
-    };
-    in_range("keep", name.keep, MAX_VERSIONS)?;
-    in_range("the TTL in seconds", name.ttl_seconds, MAX_SECONDS)?;
+    check_range("keep", name.keep, MAX_VERSIONS)?;
+    check_range("the TTL in seconds", name.ttl_seconds, MAX_SECONDS)?;
     if let Some(following) = &name.following {
-        in_range("the interval in seconds", following.interval_seconds, MAX_SECONDS)?;
+        check_range("the interval in seconds", following.interval_seconds, MAX_SECONDS)?;
     }
     if name.replication_factor_min != 0 && name.replication_factor_max != 0 {
         Factors::new(name.replication_factor_min, name.replication_factor_max, Factors { min: -1, max: -1 })?;
     }
+    check_filters(name)?;
+    check_against_others(name, all)
+}
+
+fn check_filters(name: &Name) -> Result<()> {
     let filters = name.sharing.iter().flat_map(|sharing| &sharing.filters);
-    if filters.clone().map(|filter| filter.len() + 1).sum::<usize>() > MAX_FILTER_BYTES {
+    let filter_bytes: usize = filters.clone().map(|filter| filter.len() + 1).sum();
+    if filter_bytes > MAX_FILTER_BYTES {
         return Err(Error::invalid(format!("filters: more than {MAX_FILTER_BYTES} bytes")));
     }
     for filter in filters {
         filter.parse::<Condition>().map_err(|why| Error::invalid(why).context("filters"))?;
     }
+    Ok(())
+}
+
+/// Checks that no other name has the same domain or key, and that the cluster does not have too many domains.
+fn check_against_others(name: &Name, all: &Names) -> Result<()> {
     let others = all.values().filter(|other| other.name != name.name);
-    if others.clone().map(|other| other.domains.len()).sum::<usize>() + name.domains.len() > MAX_DOMAINS {
+    let other_domains: usize = others.clone().map(|other| other.domains.len()).sum();
+    if other_domains + name.domains.len() > MAX_DOMAINS {
         return Err(Error::rejected(format!("all names together can have at most {MAX_DOMAINS} domains")));
     }
     for other in others {
@@ -167,12 +194,15 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
     if name.encoded_len() > MAX_SAVED_BYTES || name.owner.len() > MAX_USER_BYTES || name.owner.contains(':') {
         return Err(Error::invalid(format!("the name {} is too large, or has an invalid owner", name.name)));
     }
-    name.versions.iter().chain(&name.pending).try_for_each(|version| cid_from_bytes(&version.cid).map(drop))?;
+    for version in name.versions.iter().chain(&name.pending) {
+        cid_from_bytes(&version.cid)?;
+    }
     if !name.key.is_empty() && key::id(&name.key)? != peer_from_bytes(&name.id)? {
         return Err(Error::invalid(format!("the name {} has the key of another one", name.name)));
     }
     if let Some(domain) = name.domains.iter().find(|domain| parse_domain(domain).as_ref() != Ok(domain)) {
         return Err(Error::invalid(format!("{domain:?} is no domain in lower case")));
     }
-    check(&name, others).map(|()| name)
+    check(&name, others)?;
+    Ok(name)
 }

@@ -40,8 +40,10 @@ impl Registry {
                 let names = self.names();
                 verified.retain(|label, revision| names.get(label).is_some_and(|name| name.revision == *revision));
                 for name in names.values() {
-                    match self.tend(term, name, verified.contains_key(&name.name)).await {
-                        Ok(()) => drop(verified.insert(name.name.clone(), name.revision)),
+                    match self.update_pins(term, name, verified.contains_key(&name.name)).await {
+                        Ok(()) => {
+                            verified.insert(name.name.clone(), name.revision);
+                        }
                         Err(error) => {
                             tracing::debug!(%error, name = name.name, "cannot update the pins of a name; retrying")
                         }
@@ -55,7 +57,8 @@ impl Registry {
         shutdown.race(work).await;
     }
 
-    async fn tend(&self, term: u64, name: &Name, is_verified: bool) -> Result<()> {
+    /// Unpins the released versions that are due. Unless `is_verified`, also pins the versions that are missing.
+    async fn update_pins(&self, term: u64, name: &Name, is_verified: bool) -> Result<()> {
         if name.released.iter().any(|released| is_due(name, released)) {
             let _turn = self.turn.lock().await;
             self.release(term, &name.name).await?;
@@ -77,13 +80,15 @@ impl Registry {
     /// Unpins the released versions that are due, and returns the log index. The caller has the turn.
     pub(super) async fn release(&self, term: u64, label: &str) -> Result<u64> {
         let Some(mut name) = self.names().get(label).map(|name| name.as_ref().clone()) else { return Ok(0) };
-        let due: Vec<ReleasedVersion>;
-        (due, name.released) = name.released.iter().cloned().partition(|released| is_due(&name, released));
+        let (due, waiting): (Vec<_>, Vec<_>) =
+            name.released.iter().cloned().partition(|released| is_due(&name, released));
+        name.released = waiting;
         for released in due {
             let call = UnpinCall { cid: released.cid, requester: Some(holder(&name)), ..UnpinCall::default() };
-            match self.coordinator.unpin(call, Origin::Forwarded).await {
-                Err(error) if ![Code::NotFound, Code::PermissionDenied].contains(&error.code) => return Err(error),
-                Ok(_) | Err(_) => {}
+            if let Err(error) = self.coordinator.unpin(call, Origin::Forwarded).await
+                && !matches!(error.code, Code::NotFound | Code::PermissionDenied)
+            {
+                return Err(error);
             }
         }
         self.commit(term, &name).await
@@ -95,19 +100,21 @@ impl Registry {
         let mut waiting: Vec<(&Name, Pin)> = Vec::new();
         for name in facts.names.values() {
             let Some(pending) = &name.pending else { continue };
-            waiting.extend(
-                self.cluster.state.get(&pending.cid).await.map_err(unreadable)?.map(|pin| (name.as_ref(), pin)),
-            );
+            if let Some(pin) = self.cluster.state.get(&pending.cid).await.map_err(unreadable)? {
+                waiting.push((name.as_ref(), pin));
+            }
         }
+
         let pins = waiting.iter().map(|(_, pin)| pin).collect();
         let mut silent = HashSet::new();
         let complete = copies::with_minimum(&self.cluster, &facts.peers, pins, &mut silent).await;
         for (name, pin) in &waiting {
             let limit = name.following.as_ref().map_or(0, |following| following.max_size_bytes);
             let is_complete = complete.iter().any(|other| other.cid == pin.cid);
-            let size = match is_complete && !pin.measured {
-                true => copies::size_of(&self.cluster, &facts.peers, pin, &silent).await,
-                false => Some(pin.size_bytes),
+            let size = if is_complete && !pin.measured {
+                copies::size_of(&self.cluster, &facts.peers, pin, &silent).await
+            } else {
+                Some(pin.size_bytes)
             };
             let after = match size {
                 Some(size) if limit > 0 && size > limit => decide::refused(name, Timestamp::now()),

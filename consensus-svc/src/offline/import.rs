@@ -43,7 +43,7 @@ const TERM: u64 = 1;
 
 pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) -> Result<()> {
     let overrides = Overrides::of(config, arguments)?;
-    let (accounts, names, old_pins) = existing(folder).await?;
+    let OldState { accounts, names, pin_count: old_pins } = existing(folder).await?;
     let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
     let mut stdin = io::stdin().lock();
     let question = "The pinset (state) of this peer will be replaced. Continue? [y/n]:";
@@ -51,9 +51,11 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     if path.is_none() && confirm(Confirm::of(arguments.force), question, &mut stdin)? == Answer::No {
         return Ok(());
     }
+
     let replacement = Replacement::begin(folder.path())?;
     let mut initial = new_cluster(config, LogId { term: TERM, node: 0, index: PINS_INDEX }, 1);
-    (initial.accounts, initial.names) = (accounts, names);
+    initial.accounts = accounts;
+    initial.names = names;
     let name = path.unwrap_or(Path::new("stdin"));
     let filled = match path {
         Some(path) => {
@@ -66,6 +68,7 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
         }
     };
     let pins = filled.map_err(|error| error.in_file(name))?;
+
     if pins == 0 && old_pins > 0 {
         let warning =
             format!("{} is empty: it would replace {} by none", name.display(), phrases::count(old_pins, "pin"));
@@ -79,6 +82,7 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     if path.is_some() && confirm(Confirm::of(arguments.force), question, &mut stdin)? == Answer::No {
         return Ok(());
     }
+
     let member = Member { cluster_id: initial.cluster_id.clone(), node_id: initial.own.node_id, ..Member::default() };
     let old = replacement.commit(&config.folder, &member, config.backups_rotate)?;
     let number = phrases::count(pins, "pin");
@@ -90,11 +94,18 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     Ok(())
 }
 
-/// Returns the users, tokens and names of the old state, and its number of pins. The new state keeps the users, because without
-/// them, everyone may use the API.
-async fn existing(folder: &StateFolder) -> Result<(Arc<types::Accounts>, Arc<Names>, u64)> {
+/// What an import needs from the state that it replaces.
+#[derive(Default)]
+struct OldState {
+    /// The new state keeps the users, because without them, everyone may use the API.
+    accounts: Arc<types::Accounts>,
+    names: Arc<Names>,
+    pin_count: u64,
+}
+
+async fn existing(folder: &StateFolder) -> Result<OldState> {
     if !has_data(folder.path())? {
-        return Ok(Default::default());
+        return Ok(OldState::default());
     }
     match OfflineState::open(folder.path(), &folder.scratch()).await {
         Ok(state) => {
@@ -105,14 +116,14 @@ async fn existing(folder: &StateFolder) -> Result<(Arc<types::Accounts>, Arc<Nam
                 (name.name.clone(), Arc::new(types::Name { revision: PINS_INDEX, ..name.as_ref().clone() }))
             };
             let names = state.facts().names.values().map(renumbered).collect();
-            let pins = state.pin_count();
+            let pin_count = state.pin_count();
             state.close().await;
-            Ok((Arc::new(accounts), Arc::new(names), pins))
+            Ok(OldState { accounts: Arc::new(accounts), names: Arc::new(names), pin_count })
         }
         // Continue without the users and tokens, because an import must also work if the old state is damaged.
         Err(error) => {
             eprintln!("warning: the users, tokens and names of the old state are lost: {error}");
-            Ok(Default::default())
+            Ok(OldState::default())
         }
     }
 }

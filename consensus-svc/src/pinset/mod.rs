@@ -151,16 +151,17 @@ impl View {
         let cid = unpin.cid.as_slice();
         let before = self.pins.insert(cid.to_vec(), None).flatten()?;
         let expire_at = before.options.as_ref().map_or(0, |options| options.expire_at_seconds);
+        // A purge also removes the name and the other options, so only the CID is remembered.
+        let remembered = if unpin.purge {
+            types::Pin { cid: cid.to_vec(), ..types::Pin::default() }
+        } else {
+            before.as_ref().clone()
+        };
         self.dirty.removals.push(types::Removal {
-            // What must go at once includes the name.
-            pin: Some(if unpin.purge {
-                types::Pin { cid: cid.to_vec(), ..types::Pin::default() }
-            } else {
-                before.as_ref().clone()
-            }),
+            pin: Some(remembered),
             time: Some(types::Time { seconds: entry.at_seconds, nanos: 0 }),
             user: unpin.user.clone(),
-            expired: (1..=entry.at_seconds).contains(&expire_at),
+            expired: expire_at > 0 && expire_at <= entry.at_seconds,
             purged: unpin.purge,
             index,
         });

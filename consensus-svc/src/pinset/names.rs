@@ -25,7 +25,9 @@ pub(super) fn set(view: &mut View, index: u64, change: &SetName) -> Outcome {
             }
             names.insert(change.name.clone(), Arc::new(Name { revision: index, ..new }));
         }
-        None => drop(names.remove(&change.name)),
+        None => {
+            names.remove(&change.name);
+        }
     }
     view.dirty.names.insert(change.name.clone());
     Outcome::Done
@@ -39,9 +41,14 @@ pub fn needing<'a>(names: &'a Names, owner: &str, cid: &[u8]) -> Option<&'a Name
 
 /// The size above which no owner of a pin wants its content. `None` if one of them has no such limit.
 pub fn size_limit(names: &Names, owners: &[String]) -> Option<u64> {
-    let limit = |owner: &String| {
-        let name = names.get(holding_name(owner)?).filter(|name| holder(name).user == *owner)?;
-        Some(name.following.as_ref()?.max_size_bytes).filter(|limit| *limit > 0)
-    };
-    owners.iter().map(limit).collect::<Option<Vec<u64>>>()?.into_iter().max()
+    let mut largest = None;
+    for owner in owners {
+        let name = names.get(holding_name(owner)?)?;
+        let limit = name.following.as_ref()?.max_size_bytes;
+        if holder(name).user != *owner || limit == 0 {
+            return None;
+        }
+        largest = largest.max(Some(limit));
+    }
+    largest
 }

@@ -124,10 +124,10 @@ impl Requests {
     /// Adds the request of an owner, or replaces the earlier one. Owners beyond [`MAX_OWNERS`] share one empty name, and
     /// only an administrator can remove them.
     pub fn set(&mut self, request: OwnerOptions) {
-        let has_room = self.owners.len() < MAX_OWNERS;
+        let is_below_limit = self.owners.len() < MAX_OWNERS;
         if let Some(earlier) = self.owners.iter_mut().find(|entry| entry.user == request.user) {
             *earlier = request;
-        } else if has_room {
+        } else if is_below_limit {
             self.owners.push(request);
         } else if let Some(shared) = self.owners.iter_mut().find(|entry| entry.user == NOBODY) {
             *shared = strongest(shared, &request);
@@ -138,20 +138,27 @@ impl Requests {
 
     pub fn add_object(&mut self, request: OwnerOptions) {
         let request = for_objects(request);
-        self.objects = Some(self.objects.as_ref().map_or(request.clone(), |earlier| strongest(earlier, &request)));
+        self.objects = Some(match &self.objects {
+            Some(earlier) => strongest(earlier, &request),
+            None => request,
+        });
     }
 
     /// Gives all requests these replication factors. Only administrators may do this.
     pub fn override_factors(&mut self, min: i32, max: i32) {
         for entry in self.owners.iter_mut().chain(&mut self.objects) {
-            (entry.replication_factor_min, entry.replication_factor_max) = (min, max);
+            entry.replication_factor_min = min;
+            entry.replication_factor_max = max;
         }
     }
 
     /// Gives all owners except for names this expiry time. Only administrators may do this.
     pub fn override_expiry(&mut self, seconds: i64) {
-        let users = self.owners.iter_mut().filter(|entry| holding_name(&entry.user).is_none());
-        users.for_each(|entry| entry.expire_at_seconds = seconds);
+        for entry in &mut self.owners {
+            if holding_name(&entry.user).is_none() {
+                entry.expire_at_seconds = seconds;
+            }
+        }
     }
 
     /// Removes the requester from the owners, or all owners if the requester is an administrator. With a `successor`,
@@ -163,28 +170,35 @@ impl Requests {
                 format!("the pin belongs to {} objects of the Pinning Service API; remove them there", pin.objects),
             ));
         }
+
         let is_own = |entry: &OwnerOptions| {
             restricted_user(requester).is_none_or(|user| entry.user == user || payer(&entry.user) == user)
         };
         let is_removed = |entry: &OwnerOptions| is_own(entry) && needing(names, &entry.user, &pin.cid).is_none();
-        let name =
-            self.owners.iter().filter(|entry| is_own(entry)).find_map(|entry| needing(names, &entry.user, &pin.cid));
-        if let Some(name) = name.map(|name| &name.name).filter(|_| !self.owners.iter().any(is_removed)) {
+        if !self.owners.iter().any(is_removed) {
+            let mut own_entries = self.owners.iter().filter(|entry| is_own(entry));
+            let Some(needed_by) = own_entries.find_map(|entry| needing(names, &entry.user, &pin.cid)) else {
+                return Err(Error::new(
+                    Code::PermissionDenied,
+                    "the pin belongs to other users; only they or an administrator can remove it",
+                ));
+            };
+            let name = &needed_by.name;
             return Err(Error::rejected(format!(
                 "the pin is a version of the name {name}; remove it with `ctl name rm {name}`, or keep fewer versions \
                  with `ctl name set {name} --keep 1`"
             )));
         }
-        if !self.owners.iter().any(is_removed) {
-            return Err(Error::new(
-                Code::PermissionDenied,
-                "the pin belongs to other users; only they or an administrator can remove it",
-            ));
-        }
+
         if successor.is_empty() {
             self.owners.retain(|entry| !is_removed(entry));
+        } else {
+            for entry in &mut self.owners {
+                if is_removed(entry) {
+                    entry.successor = successor.to_vec();
+                }
+            }
         }
-        self.owners.iter_mut().filter(|entry| is_removed(entry)).for_each(|entry| entry.successor = successor.to_vec());
         Ok(())
     }
 
@@ -193,7 +207,10 @@ impl Requests {
     pub fn keep_for_successor(&mut self, user: &str, successor: &[u8], now_seconds: i64) {
         let lasts = |expiry: i64| expiry == 0 || expiry >= now_seconds + LASTING_SECONDS;
         let stays = |entry: &OwnerOptions| lasts(entry.expire_at_seconds) && entry.successor.is_empty();
-        if let Some(objects) = self.objects.clone().filter(|_| !self.of_user(user).is_some_and(stays)) {
+        if self.of_user(user).is_some_and(stays) {
+            return;
+        }
+        if let Some(objects) = self.objects.clone() {
             self.set(OwnerOptions {
                 user: user.to_owned(),
                 successor: successor.to_vec(),
@@ -214,7 +231,11 @@ impl Requests {
     pub fn forget_successors(&mut self, is_removed: impl Fn(&[u8]) -> bool) {
         let is_affected = |entry: &OwnerOptions| !entry.successor.is_empty() && is_removed(&entry.successor);
         self.owners.retain(|entry| !(entry.was_object && is_affected(entry)));
-        self.owners.iter_mut().filter(|entry| is_affected(entry)).for_each(|entry| entry.successor.clear());
+        for entry in &mut self.owners {
+            if is_affected(entry) {
+                entry.successor.clear();
+            }
+        }
     }
 
     /// Sets the owners of a pin, and gives it the strongest combination of all requests.
@@ -222,12 +243,16 @@ impl Requests {
         let owners = self.owners.iter().cloned().reduce(|all, next| strongest(&all, &next));
         // The expiry time ends only the requests of the owners.
         let expire_at_seconds = owners.as_ref().map_or(0, |owners| owners.expire_at_seconds);
-        let Some(all) = owners.into_iter().chain(self.objects.clone()).reduce(|all, next| strongest(&all, &next))
-        else {
-            return;
+        let all = match (owners, &self.objects) {
+            (Some(owners), Some(objects)) => strongest(&owners, objects),
+            (Some(owners), None) => owners,
+            (None, Some(objects)) => objects.clone(),
+            (None, None) => return,
         };
+
         if pin.max_depth != all.max_depth {
-            (pin.size_bytes, pin.measured) = (0, false);
+            pin.size_bytes = 0;
+            pin.measured = false;
         }
         pin.max_depth = all.max_depth;
         let options = pin.options.get_or_insert_default();
@@ -263,9 +288,11 @@ pub fn options_with_object(asked: PinOptions, existing: Option<&Pin>) -> PinOpti
 /// Checks that a pin object exists and that the requester may remove it. For objects of other users, the error is the
 /// same as for objects that do not exist.
 pub fn check_object(object: Option<&PinObject>, cid: &[u8], requester: Option<&Requester>) -> Result<()> {
-    let may_remove = |object: &&PinObject| restricted_user(requester).is_none_or(|user| user == object.user);
-    let found = object.filter(|object| object.cid == cid).filter(may_remove);
-    found.map(drop).ok_or_else(no_such_object)
+    let may_remove = |object: &PinObject| restricted_user(requester).is_none_or(|user| user == object.user);
+    match object {
+        Some(object) if object.cid == cid && may_remove(object) => Ok(()),
+        Some(_) | None => Err(no_such_object()),
+    }
 }
 
 pub fn no_such_object() -> Error {

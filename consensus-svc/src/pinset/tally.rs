@@ -67,7 +67,9 @@ impl Tallies {
         self.change(Subject::All, sign, tally(pin, copies));
         if copies > 0 {
             self.change(Subject::Copies(copies.unsigned_abs()), sign, tally(pin, copies));
-            pin.allocations.iter().for_each(|peer| self.change(Subject::Peer(peer.clone()), sign, tally(pin, 1)));
+            for peer in &pin.allocations {
+                self.change(Subject::Peer(peer.clone()), sign, tally(pin, 1));
+            }
         }
         for (user, copies) in Requests::of(pin).copies_by_user(object_users) {
             self.change(Subject::User(user), sign, tally(pin, copies));
@@ -81,10 +83,14 @@ impl Tallies {
 
     /// Returns the new values of the sums that `changes` alter.
     pub fn changed_by(&self, changes: Tallies) -> Tallies {
-        let changes = changes.0.into_iter().filter(|(_, change)| *change != Tally::default());
-        Tallies(
-            changes.map(|(subject, change)| (subject.clone(), combine(self.of(&subject), Sign::Add, change))).collect(),
-        )
+        let mut changed = Tallies::default();
+        for (subject, change) in changes.0 {
+            if change != Tally::default() {
+                let sum = combine(self.of(&subject), Sign::Add, change);
+                changed.0.insert(subject, sum);
+            }
+        }
+        changed
     }
 }
 

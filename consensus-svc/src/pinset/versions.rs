@@ -49,26 +49,22 @@ fn has_content_fields(put: &storage::Put) -> bool {
         || put.object.as_ref().is_some_and(|object| object.id != 0)
 }
 
+fn has_removal_fields(unpin: &storage::Unpin) -> bool {
+    unpin.purge || !unpin.user.is_empty()
+}
+
+fn has_user_limits(accounts: &types::Accounts) -> bool {
+    accounts.users.iter().any(|user| user.quota_bytes.is_some() || user.max_pins.is_some())
+}
+
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
         Kind::MarkStored(_) | Kind::SetName(_) => CONTENT,
         Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| peer.witness) => CONTENT,
-        Kind::SetAccounts(change)
-            if change
-                .accounts
-                .iter()
-                .flat_map(|new| &new.users)
-                .any(|user| user.quota_bytes.or(user.max_pins).is_some()) =>
-        {
-            CONTENT
-        }
+        Kind::SetAccounts(change) if change.accounts.as_ref().is_some_and(has_user_limits) => CONTENT,
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_content_fields) => CONTENT,
-        Kind::UnpinMany(many) | Kind::RemoveObjects(many)
-            if many.unpins.iter().any(|unpin| unpin.purge || !unpin.user.is_empty()) =>
-        {
-            CONTENT
-        }
+        Kind::UnpinMany(many) | Kind::RemoveObjects(many) if many.unpins.iter().any(has_removal_fields) => CONTENT,
         Kind::PutObjects(_) | Kind::RemoveObjects(_) => PIN_OBJECTS,
         Kind::RequireVersion(require) => require.minor,
         Kind::SetAccounts(change) if change.accounts.as_ref().is_some_and(|new| !new.ended_sessions.is_empty()) => {

@@ -134,7 +134,8 @@ impl Node {
             proposals,
             stopping,
         }));
-        tokio::spawn(node.stopping().clone().run_until_cancelled_owned(node.clone().hand_over_when_stalled()));
+        let stall_watch = node.clone().hand_over_when_stalled();
+        tokio::spawn(node.stopping().clone().run_until_cancelled_owned(stall_watch));
         Ok(node)
     }
 

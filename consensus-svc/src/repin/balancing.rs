@@ -31,7 +31,7 @@ pub(super) enum Progress {
     /// Rebalancing was not requested, is complete, or waits until peers have confirmed their new copies.
     Idle,
     /// This many pins and bytes were moved, and more pins remain to be read.
-    Moved(usize, u64),
+    Moved { pins: usize, bytes: u64 },
 }
 
 /// The progress of rebalancing on one leader. A new leader starts from the beginning.
@@ -68,7 +68,9 @@ async fn loads(repin: &Repin, holders: &Holders, sites: Arc<Sites>) -> Result<Lo
     let peers = taking_part(&repin.cluster.state.facts(), holders);
     let tallies = repin.cluster.state.tallies();
     let mut loads = in_background(move || Loads::new(&peers, &sites, &tallies)).await?;
-    repin.status.lock().incoming().into_iter().for_each(|(peer, incoming)| loads.reserve(&peer, incoming.bytes));
+    for (peer, incoming) in repin.status.lock().incoming() {
+        loads.reserve(&peer, incoming.bytes);
+    }
     Ok(loads)
 }
 
@@ -124,24 +126,35 @@ impl Round {
         })
     }
 
+    /// Ends the current pass, and skips the following phases as long as they have nothing to move.
+    fn begin_next_pass(&mut self) {
+        self.phases.pop_front();
+        while self.phases.front().is_some_and(|phase| !self.loads.needs(*phase)) {
+            self.phases.pop_front();
+        }
+        self.after = Some(Vec::new());
+    }
+
     /// Looks at the next pins, and moves some of them.
     async fn advance(&mut self, repin: &Repin, term: u64, phase: Phase, mut allowance: Allowance) -> Result<Progress> {
         if self.unseen.is_empty() {
             let Some(after) = &self.after else {
-                self.phases.pop_front();
-                while self.phases.pop_front_if(|phase| !self.loads.needs(*phase)).is_some() {}
-                self.after = Some(Vec::new());
-                return Ok(Progress::Moved(0, 0));
+                self.begin_next_pass();
+                return Ok(Progress::Moved { pins: 0, bytes: 0 });
             };
             let chunk = repin.cluster.state.list(after, PAGE, &[]).await.map_err(unreadable)?;
-            (self.unseen, self.after) = (changes::decode(&chunk).map_err(unreadable)?.into(), chunk.next);
+            self.unseen = changes::decode(&chunk).map_err(unreadable)?.into();
+            self.after = chunk.next;
         }
+
         let saturated = repin.saturated();
         let mut planned = Vec::new();
         let mut given = Vec::new();
         let mut bytes = 0;
         let mut is_waiting = false;
-        while let Some(pin) = self.unseen.pop_front_if(|_| allowance.is_left()) {
+        while allowance.is_left()
+            && let Some(pin) = self.unseen.pop_front()
+        {
             let Some(change) = self.loads.plan(&pin, phase, &self.sites, &self.holders) else { continue };
             let new = moves::new_copies(&pin, &change, repin.mean_item_bytes());
             if new.iter().any(|(peer, _)| saturated.contains(peer)) {
@@ -162,12 +175,14 @@ impl Round {
             planned.push(change);
         }
         if planned.is_empty() {
-            return Ok(if is_waiting { Progress::Idle } else { Progress::Moved(0, 0) });
+            return Ok(if is_waiting { Progress::Idle } else { Progress::Moved { pins: 0, bytes: 0 } });
         }
+
         // A pin that has changed in the meantime does not move. The next round has the right loads again.
         self.has_moved = true;
         let moved = repin.change_pins(term, planned, |moves| Kind::Reallocate(storage::Reallocate { moves })).await?;
         metrics::counter!("pinfold_consensus_repin_rebalanced_total").increment(moved as u64);
+
         let excess: f64 =
             self.holders.live().filter_map(|peer| self.loads.excess(peer)).map(|bytes| bytes.max(0.0)).sum();
         let mut status = repin.status.lock();
@@ -175,7 +190,7 @@ impl Round {
         status.rebalanced_bytes += bytes;
         status.left_to_balance = (excess / self.loads.mean_weight()) as u64;
         status.moved_to(moved, given);
-        Ok(Progress::Moved(moved, bytes))
+        Ok(Progress::Moved { pins: moved, bytes })
     }
 }
 
@@ -187,6 +202,7 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
     let sites = repin.read_sites().await?;
     let holders = repin.holders(&facts.peers);
     let mut loads = loads(repin, &holders, sites.clone()).await?;
+
     let all = tallies.of(&Subject::All);
     let present = |peer: &Vec<u8>| {
         let tally = tallies.of(&Subject::Peer(peer.clone()));
@@ -207,33 +223,23 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
     };
     let mut peers: Vec<PeerLoad> = facts.peers.storing().map(|row| present(&row.peer_id)).collect();
     peers.sort_by(|left, right| left.peer_id.cmp(&right.peer_id));
+
     if all.pins > MAX_PLANNED_PINS {
-        for peer in peers.iter_mut().filter(|_| loads.needs(Phase::Exact)) {
-            let pins = loads.excess(&peer.peer_id).unwrap_or(0.0) / loads.mean_weight();
-            shift(peer, pins > 0.0, pins.abs() as u64, (pins.abs() * balance::mean_bytes(all) as f64) as u64);
-        }
+        estimate_moves(&mut peers, &loads, balance::mean_bytes(all));
         return Ok(peers);
     }
-    let mut pins = Vec::new();
-    let mut next = Some(Vec::new());
-    while let Some(after) = next {
-        let chunk = state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
-        pins.extend(
-            changes::decode(&chunk)
-                .map_err(unreadable)?
-                .into_iter()
-                .filter(|pin| !pin.allocations.is_empty())
-                .map(without_labels),
-        );
-        next = chunk.next;
-    }
+
+    let pins = allocated_pins(repin).await?;
     in_background(move || {
         for (at, change) in loads.plan_all(&pins, &sites, &holders) {
             let pin = &pins[at];
             for peer in &mut peers {
-                let had = pin.allocations.contains(&peer.peer_id);
-                if had != change.allocations.contains(&peer.peer_id) {
-                    shift(peer, had, 1, pin.size_bytes);
+                let had_copy = pin.allocations.contains(&peer.peer_id);
+                let will_have_copy = change.allocations.contains(&peer.peer_id);
+                if had_copy && !will_have_copy {
+                    record_sent(peer, 1, pin.size_bytes);
+                } else if will_have_copy && !had_copy {
+                    record_received(peer, 1, pin.size_bytes);
                 }
             }
         }
@@ -242,18 +248,54 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
     .await
 }
 
+/// Assumes that each peer reaches its share by moving pins of the mean size.
+fn estimate_moves(peers: &mut [PeerLoad], loads: &Loads, mean_bytes: u64) {
+    if !loads.needs(Phase::Exact) {
+        return;
+    }
+    for peer in peers {
+        let excess_pins = loads.excess(&peer.peer_id).unwrap_or(0.0) / loads.mean_weight();
+        let pins = excess_pins.abs() as u64;
+        let bytes = (excess_pins.abs() * mean_bytes as f64) as u64;
+        if excess_pins > 0.0 {
+            record_sent(peer, pins, bytes);
+        } else {
+            record_received(peer, pins, bytes);
+        }
+    }
+}
+
+/// Reads all pins that have allocations.
+async fn allocated_pins(repin: &Repin) -> Result<Vec<Pin>> {
+    let mut pins = Vec::new();
+    let mut next = Some(Vec::new());
+    while let Some(after) = next {
+        let chunk = repin.cluster.state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
+        let page = changes::decode(&chunk).map_err(unreadable)?;
+        pins.extend(page.into_iter().filter(|pin| !pin.allocations.is_empty()).map(without_labels));
+        next = chunk.next;
+    }
+    Ok(pins)
+}
+
 /// Frees the memory of what does not matter for a plan.
 fn without_labels(mut pin: Pin) -> Pin {
     let options = pin.options.get_or_insert_default();
-    (options.name, options.metadata, options.origins) = Default::default();
+    options.name = String::new();
+    options.metadata = Default::default();
+    options.origins = Vec::new();
     Pin { owners: Vec::new(), owner_options: Vec::new(), file_name: String::new(), ..pin }
 }
 
-fn shift(peer: &mut PeerLoad, gives: bool, pins: u64, bytes: u64) {
-    if gives {
-        (peer.gives, peer.gives_bytes) = (peer.gives + pins, peer.gives_bytes + bytes);
-        (peer.share, peer.share_bytes) = (peer.share.saturating_sub(pins), peer.share_bytes.saturating_sub(bytes));
-    } else {
-        (peer.takes, peer.share, peer.share_bytes) = (peer.takes + pins, peer.share + pins, peer.share_bytes + bytes);
-    }
+fn record_sent(peer: &mut PeerLoad, pins: u64, bytes: u64) {
+    peer.gives += pins;
+    peer.gives_bytes += bytes;
+    peer.share = peer.share.saturating_sub(pins);
+    peer.share_bytes = peer.share_bytes.saturating_sub(bytes);
+}
+
+fn record_received(peer: &mut PeerLoad, pins: u64, bytes: u64) {
+    peer.takes += pins;
+    peer.share += pins;
+    peer.share_bytes += bytes;
 }

@@ -16,9 +16,11 @@ use pinfold_proto::types::{
 };
 
 use super::plan::away::{maintained_until, maintenance_key};
-use super::plan::{AWAITED, BYTES_PER_SECOND, PAUSED, PINS_PER_SECOND, REBALANCE, STOP_LIFTED, gate, moves};
+use super::plan::sites::Sites;
+use super::plan::{AWAITED, BYTES_PER_SECOND, Holders, PAUSED, PINS_PER_SECOND, REBALANCE, STOP_LIFTED, gate, moves};
 use super::{Repin, balancing, moving};
 use crate::cluster::{Origin, Retry, unreadable};
+use crate::pinset::PeerTable;
 
 /// Maximum number of pins in one answer that lists pins with too few copies.
 const MAX_LISTED: usize = 1000;
@@ -104,10 +106,8 @@ pub async fn change(repin: &Repin, request: RepinChangeCall, origin: Origin) -> 
     if request.default_rate && request.pins_per_second != 0 {
         return Err(Error::invalid("pins_per_second: cannot be combined with default_rate"));
     }
-    repin
-        .cluster
-        .at_leader(origin, &request, Retry::Never, |term| change_as_leader(repin, term, switch, &request))
-        .await
+    let as_leader = |term| change_as_leader(repin, term, switch, &request);
+    repin.cluster.at_leader(origin, &request, Retry::Never, as_leader).await
 }
 
 async fn change_as_leader(
@@ -137,9 +137,8 @@ async fn change_as_leader(
         repin.set(term, PINS_PER_SECOND, String::new()).await?;
     }
     if request.bytes_per_second.is_some() || request.default_bytes_per_second {
-        repin
-            .set(term, BYTES_PER_SECOND, request.bytes_per_second.map(|rate| rate.to_string()).unwrap_or_default())
-            .await?;
+        let value = request.bytes_per_second.map(|rate| rate.to_string()).unwrap_or_default();
+        repin.set(term, BYTES_PER_SECOND, value).await?;
     }
     // If the loop that moves pins does not react in time, the answer still shows the previous phase.
     let _ = tokio::time::timeout(PAUSE_DEADLINE, pause_is_noticed(repin)).await;
@@ -160,10 +159,8 @@ pub async fn maintain(repin: &Repin, request: MaintainCall, origin: Origin) -> R
     if request.seconds > MAX_MAINTENANCE.as_secs() {
         return Err(Error::invalid("seconds: maintenance can last for at most one year"));
     }
-    repin
-        .cluster
-        .at_leader(origin, &request, Retry::Never, |term| maintain_as_leader(repin, term, peer, &request))
-        .await
+    let as_leader = |term| maintain_as_leader(repin, term, peer, &request);
+    repin.cluster.at_leader(origin, &request, Retry::Never, as_leader).await
 }
 
 async fn maintain_as_leader(repin: &Repin, term: u64, peer: PeerId, request: &MaintainCall) -> Result<MaintainReply> {
@@ -215,6 +212,7 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
     if request.peers.is_empty() {
         return Err(Error::invalid("peers: name at least one"));
     }
+
     let state = &repin.cluster.state;
     let read = || async { state.get(&request.cid).await.map_err(unreadable)?.ok_or_else(Error::not_in_pinset) };
     let facts = state.facts();
@@ -222,26 +220,9 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
     let pin = read().await?;
     let holders = repin.holders(&facts.peers);
     for peer in request.peers.iter().filter(|peer| !pin.allocations.contains(peer)) {
-        let name = facts.peers.name(peer);
-        let is_stocked = pin.leaving.contains(peer);
-        let row = facts
-            .peers
-            .member(peer)
-            .ok_or_else(|| Error::not_found(format!("peer {name} is not a member of this cluster")))?;
-        if row.witness || !holders.state_of(peer).counts() {
-            let why = if row.witness {
-                "is a witness, which stores no content"
-            } else {
-                "is away or draining, or its IPFS node is down"
-            };
-            return Err(Error::rejected(format!("{name} {why}")));
-        }
-        if !is_stocked && (sites.room(peer) < pin.size_bytes || sites.disk(peer).is_some_and(|disk| disk.full)) {
-            let size = size_text(pin.size_bytes);
-            let room = size_text(sites.room(peer));
-            return Err(Error::new(Code::StorageFull, format!("{name} has no room for {size}: it has {room} left")));
-        }
+        check_target(peer, &pin, &facts.peers, &holders, &sites)?;
     }
+
     let allocations = moves::named(&pin, request.peers.clone(), &holders).map_err(Error::rejected)?;
     let Some(change) = moves::to(&pin, allocations, &holders) else {
         repin.cluster.raft.read_index_in_term(term).await?;
@@ -251,4 +232,28 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
         return Err(Error::unavailable("the pin or its peers have just changed; try again"));
     }
     read().await
+}
+
+/// Fails if a peer cannot take a new copy of the pin.
+fn check_target(peer: &[u8], pin: &Pin, peers: &PeerTable, holders: &Holders, sites: &Sites) -> Result<()> {
+    let name = peers.name(peer);
+    let Some(row) = peers.member(peer) else {
+        return Err(Error::not_found(format!("peer {name} is not a member of this cluster")));
+    };
+    if row.witness {
+        return Err(Error::rejected(format!("{name} is a witness, which stores no content")));
+    }
+    if !holders.state_of(peer).counts() {
+        return Err(Error::rejected(format!("{name} is away or draining, or its IPFS node is down")));
+    }
+
+    let has_blocks = pin.leaving.iter().any(|former| former == peer);
+    let free_bytes = sites.free_bytes(peer);
+    let is_full = sites.disk(peer).is_some_and(|disk| disk.full);
+    if !has_blocks && (free_bytes < pin.size_bytes || is_full) {
+        let size = size_text(pin.size_bytes);
+        let free = size_text(free_bytes);
+        return Err(Error::new(Code::StorageFull, format!("{name} has no room for {size}: it has {free} left")));
+    }
+    Ok(())
 }

@@ -43,9 +43,9 @@ pub struct Group {
 }
 
 impl Group {
-    fn add_if(&mut self, is_member: bool, pin: &types::Pin) {
-        self.count += u64::from(is_member);
-        if is_member && self.cids.len() < MAX_LISTED {
+    fn add(&mut self, pin: &types::Pin) {
+        self.count += 1;
+        if self.cids.len() < MAX_LISTED {
             self.cids.push(pin.cid.clone());
         }
     }
@@ -74,20 +74,31 @@ pub struct Counted {
 impl Counted {
     fn add(&mut self, pin: &types::Pin, holders: &Holders, reports: &[Report]) {
         let judged = copies::judge(pin, holders, reports);
-        self.under_replicated.add_if(judged.shortage.is_some(), pin);
-        self.lost.add_if(judged.shortage == Some(Shortage::Lost), pin);
-        self.unavailable.add_if(judged.shortage == Some(Shortage::Unavailable), pin);
-        self.copying += u64::from(judged.shortage == Some(Shortage::Copying));
-        self.damaged.add_if(judged.has_damaged_copy && judged.copies > 0, pin);
-        if self.stuck.len() < MAX_STUCK {
-            self.stuck.extend(copies::replacement(pin, holders, reports).map(|question| (pin.clone(), question)));
+        if let Some(shortage) = judged.shortage {
+            self.under_replicated.add(pin);
+            match shortage {
+                Shortage::Lost => self.lost.add(pin),
+                Shortage::Unavailable => self.unavailable.add(pin),
+                Shortage::Copying => self.copying += 1,
+                Shortage::TooFew => {}
+            }
+        }
+        if judged.has_damaged_copy && judged.copies > 0 {
+            self.damaged.add(pin);
+        }
+        if self.stuck.len() < MAX_STUCK
+            && let Some(question) = copies::replacement(pin, holders, reports)
+        {
+            self.stuck.push((pin.clone(), question));
         }
     }
 
     /// Counts a pin whose former holders may still have copies.
     fn add_leaving(&mut self, pin: &types::Pin, holders: &Holders, reports: &[Report]) {
         let copies = copies::judge(pin, holders, reports).copies;
-        self.over_replicated += u64::from(factors(pin).is_some_and(|(_, max)| copies > max));
+        if factors(pin).is_some_and(|(_, max)| copies > max) {
+            self.over_replicated += 1;
+        }
     }
 
     fn publish(&self) {
@@ -131,6 +142,7 @@ impl Repin {
         if let Some((_, counted)) = counter.latest.as_ref().filter(|(until, _)| asked_at < *until) {
             return Ok(counted.clone());
         }
+
         let facts = self.cluster.state.facts();
         let index = self.cluster.state.applied_index();
         let holders = self.holders(&facts.peers);
@@ -140,8 +152,10 @@ impl Repin {
         self.count(&mut counted, &holders, &counter.reports()).await?;
         counted.publish();
         self.lost.store(counted.lost.count, Ordering::Relaxed);
+
         let counted = Arc::new(counted);
-        counter.latest = Some((Instant::now() + (started.elapsed() * AGE_FACTOR).min(MAX_AGE), counted.clone()));
+        let max_age = (started.elapsed() * AGE_FACTOR).min(MAX_AGE);
+        counter.latest = Some((Instant::now() + max_age, counted.clone()));
         Ok(counted)
     }
 
@@ -158,7 +172,9 @@ impl Repin {
         for (peer, answer) in join_all(asked).await {
             is_complete &= answer.as_ref().is_ok_and(|answer| !answer.more);
             match answer {
-                Ok(answer) => drop(counter.answers.insert(peer.clone(), answer)),
+                Ok(answer) => {
+                    counter.answers.insert(peer.clone(), answer);
+                }
                 Err(error) => tracing::debug!(%error, "cannot ask a connector for its incomplete copies"),
             }
         }
@@ -172,21 +188,29 @@ impl Repin {
         reports: &HashMap<Vec<u8>, Vec<Report>>,
     ) -> Result<()> {
         let state = &self.cluster.state;
-        let of = |pin: &types::Pin| reports.get(&pin.cid).map_or(&[][..], Vec::as_slice);
+        let reports_of = |pin: &types::Pin| reports.get(&pin.cid).map_or(&[][..], Vec::as_slice);
         let cids: Vec<Vec<u8>> = reports.keys().cloned().collect();
         let mut reported = cids.chunks(PAGE);
         let named = state.holders().await?;
         let not_counting = named.iter().filter(|peer| !holders.state_of(peer).counts()).cloned();
         let mut allocated = PinWalk::new(not_counting, Relation::Allocated);
         let mut leaving = PinWalk::new(named, Relation::Leaving);
+
         for _ in 0..MAX_PAGES {
             let started = Instant::now();
             if let Some(cids) = reported.next() {
-                state.get_many(cids).await?.values().for_each(|pin| counted.add(pin, holders, of(pin)));
+                for pin in state.get_many(cids).await?.values() {
+                    counted.add(pin, holders, reports_of(pin));
+                }
             } else if let Some(pins) = allocated.next(state).await? {
-                pins.iter().filter(|pin| of(pin).is_empty()).for_each(|pin| counted.add(pin, holders, &[]));
+                // Pins with reports have been counted already.
+                for pin in pins.iter().filter(|pin| reports_of(pin).is_empty()) {
+                    counted.add(pin, holders, &[]);
+                }
             } else if let Some(pins) = leaving.next(state).await? {
-                pins.iter().for_each(|pin| counted.add_leaving(pin, holders, of(pin)));
+                for pin in &pins {
+                    counted.add_leaving(pin, holders, reports_of(pin));
+                }
             } else {
                 return Ok(());
             }

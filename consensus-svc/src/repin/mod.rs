@@ -141,9 +141,8 @@ impl Repin {
     /// Returns the peers that get no further pins until they have confirmed some.
     fn saturated(&self) -> Vec<Vec<u8>> {
         let config = &self.cluster.config.repin;
-        self.status
-            .lock()
-            .saturated(Incoming { pins: config.max_unconfirmed_per_peer, bytes: config.max_unconfirmed_bytes_per_peer })
+        let limit = Incoming { pins: config.max_unconfirmed_per_peer, bytes: config.max_unconfirmed_bytes_per_peer };
+        self.status.lock().saturated(limit)
     }
 
     async fn propose(&self, term: u64, kind: Kind) -> Result<Outcome, ProposeError> {

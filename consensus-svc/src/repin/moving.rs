@@ -109,10 +109,11 @@ impl Mover {
                 Err(error) => return log_failure("cannot start to search for pins with too few copies", &error),
             }
         }
-        let allowance = repin.allowance(match &gate {
+        let allowed_by_rate = match &gate {
             Gate::Open => self.budget.available(pins_per_second(repin, &facts), Instant::now()),
             Gate::Disabled | Gate::Paused | Gate::Stopped(_) | Gate::Incomplete(_) | Gate::Waiting(_) => 0,
-        });
+        };
+        let allowance = repin.allowance(allowed_by_rate);
         let available = allowance.pins;
         let Some(scan) = &mut self.scan else { return IDLE_PAUSE };
         if scan.is_surveying() {
@@ -139,15 +140,7 @@ impl Mover {
             return log_failure("cannot search for pins with too few copies", &error);
         }
         let mut pins = scan.take(available);
-        let mut left = allowance;
-        let allowed = pins
-            .iter()
-            .take_while(|pin| {
-                let is_left = left.is_left();
-                left.spend(known_size(pin).unwrap_or(repin.mean_item_bytes()));
-                is_left
-            })
-            .count();
+        let allowed = count_allowed(repin, &pins, allowance);
         scan.put_back(pins.split_off(allowed));
         if !pins.is_empty() {
             return self.move_batch(repin, pins).await;
@@ -170,8 +163,8 @@ impl Mover {
         let started = Instant::now();
         match self.balancer.advance(repin, self.term, &scan.holders, allowance).await {
             Ok(Progress::Idle) => IDLE_PAUSE,
-            Ok(Progress::Moved(0, _)) => started.elapsed() * SURVEY_PAUSE_FACTOR,
-            Ok(Progress::Moved(moved, bytes)) => {
+            Ok(Progress::Moved { pins: 0, .. }) => started.elapsed() * SURVEY_PAUSE_FACTOR,
+            Ok(Progress::Moved { pins: moved, bytes }) => {
                 repin.debt.lock().add(bytes);
                 self.budget.spend(moved);
                 let took = started.elapsed();
@@ -301,7 +294,18 @@ fn questions(pins: &[types::Pin], holders: &Holders, saturated: &[Vec<u8>]) -> V
         .collect()
 }
 
-/// Excludes the peers whose room is needed for copies that are still on their way. The monitor knows these only briefly.
+/// Returns how many of the first pins fit into the allowance.
+fn count_allowed(repin: &Repin, pins: &[types::Pin], mut allowance: Allowance) -> usize {
+    let mut count = 0;
+    while count < pins.len() && allowance.is_left() {
+        allowance.spend(known_size(&pins[count]).unwrap_or(repin.mean_item_bytes()));
+        count += 1;
+    }
+    count
+}
+
+/// Excludes the peers whose free space is needed for copies that are still on their way. The monitor knows these only
+/// briefly.
 pub(super) async fn exclude_overbooked(repin: &Repin, questions: &mut [monitor::Item]) {
     let incoming = repin.status.lock().incoming();
     if incoming.is_empty() {
@@ -311,7 +315,7 @@ pub(super) async fn exclude_overbooked(repin: &Repin, questions: &mut [monitor::
     for question in questions.iter_mut().filter(|question| question.size_bytes > 0) {
         for (peer, incoming) in &incoming {
             let has_copy = question.current.contains(peer) || question.stocked.contains(peer);
-            if !has_copy && sites.room(peer).saturating_sub(incoming.bytes) < question.size_bytes {
+            if !has_copy && sites.free_bytes(peer).saturating_sub(incoming.bytes) < question.size_bytes {
                 question.exclude.push(peer.clone());
             }
         }

@@ -1,4 +1,5 @@
-//! Gives a pin to another peer if one of its holders cannot repair its copy, or has no room for it. Runs on the leader.
+//! Gives a pin to another peer if one of its holders cannot repair its copy, or has no space for it. Runs on the
+//! leader.
 
 use std::time::Duration;
 
@@ -26,18 +27,19 @@ pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> R
     let holders = repin.holders(&facts.peers);
     let most = u64::from(pins_per_second(repin, &facts)) * INTERVAL.as_secs();
     let mut allowance = repin.allowance(usize::try_from(most).unwrap_or(usize::MAX));
-    let batch = || counted.stuck.iter();
-    let questions = batch().map(|(pin, question)| {
+
+    let mut questions = Vec::with_capacity(counted.stuck.len());
+    for (pin, question) in &counted.stuck {
         let mut question = question.clone();
         question.exclude.extend(saturated.iter().filter(|peer| !pin.allocations.contains(peer)).cloned());
-        question
-    });
-    let mut questions: Vec<_> = questions.collect();
+        questions.push(question);
+    }
     exclude_overbooked(repin, &mut questions).await;
     let answers = repin.allocator.choose(questions).await?;
+
     let mut planned = Vec::new();
     let mut given = Vec::new();
-    for ((pin, _), answer) in batch().zip(answers) {
+    for ((pin, _), answer) in counted.stuck.iter().zip(answers) {
         let Some(Chosen::Peers(chosen)) = answer.result else { continue };
         let Some(change) = moves::to(pin, chosen.peers, &holders) else { continue };
         let new = moves::new_copies(pin, &change, repin.mean_item_bytes());
@@ -50,6 +52,7 @@ pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> R
             given.extend(new);
         }
     }
+
     let moved = repin.change_pins(term, planned, |moves| Kind::Reallocate(storage::Reallocate { moves })).await?;
     if moved > 0 {
         tracing::warn!(pins = moved, "moved pins away from peers that cannot complete their copies");

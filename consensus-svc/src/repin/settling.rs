@@ -68,7 +68,7 @@ pub(super) async fn run(repin: &Repin) {
         if round.changed > 0 || round.leaving == 0 {
             backoff.reset();
         }
-        pause = if (round.changed, round.leaving) == (0, 0) { IDLE_PAUSE } else { backoff.pause() };
+        pause = if round.changed == 0 && round.leaving == 0 { IDLE_PAUSE } else { backoff.pause() };
     }
 }
 

@@ -47,7 +47,8 @@ pub(super) struct Incoming {
 
 impl Incoming {
     pub fn add(&mut self, pins: u64, bytes: u64) {
-        (self.pins, self.bytes) = (self.pins + pins, self.bytes.saturating_add(bytes));
+        self.pins += pins;
+        self.bytes = self.bytes.saturating_add(bytes);
     }
 }
 
@@ -109,9 +110,9 @@ impl Status {
 
     pub fn incoming(&self) -> BTreeMap<Vec<u8>, Incoming> {
         let mut all = self.unconfirmed.clone();
-        self.unconfirmed_since
-            .iter()
-            .for_each(|(peer, more)| all.entry(peer.clone()).or_default().add(more.pins, more.bytes));
+        for (peer, more) in &self.unconfirmed_since {
+            all.entry(peer.clone()).or_default().add(more.pins, more.bytes);
+        }
         all
     }
 

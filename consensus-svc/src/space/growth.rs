@@ -14,44 +14,60 @@ const STEP: i64 = 6 * 3600;
 /// There is no estimate from a shorter time.
 const MIN_OBSERVED: i64 = 60;
 
-pub struct History(Vec<(i64, u64)>);
+pub struct History(Vec<Sample>);
+
+struct Sample {
+    /// Unix time.
+    time: i64,
+    bytes: u64,
+}
 
 impl History {
     pub fn of(settings: &BTreeMap<String, String>) -> History {
         let sample = |pair: &str| {
             let (time, bytes) = pair.split_once(':')?;
-            Some((time.parse().ok()?, bytes.parse().ok()?))
+            Some(Sample { time: time.parse().ok()?, bytes: bytes.parse().ok()? })
         };
         History(settings.get(HISTORY).iter().flat_map(|text| text.split(',')).filter_map(sample).collect())
     }
 
     /// Returns the new value of the setting, if a sample is due. An idle cluster writes nothing.
     pub fn with(mut self, now: i64, bytes: u64) -> Option<String> {
-        self.0.retain(|(time, _)| *time <= now);
-        if self.0.last().map_or(bytes == 0, |(time, last)| now - time < STEP || *last == bytes) {
+        self.0.retain(|sample| sample.time <= now);
+        let is_due = match self.0.last() {
+            Some(last) => now - last.time >= STEP && last.bytes != bytes,
+            None => bytes > 0,
+        };
+        if !is_due {
             return None;
         }
-        self.0.push((now, bytes));
-        let kept = self.0[self.start(now)..].iter().map(|(time, bytes)| format!("{time}:{bytes}"));
+        self.0.push(Sample { time: now, bytes });
+        let kept = self.0[self.start(now)..].iter().map(|Sample { time, bytes }| format!("{time}:{bytes}"));
         Some(kept.collect::<Vec<_>>().join(","))
     }
 
     /// The position of the sample that was valid when the window began, or else of the first one.
     fn start(&self, now: i64) -> usize {
-        self.0.iter().rposition(|(time, _)| *time <= now - WINDOW).unwrap_or(0)
+        self.0.iter().rposition(|sample| sample.time <= now - WINDOW).unwrap_or(0)
     }
 
     /// `free_bytes` is `None` if it is unknown.
     pub fn growth(&self, now: i64, bytes: u64, free_bytes: Option<u64>) -> Option<Growth> {
-        let (time, before) = self.0.get(self.start(now))?;
-        let observed = Some((now - time).min(WINDOW)).filter(|seconds| *seconds >= MIN_OBSERVED)?;
-        let per_second = (bytes as f64 - *before as f64) / observed as f64;
+        let first = self.0.get(self.start(now))?;
+        let observed = (now - first.time).min(WINDOW);
+        if observed < MIN_OBSERVED {
+            return None;
+        }
+
+        let per_second = (bytes as f64 - first.bytes as f64) / observed as f64;
+        let full_in_seconds = match free_bytes {
+            Some(free) if per_second > 0.0 => Some((free as f64 / per_second).round() as u64),
+            Some(_) | None => None,
+        };
         Some(Growth {
             bytes_per_day: (per_second * DAY as f64).round() as i64,
             observed_seconds: observed.unsigned_abs(),
-            full_in_seconds: free_bytes
-                .filter(|_| per_second > 0.0)
-                .map(|free| (free as f64 / per_second).round() as u64),
+            full_in_seconds,
         })
     }
 }

@@ -63,13 +63,22 @@ impl Unpinned {
     fn take_kept(&mut self, mut bytes: u64) {
         for (_, kept) in self.kept.iter_mut().rev() {
             let taken = bytes.min(*kept);
-            (*kept, bytes) = (*kept - taken, bytes - taken);
+            *kept -= taken;
+            bytes -= taken;
         }
     }
 }
 
 fn allowance(bytes: u64, left: u64, copies: u64) -> AllowanceReply {
     AllowanceReply { report_at_bytes: bytes.saturating_add(STEP_BYTES.min(left / copies)) }
+}
+
+/// Restricts an allowance to the size limit of a followed name. Fails if `bytes` exceeds the limit already.
+fn within_limit(allowed: AllowanceReply, bytes: u64, limit: u64) -> Result<AllowanceReply> {
+    if bytes > limit {
+        return Err(Error::new(Code::OverQuota, format!("the content exceeds its limit of {}", size_text(limit))));
+    }
+    Ok(AllowanceReply { report_at_bytes: allowed.report_at_bytes.min(limit) })
 }
 
 impl Meter {
@@ -95,17 +104,21 @@ impl Meter {
         if report.state() == State::Ended {
             return Ok(UNLIMITED);
         }
+
         let storing = facts.peers.storing().count() as u64;
         let copies = counted_copies(report.copies, storing);
         let pinned = charged_bytes(cluster.state.tallies().of(&Subject::User(report.user.clone())), storing);
         let used = pinned.saturating_add(unpinned.bytes());
         let needed = report.bytes.saturating_mul(copies);
-        let left = quota
-            .checked_sub(used.saturating_add(needed))
-            .ok_or_else(|| over_quota(&report.user, quota, used, needed))?;
+        let Some(left) = quota.checked_sub(used.saturating_add(needed)) else {
+            return Err(over_quota(&report.user, quota, used, needed));
+        };
+
         match report.state() {
             State::Kept => unpinned.keep(needed),
-            State::Running | State::Ended => drop(unpinned.running.insert(report.upload, (Instant::now(), needed))),
+            State::Running | State::Ended => {
+                unpinned.running.insert(report.upload, (Instant::now(), needed));
+            }
         }
         Ok(allowance(report.bytes, left, copies))
     }
@@ -128,6 +141,7 @@ impl Meter {
         let storing = facts.peers.storing().count() as u64;
         let bytes = report.bytes.max(pin.size_bytes);
         let growth = report.bytes.saturating_sub(pin.size_bytes);
+
         let mut verdict = None;
         for (name, copies) in Requests::of(&pin).copies_by_user(object_users.of(&pin)) {
             let copies = counted_copies(copies, storing);
@@ -140,18 +154,17 @@ impl Meter {
             let needed = bytes.saturating_mul(copies);
             match quota.checked_sub(used.saturating_add(needed)) {
                 Some(left) => verdict = Some(Ok(allowance(bytes, left, copies))),
-                None => verdict = verdict.or_else(|| Some(Err(over_quota(&name, quota, used, needed)))),
+                None if verdict.is_none() => verdict = Some(Err(over_quota(&name, quota, used, needed))),
+                None => {}
             }
         }
         let mut verdict = verdict.unwrap_or(Ok(UNLIMITED));
-        if let Some(limit) = size_limit(&facts.names, &pin.owners).filter(|_| pin.objects == 0) {
-            verdict = verdict.and_then(|allowed| match limit.checked_sub(bytes) {
-                Some(_) => Ok(AllowanceReply { report_at_bytes: allowed.report_at_bytes.min(limit) }),
-                None => {
-                    Err(Error::new(Code::OverQuota, format!("the content exceeds its limit of {}", size_text(limit))))
-                }
-            });
+        if pin.objects == 0
+            && let Some(limit) = size_limit(&facts.names, &pin.owners)
+        {
+            verdict = verdict.and_then(|allowed| within_limit(allowed, bytes, limit));
         }
+
         // What a refused fetch has stored counts too, until its pin is removed.
         let measured = report.complete && verdict.is_ok();
         if measured || growth > 0 {

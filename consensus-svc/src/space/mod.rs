@@ -18,6 +18,8 @@ use crate::cluster::Cluster;
 use crate::pinset::tally::{Subject, charged_bytes};
 
 const INTERVAL: Duration = Duration::from_secs(15);
+/// The growth is recorded only while at most one in this many pins has an unknown size.
+const PINS_PER_UNMEASURED: u64 = 10;
 
 /// Updates the metrics until `shutdown`. The leader also records how the pins grow.
 pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
@@ -29,8 +31,11 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
             let bytes = charged_bytes(all, facts.peers.storing().count() as u64);
             metrics::gauge!("pinfold_consensus_content_bytes").set(all.bytes as f64);
             metrics::gauge!("pinfold_consensus_copy_bytes").set(bytes as f64);
+
             // While existing pins are being measured, the sum grows without any new content.
-            if let Some(term) = cluster.leading_term().filter(|_| all.unmeasured * 10 <= all.pins)
+            let is_mostly_measured = all.unmeasured * PINS_PER_UNMEASURED <= all.pins;
+            if is_mostly_measured
+                && let Some(term) = cluster.leading_term()
                 && let Some(value) = History::of(&facts.settings).with(now, bytes)
                 && let Err(error) =
                     cluster.propose(term, Kind::Setting(Setting { key: HISTORY.to_owned(), value })).await

@@ -70,14 +70,14 @@ async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageR
         .collect();
     peers.sort_by(|left, right| left.peer_id.cmp(&right.peer_id));
 
-    let rooms =
-        || facts.peers.storing().filter(|row| sites.disk(&row.peer_id).is_some()).map(|row| sites.room(&row.peer_id));
+    let with_known_disk = facts.peers.storing().filter(|row| sites.disk(&row.peer_id).is_some());
+    let free_per_peer = with_known_disk.map(|row| sites.free_bytes(&row.peer_id));
     // Pins on all peers stop fitting when the first disk is full.
     let is_mostly_everywhere = all.everywhere_bytes.saturating_mul(storing) > all.copy_bytes;
     let free_bytes = if is_mostly_everywhere {
-        rooms().min().map(|room| room.saturating_mul(storing))
+        free_per_peer.min().map(|free| free.saturating_mul(storing))
     } else {
-        rooms().reduce(u64::saturating_add)
+        free_per_peer.reduce(u64::saturating_add)
     };
     let copy_bytes = charged_bytes(all, storing);
     UsageReply {

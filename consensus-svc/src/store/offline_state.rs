@@ -40,13 +40,14 @@ impl OfflineState {
         if !has_log && !State::is_in(folder)? {
             return Err(Error::Refused(format!("there is no state in {}", folder.display())));
         }
-        let (log, (state, copy)) = if has_log {
+        let mut offline = if has_log {
             let log = Log::open(folder, failure.clone()).await?;
-            (Some(log), (State::open_dry_run(folder, failure).await?, None))
+            let state = State::open_dry_run(folder, failure).await?;
+            OfflineState { state, log: Some(log), _copy: None, unconfirmed: 0 }
         } else {
-            (None, State::open_read_only(folder, scratch, failure).await?)
+            let (state, copy) = State::open_read_only(folder, scratch, failure).await?;
+            OfflineState { state, log: None, _copy: copy, unconfirmed: 0 }
         };
-        let mut offline = OfflineState { state, log, _copy: copy, unconfirmed: 0 };
         if let Err(error) = offline.apply_log(folder).await {
             offline.close().await;
             return Err(error);

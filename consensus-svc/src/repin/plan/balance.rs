@@ -11,7 +11,7 @@ use pinfold_common::spread::Crowding;
 use pinfold_proto::storage::{self, Tally};
 use pinfold_proto::types::Pin;
 
-use super::shares::{Vessel, shares};
+use super::shares::{PeerSpace, Score, shares};
 use super::sites::Sites;
 use super::{Holders, factors, moves};
 use crate::pinset::tally::{Subject, Tallies};
@@ -24,6 +24,8 @@ const TOLERATED_FILL: f64 = 0.04;
 const LARGE_FILL: f64 = 0.005;
 /// What each pin weighs besides its content, so that tiny pins are spread too.
 const PIN_BYTES: f64 = 100.0;
+/// A coarse move must shift two fill levels by less than this many times their distance. At 2, they would only swap.
+const MAX_COARSE_SHIFT: f64 = 1.9;
 
 /// Which copies may move in a pass. Large pins come first, because small ones can fill the gaps that they leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ struct Load {
     load: f64,
     share: f64,
     /// The free space, without what has been moved to the peer. `None` if it takes no pins.
-    room: Option<u64>,
+    free_bytes: Option<u64>,
 }
 
 impl Load {
@@ -58,6 +60,23 @@ impl Load {
 
     fn excess_fill(&self) -> f64 {
         self.excess() / self.capacity
+    }
+}
+
+/// Whether moving a copy of this weight from one peer to another serves the phase.
+fn move_helps(phase: Phase, weight: f64, from: &Load, to: &Load) -> bool {
+    match phase {
+        Phase::Spread => true,
+        Phase::Large | Phase::Exact => {
+            let fits = |load: &Load, gap: f64| weight - gap <= (weight / 2.0).min(load.capacity * LARGE_FILL);
+            fits(from, from.excess()) && fits(to, -to.excess()) && from.excess() - to.excess() > weight
+        }
+        Phase::Coarse => {
+            let largest_error = from.excess_fill().max(-to.excess_fill());
+            let distance = from.excess_fill() - to.excess_fill();
+            let shift = weight * (1.0 / from.capacity + 1.0 / to.capacity);
+            largest_error > TOLERATED_FILL / 2.0 && shift < MAX_COARSE_SHIFT * distance
+        }
     }
 }
 
@@ -82,12 +101,17 @@ impl Loads {
         let mean_bytes = mean_bytes(all) as f64;
         let weigh =
             |tally: Tally| tally.bytes as f64 + tally.pins as f64 * PIN_BYTES + tally.unmeasured as f64 * mean_bytes;
+
         let known: Vec<f64> = peers.iter().filter_map(|peer| Some(sites.disk(peer)?.capacity_bytes as f64)).collect();
-        let usual = if known.is_empty() { u64::MAX as f64 } else { known.iter().sum::<f64>() / known.len() as f64 };
-        let capacity = |peer: &Vec<u8>| sites.disk(peer).map_or(usual, |disk| disk.capacity_bytes as f64).max(1.0);
+        let mean_capacity =
+            if known.is_empty() { u64::MAX as f64 } else { known.iter().sum::<f64>() / known.len() as f64 };
+        let capacity =
+            |peer: &Vec<u8>| sites.disk(peer).map_or(mean_capacity, |disk| disk.capacity_bytes as f64).max(1.0);
         let fixed = all.everywhere_bytes as f64;
-        let vessels: Vec<Vessel> =
-            peers.iter().map(|peer| Vessel { capacity: capacity(peer), fixed, domains: sites.domains(peer) }).collect();
+        let spaces: Vec<PeerSpace> = peers
+            .iter()
+            .map(|peer| PeerSpace { capacity: capacity(peer), fixed, domains: sites.domains(peer) })
+            .collect();
         let classes: Vec<(usize, f64)> = tallies
             .0
             .iter()
@@ -96,13 +120,14 @@ impl Loads {
                 Subject::Copies(_) | Subject::All | Subject::User(_) | Subject::Peer(_) => None,
             })
             .collect();
+
         let loads: Vec<f64> = peers.iter().map(|peer| weigh(tallies.of(&Subject::Peer(peer.clone())))).collect();
-        let shares = shares(&vessels, &classes);
+        let shares = shares(&spaces, &classes);
         // Copies on other peers do not move.
         let scale = loads.iter().sum::<f64>() / shares.iter().sum::<f64>().max(f64::MIN_POSITIVE);
         let entry = |(at, peer): (usize, &Vec<u8>)| {
-            let room = sites.takes_pins(peer).then(|| sites.room(peer));
-            (peer.clone(), Load { capacity: capacity(peer), load: loads[at], share: shares[at] * scale, room })
+            let free_bytes = sites.takes_pins(peer).then(|| sites.free_bytes(peer));
+            (peer.clone(), Load { capacity: capacity(peer), load: loads[at], share: shares[at] * scale, free_bytes })
         };
         Loads {
             peers: peers.iter().enumerate().map(entry).collect(),
@@ -131,14 +156,14 @@ impl Loads {
 
     /// Whether a peer that is not in `without` could get copies in this phase.
     pub fn has_target(&self, phase: Phase, without: &[Vec<u8>]) -> bool {
-        let is_wanting = |load: &Load| load.room.is_some() && (phase == Phase::Spread || load.excess() < 0.0);
+        let is_wanting = |load: &Load| load.free_bytes.is_some() && (phase == Phase::Spread || load.excess() < 0.0);
         self.peers.iter().any(|(peer, load)| is_wanting(load) && !without.contains(peer))
     }
 
-    /// Takes space that earlier moves still need from the room of a peer.
+    /// Subtracts the space that earlier moves still need from the free space of a peer.
     pub fn reserve(&mut self, peer: &[u8], bytes: u64) {
         if let Some(load) = self.peers.get_mut(peer) {
-            load.room = load.room.map(|room| room.saturating_sub(bytes));
+            load.free_bytes = load.free_bytes.map(|free| free.saturating_sub(bytes));
         }
     }
 
@@ -161,9 +186,10 @@ impl Loads {
         if phase == Phase::Large && weight <= self.large_bytes {
             return None;
         }
+
         let mut sources: Vec<(&Vec<u8>, &Load)> =
             pin.allocations.iter().filter_map(|peer| self.peers.get_key_value(peer)).collect();
-        sources.sort_by(|a, b| b.1.excess_fill().total_cmp(&a.1.excess_fill()));
+        sources.sort_by(|(_, a), (_, b)| b.excess_fill().total_cmp(&a.excess_fill()));
         let mut allocations = pin.allocations.clone();
         for (source, from) in sources {
             let crowded = sites.crowding(source, &allocations, source);
@@ -175,31 +201,21 @@ impl Loads {
             if !may_give {
                 continue;
             }
-            let helps = |to: &Load| match phase {
-                Phase::Spread => true,
-                Phase::Large | Phase::Exact => {
-                    let fits = |load: &Load, gap: f64| weight - gap <= (weight / 2.0).min(load.capacity * LARGE_FILL);
-                    fits(from, from.excess()) && fits(to, -to.excess()) && from.excess() - to.excess() > weight
-                }
-                Phase::Coarse => {
-                    let apart = from.excess_fill() - to.excess_fill();
-                    from.excess_fill().max(-to.excess_fill()) > TOLERATED_FILL / 2.0
-                        && weight * (1.0 / from.capacity + 1.0 / to.capacity) < 1.9 * apart
-                }
-            };
-            let free = self.peers.iter().filter(|(peer, to)| {
-                to.room.is_some_and(|room| room >= pin.size_bytes)
-                    && helps(to)
+
+            let candidates = self.peers.iter().filter(|(peer, to)| {
+                to.free_bytes.is_some_and(|free| free >= pin.size_bytes)
+                    && move_helps(phase, weight, from, to)
                     && !allocations.contains(peer)
                     && !pin.allocations.contains(peer)
             });
-            let judged = free.map(|(peer, to)| {
-                (sites.crowding(peer, &allocations, source), (to.excess() + weight) / to.capacity, peer)
+            let scored = candidates.map(|(peer, to)| {
+                let crowding = sites.crowding(peer, &allocations, source);
+                (peer, Score { crowding, fill: (to.excess() + weight) / to.capacity })
             });
-            let best = judged.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
-            if let Some((_, _, target)) =
-                best.filter(|(new, ..)| *new < crowded || *new == crowded && phase != Phase::Spread)
-            {
+            let Some((target, score)) = scored.min_by(|(_, a), (_, b)| a.compare(b)) else { continue };
+            let is_spread_acceptable =
+                if phase == Phase::Spread { score.crowding < crowded } else { score.crowding <= crowded };
+            if is_spread_acceptable {
                 allocations.retain(|peer| peer != source);
                 allocations.push(target.clone());
             }
@@ -215,7 +231,7 @@ impl Loads {
                 (true, false) => load.load -= weight,
                 (false, true) => {
                     load.load += weight;
-                    load.room = load.room.map(|room| room.saturating_sub(pin.size_bytes));
+                    load.free_bytes = load.free_bytes.map(|free| free.saturating_sub(pin.size_bytes));
                 }
                 (true, true) | (false, false) => {}
             }

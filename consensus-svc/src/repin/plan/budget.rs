@@ -49,7 +49,8 @@ impl Allowance {
     /// same peer.
     pub fn new(pins: usize, bytes_per_second: u64, max_bytes: u64) -> Allowance {
         let burst = (bytes_per_second as f64 * MAX_BURST.as_secs_f64()) as u64;
-        Allowance { pins, bytes: if bytes_per_second == 0 { max_bytes } else { burst.min(max_bytes) }.max(1) }
+        let bytes = if bytes_per_second == 0 { max_bytes } else { burst.min(max_bytes) };
+        Allowance { pins, bytes: bytes.max(1) }
     }
 
     pub fn is_left(&self) -> bool {
@@ -57,7 +58,8 @@ impl Allowance {
     }
 
     pub fn spend(&mut self, bytes: u64) {
-        (self.pins, self.bytes) = (self.pins.saturating_sub(1), self.bytes.saturating_sub(bytes));
+        self.pins = self.pins.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
     }
 }
 

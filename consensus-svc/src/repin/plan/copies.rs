@@ -12,7 +12,7 @@ use super::{HolderState, Holders, factors, moves};
 pub struct Report {
     pub peer: Vec<u8>,
     pub state: State,
-    /// Whether the peer cannot repair the copy, or has no room for it.
+    /// Whether the peer cannot repair the copy, or has no space for it.
     pub is_stuck: bool,
     /// How much its last attempt has fetched.
     pub bytes: u64,
@@ -49,6 +49,7 @@ pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgeme
     let state_of = |peer: &Vec<u8>| reports.iter().find(|report| report.peer == *peer).map(|report| report.state);
     let any_is = |state: State| available().any(|peer| state_of(peer) == Some(state));
     let copies = available().filter(|peer| state_of(peer).is_none()).count();
+
     let is_short = |is_enough: &dyn Fn(Option<State>) -> bool| match minimum {
         Some(minimum) => {
             let working = available().filter(|peer| holders.state_of(peer) != HolderState::IpfsDown);
@@ -59,6 +60,7 @@ pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgeme
     let is_stuck = reports.iter().any(|report| report.is_stuck && named.contains(&&report.peer));
     let has_failures = is_stuck || is_short(&|state| state.is_none_or(|state| state == State::Pending));
     let too_few = if has_failures { Shortage::TooFew } else { Shortage::Copying };
+
     let has_missing_holder = minimum.is_some() && available().count() < named.len();
     let has_damaged_copy = any_is(State::Damaged);
     let shortage = if copies > 0 {
@@ -78,11 +80,12 @@ pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgeme
 pub fn replacement(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Option<monitor::Item> {
     let stuck = || reports.iter().filter(|report| report.is_stuck).map(|report| &report.peer);
     let judged = judge(pin, holders, reports);
-    if !stuck().any(|peer| pin.allocations.contains(peer))
-        || judged.copies == 0 && (judged.has_damaged_copy || pin.stored)
-    {
+    let has_stuck_holder = stuck().any(|peer| pin.allocations.contains(peer));
+    let lacks_source = judged.copies == 0 && (judged.has_damaged_copy || pin.stored);
+    if !has_stuck_holder || lacks_source {
         return None;
     }
+
     let mut question = moves::question(pin, holders);
     question.exclude.extend(stuck().cloned());
     question.priority.retain(|peer| !question.exclude.contains(peer));

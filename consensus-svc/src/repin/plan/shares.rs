@@ -3,7 +3,9 @@
 //! Equal fill levels are not always possible: a peer holds only one copy of a pin, and copies are spread over failure
 //! domains. So the pins are thought of as many slices, which are placed by the same rule as real pins.
 
-use pinfold_common::spread::crowding;
+use std::cmp::Ordering;
+
+use pinfold_common::spread::{Crowding, crowding};
 
 /// A slice is this part of the rest, for each peer. So the slices shrink, and small ones correct the errors of large ones.
 const PARTS_PER_PEER: usize = 16;
@@ -13,7 +15,20 @@ const SLICES_PER_PEER: usize = 100;
 /// Limits the time for very large clusters.
 const MAX_STEPS: usize = 10_000_000;
 
-pub struct Vessel<'a> {
+/// How well a peer suits a new copy. Lower is better, and `crowding` counts first.
+pub struct Score {
+    pub crowding: Crowding,
+    /// The fill level that the peer would have with the copy.
+    pub fill: f64,
+}
+
+impl Score {
+    pub fn compare(&self, other: &Score) -> Ordering {
+        self.crowding.cmp(&other.crowding).then(self.fill.total_cmp(&other.fill))
+    }
+}
+
+pub struct PeerSpace<'a> {
     pub capacity: f64,
     /// What the peer holds in any case.
     pub fixed: f64,
@@ -22,34 +37,33 @@ pub struct Vessel<'a> {
 
 /// Returns what each peer should hold besides `fixed`. `classes` contains numbers of copies, each with the total size of
 /// the pins that have so many.
-pub fn shares(vessels: &[Vessel], classes: &[(usize, f64)]) -> Vec<f64> {
-    let copies: usize = classes.iter().map(|(copies, _)| (*copies).min(vessels.len())).sum();
-    let affordable = MAX_STEPS / (vessels.len() * copies).max(1);
-    let slices = MIN_SLICES.max(SLICES_PER_PEER * vessels.len()).min(affordable).max(1);
-    let mut held = vec![0.0; vessels.len()];
+pub fn shares(spaces: &[PeerSpace], classes: &[(usize, f64)]) -> Vec<f64> {
+    let copies: usize = classes.iter().map(|(copies, _)| (*copies).min(spaces.len())).sum();
+    let affordable = MAX_STEPS / (spaces.len() * copies).max(1);
+    let slices = MIN_SLICES.max(SLICES_PER_PEER * spaces.len()).min(affordable).max(1);
+
+    let parts = (PARTS_PER_PEER * spaces.len()).clamp(1, slices);
+    let mut held = vec![0.0; spaces.len()];
     let mut classes = classes.to_vec();
     // Pins with many copies have the fewest choices, so they come first.
     classes.sort_by_key(|(copies, _)| std::cmp::Reverse(*copies));
     let mut picks: Vec<usize> = Vec::new();
     for (copies, bytes) in classes {
+        let min_slice = bytes / slices as f64;
         let mut rest = bytes;
         while rest > 0.0 {
-            let slice =
-                (rest / (PARTS_PER_PEER * vessels.len()).clamp(1, slices) as f64).max(bytes / slices as f64).min(rest);
+            let slice = (rest / parts as f64).max(min_slice).min(rest);
             rest -= slice;
             picks.clear();
             for _ in 0..copies {
-                let judge = |at: usize| {
-                    let Vessel { capacity, fixed, domains } = vessels[at];
-                    (
-                        crowding(domains, picks.iter().map(|pick| vessels[*pick].domains)),
-                        (fixed + held[at] + slice) / capacity,
-                        at,
-                    )
+                let score = |at: usize| {
+                    let PeerSpace { capacity, fixed, domains } = spaces[at];
+                    let others = picks.iter().map(|pick| spaces[*pick].domains);
+                    Score { crowding: crowding(domains, others), fill: (fixed + held[at] + slice) / capacity }
                 };
-                let free = (0..vessels.len()).filter(|at| !picks.contains(at));
-                let best = free.map(judge).min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
-                let Some((_, _, best)) = best else { break };
+                let free = (0..spaces.len()).filter(|at| !picks.contains(at));
+                let scored = free.map(|at| (at, score(at)));
+                let Some((best, _)) = scored.min_by(|(_, a), (_, b)| a.compare(b)) else { break };
                 held[best] += slice;
                 picks.push(best);
             }
@@ -63,9 +77,9 @@ mod tests {
     use super::*;
 
     fn rounded(peers: &[(f64, [u32; 2])], classes: &[(usize, f64)]) -> Vec<f64> {
-        let vessels: Vec<Vessel> =
-            peers.iter().map(|(capacity, domains)| Vessel { capacity: *capacity, fixed: 0.0, domains }).collect();
-        shares(&vessels, classes).into_iter().map(f64::round).collect()
+        let spaces: Vec<PeerSpace> =
+            peers.iter().map(|(capacity, domains)| PeerSpace { capacity: *capacity, fixed: 0.0, domains }).collect();
+        shares(&spaces, classes).into_iter().map(f64::round).collect()
     }
 
     #[test]

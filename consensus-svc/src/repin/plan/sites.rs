@@ -38,7 +38,7 @@ impl Sites {
     }
 
     /// The free space of a peer. Unlimited if it is unknown.
-    pub fn room(&self, peer: &[u8]) -> u64 {
+    pub fn free_bytes(&self, peer: &[u8]) -> u64 {
         self.disk(peer).map_or(u64::MAX, |disk| disk.capacity_bytes.saturating_sub(disk.used_bytes))
     }
 

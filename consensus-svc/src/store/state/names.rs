@@ -33,5 +33,6 @@ impl Rows {
 pub async fn put_key(connection: &mut SqliteConnection, name: &Name, key: Vec<u8>) -> Result<()> {
     let bytes = Name { key, ..name.clone() }.encode_to_vec();
     let put = sqlx::query(PUT).bind(&name.name).bind(&bytes).bind(checksum::of(&[&bytes]));
-    put.execute(connection).await.map(drop).map_err(Error::sqlite("change the key of a name"))
+    put.execute(connection).await.map_err(Error::sqlite("change the key of a name"))?;
+    Ok(())
 }

@@ -3,6 +3,7 @@
 //! The table `removals` has the last removal of each CID, in the order of the log. Pinning a CID again does not delete
 //! its row, because that would slow down every pin: readers skip such rows, and those that are too old.
 
+use futures::TryStreamExt as _;
 use pinfold_proto::consensus::RemovalsReply;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::types::Removal;
@@ -45,6 +46,7 @@ impl Rows {
             })
             .await?;
         }
+
         // Each transaction forgets more old rows than it adds, but never so many that it would take long.
         let forget = "DELETE FROM removals WHERE id IN (SELECT id FROM removals ORDER BY id LIMIT +?)
             AND (at_seconds < ? OR id <= (SELECT max(id) FROM removals) - ?)";
@@ -71,20 +73,22 @@ impl State {
         let is_paged = matches!(selection, Selection::Before(_));
         let query = match selection {
             Selection::Cid(cid) => select!("cid = ?2").bind(cid),
-            Selection::Before(id) => select!("id < ?2 ORDER BY id DESC LIMIT +?3").bind(if id == 0 { i64::MAX } else { id }).bind(PAGE_ROWS),
+            Selection::Before(id) => {
+                let before = if id == 0 { i64::MAX } else { id };
+                select!("id < ?2 ORDER BY id DESC LIMIT +?3").bind(before).bind(PAGE_ROWS)
+            }
             Selection::PurgedAfterIndex(index) => select!(
                 "purged_index > ?2 AND purged_index <= (SELECT max(purged_index) FROM (SELECT purged_index FROM removals l
                     WHERE purged_index > ?2 AND at_seconds >= ?1 AND NOT EXISTS (SELECT 1 FROM pins WHERE cid = l.cid)
                     ORDER BY purged_index LIMIT +?3)) ORDER BY purged_index"
             ).bind(index.cast_signed()).bind(PAGE_ROWS),
         };
+
         let mut reader = self.reader().await?;
         let mut rows = query.fetch(&mut *reader);
         let mut reply = RemovalsReply::default();
         let mut bytes = 0;
-        while let Some(row) =
-            futures::TryStreamExt::try_next(&mut rows).await.map_err(|error| self.unreadable(error))?
-        {
+        while let Some(row) = rows.try_next().await.map_err(|error| self.unreadable(error))? {
             let removal: Removal = decode(value(&row, "a removed pin")?, "a removed pin")?;
             bytes += removal.encoded_len();
             reply.removals.push(removal);

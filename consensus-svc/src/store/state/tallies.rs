@@ -62,14 +62,17 @@ impl Recount {
         let old: Vec<&Pin> = dirty.pins.iter().filter_map(|cid| Some(loaded.get(cid)?.pin.as_ref())).collect();
         let users = ObjectUsers::read(&mut rows.connection, old.clone()).await?;
         let mut changes = Tallies::default();
-        old.into_iter().for_each(|pin| changes.count(Sign::Subtract, pin, users.of(pin)));
+        for pin in old {
+            changes.count(Sign::Subtract, pin, users.of(pin));
+        }
         Ok(Recount { changes, users })
     }
 
     /// Adds the new versions, after the pin objects have been written. Writes and returns the sums that have changed.
     pub async fn finish(mut self, rows: &mut Rows, dirty: &Dirty, view: &View, before: &Tallies) -> Result<Tallies> {
         let new: Vec<&Pin> = dirty.pins.iter().filter_map(|cid| view.pins.get(cid)?.as_deref()).collect();
-        if dirty.objects.values().any(Option::is_none) && new.iter().any(|pin| pin.objects > 0) {
+        let has_removed_objects = dirty.objects.values().any(Option::is_none);
+        if has_removed_objects && new.iter().any(|pin| pin.objects > 0) {
             rows.flush().await?;
             self.users = ObjectUsers::read(&mut rows.connection, new.clone()).await?;
         } else {
@@ -77,7 +80,10 @@ impl Recount {
                 self.users.0.entry(cid_key(&object.cid)).or_default().push(object.user.clone());
             }
         }
-        new.into_iter().for_each(|pin| self.changes.count(Sign::Add, pin, self.users.of(pin)));
+
+        for pin in new {
+            self.changes.count(Sign::Add, pin, self.users.of(pin));
+        }
         let changed = before.changed_by(self.changes);
         rows.put_tallies(&changed).await?;
         Ok(changed)
@@ -110,7 +116,8 @@ impl Rows {
         let rows = sqlx::query("SELECT name, v, sum FROM tallies").fetch_all(&mut self.connection).await;
         let mut tallies = Tallies::default();
         for row in rows.map_err(Error::sqlite(READING))? {
-            let (name, bytes): (&[u8], &[u8]) = (field(&row, 0)?, field(&row, 1)?);
+            let name: &[u8] = field(&row, 0)?;
+            let bytes: &[u8] = field(&row, 1)?;
             checksum::check(&[name, bytes], field(&row, 2)?, "a sum of sizes")?;
             let subject = Subject::from_bytes(name).ok_or_else(|| Error::damaged("a sum of sizes has no subject"))?;
             tallies.0.insert(subject, decode(bytes, "a sum of sizes")?);
@@ -133,7 +140,9 @@ async fn count_all(connection: &mut SqliteConnection) -> Result<Tallies> {
         let read = chunk(connection, &after, CHUNK_ROWS, 0).await?;
         let pins = read.pins.iter().map(|bytes| decode_pin(bytes)).collect::<Result<Vec<Pin>>>()?;
         let users = ObjectUsers::read(connection, pins.iter().collect()).await?;
-        pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, users.of(pin)));
+        for pin in &pins {
+            tallies.count(Sign::Add, pin, users.of(pin));
+        }
         next = read.next;
     }
     Ok(tallies)
