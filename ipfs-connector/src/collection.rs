@@ -55,6 +55,7 @@ impl Collector {
             return Err(Error::unavailable(why).into());
         }
         self.end_pinned().await?;
+
         let leases = self.leases.clone();
         let leased = stream::once(async move { leases.select(|_| true) })
             .flat_map(stream::iter)
@@ -63,9 +64,10 @@ impl Collector {
         let pages = stream::try_unfold(Vec::new(), move |after| {
             let store = store.clone();
             async move {
-                let cids: Vec<_> =
-                    store.page(&after, UNFINISHED, PAGE).await?.into_iter().map(|item| item.cid).collect();
-                Result::<_>::Ok(cids.last().cloned().map(|last| (stream::iter(cids).map(Ok), last)))
+                let items = store.page(&after, UNFINISHED, PAGE).await?;
+                let cids: Vec<_> = items.into_iter().map(|item| item.cid).collect();
+                let Some(last) = cids.last().cloned() else { return Result::<_>::Ok(None) };
+                Ok(Some((stream::iter(cids).map(Ok), last)))
             }
         });
         let roots = leased.chain(pages.try_flatten()).map(|cid: Result<Vec<u8>>| {
@@ -94,7 +96,8 @@ impl Collector {
 
     async fn end_pinned(&self) -> Result<()> {
         let position = *self.tracker.store.position().borrow();
-        self.end_unless_pending(self.leases.select(|lease| lease.pinned_at.is_some_and(|at| at <= position))).await
+        let pinned = self.leases.select(|lease| lease.pinned_at.is_some_and(|at| at <= position));
+        self.end_unless_pending(pinned).await
     }
 
     /// An old lease may belong to a pin that this peer has not heard of. It therefore ends only if the tracker is known

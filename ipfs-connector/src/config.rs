@@ -141,7 +141,8 @@ impl Config {
     pub(crate) fn turn_gateway_off(&mut self) {
         self.gateway = None;
         if let Backend::Embedded(embedded) = &mut self.backend {
-            (embedded.own_gateway, embedded.own_addresses) = (None, Vec::new());
+            embedded.own_gateway = None;
+            embedded.own_addresses = Vec::new();
         }
     }
 }

@@ -172,7 +172,8 @@ impl Health {
     pub fn report_failure(&self, error: &NodeError) {
         if let NodeError::DiskFull(text) = error {
             // The text travels in a metric, which must be short. Its end names the cause.
-            let cause = &text[text.ceil_char_boundary(text.len().saturating_sub(MAX_REFUSAL_BYTES))..];
+            let start = text.ceil_char_boundary(text.len().saturating_sub(MAX_REFUSAL_BYTES));
+            let cause = &text[start..];
             self.state.send_if_modified(|state| state.refusal.replace(cause.to_owned()).is_none());
         }
         if matches!(error, NodeError::Down(_)) {

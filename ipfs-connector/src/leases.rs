@@ -63,7 +63,9 @@ impl Table {
     }
 
     fn remove(&mut self, id: u64) {
-        self.roots -= self.leases.remove(&id).map_or(0, |lease| lease.roots.len());
+        if let Some(lease) = self.leases.remove(&id) {
+            self.roots -= lease.roots.len();
+        }
     }
 }
 
@@ -89,12 +91,15 @@ impl Leases {
         {
             let mut table = self.table.lock();
             table.insert(Lease { id, roots: roots.into(), created: SystemTime::now(), pinned_at: None });
-            while let Some(oldest) = table.leases.keys().next().copied().filter(|_| table.roots > MAX_ROOTS) {
+            while table.roots > MAX_ROOTS
+                && let Some(oldest) = table.leases.keys().next().copied()
+            {
                 table.remove(oldest);
                 evicted.push(oldest);
             }
         }
         self.end(evicted).await;
+
         let folder = self.folder.clone();
         let written = spawn_blocking(move || write(&folder, id, &bytes)).await;
         written.unwrap_or_else(|error| Err(error.into())).map_err(|error| failed(&self.folder, &error))
@@ -116,10 +121,18 @@ impl Leases {
         if ids.is_empty() {
             return;
         }
-        ids.iter().for_each(|id| self.table.lock().remove(*id));
+        for id in &ids {
+            self.table.lock().remove(*id);
+        }
+
         let folder = self.folder.clone();
-        // A file that cannot be deleted becomes a lease again at the next start, and then expires.
-        let _ = spawn_blocking(move || ids.iter().for_each(|id| drop(fs::remove_file(path(&folder, *id))))).await;
+        let delete_files = move || {
+            for id in ids {
+                // A file that cannot be deleted becomes a lease again at the next start, and then expires.
+                let _ = fs::remove_file(path(&folder, id));
+            }
+        };
+        let _ = spawn_blocking(delete_files).await;
     }
 }
 
@@ -130,7 +143,9 @@ fn path(folder: &Path, id: u64) -> PathBuf {
 fn write(folder: &Path, id: u64, bytes: &[u8]) -> io::Result<()> {
     if !folder.exists() {
         fs::create_dir_all(folder)?;
-        folder.parent().map_or(Ok(()), sync_folder)?;
+        if let Some(parent) = folder.parent() {
+            sync_folder(parent)?;
+        }
     }
     let mut file = File::create(path(folder, id))?;
     file.write_all(bytes)?;

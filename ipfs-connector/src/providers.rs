@@ -19,18 +19,20 @@ pub async fn find(routers: Option<&Routers>, network: Option<&Network>, cid: &Ci
     let mut nodes: BTreeMap<PeerId, Contact> = BTreeMap::new();
     let asking_routers = async { Some(routers?.find(cid).complete().await) };
     let asking_dht = async {
+        let network = network.filter(|network| network.has_dht())?;
         let add = |node: Contact| {
             if nodes.len() < MAX_PROVIDERS && nodes.get(&node.peer).is_none_or(|known| known.addresses.is_empty()) {
                 nodes.insert(node.peer, node);
             }
         };
-        Some(match timeout(DHT_DEADLINE, network.filter(|network| network.has_dht())?.find_providers(cid, add)).await {
+        Some(match timeout(DHT_DEADLINE, network.find_providers(cid, add)).await {
             Ok(Ok(())) => String::new(),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no complete answer within {DHT_DEADLINE:?}"),
         })
     };
     let (answers, dht_error) = tokio::join!(asking_routers, asking_dht);
+
     let dht = dht_error.map(|error| RouterAnswer {
         router: "DHT".to_owned(),
         providers: nodes.len() as u64,
@@ -48,6 +50,7 @@ pub async fn find(routers: Option<&Routers>, network: Option<&Network>, cid: &Ci
         });
     }
     routers.extend(dht);
+
     let provider = |node: Contact| Provider {
         id: node.peer.to_bytes(),
         addresses: node.addresses.iter().map(ToString::to_string).collect(),

@@ -61,7 +61,7 @@ impl Reclaimer {
             };
             let next = Instant::now() + interval;
             sleep(pause).await;
-            // Both lead to the next look.
+            // Check again when the node needs space, or after the interval at the latest.
             let _ = tokio::time::timeout_at(next, self.node.needs_room()).await;
         }
     }
@@ -87,13 +87,12 @@ impl Reclaimer {
             return held("the pinset has been restored recently; if nothing is missing from it, run `ctl ipfs gc`");
         }
         let mut pinset = self.collector.pinset();
-        match call("count the lost pins", READ_DEADLINE, pinset.replication(ReplicationCall { list: false }))
-            .await?
-            .lost
-        {
-            0 => Ok(()),
-            _ => held("pins are lost, and the garbage may contain their blocks; see `ctl health replication`"),
+        let request = ReplicationCall { list: false };
+        let counted = call("count the lost pins", READ_DEADLINE, pinset.replication(request)).await?;
+        if counted.lost > 0 {
+            return held("pins are lost, and the garbage may contain their blocks; see `ctl health replication`");
         }
+        Ok(())
     }
 
     /// Returns the Unix time at which this peer noticed that its pinset had been restored or imported, or 0.
@@ -130,13 +129,17 @@ impl Reclaimer {
             sleep(PURGE_INTERVAL).await;
             let index = *position.borrow_and_update();
             // The indexes begin again if the pinset is replaced.
-            done = if index < done { 0 } else { done };
+            if index < done {
+                done = 0;
+            }
             let work = async {
                 self.purge_postponed(index, &mut postponed).await?;
                 self.purge(&mut done, index, &mut postponed).await
             };
             match work.await {
-                Ok(true) if postponed.is_empty() => drop(position.changed().await),
+                Ok(true) if postponed.is_empty() => {
+                    let _ = position.changed().await;
+                }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "cannot purge removed pins; retrying"),
             }
@@ -155,11 +158,13 @@ impl Reclaimer {
                 *done = index;
                 return Ok(true);
             };
+
             let cids: Vec<Vec<u8>> = purged.into_iter().filter_map(|removal| Some(removal.pin?.cid)).collect();
             let rows = self.collector.tracker.store.get(&cids).await?;
             if rows.values().any(is_about_to_run) {
                 return Ok(false);
             }
+
             let mut roots: Vec<Cid> = Vec::new();
             for bytes in &cids {
                 let cid = cid_from_bytes(bytes)?;
@@ -169,9 +174,10 @@ impl Reclaimer {
                     postponed.insert(cid);
                 }
             }
-            let before = self.leased_roots();
+
+            let leased = self.leased_roots();
             self.collect(Goal::Purge(roots.clone())).await?;
-            postponed.extend(roots.into_iter().filter(|root| before.contains(&root.to_bytes())));
+            postponed.extend(roots.into_iter().filter(|root| leased.contains(&root.to_bytes())));
             *done = last_index;
         }
         Ok(false)
@@ -182,7 +188,8 @@ impl Reclaimer {
         if postponed.is_empty() {
             return Ok(());
         }
-        let rows = self.collector.tracker.store.get(&postponed.iter().map(Cid::to_bytes).collect::<Vec<_>>()).await?;
+        let cids: Vec<Vec<u8>> = postponed.iter().map(Cid::to_bytes).collect();
+        let rows = self.collector.tracker.store.get(&cids).await?;
         let leased = self.leased_roots();
         let mut roots = Vec::new();
         for root in postponed.clone() {
@@ -199,6 +206,7 @@ impl Reclaimer {
                 }
             }
         }
+
         if !roots.is_empty() {
             self.collect(Goal::Purge(roots.clone())).await?;
             for root in &roots {

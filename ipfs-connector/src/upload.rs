@@ -44,14 +44,17 @@ impl Uploads {
     pub async fn store(&self, messages: BoxStream<'static, Result<PutBlocks>>) -> Result<(PutReport, u64)> {
         let lease = self.leases.new_id();
         let received = Arc::new(Mutex::new(Received::default()));
+
         let tracker = self.tracker.clone();
         let state = received.clone();
         let blocks = messages.flat_map(move |message| {
-            stream::iter(match message.and_then(|message| state.lock().add(message, &tracker)) {
+            let results = match message.and_then(|message| state.lock().add(message, &tracker)) {
                 Ok(blocks) => blocks.into_iter().map(Ok).collect(),
                 Err(error) => vec![Err(error)],
-            })
+            };
+            stream::iter(results)
         });
+
         // The node protects the blocks until their stream ends, so the lease must begin before that.
         let leases = self.leases.clone();
         let state = received.clone();
@@ -59,7 +62,9 @@ impl Uploads {
             let roots = state.lock().take_roots();
             leases.add(lease, roots).await.err().map(Err)
         });
-        let stored = self.tracker.node.put_blocks(blocks.chain(leasing.filter_map(std::future::ready)).boxed()).await;
+        let lease_error = leasing.filter_map(std::future::ready);
+
+        let stored = self.tracker.node.put_blocks(blocks.chain(lease_error).boxed()).await;
         if stored.is_err() {
             self.leases.end(vec![lease]).await;
         }
@@ -113,9 +118,10 @@ impl Received {
     }
 
     fn take_roots(&mut self) -> Vec<Vec<u8>> {
-        match self.roots.is_empty() {
-            true => self.last_block.iter().map(Cid::to_bytes).collect(),
-            false => std::mem::take(&mut self.roots),
+        if self.roots.is_empty() {
+            self.last_block.iter().map(Cid::to_bytes).collect()
+        } else {
+            std::mem::take(&mut self.roots)
         }
     }
 }

@@ -70,8 +70,11 @@ pub fn denylists(file: &File) -> Result<Vec<PathBuf>> {
 fn sites(file: &File) -> Result<BTreeMap<String, String>> {
     let mut sites = BTreeMap::new();
     for (domain, text) in file.map("ipfs.gateway.sites")? {
+        if text == BY_DNS {
+            sites.insert(domain.to_ascii_lowercase(), text);
+            continue;
+        }
         let content = match Content::parse(&text) {
-            _ if text == BY_DNS => text,
             Ok(Content::Cid(cid)) => format!("/ipfs/{cid}"),
             Ok(Content::Path(path)) => path,
             // The gateway starts, and reports the invalid CID to visitors of this one site.

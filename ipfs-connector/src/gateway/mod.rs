@@ -56,10 +56,11 @@ impl GatewayPorts {
         let GatewayPorts { config, listeners } = self;
 
         let gateway = Gateway::new(config.options, node, records).await?;
-        Ok((gateway.denylist(), async move {
-            shutdown
-                .race(tokio::time::timeout(NAMES_DEADLINE, async { names.wait_for(Option::is_some).await.is_ok() }))
-                .await;
+        let denylist = gateway.denylist();
+        let serving = async move {
+            let first_names = async { names.wait_for(Option::is_some).await.is_ok() };
+            shutdown.race(tokio::time::timeout(NAMES_DEADLINE, first_names)).await;
+
             let following = async {
                 loop {
                     let known = names.borrow_and_update().clone().unwrap_or_default();
@@ -69,8 +70,11 @@ impl GatewayPorts {
                     }
                 }
             };
-            tokio::join!(biased; shutdown.race(following), serve(&config.http, listeners, Port(gateway.clone()), shutdown.clone())).1
-        }))
+            let requests = serve(&config.http, listeners, Port(gateway.clone()), shutdown.clone());
+            let (_, served) = tokio::join!(biased; shutdown.race(following), requests);
+            served
+        };
+        Ok((denylist, serving))
     }
 }
 

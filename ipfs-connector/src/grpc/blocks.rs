@@ -29,7 +29,8 @@ pub(super) struct BlocksService(pub Arc<Shared>);
 impl Blocks for BlocksService {
     async fn put(&self, request: Request<Streaming<PutBlocks>>) -> Result<Response<PutBlocksReply>, Status> {
         let broken = |status: Status| NodeError::Other(format!("receive blocks: {}", status.message()));
-        let put = self.0.uploads.store(request.into_inner().map(move |message| message.map_err(broken)).boxed()).await;
+        let messages = request.into_inner().map(move |message| message.map_err(broken));
+        let put = self.0.uploads.store(messages.boxed()).await;
         self.0.trigger.hit();
         match put {
             Ok((report, lease)) => {
@@ -102,7 +103,8 @@ async fn serve(
         let reply = |(cid, data): (Cid, Option<Bytes>)| {
             Ok(BlockReply { cid: cid.to_bytes(), found: data.is_some(), data: data.unwrap_or_default() })
         };
-        if replies.send(left.drain(..run.len()).zip(run).map(reply).collect()).await.is_err() {
+        let batch = left.drain(..run.len()).zip(run).map(reply).collect();
+        if replies.send(batch).await.is_err() {
             return Err(Status::cancelled("the caller is gone"));
         }
     }

@@ -73,7 +73,10 @@ impl Holdings for HoldingsService {
             let work = async {
                 shared.tracker.wait_for_index(min_index).await;
                 tokio::select! {
-                    result = shared.tracker.verify(&cid, &replies) => drop(replies.send(result.map_err(Status::from)).await),
+                    result = shared.tracker.verify(&cid, &replies) => {
+                        // Sending fails only if the caller has disconnected.
+                        let _ = replies.send(result.map_err(Status::from)).await;
+                    }
                     () = replies.closed() => {}
                 }
             };

@@ -95,11 +95,8 @@ impl Node for NodeService {
             return Err(Error::rejected("the embedded node uses no libp2p; set ipfs.embedded.network to fetch").into());
         }
         if texts.len() > MAX_DIALED_ADDRESSES {
-            return Err(Error::invalid(format!(
-                "{} addresses given, at most {MAX_DIALED_ADDRESSES} allowed",
-                texts.len()
-            ))
-            .into());
+            let why = format!("{} addresses given, at most {MAX_DIALED_ADDRESSES} allowed", texts.len());
+            return Err(Error::invalid(why).into());
         }
         let addresses: Vec<_> = texts.iter().map(|text| parse_multiaddr(text)).collect::<Result<_, _>>()?;
         self.0.node.swarm_connect(&addresses).await.map_err(ConnectorError::from)?;

@@ -63,7 +63,10 @@ impl Tracker for TrackerService {
         }
         self.0.tracker.wait_for_index(min_index).await;
         let mut infos = self.0.tracker.status(&cids).await?;
-        if let (Some(node), Some(info), true) = (self.0.node.embedded(), infos.first_mut(), with_verified) {
+        if with_verified
+            && let Some(node) = self.0.node.embedded()
+            && let Some(info) = infos.first_mut()
+        {
             // The status is useful without this.
             let time = node.verified_at(&cid_from_bytes(&info.cid)?).await.ok().flatten();
             info.verified = time.map(|seconds| pinfold_proto::types::Time { seconds, nanos: 0 });
@@ -301,7 +304,11 @@ async fn fail(replies: &Replies, error: ConnectorError) {
 async fn collect(shared: &Shared, replies: &mpsc::Sender<Result<GcReply, Status>>) {
     let mut events = match shared.collector.collect().await {
         Ok(events) => events.ready_chunks(CHUNK),
-        Err(error) => return drop(replies.send(Err(error.into())).await),
+        Err(error) => {
+            // Sending fails only if the caller has disconnected.
+            let _ = replies.send(Err(error.into())).await;
+            return;
+        }
     };
     while let Some(chunk) = events.next().await {
         let mut keys = Vec::with_capacity(chunk.len());

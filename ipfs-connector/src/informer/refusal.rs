@@ -24,7 +24,8 @@ pub async fn current(node: &dyn IpfsNode, health: &Health) -> Option<String> {
         let data = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
         Ok(Block { cid: Cid::new_v1(codec::RAW, Code::Sha2_256.digest(&data)), data })
     });
-    if !matches!(tokio::time::timeout(PROBE_DEADLINE, node.put_blocks(blocks.boxed())).await, Ok(Ok(_))) {
+    let probe = tokio::time::timeout(PROBE_DEADLINE, node.put_blocks(blocks.boxed())).await;
+    if !matches!(probe, Ok(Ok(_))) {
         return Some(refusal);
     }
     health.end_refusal();

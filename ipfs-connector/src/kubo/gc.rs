@@ -114,12 +114,15 @@ async fn collect_alone(
         let why = "ipfs node: gc: removed nothing, because an upload is running; try again when it has ended";
         return Err(NodeError::Refused(why.into()));
     };
+
     // An interrupted collection may have left the entry.
     unlink(shared).await;
     let removed_nothing = |error: NodeError| error.context("gc: removed nothing");
     let is_linked = link(shared, keep).await.map_err(removed_nothing)?;
     save_files(shared).await.map_err(removed_nothing)?;
+
     let outcome = run(shared, events, progress).await;
+
     if is_linked {
         unlink(shared).await;
         // The next collection may be one of Kubo's own.
@@ -160,16 +163,17 @@ async fn unlink(shared: &Shared) {
 /// Waits until Kubo has recorded the current root of its files. After `files/rm`, it does so only later. A collection
 /// in that time deletes the recorded root, and after a crash Kubo would no longer start.
 async fn save_files(shared: &Shared) -> Result<()> {
-    shared.rpc.ask_bytes(Call::new("files/flush"), MAX_ANSWER_BYTES, shared.config.request_timeout).await.map(drop)
+    shared.rpc.ask_bytes(Call::new("files/flush"), MAX_ANSWER_BYTES, shared.config.request_timeout).await?;
+    Ok(())
 }
 
 async fn run(shared: &Shared, events: mpsc::Sender<Result<GcEvent>>, progress: &Run) -> Result<()> {
     let gc_timeout = shared.config.gc_timeout;
     let deadline = Instant::now() + gc_timeout;
     let late = |_| NodeError::Timeout(format!("ipfs node: repo/gc: not finished within {gc_timeout:?}"));
-    let mut lines = timeout_at(deadline, shared.rpc.open(Call::new("repo/gc").option("stream-errors", true)))
-        .await
-        .map_err(late)??;
+    let call = Call::new("repo/gc").option("stream-errors", true);
+    let mut lines = timeout_at(deadline, shared.rpc.open(call)).await.map_err(late)??;
+
     let mut had_failures = false;
     loop {
         let line = match timeout_at(deadline, lines.next::<GcLine>()).await.map_err(late)? {

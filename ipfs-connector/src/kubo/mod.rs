@@ -272,7 +272,10 @@ impl IpfsNode for KuboNode {
             return Ok(Some(Bytes::copy_from_slice(data)));
         }
         match stored::read(&self.0, cid, MAX_BLOCK_BYTES).await? {
-            Stored::Intact(data) => Ok(check_bounds(cid, &data).map(|()| Some(data))?),
+            Stored::Intact(data) => {
+                check_bounds(cid, &data)?;
+                Ok(Some(data))
+            }
             Stored::Missing => Ok(None),
             Stored::Damaged => {
                 self.0.report_damage(cid);
@@ -291,7 +294,9 @@ impl IpfsNode for KuboNode {
         task_stream(move |events| async move {
             let missing = dag::verify(&KuboBlocks::new(&shared), cid, mode, check, &events).await?;
             // Other pins may need a block that cannot be replaced.
-            if let Some(block) = missing.filter(|_| check == Check::Repair) {
+            if check == Check::Repair
+                && let Some(block) = missing
+            {
                 shared.report_damage(&block);
             }
             Ok(())
@@ -319,7 +324,8 @@ impl IpfsNode for KuboNode {
         let name = name_of_pin(&self.0, cid, PinMode::Recursive).await?.unwrap_or_default();
         self.pin_rm(cid).await?;
         let call = Call::new("pin/add").arg(cid).option("recursive", false).option("name", name);
-        self.0.rpc.ask::<serde::de::IgnoredAny>(call, self.0.config.pin_timeout).await.map(drop)
+        self.0.rpc.ask::<serde::de::IgnoredAny>(call, self.0.config.pin_timeout).await?;
+        Ok(())
     }
 
     async fn pin_state(&self, cid: &Cid) -> Result<PinState> {

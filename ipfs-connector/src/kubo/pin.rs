@@ -48,15 +48,15 @@ struct UpdateAnswer {
 pub async fn add(shared: &Shared, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {
     let _connecting = connect_to_origins(shared, &request.origins);
     let mut fetched = PinProgress::default();
-    let pinned = match update(shared, &request).await? {
-        true => Ok(()),
-        false => fetch_and_pin(shared, &request, &mut fetched, &events).await,
-    };
+    let is_updated = update(shared, &request).await?;
+    let pinned = if is_updated { Ok(()) } else { fetch_and_pin(shared, &request, &mut fetched, &events).await };
     match pinned {
         Ok(()) => {}
         // A damaged block on Kubo's disk causes these errors: Kubo cannot decode it, or waits for a wrong link.
         Err(error @ (NodeError::Other(_) | NodeError::Stalled(_))) => {
-            if !hash_all(shared, &request, fetched, &events).await.is_ok_and(|findings| findings.repaired > 0) {
+            let has_repaired =
+                hash_all(shared, &request, fetched, &events).await.is_ok_and(|findings| findings.repaired > 0);
+            if !has_repaired {
                 return Err(error);
             }
             fetched = PinProgress::default();
@@ -64,6 +64,7 @@ pub async fn add(shared: &Shared, request: PinAdd, events: mpsc::Sender<Result<P
         }
         Err(error) => return Err(error),
     }
+
     let findings = hash_all(shared, &request, fetched, &events).await.map_err(|error| match error {
         NodeError::NoProviders(text) => NodeError::Damaged(format!("pin {}: {text}", request.cid)),
         other => other,
@@ -80,7 +81,10 @@ async fn hash_all(
     fetched: PinProgress,
     events: &mpsc::Sender<Result<PinEvent>>,
 ) -> Result<Findings> {
-    let report = |now: &Findings| drop(events.try_send(Ok(PinEvent::Progress(at_least(now.progress, fetched)))));
+    let report = |now: &Findings| {
+        // A slow reader misses this event.
+        let _ = events.try_send(Ok(PinEvent::Progress(at_least(now.progress, fetched))));
+    };
     let purpose = Purpose::Pin { stall_timeout: shared.config.pin_timeout };
     Walk::new(&KuboBlocks::new(shared), request.cid, purpose, &report).run(request.mode).await
 }
@@ -133,12 +137,10 @@ pub async fn connect_any(rpc: &Rpc, addresses: &[Multiaddr], deadline: Duration)
 /// Tries `pin/update`, which fetches only the difference to a similar pin. Kubo reports no progress for this command,
 /// so the pin timeout applies to the whole call. Returns false if the caller must use `pin/add` instead.
 async fn update(shared: &Shared, request: &PinAdd) -> Result<bool> {
-    let Some(from) = request
-        .pin_update
-        .filter(|from| *from != request.cid && !request.is_shared && request.mode == PinMode::Recursive)
-    else {
+    let Some(from) = request.pin_update else { return Ok(false) };
+    if from == request.cid || request.is_shared || request.mode != PinMode::Recursive {
         return Ok(false);
-    };
+    }
     if !is_pinned(shared, &from, PinMode::Recursive).await? {
         return Ok(false);
     }
@@ -201,7 +203,8 @@ async fn fetch_and_pin(
             bytes: seen.bytes.max(u64::try_from(line.bytes).unwrap_or(0)),
         };
         if now != *seen {
-            (*seen, last_progress) = (now, Instant::now());
+            *seen = now;
+            last_progress = Instant::now();
             // Skip this event if the reader is slow, because the pin does not wait for the reader.
             let _ = events.try_send(Ok(PinEvent::Progress(now)));
         }

@@ -73,6 +73,7 @@ async fn flush(shared: &Shared) -> Result<()> {
             return Ok(());
         }
     }
+
     let built = tokio::task::spawn_blocking(absent_keys).await;
     let (root, blocks) = built.map_err(|error| NodeError::Other(format!("build a directory: {error}")))??;
     put::put(&shared.rpc, stream::iter(blocks).map(Ok).boxed(), shared.config.request_timeout).await?;
@@ -83,7 +84,8 @@ async fn flush(shared: &Shared) -> Result<()> {
 
 async fn look_up_all(shared: &Shared, root: &Cid) -> Result<()> {
     let call = Call::new("files/stat").arg(format!("/ipfs/{root}")).option("with-local", true).option("offline", true);
-    shared.rpc.ask_bytes(call, MAX_ANSWER_BYTES, shared.config.request_timeout).await.map(drop)
+    shared.rpc.ask_bytes(call, MAX_ANSWER_BYTES, shared.config.request_timeout).await?;
+    Ok(())
 }
 
 /// Returns a directory of 3 MB with links to blocks that do not exist. It contains each group twice, because keys that
@@ -94,7 +96,9 @@ fn absent_keys() -> Result<(Cid, Vec<Block>)> {
     for group in 0..GROUPS {
         let key = |number: u32| Cid::new_v1(RAW, Code::Sha2_256.digest(format!("absent {group} {number}").as_bytes()));
         blocks.extend(directory::of((0..KEYS_PER_GROUP).map(key))?);
-        groups.extend(blocks.last().into_iter().flat_map(|block| [block.cid; 2]));
+        if let Some(root) = blocks.last() {
+            groups.extend([root.cid; 2]);
+        }
     }
     blocks.extend(directory::of(groups.into_iter())?);
     let root = blocks.last().ok_or_else(|| NodeError::Other("a directory without blocks".into()))?.cid;

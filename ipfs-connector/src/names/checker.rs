@@ -41,15 +41,22 @@ struct Attempts {
     failures: u32,
 }
 
+impl Attempts {
+    fn record_end(&mut self, has_failed: bool) {
+        self.ended = Some(Instant::now());
+        self.failures = if has_failed { self.failures.saturating_add(1) } else { 0 };
+    }
+}
+
 fn is_due(following: &Following, attempts: Option<&Attempts>) -> bool {
     let interval = Duration::from_secs(following.interval_seconds.into());
     let is_fresh =
         following.resolved.is_some_and(|at| Timestamp::now().seconds.abs_diff(at.seconds) < interval.as_secs());
-    let has_rested = |attempts: &Attempts| {
+    let is_pause_over = |attempts: &Attempts| {
         let pause = FIRST_RETRY.saturating_mul(2_u32.saturating_pow(attempts.failures)).min(interval);
         attempts.ended.is_some_and(|ended| ended.elapsed() >= pause)
     };
-    !is_fresh && attempts.is_none_or(has_rested)
+    !is_fresh && attempts.is_none_or(is_pause_over)
 }
 
 impl Checker {
@@ -69,8 +76,7 @@ impl Checker {
             }
             tokio::select! {
                 Some((label, has_failed)) = running.next() => {
-                    let own = attempts.entry(label).or_default();
-                    *own = Attempts { ended: Some(Instant::now()), failures: if has_failed { own.failures.saturating_add(1) } else { 0 } };
+                    attempts.entry(label).or_default().record_end(has_failed);
                 }
                 () = sleep(TICK) => {}
             }
@@ -80,10 +86,10 @@ impl Checker {
     /// Returns the name, and whether the look-up has failed or found an outdated record.
     async fn check(&self, name: Name) -> (String, bool) {
         let following = name.following.unwrap_or_default();
-        let found = self
-            .resolve(&following.path)
-            .await
-            .unwrap_or_else(|error| Checked { problem: error.message, ..Checked::default() });
+        let found = match self.resolve(&following.path).await {
+            Ok(found) => found,
+            Err(error) => Checked { problem: error.message, ..Checked::default() },
+        };
         let has_failed = found.cid.is_empty() || found.sequence < following.sequence;
         let change = Change::Checked(Checked { name: name.name.clone(), path: following.path, ..found });
         if let Err(error) = report(&self.consensus, change).await {

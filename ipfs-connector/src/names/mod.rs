@@ -43,5 +43,6 @@ pub async fn look_up(names: &Names, path: &str) -> Result<Resolution> {
 
 async fn report(consensus: &Channel, change: Change) -> Result<()> {
     let request = ChangeNameCall { requester: None, change: Some(change) };
-    call("report about a name", REPORT_DEADLINE, NamesClient::new(consensus.clone()).change(request)).await.map(drop)
+    call("report about a name", REPORT_DEADLINE, NamesClient::new(consensus.clone()).change(request)).await?;
+    Ok(())
 }

@@ -38,7 +38,8 @@ impl Candidates {
     fn is_among_first<'a>(&self, cid: &[u8], rivals: impl Iterator<Item = &'a Vec<u8>>) -> bool {
         let rank = |peer: &[u8]| Code::Sha2_256.digest(&[peer, cid].concat());
         let own = rank(&self.own);
-        rivals.filter(|rival| rank(rival) < own).nth(ANNOUNCERS - 1).is_none()
+        let ahead = rivals.filter(|rival| rank(rival) < own);
+        ahead.take(ANNOUNCERS).count() < ANNOUNCERS
     }
 }
 

@@ -63,8 +63,13 @@ pub fn from_file(file: &File, node: &Path) -> Result<Option<NetworkConfig>> {
 }
 
 fn socket(address: &Multiaddr) -> Result<SocketAddr> {
-    let socket = host_port(address).ok().filter(|_| address.iter().count() == 2).and_then(|text| text.parse().ok());
-    socket.ok_or_else(|| Error::invalid(format!("{LISTEN}: {address} is not a TCP address like /ip4/0.0.0.0/tcp/4001")))
+    let invalid = || Error::invalid(format!("{LISTEN}: {address} is not a TCP address like /ip4/0.0.0.0/tcp/4001"));
+    let is_only_host_and_port = address.iter().count() == 2;
+    if !is_only_host_and_port {
+        return Err(invalid());
+    }
+    let text = host_port(address).map_err(|_| invalid())?;
+    text.parse().map_err(|_| invalid())
 }
 
 fn announced(mut address: Multiaddr) -> Result<Multiaddr> {

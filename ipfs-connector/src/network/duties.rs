@@ -36,18 +36,17 @@ pub struct Duties {
 impl Duties {
     pub async fn run(mut self) {
         loop {
-            let Ok(candidates) = self
-                .members
-                .wait_for(|members| members.candidates.is_some())
-                .await
-                .map(|members| members.candidates.clone())
-            else {
-                return;
+            let candidates = match self.members.wait_for(|members| members.candidates.is_some()).await {
+                Ok(members) => members.candidates.clone(),
+                Err(_) => return,
             };
             let mut members = self.members.clone();
             let current = candidates.clone().unwrap_or_default();
+            let candidates_changed = async {
+                let _ = members.wait_for(|members| members.candidates != candidates).await;
+            };
             tokio::select! {
-                () = async { drop(members.wait_for(|members| members.candidates != candidates).await) } => {}
+                () = candidates_changed => {}
                 Err(error) = self.follow(&current) => {
                     tracing::warn!(%error, "cannot update the list of pins that this peer announces");
                     sleep(ERROR_PAUSE).await;
@@ -70,8 +69,12 @@ impl Duties {
                     self.update(candidates, &cids, true).await?;
                     seen = next;
                 }
-                None => (seen, has_gap) = (*latest.borrow(), true),
+                None => {
+                    seen = *latest.borrow();
+                    has_gap = true;
+                }
             }
+
             comparison = match comparison {
                 Comparison::Table(after) => {
                     let items = self.store.page(&after, 0, PAGE).await?;
@@ -83,7 +86,10 @@ impl Duties {
                     self.update(candidates, &cids, false).await?;
                     cids.pop().map_or(Comparison::Done, Comparison::Announced)
                 }
-                Comparison::Done if std::mem::take(&mut has_gap) => Comparison::Table(Vec::new()),
+                Comparison::Done if has_gap => {
+                    has_gap = false;
+                    Comparison::Table(Vec::new())
+                }
                 Comparison::Done => {
                     if *latest.borrow_and_update() == seen {
                         // This never fails, because the store owns the sender.

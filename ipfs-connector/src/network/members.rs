@@ -29,42 +29,49 @@ pub struct Members {
     pub candidates: Option<Candidates>,
 }
 
+/// The IPFS node of a member.
+struct MemberNode {
+    id: PeerId,
+    can_announce: bool,
+}
+
 /// Keeps `members` up to date. `monitor` is the address of this peer's monitor.
 pub async fn follow(channels: Channels, monitor: String, peers: PeersHandle, members: watch::Sender<Members>) {
     let own = channels.own();
     let started = Instant::now();
-    // The node of each member, and whether it can announce. A monitor that has restarted does not know this for a while.
-    let mut known: HashMap<PeerId, (PeerId, bool)> = HashMap::new();
+    // Kept between rounds, because a monitor that has restarted does not know the nodes for a while.
+    let mut known: HashMap<PeerId, MemberNode> = HashMap::new();
     loop {
         let mut client = MonitorClient::new(channels.to(ServiceKind::Monitor, &own, &monitor))
             .max_decoding_message_size(MAX_MESSAGE_BYTES);
         let reply =
             call("read the IPFS nodes of the members", MONITOR_DEADLINE, client.verdicts(VerdictsCall {})).await;
-        known.extend(reply.unwrap_or_default().verdicts.into_iter().filter_map(|verdict| {
-            let ipfs = verdict.ipfs?;
-            Some((
-                peer_from_bytes(&verdict.peer_id).ok()?,
-                (peer_from_bytes(&ipfs.id).ok()?, ipfs.public && !ipfs.cut_off),
-            ))
-        }));
+        for verdict in reply.unwrap_or_default().verdicts {
+            if let Some(ipfs) = verdict.ipfs
+                && let Ok(peer) = peer_from_bytes(&verdict.peer_id)
+                && let Ok(id) = peer_from_bytes(&ipfs.id)
+            {
+                known.insert(peer, MemberNode { id, can_announce: ipfs.public && !ipfs.cut_off });
+            }
+        }
         let view = peers.current();
         known.retain(|peer, _| view.peerset.get(peer).is_some_and(|row| row.state != PeerState::Removed));
-        let others = view
-            .peerset
-            .peers
-            .iter()
-            .filter(|row| row.peer_id != own && row.state == PeerState::Healthy && !row.witness);
-        let others: Vec<PeerId> = others.map(|row| row.peer_id).collect();
+
+        let healthy = view.peerset.storing().filter(|row| row.state == PeerState::Healthy);
+        let others: Vec<PeerId> = healthy.map(|row| row.peer_id).filter(|peer| *peer != own).collect();
         let is_known = known.contains_key(&own) && others.iter().all(|peer| known.contains_key(peer));
-        let public = others.iter().filter(|peer| known.get(peer).is_some_and(|(_, can)| *can));
+        let public = others.iter().filter(|peer| known.get(peer).is_some_and(|node| node.can_announce));
         let candidates = Candidates { own: own.to_bytes(), others: public.map(|peer| peer.to_bytes()).collect() };
+
         members.send_if_modified(|members| {
             let is_ready = is_known || members.candidates.is_some() || started.elapsed() > START_PATIENCE;
             let now = Members {
-                nodes: known.values().map(|(node, _)| *node).collect(),
+                nodes: known.values().map(|node| node.id).collect(),
                 candidates: is_ready.then_some(candidates),
             };
-            std::mem::replace(members, now) != *members
+            let has_changed = now != *members;
+            *members = now;
+            has_changed
         });
         sleep(INTERVAL).await;
     }

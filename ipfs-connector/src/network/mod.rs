@@ -62,11 +62,10 @@ impl Participant {
         };
         let content =
             Arc::new(ClusterContent { parts: self, store, members, channels: channels.clone(), peers: peers.clone() });
-        shutdown
-            .race(async {
-                tokio::join!(network.run(content), announcing, members::follow(channels, monitor, peers, updates))
-            })
-            .await;
+        let work = async {
+            tokio::join!(network.run(content), announcing, members::follow(channels, monitor, peers, updates))
+        };
+        shutdown.race(work).await;
     }
 }
 
@@ -99,25 +98,21 @@ impl ClusterContent {
     async fn complete_on(&self, peer: &PeerInfo, pins: &[Item]) -> Vec<Vec<u8>> {
         let id = peer.peer_id.to_bytes();
         let is_held = |item: &&Item| {
-            [Assignment::Local, Assignment::Leaving].contains(
-                &types::Pin::decode(item.pin.as_slice())
-                    .map_or(Assignment::Remote, |pin| PinsetEntry::of(&pin, &id).assignment),
-            )
+            let Ok(pin) = types::Pin::decode(item.pin.as_slice()) else { return false };
+            matches!(PinsetEntry::of(&pin, &id).assignment, Assignment::Local | Assignment::Leaving)
         };
         let cids: Vec<Vec<u8>> = pins.iter().filter(is_held).map(|item| item.cid.clone()).collect();
         if cids.is_empty() {
             return cids;
         }
+
         let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
         let mut tracker = TrackerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let request = TrackerStatusCall { cids, min_index: 0, with_verified: false };
-        let infos =
-            call("read the status of pins", STATUS_DEADLINE, tracker.status(request)).await.unwrap_or_default().infos;
-        infos
-            .into_iter()
-            .filter(|info| TrackerStatus::from_proto(info.status) == TrackerStatus::Pinned)
-            .map(|info| info.cid)
-            .collect()
+        let reply = call("read the status of pins", STATUS_DEADLINE, tracker.status(request)).await.unwrap_or_default();
+        let pinned =
+            reply.infos.into_iter().filter(|info| TrackerStatus::from_proto(info.status) == TrackerStatus::Pinned);
+        pinned.map(|info| info.cid).collect()
     }
 }
 
@@ -130,7 +125,7 @@ impl Content for ClusterContent {
     fn allows(&self, cid: &Cid) -> bool {
         // The hashes in older denylists include the codec, which a stranger can choose freely.
         let documents = [codec::DAG_CBOR, codec::DAG_JSON].map(|codec| Cid::new_v1(codec, *cid.hash()));
-        !spellings(cid).chain(documents).any(|cid| self.parts.denylist.blocks(&cid))
+        !equivalent_cids(cid).chain(documents).any(|cid| self.parts.denylist.blocks(&cid))
     }
 
     async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
@@ -142,13 +137,16 @@ impl Content for ClusterContent {
     }
 
     async fn pin_modes(&self, cids: &[Cid]) -> Result<Vec<Option<PinMode>>> {
-        let keys: Vec<Vec<u8>> = cids.iter().flat_map(spellings).map(|cid| cid.to_bytes()).collect();
+        let keys: Vec<Vec<u8>> = cids.iter().flat_map(equivalent_cids).map(|cid| cid.to_bytes()).collect();
         let items = self.rows(&keys).await?;
         let needed = self.parts.node.needed(cids).await?;
         let mode = |(cid, (is_needed, _)): (&Cid, (bool, _))| {
-            let pins = spellings(cid).filter_map(|cid| items.get(&cid.to_bytes()));
+            let pins = equivalent_cids(cid).filter_map(|cid| items.get(&cid.to_bytes()));
             let modes = pins.filter(|item| item.assignment != Assignment::Removed).map(|item| item.mode);
-            modes.max_by_key(|mode| *mode == PinMode::Recursive).or(is_needed.then_some(PinMode::Recursive))
+            match modes.max_by_key(|mode| *mode == PinMode::Recursive) {
+                None if is_needed => Some(PinMode::Recursive),
+                strongest => strongest,
+            }
         };
         Ok(cids.iter().zip(needed).map(mode).collect())
     }
@@ -166,14 +164,15 @@ impl Content for ClusterContent {
         Ok(keys.iter().map(|key| complete.contains(key)).collect())
     }
 
-    async fn borrow(&self, want: Want) -> Option<Verified> {
+    async fn fetch_from_member(&self, want: Want) -> Option<Verified> {
         self.parts.others.fetch_for_stranger(want).await.ok().flatten()
     }
 }
 
 /// The usual CIDs of a block. Others may ask for it by any of them.
-fn spellings(cid: &Cid) -> impl Iterator<Item = Cid> + use<> {
-    let (cid, hash) = (*cid, *cid.hash());
+fn equivalent_cids(cid: &Cid) -> impl Iterator<Item = Cid> + use<> {
+    let cid = *cid;
+    let hash = *cid.hash();
     let others = [Cid::new_v1(codec::RAW, hash), Cid::new_v1(codec::DAG_PB, hash)].into_iter().chain(Cid::new_v0(hash));
     std::iter::once(cid).chain(others.filter(move |other| *other != cid))
 }

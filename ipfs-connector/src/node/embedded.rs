@@ -100,20 +100,16 @@ impl IpfsNode for EmbeddedNode {
     }
 
     async fn swarm_connect(&self, addresses: &[Multiaddr]) -> Result<()> {
-        match self.network() {
-            Some(network) if !network.connect(addresses).await => {
-                Err(NodeError::NotFound("the node cannot be reached over TCP at any of its addresses".to_owned()))
-            }
-            Some(_) | None => Ok(()),
+        if let Some(network) = self.network()
+            && !network.connect(addresses).await
+        {
+            return Err(NodeError::NotFound("the node cannot be reached over TCP at any of its addresses".to_owned()));
         }
+        Ok(())
     }
 
     async fn swarm_peers(&self) -> Result<Vec<PeerId>> {
-        Ok(self
-            .network()
-            .iter()
-            .flat_map(|network| network.swarm().connections())
-            .map(|connection| connection.peer)
-            .collect())
+        let Some(network) = self.network() else { return Ok(Vec::new()) };
+        Ok(network.swarm().connections().into_iter().map(|connection| connection.peer).collect())
     }
 }

@@ -96,6 +96,7 @@ async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> R
     if let Some(meter) = &mut meter {
         meter.report(0, false).await?;
     }
+
     let outcome = match start_pin(worker, item, cid).await {
         Ok(events) => follow(worker, item, events, fetched, &mut meter).await?,
         Err(error) => worker.failure(error).await,
@@ -103,6 +104,7 @@ async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> R
     if outcome == Outcome::Pinned {
         worker.sizes.record_pinned(cid, item.mode, fetched.bytes);
     }
+
     let Some(meter) = &mut meter else { return Ok(outcome) };
     let size =
         if outcome == Outcome::Pinned { worker.sizes.measure(cid, item.mode).await.ok().flatten() } else { None };
@@ -130,12 +132,13 @@ async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, 
         let is_narrowing = item.mode == PinMode::Direct && state == PinState::Recursive;
         if is_narrowing && item.ownership == Ownership::Claimed {
             remove(worker, &cid, item.ownership).await?;
-        } else if is_narrowing || item.is_damaged() && state.is(item.mode) {
+        } else if is_narrowing || (item.is_damaged() && state.is(item.mode)) {
             return Ok(repair(worker, item, cid));
         }
     }
     let is_repair = has_former_holders(item) || PriorityClass::of(item) == PriorityClass::Repin;
-    Ok(worker.node.pin_add(PinAdd { rate: is_repair.then(|| worker.repair_rate.clone()), ..request(item, cid) }))
+    let rate = if is_repair { Some(worker.repair_rate.clone()) } else { None };
+    Ok(worker.node.pin_add(PinAdd { rate, ..request(item, cid) }))
 }
 
 /// Unlike a pin, a repair continues after a block that nobody has. Two copies with different gaps then complete each

@@ -100,6 +100,7 @@ impl Tracker {
         let rows = self.store.incomplete(MAX_INCOMPLETE).await?;
         let running = self.queue.running().get(rows.iter().map(|row| row.cid.as_slice()));
         let more = !is_current || rows.len() == MAX_INCOMPLETE;
+
         let copies = rows.into_iter().zip(running).map(|(row, attempt)| {
             let is_gaining = attempt.is_some_and(|attempt| attempt.fetched.blocks > row.blocks);
             let state = match copy::condition(row.attempts, row.reason) {

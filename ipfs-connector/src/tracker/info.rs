@@ -96,7 +96,10 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
         None => {
             let waits =
                 matches!(status, TrackerStatus::PinQueued | TrackerStatus::UnpinQueued) && info.next_try.is_some();
-            if let Some(down) = context.node_down.as_ref().filter(|_| waits && !item.is_damaged()) {
+            if waits
+                && !item.is_damaged()
+                && let Some(down) = &context.node_down
+            {
                 info.reason = Reason::NodeDown as i32;
                 info.error = down.clone();
             }

@@ -32,7 +32,7 @@ impl Meter {
             return Ok(());
         }
         let request = FetchedCall { cid: self.cid.to_bytes(), bytes, complete };
-        self.report_at_bytes = Some(match call("check the quota", DEADLINE, self.space.fetched(request)).await {
+        let report_at_bytes = match call("check the quota", DEADLINE, self.space.fetched(request)).await {
             Ok(reply) => reply.report_at_bytes,
             Err(error) if error.code == Code::OverQuota => {
                 return Err(Outcome::Failed { reason: Reason::OverQuota, error: error.message });
@@ -41,7 +41,8 @@ impl Meter {
                 tracing::debug!(%error, "cannot check the quota of a pin");
                 bytes.saturating_add(UNASKED_BYTES)
             }
-        });
+        };
+        self.report_at_bytes = Some(report_at_bytes);
         Ok(())
     }
 }

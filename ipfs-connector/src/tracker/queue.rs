@@ -113,9 +113,8 @@ impl Queue {
 pub(super) async fn update_rows(store: &Store, queue: &Queue, updates: Vec<RowUpdate>) -> Result<Vec<bool>> {
     let rows: Vec<ChangedRow> = updates.iter().map(RowUpdate::changed_row).collect();
     let updated = store.update(updates).await?;
-    queue
-        .rows_changed(rows.into_iter().zip(&updated).filter_map(|(row, updated)| updated.then_some(row)).collect())
-        .await;
+    let changed = rows.into_iter().zip(&updated).filter(|(_, is_updated)| **is_updated).map(|(row, _)| row).collect();
+    queue.rows_changed(changed).await;
     Ok(updated)
 }
 

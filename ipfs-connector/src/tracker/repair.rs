@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use pinfold_common::Error;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::status::TrackerStatus;
+use pinfold_common::{Cid, Error};
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -35,27 +35,40 @@ impl Tracker {
             self.row(cid).await?.filter(|item| matches!(item.assignment, Assignment::Local | Assignment::Leaving));
         let item = item.ok_or_else(|| Error::not_found("this peer does not hold the pin"))?;
         let root = cid_from_bytes(cid)?;
+
         let mut events = self.node.verify(root, item.mode, Check::RepairAndName);
         let findings = loop {
             match events.next().await.transpose()? {
-                Some(VerifyEvent::Progress(findings)) => drop(progress.try_send(Ok(verification(findings)))),
+                Some(VerifyEvent::Progress(findings)) => {
+                    let _ = progress.try_send(Ok(verification(findings)));
+                }
                 Some(VerifyEvent::Done(findings)) => break findings,
                 None => return Err(NodeError::Other("the verification ended without a result".into()).into()),
             }
         };
+
         // Read the row again, because the verification may have taken hours.
-        match (self.row(cid).await?.filter(|now| now.mode == item.mode), &findings.first_missing) {
-            (Some(now), Some(block)) if now.is_complete() => {
-                self.verifier.mark_damaged(&now, block.why.clone()).await?
-            }
-            (Some(now), None) if now.is_damaged() && self.node.pin_state(&root).await?.covers(now.mode) => {
-                let repaired = operation::apply_outcome(&now, Outcome::Pinned, &self.store.rules(), 0.0);
-                update_rows(&self.store, &self.queue, vec![RowUpdate::new(&now, repaired)]).await?;
-            }
-            (Some(_), None) => drop(self.retry_failed(vec![cid.to_vec()]).await?),
-            (Some(_), Some(_)) | (None, _) => {}
+        if let Some(now) = self.row(cid).await?
+            && now.mode == item.mode
+        {
+            self.record_findings(&now, &root, &findings).await?;
         }
         Ok(Verification { done: true, ..verification(findings) })
+    }
+
+    /// Marks a copy as damaged or repaired, or retries its pin, according to what a verification has found.
+    async fn record_findings(&self, item: &Item, root: &Cid, findings: &Findings) -> Result<()> {
+        if let Some(block) = &findings.first_missing {
+            if item.is_complete() {
+                self.verifier.mark_damaged(item, block.why.clone()).await?;
+            }
+        } else if item.is_damaged() && self.node.pin_state(root).await?.covers(item.mode) {
+            let repaired = operation::apply_outcome(item, Outcome::Pinned, &self.store.rules(), 0.0);
+            update_rows(&self.store, &self.queue, vec![RowUpdate::new(item, repaired)]).await?;
+        } else {
+            self.retry_failed(vec![item.cid.clone()]).await?;
+        }
+        Ok(())
     }
 
     async fn row(&self, cid: &[u8]) -> Result<Option<Item>> {

@@ -68,7 +68,8 @@ impl Survey {
         let Some(pins) = node.damaged_pins().await else { return false };
         let marking = async {
             for pins in pins.chunks(PAGE) {
-                let items = self.store.get(&pins.iter().map(|cid| cid.to_bytes()).collect::<Vec<_>>()).await?;
+                let cids: Vec<Vec<u8>> = pins.iter().map(|cid| cid.to_bytes()).collect();
+                let items = self.store.get(&cids).await?;
                 for item in items.values().filter(|item| item.is_complete()) {
                     self.verifier.mark_damaged(item, "a block is missing or damaged".to_owned()).await?;
                 }
@@ -82,6 +83,7 @@ impl Survey {
     /// for example because their disk is not mounted.
     async fn sample_has_gap(&self, after: &mut Vec<u8>) -> bool {
         let items = self.store.page(after, TrackerStatus::Pinned.bit(), SAMPLE_SIZE).await.unwrap_or_default();
+        // After the last page, the next sample starts from the beginning.
         *after = items.get(SAMPLE_SIZE - 1).map(|item| item.cid.clone()).unwrap_or_default();
         for item in &items {
             if item.is_complete()
@@ -128,10 +130,14 @@ impl Survey {
             let checks: Vec<_> = items.into_iter().filter(Item::is_complete).map(check).collect();
             let mut checks = stream::iter(checks).buffer_unordered(PARALLEL_COPIES);
             while let Some(checked) = checks.next().await {
-                outcome = outcome.and(checked.map(drop));
+                if let Err(error) = checked
+                    && outcome.is_ok()
+                {
+                    outcome = Err(error);
+                }
             }
-            if !self.health.is_up() {
-                outcome.clone()?;
+            if !self.health.is_up() && outcome.is_err() {
+                return outcome;
             }
         }
     }

@@ -134,6 +134,7 @@ impl Verifier {
                 None => return Err(NodeError::Other("the verification ended without a result".into()).into()),
             }
         };
+
         // The pin may have changed during the check.
         let now = self.store.get(std::slice::from_ref(&item.cid)).await?.remove(&item.cid);
         if let Some(now) = now.filter(|now| now.is_complete() && now.mode == item.mode) {
@@ -145,7 +146,8 @@ impl Verifier {
     /// Makes a pinned copy stop counting, and queues its repair.
     pub async fn mark_damaged(&self, item: &Item, why: String) -> Result<()> {
         let damaged = operation::apply_outcome(item, Outcome::Damaged(why.clone()), &self.store.rules(), 0.0);
-        if update_rows(&self.store, &self.queue, vec![RowUpdate::new(item, damaged)]).await? == [true] {
+        let updated = update_rows(&self.store, &self.queue, vec![RowUpdate::new(item, damaged)]).await?;
+        if updated == [true] {
             tracing::error!(cid = %cid_from_bytes(&item.cid)?, why, "a copy is damaged; repairing it");
         }
         Ok(())
