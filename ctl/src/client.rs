@@ -232,10 +232,10 @@ impl Client {
 /// the address of the web page works too.
 fn authority(host: &str) -> Outcome<(String, bool)> {
     let server = ServerAddress::parse(host, DEFAULT_PORT).map_err(|error| Failure::local("reading --host", error))?;
+    if server.credentials.is_some() {
+        return Err(Failure::local("reading --host", "pass the password with --basic-auth"));
+    }
     match server.socket {
-        _ if server.credentials.is_some() => {
-            Err(Failure::local("reading --host", "pass the password with --basic-auth"))
-        }
         Socket::Tcp(authority) => Ok((authority, server.uses_tls)),
         Socket::Unix(_) => Err(Failure::local("reading --host", "the API has no Unix socket")),
     }
@@ -258,9 +258,9 @@ pub async fn explain(global: &Global, failure: Failure) -> Failure {
     if global.uses_tls() || !matches!(failure, Failure::Broken(_)) {
         return failure;
     }
-    for (authority, _) in global.host.iter().filter_map(|host| authority(host).ok()).filter(|(_, has_https)| !has_https)
-    {
-        if tls::is_used_by(&authority).await {
+    for host in &global.host {
+        let Ok((authority, has_https)) = authority(host) else { continue };
+        if !has_https && tls::is_used_by(&authority).await {
             return Failure::Network(format!("connect to {authority}: this address requires TLS; use --https"));
         }
     }

@@ -287,9 +287,13 @@ pub fn report(encoding: Encoding, stdout: Stdout, failure: &Failure) -> u8 {
         let json = ErrorJson { code, message: message.to_owned() };
         // Ignore errors while printing, because the command has already failed.
         match (encoding, stdout) {
-            (Encoding::Text, Stdout::Results) if is_original() => drop(print(&format!("{text}\n"))),
+            (Encoding::Text, Stdout::Results) if is_original() => {
+                let _ = print(&format!("{text}\n"));
+            }
             (Encoding::Text, Stdout::Results | Stdout::Content) => note(text),
-            (Encoding::Json, Stdout::Results) => drop(print_json(&json)),
+            (Encoding::Json, Stdout::Results) => {
+                let _ = print_json(&json);
+            }
             (Encoding::Json, Stdout::Content) => note(String::from_utf8_lossy(&to_go_json(&json)).trim_end()),
         }
     };

@@ -211,7 +211,9 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
     let given: Overrides = keys.iter().cloned().chain(environment()).chain(explicit.clone()).collect();
     keys.extend(network_defaults(machine, &given, ports.kubo_swarm)?);
     keys.extend(settings);
-    keys.extend(machine.network.map(Network::setting));
+    if let Some(network) = machine.network {
+        keys.push(network.setting());
+    }
     if machine.offline {
         keys.extend(network::offline());
     }
@@ -227,8 +229,8 @@ fn network_defaults(machine: &Machine, given: &Overrides, usual_port: u16) -> Ou
         return Err(Failure::local("reading --network", "needs --ipfs embedded; Kubo has its own settings"));
     }
     // Whoever empties the list of routers wants no contact with the outside.
-    let is_offline =
-        machine.offline || value("ipfs.routers").is_some_and(|routers| *routers == json!([]) || *routers == json!(""));
+    let has_no_routers = value("ipfs.routers").is_some_and(|routers| *routers == json!([]) || *routers == json!(""));
+    let is_offline = machine.offline || has_no_routers;
     let default = if is_offline && value("ipfs.embedded.bootstrap").is_none() { Network::Off } else { Network::Fetch };
     let listens = is_embedded
         && machine.network.unwrap_or(default) != Network::Off

@@ -28,7 +28,9 @@ pub struct Join {
 pub fn run(global: &Global, mut arguments: Join) -> Outcome {
     if arguments.witness {
         arguments.machine.set.push("cluster.witness=true".to_owned());
-        arguments.machine.offline |= arguments.machine.network.is_none();
+        if arguments.machine.network.is_none() {
+            arguments.machine.offline = true;
+        }
     }
     let failed = |error: pinfold_common::Error| Failure::local("joining the cluster", error);
     let invitation = init::read_invitation(arguments.invitation.as_deref())?;
@@ -62,6 +64,7 @@ pub fn run(global: &Global, mut arguments: Join) -> Outcome {
         let settings = init::environment();
         init::create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &[], settings })?;
     }
+
     // Replace this process, because other users of the machine can see its arguments, which contain the cluster secret.
     let program = std::env::current_exe().map_err(|error| Failure::local("finding this program", error))?;
     let mut daemon = Command::new(program);

@@ -28,6 +28,8 @@ use crate::progress;
 /// What the peer calls the list.
 const NAME: &str = "mirror";
 const MIN_SPACE_BYTES: u64 = 10_000_000;
+/// A list may take a quarter of the space, so that two versions of it leave enough for pins.
+const LIST_SPACE_DIVISOR: u64 = 4;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, clap::Args)]
@@ -60,6 +62,7 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
             format_args!("a mirror needs at least {}", size_text(MIN_SPACE_BYTES)),
         ));
     }
+
     let shutdown = Shutdown::new();
     up::stop_on_signals(&shutdown).map_err(|error| Failure::local("watching signals", error))?;
     let folder = std::path::absolute(&arguments.folder).map_err(|error| Failure::local("reading --folder", error))?;
@@ -75,24 +78,12 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
     };
     let on_message: MessageHandler = Arc::new(|service, message| output::note(format_args!("{service}: {message}")));
     let cluster = Cluster::start(options, on_message).await.map_err(failed)?;
+
     let work = async {
         cluster.wait_ready(up::READY_DEADLINE, |_, _| {}).await.map_err(failed)?;
         let peer = &cluster.peers[0];
         let client = Client::connect(&Global { host: vec![peer.api.clone()], ..global.clone() }).await?;
-        // Two versions of the list must leave room for pins.
-        let following = Following {
-            path,
-            max_size_bytes: arguments.space / 4,
-            interval_seconds: arguments.interval.unwrap_or(0),
-            ..Following::default()
-        };
-        let request = ConfigureName {
-            name: NAME.to_owned(),
-            following: Some(following),
-            mirror_space_bytes: Some(arguments.space),
-            ..ConfigureName::default()
-        };
-        client.names().configure(request).await?;
+        follow_list(&client, &arguments, path).await?;
         let page = peer.url();
         let api = &peer.api;
         output::print(&format!(
@@ -106,6 +97,23 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
     let outcome = shutdown.race(work).await.unwrap_or(Ok(()));
     cluster.stop().await;
     outcome
+}
+
+async fn follow_list(client: &Client, arguments: &Mirror, path: String) -> Outcome {
+    let following = Following {
+        path,
+        max_size_bytes: arguments.space / LIST_SPACE_DIVISOR,
+        interval_seconds: arguments.interval.unwrap_or(0),
+        ..Following::default()
+    };
+    let request = ConfigureName {
+        name: NAME.to_owned(),
+        following: Some(following),
+        mirror_space_bytes: Some(arguments.space),
+        ..ConfigureName::default()
+    };
+    client.names().configure(request).await?;
+    Ok(())
 }
 
 /// Returns the settings of the peer, and gives them to the one that the folder has already.
@@ -122,12 +130,12 @@ fn settings(arguments: &Mirror, folder: &Path, link: &str) -> Outcome<Overrides>
     for text in &arguments.set {
         settings.push(init::setting(text)?);
     }
+
     let peer = folder.join("peer0");
     let link_file = folder.join("link");
     if !peer.join(FILE_NAME).exists() {
-        std::fs::create_dir_all(folder)
-            .and_then(|()| std::fs::write(link_file, link))
-            .map_err(|error| failed(&error))?;
+        std::fs::create_dir_all(folder).map_err(|error| failed(&error))?;
+        std::fs::write(link_file, link).map_err(|error| failed(&error))?;
     } else if std::fs::read_to_string(link_file).is_ok_and(|known| known.trim() == link) {
         update(&peer, settings.clone()).map_err(|error| failed(&error))?;
     } else {
@@ -138,41 +146,50 @@ fn settings(arguments: &Mirror, folder: &Path, link: &str) -> Outcome<Overrides>
     Ok(settings)
 }
 
-/// Shows the progress, and says each piece of news once.
+/// Shows the progress, and prints each status line when it first appears.
 async fn watch(client: &Client) -> Outcome {
     let bar = progress::pins(Encoding::Text, Some(0));
-    let mut told = Vec::new();
+    let mut previous = Vec::new();
     loop {
         // The supervisor reports a service that has failed.
-        if let Ok(news) = news(client, &bar).await {
-            news.iter().filter(|line| !told.contains(*line)).for_each(|line| bar.suspend(|| output::note(line)));
-            told = news;
+        if let Ok(lines) = status_lines(client, &bar).await {
+            for line in &lines {
+                if !previous.contains(line) {
+                    bar.suspend(|| output::note(line));
+                }
+            }
+            previous = lines;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn news(client: &Client, bar: &ProgressBar) -> Outcome<Vec<String>> {
+/// Updates the progress bar, and describes the state of the mirror.
+async fn status_lines(client: &Client, bar: &ProgressBar) -> Outcome<Vec<String>> {
     let name = client.names().get(NameRequest { name: NAME.to_owned() }).await?.into_inner();
-    let mut news = text::warnings(&name);
+    let mut lines = text::warnings(&name);
     let following = name.following.clone().unwrap_or_default();
-    news.extend(
-        (!following.problem.is_empty())
-            .then(|| format!("no new list: {}; the mirror keeps what it has, and tries again", following.problem)),
-    );
-    news.extend(client.cluster().id(IdRequest {}).await?.into_inner().ipfs.map(|ipfs| reachability(&ipfs).to_owned()));
+    if !following.problem.is_empty() {
+        lines.push(format!("no new list: {}; the mirror keeps what it has, and tries again", following.problem));
+    }
+    let peer = client.cluster().id(IdRequest {}).await?.into_inner();
+    if let Some(ipfs) = &peer.ipfs {
+        lines.push(reachability(ipfs).to_owned());
+    }
     let Some(part) = name.mirroring.and_then(|mirroring| mirroring.part) else {
-        news.push(if name.pending.is_some() { "fetching the list" } else { "looking for the list" }.to_owned());
-        return Ok(news);
+        let activity = if name.pending.is_some() { "fetching the list" } else { "looking for the list" };
+        lines.push(activity.to_owned());
+        return Ok(lines);
     };
+
     let summary = client.cluster().summary(SummaryRequest {}).await?.into_inner();
     let complete = part.pins.saturating_sub(summary.under_replicated);
     bar.set_length(part.pins);
     bar.set_position(complete);
     bar.set_message(format!("list checked {}", text::ago(following.checked, Timestamp::now())));
-    news.push(text::part(&part));
+    lines.push(text::part(&part));
     if summary.pins_error.is_empty() && (complete == part.pins || bar.is_hidden()) {
-        news.push(format!("fetched {} of {}", number_text(complete), output::count(part.pins, "pin")));
+        lines.push(format!("fetched {} of {}", number_text(complete), output::count(part.pins, "pin")));
     }
-    Ok(news)
+    Ok(lines)
 }

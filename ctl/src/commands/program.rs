@@ -105,24 +105,37 @@ impl Cli {
 fn without_switch_values(definition: &clap::Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut commands = vec![definition];
     let mut has_options = true;
-    let convert = |argument: OsString| {
+    let mut converted = Vec::new();
+    for argument in arguments {
         let text = argument.to_str().unwrap_or_default();
-        has_options &= text != "--";
-        commands.extend(commands.last().and_then(|command| command.find_subcommand(text)));
-        let Some((name, value)) = text.strip_prefix("--").and_then(|option| option.split_once('=')) else {
-            return Some(argument);
-        };
-        let mut options = commands.iter().flat_map(|command| command.get_arguments());
-        let is_switch = options.any(|option| {
-            option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default()).any(|known| known == name)
-                && matches!(option.get_action(), ArgAction::SetTrue)
-        });
-        match parse_switch(value).filter(|_| is_switch && has_options) {
-            Some(is_on) => is_on.then(|| format!("--{name}").into()),
-            None => Some(argument),
+        if text == "--" {
+            has_options = false;
         }
-    };
-    arguments.into_iter().filter_map(convert).collect()
+        if let Some(subcommand) = commands.last().and_then(|command| command.find_subcommand(text)) {
+            commands.push(subcommand);
+        }
+        if has_options
+            && let Some((name, value)) = text.strip_prefix("--").and_then(|option| option.split_once('='))
+            && is_switch(&commands, name)
+            && let Some(is_on) = parse_switch(value)
+        {
+            if is_on {
+                converted.push(format!("--{name}").into());
+            }
+        } else {
+            converted.push(argument);
+        }
+    }
+    converted
+}
+
+/// Whether one of the commands has a flag without a value under this name or alias.
+fn is_switch(commands: &[&clap::Command], name: &str) -> bool {
+    let mut options = commands.iter().flat_map(|command| command.get_arguments());
+    options.any(|option| {
+        let has_name = option.get_long() == Some(name) || option.get_all_aliases().unwrap_or_default().contains(&name);
+        has_name && matches!(option.get_action(), ArgAction::SetTrue)
+    })
 }
 
 fn with_format_flag(command: clap::Command) -> clap::Command {

@@ -77,7 +77,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: &Rebalance) -> 
         output::note("The cluster continues even if this command is interrupted; `ctl rebalance --stop` stops it.");
     }
     follow(client, started, plan.moves()).await?;
-    Plan::read(client).await?.0.print(encoding)
+    let (result, _) = Plan::read(client).await?;
+    result.print(encoding)
 }
 
 fn print_message(encoding: Encoding, message: &str) -> Outcome {
@@ -173,7 +174,8 @@ struct Plan {
 impl Plan {
     async fn read(client: &Client) -> Outcome<(Plan, RepinStatusReply)> {
         let status = status(client).await?;
-        Ok((Plan { loads: status.loads.clone(), members: Members::for_results(client).await }, status))
+        let members = Members::for_results(client).await;
+        Ok((Plan { loads: status.loads.clone(), members }, status))
     }
 
     fn moves(&self) -> u64 {
@@ -209,6 +211,7 @@ impl Plan {
                 "capacity": load.capacity_bytes, "size": load.bytes, "size_after": load.share_bytes,
             }));
         }
+
         match (encoding, self.moves()) {
             (Encoding::Json, moves) => {
                 output::print_json(&serde_json::json!({ "moves": moves, "bytes": self.bytes(), "peers": rows }))

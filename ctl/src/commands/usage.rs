@@ -4,7 +4,7 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::json::usage_json;
 use pinfold_common::phrases::{forecast, owners, user_name};
 use pinfold_common::pin::label;
-use pinfold_proto::types::UsageCall;
+use pinfold_proto::types::{PeerUsage, Pin, UsageCall, UserUsage};
 
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
@@ -31,44 +31,50 @@ pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     ))?;
 
     usage.peers.sort_by(|one, other| one.peername.cmp(&other.peername));
-    let peers = usage.peers.iter().map(|peer| {
-        let fill = peer.disk.map(|disk| bar(disk.used_bytes, disk.capacity_bytes)).unwrap_or_default();
-        vec![
-            (&peer.peername).into(),
-            output::disk_cell(peer.disk, peer.witness),
-            fill.into(),
-            number_text(peer.pins).into(),
-            size_text(peer.pinned_bytes).into(),
-        ]
-    });
-    print_table(&["PEER", "DISK", "FILL", "PINS", "SIZE"], peers.collect())?;
+    let peers = usage.peers.iter().map(peer_cells).collect();
+    print_table(&["PEER", "DISK", "FILL", "PINS", "SIZE"], peers)?;
 
     usage.users.sort_by_key(|user| std::cmp::Reverse(user.charged_bytes));
-    let users = usage.users.iter().map(|user| {
-        let pins = number_text(user.pins)
-            + &user.max_pins.map(|most| format!(" of {}", number_text(most))).unwrap_or_default();
-        let quota = user.quota_bytes.map_or("none".into(), |quota| {
-            Cell::new(size_text(quota), if user.charged_bytes < quota { Tone::Neutral } else { Tone::Bad })
-        });
-        vec![
-            user_name(&user.name).into(),
-            size_text(user.charged_bytes).into(),
-            quota,
-            pins.into(),
-            size_text(user.content_bytes).into(),
-        ]
-    });
-    print_table(&["USER", "WITH COPIES", "QUOTA", "PINS", "SIZE"], users.collect())?;
+    let users = usage.users.iter().map(user_cells).collect();
+    print_table(&["USER", "WITH COPIES", "QUOTA", "PINS", "SIZE"], users)?;
 
-    let largest = usage.largest.iter().map(|pin| {
-        Ok(vec![
-            cid_from_bytes(&pin.cid)?.into(),
-            size_text(pin.size_bytes).into(),
-            label(pin).into(),
-            owners(pin).into(),
-        ])
-    });
-    print_table(&["LARGEST PINS", "SIZE", "NAME", "OWNERS"], largest.collect::<Outcome<_>>()?)
+    let largest = usage.largest.iter().map(pin_cells).collect::<Outcome<_>>()?;
+    print_table(&["LARGEST PINS", "SIZE", "NAME", "OWNERS"], largest)
+}
+
+fn peer_cells(peer: &PeerUsage) -> Vec<Cell> {
+    let fill = peer.disk.map(|disk| bar(disk.used_bytes, disk.capacity_bytes)).unwrap_or_default();
+    vec![
+        (&peer.peername).into(),
+        output::disk_cell(peer.disk, peer.witness),
+        fill.into(),
+        number_text(peer.pins).into(),
+        size_text(peer.pinned_bytes).into(),
+    ]
+}
+
+fn user_cells(user: &UserUsage) -> Vec<Cell> {
+    let pins = match user.max_pins {
+        Some(max_pins) => format!("{} of {}", number_text(user.pins), number_text(max_pins)),
+        None => number_text(user.pins),
+    };
+    let quota = match user.quota_bytes {
+        Some(quota) if user.charged_bytes < quota => Cell::new(size_text(quota), Tone::Neutral),
+        Some(quota) => Cell::new(size_text(quota), Tone::Bad),
+        None => "none".into(),
+    };
+    vec![
+        user_name(&user.name).into(),
+        size_text(user.charged_bytes).into(),
+        quota,
+        pins.into(),
+        size_text(user.content_bytes).into(),
+    ]
+}
+
+fn pin_cells(pin: &Pin) -> Outcome<Vec<Cell>> {
+    let cid = cid_from_bytes(&pin.cid)?;
+    Ok(vec![cid.into(), size_text(pin.size_bytes).into(), label(pin).into(), owners(pin).into()])
 }
 
 fn print_table(titles: &'static [&'static str], rows: Vec<Vec<Cell>>) -> Outcome {
@@ -76,14 +82,17 @@ fn print_table(titles: &'static [&'static str], rows: Vec<Vec<Cell>>) -> Outcome
         output::print("\n")?;
     }
     let mut table = Table::new(titles);
-    rows.into_iter().try_for_each(|row| table.add(row))?;
+    for row in rows {
+        table.add(row)?;
+    }
     table.finish()
 }
 
 /// Such as `███░░░░░░░ 31%`.
 pub fn bar(used: u64, whole: u64) -> String {
     let percent = (used as f64 * 100.0 / whole.max(1) as f64).round() as u64;
-    let cells: String =
-        (0..BAR_WIDTH).map(|at| if (2 * at + 1) * 50 <= percent * BAR_WIDTH { '█' } else { '░' }).collect();
+    // A cell is filled if the percentage reaches its middle.
+    let is_filled = |at: u64| at * 100 + 50 <= percent * BAR_WIDTH;
+    let cells: String = (0..BAR_WIDTH).map(|at| if is_filled(at) { '█' } else { '░' }).collect();
     format!("{cells} {percent}%")
 }

@@ -121,14 +121,23 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
         let created = time(user.created);
         let quota = user.quota_bytes.map(output::size_text);
         let max_pins = user.max_pins.map(output::number_text);
-        let limits: String = [("quota", &quota), ("max pins", &max_pins)]
-            .into_iter()
-            .filter_map(|(name, limit)| Some(format!(" | {name} {}", limit.as_ref()?)))
-            .collect();
+        let mut limits = String::new();
+        if let Some(quota) = &quota {
+            limits += &format!(" | quota {quota}");
+        }
+        if let Some(max_pins) = &max_pins {
+            limits += &format!(" | max pins {max_pins}");
+        }
         let cell = |limit: &Option<String>| limit.as_deref().unwrap_or("none").into();
         let cells = || Ok(vec![(&user.name).into(), role.into(), created.into(), cell(&quota), cell(&max_pins)]);
         list.add(cells, || match encoding {
-            Encoding::Json => output::print_json(&json!({"name": user.name, "role": role, "created": created, "quota": user.quota_bytes, "max_pins": user.max_pins})),
+            Encoding::Json => output::print_json(&json!({
+                "name": user.name,
+                "role": role,
+                "created": created,
+                "quota": user.quota_bytes,
+                "max_pins": user.max_pins,
+            })),
             Encoding::Text => output::print(&format!("{} | {role} | created {created}{limits}\n", user.name)),
         })?;
     }

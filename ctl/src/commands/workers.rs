@@ -128,7 +128,13 @@ fn peer_json(peer: &PeerWorkers) -> Outcome<Value> {
 
 fn worker_json(worker: &Worker) -> Value {
     let last_run = worker.last_run.as_ref().map(|run| {
-        json!({"ended_ago_ms": run.ended_ago_ms, "duration_ms": run.duration_ms, "items": run.items, "damaged": run.damaged, "error": run.error})
+        json!({
+            "ended_ago_ms": run.ended_ago_ms,
+            "duration_ms": run.duration_ms,
+            "items": run.items,
+            "damaged": run.damaged,
+            "error": run.error,
+        })
     });
     json!({
         "name": worker.name,

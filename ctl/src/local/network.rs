@@ -67,16 +67,23 @@ pub fn free_port(usual: u16) -> u16 {
 
 /// Says in one line what an embedded node does on the IPFS network. `None` with Kubo.
 pub fn describe(file: &File) -> Option<String> {
-    file.string("ipfs.backend").ok().filter(|backend| backend == "embedded")?;
+    if file.string("ipfs.backend").ok()? != "embedded" {
+        return None;
+    }
+    let network = file.string(NETWORK).ok()?;
+    if network == "public" {
+        return Some("public (anybody can find and read the pins of all users; this cannot be undone)".to_owned());
+    }
+
     let has = |key: &str| file.strings(key).is_ok_and(|list| !list.is_empty());
-    let text = match file.string(NETWORK).ok()?.as_str() {
-        "public" => {
-            return Some("public (anybody can find and read the pins of all users; this cannot be undone)".to_owned());
-        }
-        "fetch" => "fetch (gets content from others, publishes nothing)",
-        _ if has("ipfs.routers") => "off (gets content from others only over HTTP)",
-        _ if has("ipfs.embedded.gateways") => "off (gets content from the gateways in the configuration)",
-        _ => return Some("off (content comes only from these peers: offline)".to_owned()),
+    let text = if network == "fetch" {
+        "fetch (gets content from others, publishes nothing)"
+    } else if has("ipfs.routers") {
+        "off (gets content from others only over HTTP)"
+    } else if has("ipfs.embedded.gateways") {
+        "off (gets content from the gateways in the configuration)"
+    } else {
+        return Some("off (content comes only from these peers: offline)".to_owned());
     };
     let is_loopback = file.multiaddrs(LISTEN).is_ok_and(|addresses| addresses.iter().all(is_local));
     let how = if is_loopback {

@@ -183,13 +183,17 @@ fn peer_cells(peer: &api::PeerId) -> Outcome<Vec<Cell>> {
 }
 
 pub fn disk_text(disk: Option<types::Disk>, is_witness: bool) -> String {
-    let Some(disk) = disk else { return if is_witness { "witness" } else { "unknown" }.to_owned() };
+    let Some(disk) = disk else {
+        let text = if is_witness { "witness" } else { "unknown" };
+        return text.to_owned();
+    };
     let full = if disk.full { ", full" } else { "" };
     format!("{} of {}{full}", size_text(disk.used_bytes), size_text(disk.capacity_bytes))
 }
 
 pub fn disk_cell(disk: Option<types::Disk>, is_witness: bool) -> Cell {
-    Cell::new(disk_text(disk, is_witness), if disk.is_some_and(|disk| disk.full) { Tone::Bad } else { Tone::Neutral })
+    let tone = if disk.is_some_and(|disk| disk.full) { Tone::Bad } else { Tone::Neutral };
+    Cell::new(disk_text(disk, is_witness), tone)
 }
 
 #[cfg(test)]

@@ -73,7 +73,9 @@ pub(super) fn total_size(inputs: &[Input], walk: &Walk) -> Outcome<Option<u64>> 
     for input in inputs {
         match input {
             Input::Path { path, .. } if path.is_file() || path.is_dir() => walk.visit(path, |found| {
-                total += if found.metadata.is_file() { found.metadata.len() } else { 0 };
+                if found.metadata.is_file() {
+                    total += found.metadata.len();
+                }
                 Ok(())
             })?,
             Input::Stdin { .. } | Input::Url { .. } | Input::Path { .. } => return Ok(None),
@@ -187,10 +189,11 @@ fn read_url(url: reqwest::Url, name: String, outbox: &mut Outbox) -> Outcome {
 fn read_found(found: &Found, top: &Path, options: &Files, outbox: &mut Outbox) -> Outcome {
     let Found { path, below, metadata } = found;
     let is_argument = below.as_os_str().is_empty();
-    let entry = |kind| entry_of(&if is_argument { top.to_owned() } else { top.join(below) }, kind, metadata, options);
+    let name = if is_argument { top.to_owned() } else { top.join(below) };
+    let entry = |kind| entry_of(&name, kind, metadata, options);
     if metadata.is_symlink() {
-        let (symlink_target, raw_symlink_target) =
-            text_and_bytes(&std::fs::read_link(path).map_err(|error| failed(path, error))?);
+        let target = std::fs::read_link(path).map_err(|error| failed(path, error))?;
+        let (symlink_target, raw_symlink_target) = text_and_bytes(&target);
         outbox.push_entry(api::Entry { symlink_target, raw_symlink_target, ..entry(entry::Kind::Symlink) })
     } else if metadata.is_dir() {
         outbox.push_entry(entry(entry::Kind::Directory))

@@ -77,7 +77,9 @@ pub async fn add(
         let mut roots = Vec::new();
         let show = |batch: &[api::Added]| {
             // Every result of a CAR file is a root.
-            roots.extend(batch.iter().filter(|_| arguments.format == "car").map(|added| added.cid.clone()));
+            if arguments.format == "car" {
+                roots.extend(batch.iter().map(|added| added.cid.clone()));
+            }
             show(batch)
         };
         let done = upload(reading, receive(client, receiver, &bar, show)).await?;
@@ -216,10 +218,9 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
     if arguments.wrap_with_directory && arguments.format == "car" {
         return Err(Failure::local("reading --format", "CAR files cannot be added with --wrap-with-directory"));
     }
-    if shape.cid_version == Some(0)
-        && Profile::parse(shape.profile.as_deref().unwrap_or_default())
-            .is_ok_and(|profile| profile.format().version == cid::Version::V1)
-    {
+    let profile = Profile::parse(shape.profile.as_deref().unwrap_or_default());
+    let profile_has_v1 = profile.is_ok_and(|profile| profile.format().version == cid::Version::V1);
+    if shape.cid_version == Some(0) && profile_has_v1 {
         return Err(Failure::local("reading --cid-version", "this profile has CID version 1"));
     }
     let given = &arguments.options;
@@ -247,7 +248,7 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
         max_file_links: shape.max_file_links.unwrap_or_default(),
         max_directory_links: shape.max_directory_links.unwrap_or_default(),
         max_hamt_fanout: shape.max_hamt_fanout.unwrap_or_default(),
-        wrap_with_directory: arguments.wrap_with_directory || arguments.paths.len() > 1 && arguments.format != "car",
+        wrap_with_directory: arguments.wrap_with_directory || (arguments.paths.len() > 1 && arguments.format != "car"),
         preserve_mode: files.preserve_mode,
         preserve_mtime: files.preserve_mtime,
         mode: files.mode.unwrap_or_default(),

@@ -14,6 +14,9 @@ use crate::cli::{self, CidArg, Encoding, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::{output, progress};
 
+/// Interval between updates of the progress bar.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
 const TARGETS: &str = "A TARGET is a folder, or s3://<bucket>/<prefix>. For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
     and AWS_ENDPOINT_URL or AWS_REGION.";
 
@@ -100,23 +103,23 @@ pub async fn run(global: &Global, command: Backup) -> Outcome {
         Backup::Pins(choice) => stored::pins(encoding, &choice).await,
         Backup::Verify { choice, repair } => stored::verify(encoding, &choice, repair).await,
         Backup::Prune { target, keep } => stored::prune(encoding, &target, keep).await,
-        Backup::Restore(arguments) => {
-            let target = arguments.backup.to_string_lossy().into_owned();
-            // A mistyped target must not be taken for a backup of the pinset, which needs a stopped peer.
-            if target.contains('/')
-                && !Target::is_named_by(&target)
-                && matches!(arguments.backup.try_exists(), Ok(false))
-            {
-                return Err(Failure::local("restoring", format_args!("the folder {target} does not exist")));
-            }
-            if !Target::is_named_by(&target) && arguments.cids.is_empty() && arguments.name.is_none() {
-                return pinset::restore(global, &arguments);
-            }
-            let choice = Choice { target, name: arguments.name };
-            let cids = arguments.cids.into_iter().map(|cid| cid.0);
-            restore::run(&Client::connect(global).await?, encoding, &choice, cids.collect()).await
-        }
+        Backup::Restore(arguments) => run_restore(global, encoding, arguments).await,
     }
+}
+
+/// Restores from a target or from a backup of the pinset, depending on what the arguments name.
+async fn run_restore(global: &Global, encoding: Encoding, arguments: BackupRestore) -> Outcome {
+    let target = arguments.backup.to_string_lossy().into_owned();
+    // A mistyped target must not be taken for a backup of the pinset, which needs a stopped peer.
+    if target.contains('/') && !Target::is_named_by(&target) && matches!(arguments.backup.try_exists(), Ok(false)) {
+        return Err(Failure::local("restoring", format_args!("the folder {target} does not exist")));
+    }
+    if !Target::is_named_by(&target) && arguments.cids.is_empty() && arguments.name.is_none() {
+        return pinset::restore(global, &arguments);
+    }
+    let choice = Choice { target, name: arguments.name };
+    let cids = arguments.cids.into_iter().map(|cid| cid.0);
+    restore::run(&Client::connect(global).await?, encoding, &choice, cids.collect()).await
 }
 
 fn failed(error: Error) -> Failure {
@@ -140,7 +143,7 @@ async fn with_bar<T>(encoding: Encoding, total: Option<u64>, progress: &Progress
     let bar = progress::bytes(encoding, total);
     let mut work = std::pin::pin!(work);
     loop {
-        match tokio::time::timeout(Duration::from_millis(200), &mut work).await {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
             Ok(result) => {
                 bar.finish_and_clear();
                 return result;

@@ -80,6 +80,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
     let pushing = pinfold_backup::push(&target, &cluster, arguments.keep.map(|keep| keep as usize), &progress);
     let pushed =
         with_bar(encoding, None, &progress, pushing).await.map_err(|error| Failure::local("backing up", error))?;
+
     let manifest = &pushed.manifest;
     let pruned = pushed.pruned.as_ref().ok();
     match encoding {
@@ -107,6 +108,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
             "the backup lacks the IPNS keys of the names; use --with-keys, or keep them with `ctl name key export`",
         );
     }
+
     if !manifest.is_complete() {
         let why = format!(
             "the backup is incomplete, because no available peer has {}; see `ctl health`",
@@ -114,9 +116,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
         );
         return Err(Failure::local("backing up", why));
     }
-    client
-        .state()
-        .record_backup(types::RecordBackupCall { good_seconds: manifest.created.seconds, max_age_seconds: None })
-        .await?;
-    pushed.pruned.map(drop).map_err(|error| Failure::local("removing old backups", error))
+    let record = types::RecordBackupCall { good_seconds: manifest.created.seconds, max_age_seconds: None };
+    client.state().record_backup(record).await?;
+    pushed.pruned.map_err(|error| Failure::local("removing old backups", error))?;
+    Ok(())
 }

@@ -28,6 +28,25 @@ const BATCH_BYTES: u64 = 32 << 20;
 /// A message is sent when it has this size.
 const MESSAGE_BYTES: usize = 512 << 10;
 
+/// Maximum number of messages of an upload that wait to be sent.
+const QUEUED_MESSAGES: usize = 8;
+/// Number of pins whose statuses are read together, and that are then grouped into uploads.
+const WINDOW_PINS: usize = 1000;
+const OBJECTS_PER_REQUEST: usize = 100;
+const NAMES_PER_REQUEST: usize = 20;
+/// Maximum number of incomplete pins that the report names.
+const MAX_REPORTED_PINS: usize = 20;
+
+/// What the pins of one upload must have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Group {
+    replication_factor_min: i32,
+    replication_factor_max: i32,
+    stored: bool,
+    /// The sorted holders of existing pins. Empty for new pins.
+    holders: Vec<Vec<u8>>,
+}
+
 struct Restore<'a> {
     client: &'a Client,
     reader: Reader,
@@ -55,6 +74,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     let is_chosen = !cids.is_empty();
     let name = snapshot.manifest.name.clone();
     let is_wanted = |pin: &Pin| !is_chosen || cids.contains(&pin.cid);
+
     let mut unknown = cids.clone();
     let mut total = 0u64;
     let mut requested = BTreeSet::new();
@@ -62,9 +82,15 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         match entry.map_err(failed)? {
             Entry::Pin(pin) => {
                 unknown.remove(&pin.cid);
-                total = total.saturating_add(if is_wanted(&pin) { pin.size_bytes } else { 0 });
+                if is_wanted(&pin) {
+                    total = total.saturating_add(pin.size_bytes);
+                }
             }
-            Entry::PinObject(object) => requested.extend(Cid::try_from(object.cid.as_slice())),
+            Entry::PinObject(object) => {
+                if let Ok(cid) = Cid::try_from(object.cid.as_slice()) {
+                    requested.insert(cid);
+                }
+            }
         }
     }
     if let Some(cid) = unknown.first() {
@@ -75,6 +101,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
             ),
         ));
     }
+
     let mut restore = Restore {
         client,
         reader: Reader::open(&target).await.map_err(failed)?,
@@ -92,83 +119,106 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     };
     let mut window = Vec::new();
     for pin in snapshot.pins().map_err(failed)? {
-        window.extend(Some(pin.map_err(failed)?).filter(is_wanted));
-        if window.len() == 1000 {
+        let pin = pin.map_err(failed)?;
+        if is_wanted(&pin) {
+            window.push(pin);
+        }
+        if window.len() == WINDOW_PINS {
             restore.pins(std::mem::take(&mut window)).await?;
         }
     }
     restore.pins(window).await?;
     restore.bar.finish_and_clear();
+
     restore.objects(&mut snapshot, &cids).await?;
+    let mut users = 0;
     if !is_chosen {
         restore_names(client, snapshot.names.names).await?;
+        users = restore_users(client, snapshot.accounts).await?;
     }
-    let users = if is_chosen { 0 } else { restore_users(client, snapshot.accounts).await? };
     restore.report(encoding, &name, users)
 }
 
 impl Restore<'_> {
-    /// Restores at most 1,000 pins. Content of an existing pin goes to its holders.
+    /// Restores at most [`WINDOW_PINS`] pins. Content of an existing pin goes to its holders.
     async fn pins(&mut self, pins: Vec<Pin>) -> Outcome {
-        let present = self.statuses(&pins).await?;
-        let mut groups: BTreeMap<_, Vec<Pin>> = BTreeMap::new();
-        for mut pin in pins {
-            let present = present.get(&pin.cid.to_bytes());
-            if pin.options.is_expired(Timestamp::now()) && self.requested.contains(&pin.cid) {
-                // Only the requests of its owners have expired, and not its objects.
-                (pin.owners, pin.owner_options, pin.options.expire_at) = Default::default();
-            }
-            let is_pinned = |peer: &api::PeerStatus| peer.status() == types::TrackerStatus::Pinned;
-            if self.is_chosen {
-                self.existing.extend(present.map(|info| info.cid.clone()));
-                if pin.options.is_expired(Timestamp::now()) {
-                    pin.options.expire_at = Timestamp::default();
-                    pin.owner_options.iter_mut().for_each(|entry| entry.expire_at_seconds = 0);
-                }
-            } else if present.is_some_and(|info| info.peers.iter().any(is_pinned))
-                || pin.options.is_expired(Timestamp::now())
-            {
-                *if present.is_some() { &mut self.skipped } else { &mut self.expired } += 1;
-                self.bar.inc(pin.size_bytes);
-                continue;
-            }
+        let statuses = self.statuses(&pins).await?;
+        let mut groups: BTreeMap<Group, Vec<Pin>> = BTreeMap::new();
+        for pin in pins {
+            let present = statuses.get(&pin.cid.to_bytes());
+            let Some(pin) = self.prepare(pin, present) else { continue };
             let mut holders = present.map(|info| info.allocations.clone()).unwrap_or_default();
             holders.sort();
-            groups
-                .entry((pin.options.replication_factor_min, pin.options.replication_factor_max, pin.stored, holders))
-                .or_default()
-                .push(pin);
+            let group = Group {
+                replication_factor_min: pin.options.replication_factor_min,
+                replication_factor_max: pin.options.replication_factor_max,
+                stored: pin.stored,
+                holders,
+            };
+            groups.entry(group).or_default().push(pin);
         }
-        for ((.., holders), mut pins) in groups {
+
+        for (group, mut pins) in groups {
             while !pins.is_empty() {
-                let mut bytes = 0u64;
-                let mut message_bytes = 0;
-                let mut fits = |pin: &Pin| {
-                    bytes = bytes.saturating_add(pin.size_bytes);
-                    message_bytes += types::Pin::from(pin.clone()).encoded_len();
-                    bytes <= BATCH_BYTES && message_bytes <= MESSAGE_BYTES
-                };
-                let length = pins.iter().take(BATCH_PINS).take_while(|pin| fits(pin)).count().max(1);
+                let length = batch_length(&pins);
                 let batch: Vec<Pin> = pins.drain(..length).collect();
-                self.upload(batch, holders.clone()).await?;
+                self.upload(batch, group.holders.clone()).await?;
             }
         }
         Ok(())
     }
 
+    /// Returns a pin as it is restored, or counts it as skipped. `present` is its status, if it is in the pinset.
+    fn prepare(&mut self, mut pin: Pin, present: Option<&api::GlobalPinInfo>) -> Option<Pin> {
+        if pin.options.is_expired(Timestamp::now()) && self.requested.contains(&pin.cid) {
+            // Only the requests of its owners have expired, and not its objects.
+            pin.owners.clear();
+            pin.owner_options.clear();
+            pin.options.expire_at = Timestamp::default();
+        }
+        let is_expired = pin.options.is_expired(Timestamp::now());
+
+        if self.is_chosen {
+            if let Some(info) = present {
+                self.existing.insert(info.cid.clone());
+            }
+            if is_expired {
+                pin.options.expire_at = Timestamp::default();
+                for entry in &mut pin.owner_options {
+                    entry.expire_at_seconds = 0;
+                }
+            }
+            return Some(pin);
+        }
+
+        let is_pinned = |peer: &api::PeerStatus| peer.status() == types::TrackerStatus::Pinned;
+        let has_complete_copy = present.is_some_and(|info| info.peers.iter().any(is_pinned));
+        if !has_complete_copy && !is_expired {
+            return Some(pin);
+        }
+        if present.is_some() {
+            self.skipped += 1;
+        } else {
+            self.expired += 1;
+        }
+        self.bar.inc(pin.size_bytes);
+        None
+    }
+
     /// Returns the statuses of those pins that are in the pinset.
     async fn statuses(&self, pins: &[Pin]) -> Outcome<HashMap<Vec<u8>, api::GlobalPinInfo>> {
         let mut present = HashMap::new();
-        if !pins.is_empty() {
-            let request = api::StatusAllRequest {
-                cids: pins.iter().map(|pin| pin.cid.to_bytes()).collect(),
-                ..api::StatusAllRequest::default()
-            };
-            let mut replies = self.client.pins().status_all(request).await?.into_inner();
-            while let Some(reply) = replies.message().await? {
-                present.extend(
-                    reply.items.into_iter().filter(|info| info.created.is_some()).map(|info| (info.cid.clone(), info)),
-                );
+        if pins.is_empty() {
+            return Ok(present);
+        }
+        let cids = pins.iter().map(|pin| pin.cid.to_bytes()).collect();
+        let request = api::StatusAllRequest { cids, ..api::StatusAllRequest::default() };
+        let mut replies = self.client.pins().status_all(request).await?.into_inner();
+        while let Some(reply) = replies.message().await? {
+            for info in reply.items {
+                if info.created.is_some() {
+                    present.insert(info.cid.clone(), info);
+                }
             }
         }
         Ok(present)
@@ -177,8 +227,12 @@ impl Restore<'_> {
     async fn upload(&mut self, pins: Vec<Pin>, peers: Vec<Vec<u8>>) -> Outcome {
         let (gaps, mut runs) = self.reader.read(&pins).await.map_err(failed)?;
         self.gaps.blocks += gaps.blocks;
-        self.lost_blocks += if pins[0].stored { gaps.blocks } else { 0 };
-        self.gaps.pins.extend(gaps.pins.into_iter().take(20usize.saturating_sub(self.gaps.pins.len())));
+        if pins[0].stored {
+            self.lost_blocks += gaps.blocks;
+        }
+        let reportable = MAX_REPORTED_PINS.saturating_sub(self.gaps.pins.len());
+        self.gaps.pins.extend(gaps.pins.into_iter().take(reportable));
+
         let count = pins.len() as u64;
         let expected_bytes = pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes));
         let mut message = api::RestorePinsRequest {
@@ -187,7 +241,7 @@ impl Restore<'_> {
             expected_bytes,
             blocks: Vec::new(),
         };
-        let (sender, messages) = mpsc::channel(8);
+        let (sender, messages) = mpsc::channel(QUEUED_MESSAGES);
         let sending = async {
             let mut bytes = message.encoded_len();
             while let Some(run) = runs.try_next().await.map_err(failed)? {
@@ -211,6 +265,7 @@ impl Restore<'_> {
             let _ = sender.send(message).await;
             Ok::<_, Failure>(())
         };
+
         let mut state = self.client.state();
         let mut storing = std::pin::pin!(state.restore_pins(ReceiverStream::new(messages)));
         tokio::select! {
@@ -219,7 +274,10 @@ impl Restore<'_> {
                 std::mem::forget(sender);
                 return Err(failure);
             },
-            stored = &mut storing => return Err(stored.map_or_else(Failure::from, |_| Failure::local("restoring", "the peer has answered too early"))),
+            stored = &mut storing => {
+                stored?;
+                return Err(Failure::local("restoring", "the peer has answered too early"));
+            }
         }
         drop(sender);
         storing.await?;
@@ -232,24 +290,20 @@ impl Restore<'_> {
         let mut objects = Vec::new();
         let mut owned = BTreeSet::new();
         let send = async |objects| {
-            self.client
-                .state()
-                .restore_records(api::RestoreRecordsRequest { objects, ..api::RestoreRecordsRequest::default() })
-                .await
+            let request = api::RestoreRecordsRequest { objects, ..api::RestoreRecordsRequest::default() };
+            self.client.state().restore_records(request).await
         };
         for entry in snapshot.entries().map_err(failed)? {
             match entry.map_err(failed)? {
-                Entry::Pin(pin)
-                    if !pin.owners.is_empty()
-                        && !pin.options.is_expired(Timestamp::now())
-                        && self.requested.contains(&pin.cid) =>
-                {
-                    owned.insert(pin.cid.to_bytes());
+                Entry::Pin(pin) => {
+                    let has_owners = !pin.owners.is_empty() && !pin.options.is_expired(Timestamp::now());
+                    if has_owners && self.requested.contains(&pin.cid) {
+                        owned.insert(pin.cid.to_bytes());
+                    }
                 }
-                Entry::Pin(_) => {}
                 Entry::PinObject(object) => {
                     let is_chosen = Cid::try_from(object.cid.as_slice()).is_ok_and(|cid| chosen.contains(&cid));
-                    if !self.is_chosen || is_chosen && !self.existing.contains(&object.cid) {
+                    if !self.is_chosen || (is_chosen && !self.existing.contains(&object.cid)) {
                         let without_owners = !owned.contains(&object.cid);
                         objects.push(types::ObjectRequest {
                             saved: Some(object),
@@ -257,7 +311,7 @@ impl Restore<'_> {
                             ..types::ObjectRequest::default()
                         });
                     }
-                    if objects.len() == 100 {
+                    if objects.len() == OBJECTS_PER_REQUEST {
                         send(std::mem::take(&mut objects)).await?;
                     }
                 }
@@ -281,6 +335,7 @@ impl Restore<'_> {
                 size_text(self.bytes)
             ))?,
         }
+
         for (pins, why) in [(self.skipped, "the cluster has a complete copy"), (self.expired, "they have expired")] {
             if pins > 0 {
                 output::note(format_args!("skipped {}, because {why}", count(pins, "pin")));
@@ -301,6 +356,7 @@ impl Restore<'_> {
         if self.gaps.blocks > 0 {
             output::note(format_args!("the backup lacks {}", gaps_text(&self.gaps)));
         }
+
         if self.damaged_blocks > 0 || self.lost_blocks > 0 {
             let missing = count(self.lost_blocks, "block");
             let damaged = count(self.damaged_blocks, "block");
@@ -315,15 +371,26 @@ impl Restore<'_> {
     }
 }
 
+/// Returns how many of the first pins fit into one upload, but at least one.
+fn batch_length(pins: &[Pin]) -> usize {
+    let mut content_bytes = 0u64;
+    let mut message_bytes = 0;
+    let mut length = 0;
+    for pin in pins.iter().take(BATCH_PINS) {
+        content_bytes = content_bytes.saturating_add(pin.size_bytes);
+        message_bytes += types::Pin::from(pin.clone()).encoded_len();
+        if content_bytes > BATCH_BYTES || message_bytes > MESSAGE_BYTES {
+            break;
+        }
+        length += 1;
+    }
+    length.max(1)
+}
+
 async fn restore_names(client: &Client, names: Vec<types::Name>) -> Outcome {
-    for names in names.chunks(20) {
-        client
-            .state()
-            .restore_records(api::RestoreRecordsRequest {
-                names: names.to_vec(),
-                ..api::RestoreRecordsRequest::default()
-            })
-            .await?;
+    for batch in names.chunks(NAMES_PER_REQUEST) {
+        let request = api::RestoreRecordsRequest { names: batch.to_vec(), ..api::RestoreRecordsRequest::default() };
+        client.state().restore_records(request).await?;
     }
     if names.iter().any(|name| !name.id.is_empty() && name.key.is_empty()) {
         output::note("the backup lacks the IPNS keys of the names; bring them back with `ctl name key import`");
@@ -337,15 +404,8 @@ async fn restore_users(client: &Client, accounts: types::Accounts) -> Outcome<us
     if users == 0 {
         return Ok(0);
     }
-    match client
-        .state()
-        .restore_records(api::RestoreRecordsRequest {
-            accounts: Some(accounts),
-            ..api::RestoreRecordsRequest::default()
-        })
-        .await
-        .map_err(Failure::from)
-    {
+    let request = api::RestoreRecordsRequest { accounts: Some(accounts), ..api::RestoreRecordsRequest::default() };
+    match client.state().restore_records(request).await.map_err(Failure::from) {
         Err(Failure::Api(error)) if error.code == Code::Rejected => {
             output::note(error.message);
             Ok(0)

@@ -1,6 +1,6 @@
 //! The commands that need only a target, and no cluster: `ctl backup ls`, `pins`, `verify` and `prune`.
 
-use pinfold_backup::{Progress, Retention, Snapshot};
+use pinfold_backup::{Manifest, Progress, Retention, Snapshot};
 use serde_json::json;
 
 use super::{Choice, failed, gap_pins, gaps_text, note_unfinished, open, with_bar};
@@ -8,37 +8,47 @@ use crate::cli::Encoding;
 use crate::client::{Failure, Outcome};
 use crate::output::{self, count, size_text};
 
+/// Number of characters of a cluster ID that a listing shows.
+const SHORT_ID_CHARS: usize = 8;
+
 pub async fn ls(encoding: Encoding, target: &str) -> Outcome {
     let (manifests, damaged) = pinfold_backup::snapshots(&open(target).await?).await.map_err(failed)?;
-    damaged.iter().for_each(|file| output::note(format_args!("{file} is damaged")));
-    manifests.iter().rev().try_for_each(|manifest| {
-        let state = if manifest.is_complete() {
-            "complete".to_owned()
-        } else {
-            format!("lacks {}", count(manifest.missing_blocks, "block"))
-        };
-        let keys = match (manifest.names, manifest.with_keys) {
-            (0, _) => "",
-            (_, true) => " | with keys",
-            (_, false) => " | without keys",
-        };
-        let cluster: String = manifest.cluster_id.chars().take(8).collect();
-        let pins = count(manifest.pins, "pin");
-        let size = size_text(manifest.size);
+    for file in &damaged {
+        output::note(format_args!("{file} is damaged"));
+    }
+    for manifest in manifests.iter().rev() {
         match encoding {
-            Encoding::Json => output::print_json(manifest),
-            Encoding::Text => {
-                output::print(&format!("{} | {pins} | {size} | {state} | cluster {cluster}{keys}\n", manifest.name))
-            }
+            Encoding::Json => output::print_json(manifest)?,
+            Encoding::Text => output::print(&manifest_line(manifest))?,
         }
-    })
+    }
+    Ok(())
+}
+
+fn manifest_line(manifest: &Manifest) -> String {
+    let state = if manifest.is_complete() {
+        "complete".to_owned()
+    } else {
+        format!("lacks {}", count(manifest.missing_blocks, "block"))
+    };
+    let keys = match (manifest.names, manifest.with_keys) {
+        (0, _) => "",
+        (_, true) => " | with keys",
+        (_, false) => " | without keys",
+    };
+    let cluster: String = manifest.cluster_id.chars().take(SHORT_ID_CHARS).collect();
+    let pins = count(manifest.pins, "pin");
+    let size = size_text(manifest.size);
+    format!("{} | {pins} | {size} | {state} | cluster {cluster}{keys}\n", manifest.name)
 }
 
 pub async fn pins(encoding: Encoding, choice: &Choice) -> Outcome {
     let (target, manifest) = choice.open().await?;
     let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
     let mut list = output::Pins::new(encoding);
-    snapshot.pins().map_err(failed)?.try_for_each(|pin| list.add(pin.map_err(failed)?.into()))?;
+    for pin in snapshot.pins().map_err(failed)? {
+        list.add(pin.map_err(failed)?.into())?;
+    }
     list.finish()
 }
 
@@ -47,9 +57,9 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     let name = manifest.name.clone();
     let pins = manifest.pins;
     let progress = Progress::default();
-    let verified = with_bar(encoding, None, &progress, pinfold_backup::verify(&target, manifest, repair, &progress))
-        .await
-        .map_err(failed)?;
+    let verifying = pinfold_backup::verify(&target, manifest, repair, &progress);
+    let verified = with_bar(encoding, None, &progress, verifying).await.map_err(failed)?;
+
     let state = if verified.is_complete() { "complete" } else { "NOT COMPLETE" };
     match encoding {
         Encoding::Json => output::print_json(&json!({
@@ -68,10 +78,10 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     if verified.missing.blocks > 0 {
         output::note(format_args!("missing: {}", gaps_text(&verified.missing)));
     }
-    verified
-        .damaged
-        .iter()
-        .for_each(|(file, blocks)| output::note(format_args!("{file}: {}", count(*blocks, "damaged block"))));
+    for (file, blocks) in &verified.damaged {
+        output::note(format_args!("{file}: {}", count(*blocks, "damaged block")));
+    }
+
     if verified.is_complete() {
         return Ok(());
     }
@@ -86,9 +96,8 @@ pub async fn prune(encoding: Encoding, target: &str, keep: Option<u32>) -> Outco
     let target = open(target).await?;
     let progress = Progress::default();
     let retention = Retention { keep: keep.map_or(usize::MAX, |keep| keep as usize), cluster_id: None, thorough: true };
-    let pruned = with_bar(encoding, None, &progress, pinfold_backup::prune(&target, &retention, &progress))
-        .await
-        .map_err(failed)?;
+    let pruning = pinfold_backup::prune(&target, &retention, &progress);
+    let pruned = with_bar(encoding, None, &progress, pruning).await.map_err(failed)?;
     match encoding {
         Encoding::Json => output::print_json(&json!({"expired": pruned.backups, "freed": pruned.freed_bytes})),
         Encoding::Text => output::print(&format!(

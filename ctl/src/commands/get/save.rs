@@ -72,16 +72,24 @@ pub struct Saved {
     /// Folders whose entries are not saved yet.
     folders: Vec<(PathBuf, Cid)>,
     /// Symlinks with their targets. They are created at the end, so that nothing is written through them.
-    links: Vec<(PathBuf, PathBuf, Attributes)>,
+    links: Vec<Symlink>,
     /// Folders with attributes, parents first. They get them at the end, because saving an entry needs the permission
     /// to write, and changes the time.
     attributes: Vec<(PathBuf, Attributes)>,
+}
+
+#[derive(Debug)]
+struct Symlink {
+    path: PathBuf,
+    target: PathBuf,
+    attributes: Attributes,
 }
 
 impl Saved {
     pub fn file(bytes: u64) -> Saved {
         Saved { files: 1, bytes, ..Saved::default() }
     }
+
     fn add(&mut self, other: Saved) {
         self.files += other.files;
         self.bytes += other.bytes;
@@ -126,7 +134,7 @@ impl Saver<'_> {
     }
 
     fn finish(&self, mut saved: Saved) -> Outcome<Saved> {
-        for (path, target, attributes) in std::mem::take(&mut saved.links) {
+        for Symlink { path, target, attributes } in std::mem::take(&mut saved.links) {
             self.save_link(&path, &target, attributes)?;
         }
         // Ignore errors: the folder may not exist, or still contain files of another incomplete download.
@@ -185,7 +193,8 @@ impl Saver<'_> {
                 Ok(())
             }
             EntityKind::Symlink { target } => {
-                saved.links.push((path, OsStr::from_bytes(&target).into(), entity.attributes));
+                let target = OsStr::from_bytes(&target).into();
+                saved.links.push(Symlink { path, target, attributes: entity.attributes });
                 Ok(())
             }
             EntityKind::Other(_) => {
@@ -218,7 +227,8 @@ impl Saver<'_> {
         }
         let part = self.part(path, cid).map_err(|error| failed(path, error))?;
         self.write(&part, node).await?;
-        restore(&part, attributes).and_then(|()| std::fs::rename(&part, path)).map_err(|error| failed(path, error))?;
+        restore(&part, attributes).map_err(|error| failed(path, error))?;
+        std::fs::rename(&part, path).map_err(|error| failed(path, error))?;
         saved.files += 1;
         saved.bytes += size;
         Ok(())
@@ -256,9 +266,8 @@ impl Saver<'_> {
 
     fn save_link(&self, path: &Path, target: &Path, attributes: Attributes) -> Outcome {
         let folder = path.parent().and_then(|folder| folder.strip_prefix(&self.top).ok());
-        if self.links == Links::Inside
-            && !folder.is_some_and(|folder| stays_inside(folder.components().count(), target))
-        {
+        let is_inside = folder.is_some_and(|folder| stays_inside(folder.components().count(), target));
+        if self.links == Links::Inside && !is_inside {
             output::note(format_args!(
                 "skipped the link {}: it leads out of the folder, to {target:?}; --all-links creates it",
                 path.display()
@@ -274,9 +283,8 @@ impl Saver<'_> {
                 std::fs::remove_file(path).map_err(|error| failed(path, error))?;
             }
         }
-        std::os::unix::fs::symlink(target, path)
-            .and_then(|()| restore(path, attributes))
-            .map_err(|error| failed(path, error))
+        std::os::unix::fs::symlink(target, path).map_err(|error| failed(path, error))?;
+        restore(path, attributes).map_err(|error| failed(path, error))
     }
 
     fn check_conflict(&self, path: &Path) -> Outcome {

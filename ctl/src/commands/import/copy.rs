@@ -56,7 +56,8 @@ async fn copy(client: &Client, kubo: &Kubo, pin: &Planned) -> Outcome {
         }
         Err(Failure::Network("the connection was lost".to_owned()))
     };
-    upload(reading, receiving).await.map(drop)
+    upload(reading, receiving).await?;
+    Ok(())
 }
 
 async fn send(kubo: &Kubo, pin: &Planned, sender: &Sender) -> Outcome {
@@ -76,27 +77,33 @@ async fn send(kubo: &Kubo, pin: &Planned, sender: &Sender) -> Outcome {
         request_key: request_key(),
         ..api::AddOptions::default()
     };
+
     let body = if is_direct { kubo.block(&pin.cid).await } else { kubo.export(&pin.cid).await };
     let mut body = body.map_err(unreadable)?;
     send_part(sender, Part::Options(options)).await?;
     send_part(sender, Part::Entry(api::Entry { path: pin.cid.to_string(), ..api::Entry::default() })).await?;
+    if !is_direct {
+        while let Some(data) = body.next().await.map_err(unreadable)? {
+            send_data(sender, data).await?;
+        }
+        return Ok(());
+    }
+
     let mut block = Vec::new();
     while let Some(data) = body.next().await.map_err(unreadable)? {
-        match is_direct {
-            true if block.len() > MAX_BLOCK_BYTES => return Err(unreadable("the block is too large".to_owned())),
-            true => block.extend_from_slice(&data),
-            false => send_data(sender, data).await?,
+        if block.len() > MAX_BLOCK_BYTES {
+            return Err(unreadable("the block is too large".to_owned()));
         }
+        block.extend_from_slice(&data);
     }
-    if is_direct {
-        send_data(sender, writer::encode(&pin.cid, &[Block { cid: pin.cid, data: block.into() }]).into()).await?;
-    }
-    Ok(())
+    let car = writer::encode(&pin.cid, &[Block { cid: pin.cid, data: block.into() }]);
+    send_data(sender, car.into()).await
 }
 
 async fn send_data(sender: &Sender, mut data: Bytes) -> Outcome {
     while !data.is_empty() {
-        send_part(sender, Part::Data(data.split_to(data.len().min(MAX_MESSAGE_BYTES)))).await?;
+        let piece = data.split_to(data.len().min(MAX_MESSAGE_BYTES));
+        send_part(sender, Part::Data(piece)).await?;
     }
     Ok(())
 }

@@ -97,8 +97,8 @@ impl Kubo {
             modes: vec![PinMode::Direct, PinMode::Recursive],
             running: None,
         };
-        let identity: Identity =
-            kubo.call("id").await.map_err(failed)?.json().await.map_err(|error| failed(root_cause(&error)))?;
+        let answer = kubo.call("id").await.map_err(failed)?;
+        let identity: Identity = answer.json().await.map_err(|error| failed(root_cause(&error)))?;
         kubo.addresses = identity.addresses.unwrap_or_default();
         // Put loopback addresses last. IPFS nodes try only the first few addresses, and loopback addresses work only on
         // this machine.
@@ -107,25 +107,27 @@ impl Kubo {
     }
 
     async fn call(&self, command: &str) -> Result<reqwest::Response, String> {
-        let answer =
-            self.client.post(format!("{}/api/v0/{command}", self.server.url())).send().await.map_err(|error| {
-                format!(
-                    "{}; is {} the address of Kubo's RPC API? The default port is {DEFAULT_PORT}",
-                    root_cause(&error),
-                    self.server
-                )
-            })?;
+        let server = &self.server;
+        let url = format!("{}/api/v0/{command}", server.url());
+        let answer = self.client.post(url).send().await.map_err(|error| {
+            let cause = root_cause(&error);
+            format!("{cause}; is {server} the address of Kubo's RPC API? The default port is {DEFAULT_PORT}")
+        })?;
         let status = answer.status();
         if status.is_success() {
             return Ok(answer);
         }
         let is_short = answer.content_length().is_none_or(|bytes| bytes <= MAX_LINE_BYTES as u64);
         let refusal = if is_short { answer.json::<Refusal>().await.ok() } else { None };
-        Err(refusal.map_or_else(|| format!("{} answers {status} to {command}", self.server), |refusal| refusal.message))
+        match refusal {
+            Some(refusal) => Err(refusal.message),
+            None => Err(format!("{server} answers {status} to {command}")),
+        }
     }
 
     async fn stream(&self, command: &str) -> Result<Body, String> {
-        Ok(Body(::http::Response::<reqwest::Body>::from(self.call(command).await?).into_body()))
+        let answer: ::http::Response<reqwest::Body> = self.call(command).await?.into();
+        Ok(Body(answer.into_body()))
     }
 
     /// Reads a whole DAG as a CAR file. Kubo does not search the network for blocks that it lacks.

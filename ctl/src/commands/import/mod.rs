@@ -123,16 +123,14 @@ impl PinProvider {
 
 pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcome {
     let (mut provider, options) = match command {
-        Import::Service(arguments) => (
-            PinProvider::Service(Service::new(&arguments.url, arguments.token_file.as_deref(), arguments.before)?),
-            arguments.options,
-        ),
+        Import::Service(arguments) => {
+            let service = Service::new(&arguments.url, arguments.token_file.as_deref(), arguments.before)?;
+            (PinProvider::Service(service), arguments.options)
+        }
         Import::Kubo(arguments) => {
             let kubo = Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?;
-            (
-                PinProvider::Kubo { kubo, copies_content: !arguments.no_copy && !arguments.options.dry_run },
-                arguments.options,
-            )
+            let copies_content = !arguments.no_copy && !arguments.options.dry_run;
+            (PinProvider::Kubo { kubo, copies_content }, arguments.options)
         }
     };
     let mut bulk = Bulk::new(client, encoding, Run::of(options.dry_run), "imported");
@@ -176,23 +174,12 @@ async fn pin_page(
             Err(error) => bulk.refuse(&found.cid, &error.message)?,
         }
     }
+
     let existing: Vec<_> =
         stream::iter(&pins).map(|(cid, _)| find(client, cid)).buffered(PARALLEL_LOOKUPS).try_collect().await?;
-    let pins: Vec<Planned> = pins
-        .into_iter()
-        .zip(existing)
-        .map(|((cid, found), existing)| Planned {
-            cid,
-            mode: found.mode,
-            request: match existing {
-                // This request changes no options, but makes the user one of the pin's owners. The pin then stays even if
-                // the other owners remove it.
-                Some(_) => api::PinRequest { cid: cid.to_bytes(), ..api::PinRequest::default() },
-                None => request(&cid, found, options),
-            },
-            existing,
-        })
-        .collect();
+    let pins: Vec<Planned> =
+        pins.into_iter().zip(existing).map(|((cid, found), existing)| plan(cid, found, existing, options)).collect();
+
     if let PinProvider::Kubo { kubo, copies_content: true } = provider {
         copy::all(client, kubo, &pins, bulk).await?;
     }
@@ -200,6 +187,17 @@ async fn pin_page(
         bulk.pin(pin.request).await?;
     }
     bulk.flush().await
+}
+
+fn plan(cid: Cid, found: Found, existing: Option<types::Pin>, options: &ImportOptions) -> Planned {
+    let mode = found.mode;
+    let request = match existing {
+        // This request changes no options, but makes the user one of the pin's owners. The pin then stays even if the
+        // other owners remove it.
+        Some(_) => api::PinRequest { cid: cid.to_bytes(), ..api::PinRequest::default() },
+        None => request(&cid, found, options),
+    };
+    Planned { cid, mode, request, existing }
 }
 
 fn request(cid: &Cid, found: Found, options: &ImportOptions) -> api::PinRequest {

@@ -139,11 +139,12 @@ impl Service {
             let known = page.results.iter().filter(|listed| self.previous.contains(&listed.requestid)).count() as u64;
             // Some services count only the pins on the page, so only a page without new pins shows the end.
             let claims_end = page.count <= received;
-            let is_complete = received == 0 || claims_end && received < PAGE_PINS && self.oldest(&page).is_err();
+            let seems_last = claims_end && received < PAGE_PINS;
+            let is_complete = received == 0 || (seems_last && self.oldest(&page).is_err());
             if known == received && !is_complete {
                 self.next = match &self.next {
                     Start::At(oldest) => Start::After(oldest.clone()),
-                    Start::Newest | Start::After(_) if claims_end && received < PAGE_PINS => break,
+                    Start::Newest | Start::After(_) if seems_last => break,
                     Start::Newest | Start::After(_) => {
                         let received = output::number_text(received);
                         let all = output::count(page.count, "pin");
@@ -259,8 +260,12 @@ impl Service {
     }
 
     fn failure(&self, message: &str) -> Failure {
-        let advice = self.next.before().map(|before| format!(". All pins received before this error are imported; to continue, run the command again with --before {before}"));
-        Failure::local(format!("listing {}", self.url), format!("{message}{}", advice.unwrap_or_default()))
+        let mut message = message.to_owned();
+        if let Some(before) = self.next.before() {
+            message.push_str(". All pins received before this error are imported; ");
+            message.push_str(&format!("to continue, run the command again with --before {before}"));
+        }
+        Failure::local(format!("listing {}", self.url), message)
     }
 }
 
@@ -268,10 +273,12 @@ impl Service {
 fn until_reset(headers: &HeaderMap) -> Option<Duration> {
     const EARLIEST_UNIX_TIME: u64 = 1_000_000_000;
     let value = headers.get("x-ratelimit-reset").or_else(|| headers.get("ratelimit-reset"))?;
-    Some(Duration::from_secs(match value.to_str().ok()?.trim().parse().ok()? {
-        seconds @ ..EARLIEST_UNIX_TIME => seconds,
-        time => time.saturating_sub(Timestamp::now().seconds.cast_unsigned()),
-    }))
+    let number: u64 = value.to_str().ok()?.trim().parse().ok()?;
+    if number < EARLIEST_UNIX_TIME {
+        return Some(Duration::from_secs(number));
+    }
+    let now = Timestamp::now().seconds.cast_unsigned();
+    Some(Duration::from_secs(number.saturating_sub(now)))
 }
 
 /// Returns the reason and the details of an error. If the body has another format, returns its beginning.

@@ -27,37 +27,15 @@ pub struct IpfsScrub {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, IpfsScrub { wait, local }: IpfsScrub) -> Outcome {
-    let change = Some(WorkerChange { name: WORKER.to_owned(), change: Some(Change::Start(true)) });
-    let mut peers =
-        match client.cluster().change_worker(ChangeWorkerRequest { local, change }).await.map_err(Failure::from) {
-            Err(Failure::Api(error)) if error.code == Code::NotFound => {
-                return Err(Failure::local(
-                    "scrubbing",
-                    "only embedded nodes can do this; with Kubo, use `ctl pin verify <cid>`",
-                ));
-            }
-            reply => reply?.into_inner().peers,
-        };
+    let peers = start(client, local).await?;
     if !wait {
         output::note("scrubbing has begun; `ctl workers` shows its progress");
         return workers::print(encoding, peers);
     }
+
     // A peer that did not answer has not begun, so its earlier passes must not count.
     let (mut absent, started): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| peer.workers.is_empty());
-    let bar = progress::items(encoding, "blocks hashed");
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        peers = client.cluster().workers(WorkersRequest { local }).await?.into_inner().peers;
-        peers.retain(|peer| started.iter().any(|other| other.peer_id == peer.peer_id));
-        peers.iter_mut().for_each(|peer| peer.workers.retain(|worker| worker.name == WORKER));
-        bar.set_position(
-            scrubbers(&peers).map(|worker| worker.running_items.or(last_items(worker)).unwrap_or(0)).sum(),
-        );
-        if scrubbers(&peers).all(|worker| worker.running_items.is_none() && worker.next_run_in_ms != Some(0)) {
-            break;
-        }
-    }
-    bar.finish_and_clear();
+    let mut peers = follow(client, encoding, local, &started).await?;
     let damaged: u64 = scrubbers(&peers).filter_map(|worker| worker.last_run.as_ref()).map(|run| run.damaged).sum();
     let has_failed = scrubbers(&peers).any(|worker| State::of(worker) == State::Failed || worker.last_run.is_none());
     peers.append(&mut absent);
@@ -71,10 +49,51 @@ pub async fn run(client: &Client, encoding: Encoding, IpfsScrub { wait, local }:
     if damaged > 0 || has_failed { Err(Failure::Exit(2)) } else { Ok(()) }
 }
 
+async fn start(client: &Client, local: bool) -> Outcome<Vec<PeerWorkers>> {
+    let change = Some(WorkerChange { name: WORKER.to_owned(), change: Some(Change::Start(true)) });
+    match client.cluster().change_worker(ChangeWorkerRequest { local, change }).await.map_err(Failure::from) {
+        Ok(reply) => Ok(reply.into_inner().peers),
+        Err(Failure::Api(error)) if error.code == Code::NotFound => {
+            Err(Failure::local("scrubbing", "only embedded nodes can do this; with Kubo, use `ctl pin verify <cid>`"))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Shows the progress until the passes of the `started` peers have ended, and returns the last state of these peers.
+async fn follow(
+    client: &Client,
+    encoding: Encoding,
+    local: bool,
+    started: &[PeerWorkers],
+) -> Outcome<Vec<PeerWorkers>> {
+    let bar = progress::items(encoding, "blocks hashed");
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut peers = client.cluster().workers(WorkersRequest { local }).await?.into_inner().peers;
+        peers.retain(|peer| started.iter().any(|other| other.peer_id == peer.peer_id));
+        for peer in &mut peers {
+            peer.workers.retain(|worker| worker.name == WORKER);
+        }
+        bar.set_position(scrubbers(&peers).map(hashed_blocks).sum());
+        if scrubbers(&peers).all(has_ended) {
+            bar.finish_and_clear();
+            return Ok(peers);
+        }
+    }
+}
+
 fn scrubbers(peers: &[PeerWorkers]) -> impl Iterator<Item = &Worker> {
     peers.iter().flat_map(|peer| &peer.workers)
 }
 
-fn last_items(worker: &Worker) -> Option<u64> {
-    worker.last_run.as_ref().map(|run| run.items)
+/// The number of blocks in the running pass, or else in the last one.
+fn hashed_blocks(worker: &Worker) -> u64 {
+    let last_items = worker.last_run.as_ref().map(|run| run.items);
+    worker.running_items.or(last_items).unwrap_or(0)
+}
+
+/// Whether no pass is running or about to begin.
+fn has_ended(worker: &Worker) -> bool {
+    worker.running_items.is_none() && worker.next_run_in_ms != Some(0)
 }

@@ -1,6 +1,6 @@
 //! `ctl name key …`: moves the IPNS key of a name into and out of the cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::files::{PRIVATE, read_small, write_once};
@@ -34,38 +34,47 @@ pub enum Key {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, command: Key) -> Outcome {
-    let (name, key, force) = match command {
-        Key::Export { name, file } => {
-            let key = client.names().export_key(NameRequest { name }).await?.into_inner().key;
-            return write_once(&file, &key, PRIVATE)
-                .map_err(|error| Failure::local(format!("writing {}", file.display()), error));
-        }
+    match command {
+        Key::Export { name, file } => export(client, name, &file).await,
         Key::Import { name, file, force } => {
-            let failed = |error: &dyn std::fmt::Display| Failure::local(format!("reading {}", file.display()), error);
-            let bytes = read_small(&file, 2 * key::MAX_BYTES as u64)
-                .map_err(|error| failed(&error))?
-                .ok_or_else(|| failed(&"no such file"))?;
-            (name, key::from_file(bytes).map_err(|error| failed(&error))?, force)
+            replace(client, encoding, name, read_key(&file)?, Confirm::of(force)).await
         }
-        Key::Renew { name, force } => (name, Vec::new(), force),
-    };
+        Key::Renew { name, force } => replace(client, encoding, name, Vec::new(), Confirm::of(force)).await,
+    }
+}
+
+async fn export(client: &Client, name: String, file: &Path) -> Outcome {
+    let key = client.names().export_key(NameRequest { name }).await?.into_inner().key;
+    write_once(file, &key, PRIVATE).map_err(|error| Failure::local(format!("writing {}", file.display()), error))
+}
+
+fn read_key(file: &Path) -> Outcome<Vec<u8>> {
+    let failed = |error: &dyn std::fmt::Display| Failure::local(format!("reading {}", file.display()), error);
+    let bytes = read_small(file, 2 * key::MAX_BYTES as u64).map_err(|error| failed(&error))?;
+    let bytes = bytes.ok_or_else(|| failed(&"no such file"))?;
+    key::from_file(bytes).map_err(|error| failed(&error))
+}
+
+/// Gives a name this key. If `key` is empty, the cluster creates a new one.
+async fn replace(client: &Client, encoding: Encoding, name: String, key: Vec<u8>, asking: Confirm) -> Outcome {
     let old = match client.names().get(NameRequest { name: name.clone() }).await {
         Err(status) if status.code() == tonic::Code::NotFound && !key.is_empty() => None,
         found => Some(found?.into_inner()),
     };
     let new_id = key::id(&key).ok().map(|id| id.to_bytes());
-    if let Some(link) = old.filter(|old| old.has_key && Some(&old.id) != new_id.as_ref()).as_ref().and_then(text::link)
+    if let Some(old) = old
+        && old.has_key
+        && Some(&old.id) != new_id.as_ref()
+        && let Some(link) = text::link(&old)
     {
         let question = format!("The key of {link} will be deleted for good. Continue? [y/n]:");
-        if confirm(Confirm::of(force), &question, &mut std::io::stdin().lock())? == Answer::No {
+        if confirm(asking, &question, &mut std::io::stdin().lock())? == Answer::No {
             return Ok(());
         }
     }
-    let name = client
-        .names()
-        .configure(ConfigureName { name, key: Some(key), ..ConfigureName::default() })
-        .await?
-        .into_inner();
+
+    let request = ConfigureName { name, key: Some(key), ..ConfigureName::default() };
+    let name = client.names().configure(request).await?.into_inner();
     match encoding {
         Encoding::Json => output::print_json(&text::to_json(&name)),
         Encoding::Text => output::print(&format!("{}\n", text::link(&name).unwrap_or_default())),

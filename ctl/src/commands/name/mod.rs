@@ -60,7 +60,6 @@ pub enum NameCommand {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> Outcome {
-    let existence = Existence::MustExist.into();
     match command {
         NameCommand::Ls => show::ls(client, encoding).await,
         NameCommand::History { name } => show::history(client, encoding, name).await,
@@ -70,30 +69,35 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
             waiting.report(client, encoding, name).await
         }
         NameCommand::Set { name, settings, remove_domain, ttl } => {
+            let existence = Existence::MustExist.into();
             let request =
                 ConfigureName { existence, remove_domains: remove_domain, ttl_seconds: ttl, ..settings.request(&name) };
             show::describe(encoding, client.names().configure(request).await?.get_ref())
         }
         NameCommand::Rm { name, force } => remove(client, name, force).await,
-        NameCommand::Approve { name } => {
-            let found = client.names().get(NameRequest { name: name.clone() }).await?.into_inner();
-            let part = found.mirroring.and_then(|mirroring| mirroring.part).filter(|part| part.held_removals > 0);
-            let part =
-                part.ok_or_else(|| Failure::local("approving", format_args!("{name} holds back no removals")))?;
-            client
-                .names()
-                .configure(ConfigureName { name, existence, approve_list: part.list, ..ConfigureName::default() })
-                .await?;
-            output::note(format_args!("the mirror now removes {}", count(part.held_removals, "pin")));
-            Ok(())
-        }
+        NameCommand::Approve { name } => approve(client, name).await,
     }
+}
+
+async fn approve(client: &Client, name: String) -> Outcome {
+    let found = client.names().get(NameRequest { name: name.clone() }).await?.into_inner();
+    let part = found.mirroring.and_then(|mirroring| mirroring.part).unwrap_or_default();
+    if part.held_removals == 0 {
+        return Err(Failure::local("approving", format_args!("{name} holds back no removals")));
+    }
+    let existence = Existence::MustExist.into();
+    let request = ConfigureName { name, existence, approve_list: part.list, ..ConfigureName::default() };
+    client.names().configure(request).await?;
+    output::note(format_args!("the mirror now removes {}", count(part.held_removals, "pin")));
+    Ok(())
 }
 
 async fn remove(client: &Client, name: String, force: bool) -> Outcome {
     let found = client.names().get(NameRequest { name: name.clone() }).await?.into_inner();
     // Everything but the key can be brought back.
-    if let Some(link) = text::link(&found).filter(|_| found.has_key) {
+    if found.has_key
+        && let Some(link) = text::link(&found)
+    {
         let question = format!(
             "The versions of {name} will be unpinned, and the key of {link} deleted for good. Continue? [y/n]:"
         );
@@ -102,9 +106,7 @@ async fn remove(client: &Client, name: String, force: bool) -> Outcome {
         }
     }
     client.names().remove(NameRequest { name: name.clone() }).await?;
-    output::note(format_args!(
-        "removed {name}{}",
-        if found.mirroring.is_some() { "; the mirrored pins stay until you unpin them" } else { "" }
-    ));
+    let remark = if found.mirroring.is_some() { "; the mirrored pins stay until you unpin them" } else { "" };
+    output::note(format_args!("removed {name}{remark}"));
     Ok(())
 }

@@ -1,7 +1,5 @@
 //! The settings of a name, for all commands that create or change one.
 
-use std::time::Duration;
-
 use pinfold_proto::types::ConfigureName;
 
 use crate::cli;
@@ -40,6 +38,8 @@ impl Settings {
 
 /// Parses a duration of whole seconds.
 pub fn seconds(text: &str) -> Result<u32, String> {
-    let seconds = u32::try_from(Duration::as_secs(&cli::duration(text)?)).unwrap_or(u32::MAX);
-    Some(seconds).filter(|seconds| *seconds > 0).ok_or_else(|| "must be at least 1s".to_owned())
+    match cli::duration(text)?.as_secs() {
+        0 => Err("must be at least 1s".to_owned()),
+        seconds => Ok(u32::try_from(seconds).unwrap_or(u32::MAX)),
+    }
 }

@@ -48,25 +48,25 @@ pub async fn history(client: &Client, encoding: Encoding, name: String) -> Outco
     }
     output::print("\n")?;
     let mut table = Table::new(&["VERSION", "CID", "SIZE", "PUBLISHED", "STATE"]);
-    let state = |(at, version): (usize, &NameVersion)| match (at, version.kept) {
-        (0, _) => "current",
-        (_, true) => "pinned",
-        (_, false) => "unpinned",
-    };
-    let earlier = name.versions.iter().zip(name.versions.iter().enumerate().map(state));
-    for (version, state) in name.pending.iter().map(|pending| (pending, "pending")).chain(earlier) {
-        let size = if version.size_bytes == 0 { "-".to_owned() } else { size_text(version.size_bytes) };
-        let by = if version.user.is_empty() { String::new() } else { format!(" by {}", version.user) };
-        let published = text::ago(version.time, Timestamp::now()) + &by;
-        table.add(vec![
-            version.number.to_string().into(),
-            text::cid(&version.cid).into(),
-            size.into(),
-            published.into(),
-            state.into(),
-        ])?;
+    if let Some(pending) = &name.pending {
+        table.add(version_cells(pending, "pending"))?;
+    }
+    for (at, version) in name.versions.iter().enumerate() {
+        let state = match (at, version.kept) {
+            (0, _) => "current",
+            (_, true) => "pinned",
+            (_, false) => "unpinned",
+        };
+        table.add(version_cells(version, state))?;
     }
     table.finish()
+}
+
+fn version_cells(version: &NameVersion, state: &str) -> Vec<Cell> {
+    let size = if version.size_bytes == 0 { "-".to_owned() } else { size_text(version.size_bytes) };
+    let by = if version.user.is_empty() { String::new() } else { format!(" by {}", version.user) };
+    let published = text::ago(version.time, Timestamp::now()) + &by;
+    vec![version.number.to_string().into(), text::cid(&version.cid).into(), size.into(), published.into(), state.into()]
 }
 
 /// Prints the settings and the problems of a name.
@@ -79,15 +79,28 @@ pub fn describe(encoding: Encoding, name: &Name) -> Outcome {
     let each = if min == 0 || max == 0 { String::new() } else { format!(", each with {}", copies(min, max)) };
     let owner =
         if name.owner.is_empty() { String::new() } else { format!(" belongs to {}, and", user_name(&name.owner)) };
+
     let mut lines = vec![format!("{}{owner} keeps up to {}{each}.", name.name, count(name.keep, "version"))];
-    lines.extend(text::link(name).map(|link| format!("IPNS name: {link}")));
-    lines.extend((!name.domains.is_empty()).then(|| format!("Domains: {}", name.domains.join(", "))));
-    lines.extend(name.sharing.as_ref().map(|sharing| match sharing.filters.as_slice() {
-        [] => "Lists all pins.".to_owned(),
-        filters => format!("Lists the pins with {}.", filters.join(" and ")),
-    }));
-    lines.extend(name.following.as_ref().map(|following| text::following(following, Timestamp::now())));
-    lines.extend(name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()).map(text::part));
+    if let Some(link) = text::link(name) {
+        lines.push(format!("IPNS name: {link}"));
+    }
+    if !name.domains.is_empty() {
+        lines.push(format!("Domains: {}", name.domains.join(", ")));
+    }
+    if let Some(sharing) = &name.sharing {
+        lines.push(match sharing.filters.as_slice() {
+            [] => "Lists all pins.".to_owned(),
+            filters => format!("Lists the pins with {}.", filters.join(" and ")),
+        });
+    }
+    if let Some(following) = &name.following {
+        lines.push(text::following(following, Timestamp::now()));
+    }
+    if let Some(mirroring) = &name.mirroring
+        && let Some(part) = &mirroring.part
+    {
+        lines.push(text::part(part));
+    }
     lines.extend(text::warnings(name));
     output::print(&lines.iter().map(|line| output::one_line(line) + "\n").collect::<String>())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use pinfold_common::names::{has_moved, text};
 use pinfold_common::status::{TrackerStatus, explanation};
 use pinfold_proto::api::{NameRequest, StatusRequest};
-use pinfold_proto::types::Name;
+use pinfold_proto::types::{Name, NameVersion};
 
 use crate::cli::{self, Encoding};
 use crate::client::{Client, Failure, Outcome};
@@ -30,34 +30,12 @@ pub struct Waiting {
 impl Waiting {
     pub async fn report(&self, client: &Client, encoding: Encoding, mut name: Name) -> Outcome {
         let awaited = name.pending.clone();
-        let started = Instant::now();
-        if let Some(awaited) = awaited.as_ref().filter(|_| !self.no_wait) {
-            let bar = progress::items(encoding, "complete copies");
-            let mut is_explained = false;
-            while !has_moved(&name, awaited).map_err(Failure::Api)? {
-                if !self.wait_timeout.is_zero() && started.elapsed() >= self.wait_timeout {
-                    bar.suspend(|| {
-                        output::note("timed out: the version stays pending, and the name moves when it is complete")
-                    });
-                    return Err(Failure::Exit(EXIT_TIMED_OUT));
-                }
-                tokio::time::sleep((started.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE)).await;
-                name = client.names().get(NameRequest { name: name.name }).await?.into_inner();
-                if started.elapsed() > MAX_PAUSE {
-                    let (complete, problem) = copies(client, &awaited.cid).await;
-                    bar.set_position(complete);
-                    if let Some(problem) = problem.filter(|_| !std::mem::replace(&mut is_explained, true)) {
-                        bar.suspend(|| {
-                            output::note(format_args!(
-                                "{problem} Still waiting; see `ctl pin explain {}`",
-                                text::cid(&awaited.cid)
-                            ))
-                        });
-                    }
-                }
-            }
-            bar.finish_and_clear();
+        if !self.no_wait
+            && let Some(awaited) = &awaited
+        {
+            name = self.until_moved(client, encoding, name, awaited).await?;
         }
+
         if encoding == Encoding::Json {
             return output::print_json(&text::to_json(&name));
         }
@@ -69,6 +47,42 @@ impl Waiting {
         }
         Ok(())
     }
+
+    /// Polls the name until it has moved to `awaited`. Explains the first failure of a peer.
+    async fn until_moved(
+        &self,
+        client: &Client,
+        encoding: Encoding,
+        mut name: Name,
+        awaited: &NameVersion,
+    ) -> Outcome<Name> {
+        let started = Instant::now();
+        let bar = progress::items(encoding, "complete copies");
+        let mut is_explained = false;
+        while !has_moved(&name, awaited).map_err(Failure::Api)? {
+            if !self.wait_timeout.is_zero() && started.elapsed() >= self.wait_timeout {
+                let message = "timed out: the version stays pending, and the name moves when it is complete";
+                bar.suspend(|| output::note(message));
+                return Err(Failure::Exit(EXIT_TIMED_OUT));
+            }
+            let pause = (started.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE);
+            tokio::time::sleep(pause).await;
+            name = client.names().get(NameRequest { name: name.name }).await?.into_inner();
+            if started.elapsed() <= MAX_PAUSE {
+                continue;
+            }
+
+            let (complete, problem) = copies(client, &awaited.cid).await;
+            bar.set_position(complete);
+            if !is_explained && let Some(problem) = problem {
+                is_explained = true;
+                let cid = text::cid(&awaited.cid);
+                bar.suspend(|| output::note(format_args!("{problem} Still waiting; see `ctl pin explain {cid}`")));
+            }
+        }
+        bar.finish_and_clear();
+        Ok(name)
+    }
 }
 
 /// Returns the number of complete copies, and why a peer has failed.
@@ -79,11 +93,8 @@ async fn copies(client: &Client, cid: &[u8]) -> (u64, Option<String>) {
         |wanted: TrackerStatus| peers.iter().filter(move |peer| TrackerStatus::from_proto(peer.status) == wanted);
     let failed = with(TrackerStatus::PinError).chain(with(TrackerStatus::ClusterError)).next();
     let problem = failed.map(|peer| {
-        format!(
-            "{}: {}",
-            peer.peername,
-            explanation(TrackerStatus::from_proto(peer.status), peer.reason(), peer.next_try.is_some())
-        )
+        let why = explanation(TrackerStatus::from_proto(peer.status), peer.reason(), peer.next_try.is_some());
+        format!("{}: {why}", peer.peername)
     });
     (with(TrackerStatus::Pinned).count() as u64, problem)
 }

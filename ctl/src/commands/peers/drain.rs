@@ -20,9 +20,6 @@ pub async fn stop(client: &Client, encoding: Encoding, peer: &PeerId) -> Outcome
 async fn change(client: &Client, encoding: Encoding, peer: &PeerId, draining: bool) -> Outcome {
     let request = DrainPeerRequest { peer_id: peer.to_bytes(), draining };
     let reply = client.cluster().drain_peer(request).await?.into_inner();
-    output::print_departure(
-        encoding,
-        &Members::for_results(client).await.label(peer),
-        &reply.departure.unwrap_or_default(),
-    )
+    let label = Members::for_results(client).await.label(peer);
+    output::print_departure(encoding, &label, &reply.departure.unwrap_or_default())
 }

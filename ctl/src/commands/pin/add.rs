@@ -56,11 +56,14 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
     let target = arguments.target.ok_or_else(|| Failure::local("pinning", "a CID or a path is required"))?;
     let preferred = request.user_allocations.clone();
     let item = submit(client, parse_target(&target)?, request).await?;
-    if let Some(pin) = item.pin.as_ref().filter(|pin| !pin.allocations.is_empty() && !output::is_original())
+    if let Some(pin) = &item.pin
+        && !pin.allocations.is_empty()
+        && !output::is_original()
         && !preferred.iter().all(|peer| pin.allocations.contains(peer))
     {
         output::note(
-            "not all peers in --allocations hold the pin: it is only a preference, and moves no existing copy; to move the pin, use `ctl pin move <cid> --to <peers>`",
+            "not all peers in --allocations hold the pin: it is only a preference, and moves no existing copy; \
+             to move the pin, use `ctl pin move <cid> --to <peers>`",
         );
     }
     let source = PinSource::Submitted { user_allocations: &[] };
@@ -117,7 +120,8 @@ async fn add_entries(client: &Client, list: &List, options: &api::PinRequest, bu
         let mut request = api::PinRequest { name, ..options.clone() };
         match Content::parse(&address) {
             Ok(Content::Cid(cid)) => {
-                (request.cid, request.max_depth) = (cid.to_bytes(), options.max_depth.or(mode.map(PinMode::depth)));
+                request.cid = cid.to_bytes();
+                request.max_depth = options.max_depth.or(mode.map(PinMode::depth));
                 if mode.is_some() || request.name.as_ref().is_some_and(|name| name.contains('\\')) {
                     keep_existing(find(client, &cid).await?, options, &mut request);
                 }
@@ -135,5 +139,9 @@ fn keep_existing(pin: Option<types::Pin>, options: &api::PinRequest, request: &m
     let Some(pin) = pin else { return };
     request.max_depth = options.max_depth;
     let printed = output::one_line(&pin.options.unwrap_or_default().name);
-    request.name.take_if(|name| *name == printed || *name == output::visible(&printed));
+    if let Some(name) = &request.name
+        && (*name == printed || *name == output::visible(&printed))
+    {
+        request.name = None;
+    }
 }

@@ -38,15 +38,10 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinExplain) -> 
         Err(status) => return Err(status.into()),
     };
     let mut explanation = Explanation { outside, ..Explanation::new(&info, entry.as_ref())? };
-    for name in entry.iter().flat_map(|pin| &pin.owners).filter_map(|owner| names::holding_name(owner)).take(MAX_NAMES)
-    {
-        if let Some(following) = client
-            .names()
-            .get(api::NameRequest { name: name.to_owned() })
-            .await
-            .ok()
-            .and_then(|name| name.into_inner().following)
-        {
+    let names = entry.iter().flat_map(|pin| &pin.owners).filter_map(|owner| names::holding_name(owner));
+    for name in names.take(MAX_NAMES) {
+        let Ok(reply) = client.names().get(api::NameRequest { name: name.to_owned() }).await else { continue };
+        if let Some(following) = reply.into_inner().following {
             explanation.summary += &format!(" {}", names::text::following(&following, Timestamp::now()));
         }
     }
@@ -96,13 +91,15 @@ impl Shortage {
         let is_damaged = |peer: &api::PeerStatus| peer.reason() == Reason::Damaged;
         let has_failed = |peer: &api::PeerStatus| {
             let is_node_at_fault = [Reason::NodeTimeout, Reason::DiskFull, Reason::QueueFull].contains(&peer.reason());
-            is_damaged(peer) || TrackerStatus::from_proto(peer.status) == TrackerStatus::PinError && !is_node_at_fault
+            let has_error = TrackerStatus::from_proto(peer.status) == TrackerStatus::PinError;
+            is_damaged(peer) || (has_error && !is_node_at_fault)
         };
-        match (holders().count() > 0 && holders().all(has_failed), pin.stored || holders().any(is_damaged)) {
-            (false, _) => Shortage::None,
-            (true, true) => Shortage::Lost,
-            (true, false) => Shortage::Unavailable,
+        let all_have_failed = holders().count() > 0 && holders().all(has_failed);
+        if !all_have_failed {
+            return Shortage::None;
         }
+        let was_complete = pin.stored || holders().any(is_damaged);
+        if was_complete { Shortage::Lost } else { Shortage::Unavailable }
     }
 
     fn advice(self) -> &'static str {
@@ -137,7 +134,6 @@ struct PeerExplanation {
     verified: Option<String>,
     #[serde(skip)]
     verified_at: Option<Timestamp>,
-
     next_try: Option<String>,
     #[serde(skip)]
     last_block_at: Option<Timestamp>,
@@ -252,7 +248,6 @@ impl PeerExplanation {
             last_block: last_block_at.map(|time| time.to_string()),
             verified: peer.verified.map(|time| Timestamp::from(time).to_string()),
             verified_at: peer.verified.map(Timestamp::from),
-
             next_try: next_try_at.map(|time| time.to_string()),
             last_block_at,
             next_try_at,
@@ -270,7 +265,9 @@ impl PeerExplanation {
                 self.last_block_at.map(|at| format!("; the last one arrived {}", ago(at, now))).unwrap_or_default();
             let _ = writeln!(text, "  {}{bytes}{last}", count(self.blocks, "block"));
         }
-        if let Some(at) = self.verified_at.filter(|_| self.status == TrackerStatus::Pinned.name()) {
+        if self.status == TrackerStatus::Pinned.name()
+            && let Some(at) = self.verified_at
+        {
             let _ = writeln!(text, "  Every block was verified {} or later.", ago(at, now));
         }
 

@@ -36,13 +36,8 @@ pub struct PinFollow {
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinFollow) -> Outcome {
     let path = parse_followed(&arguments.path).map_err(|error| Failure::local("reading the name", error))?;
     let label = arguments.name.unwrap_or_else(|| name_for(&path));
-    let old = client
-        .names()
-        .get(NameRequest { name: label.clone() })
-        .await
-        .ok()
-        .and_then(|name| name.into_inner().following)
-        .unwrap_or_default();
+    let existing = client.names().get(NameRequest { name: label.clone() }).await.ok();
+    let old = existing.and_then(|name| name.into_inner().following).unwrap_or_default();
     let following = Following {
         path,
         max_size_bytes: arguments.max_size.unwrap_or(old.max_size_bytes),
@@ -51,6 +46,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinFollow) -> O
     };
     let request = ConfigureName { following: Some(following), ..arguments.settings.request(&label) };
     let mut name = client.names().configure(request).await?.into_inner();
+
     let started = Instant::now();
     while name.following.as_ref().is_some_and(|following| following.checked == old.checked)
         && started.elapsed() < FIRST_CHECK_DEADLINE

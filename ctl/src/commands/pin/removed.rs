@@ -59,8 +59,13 @@ async fn for_each_page(client: &Client, mut take: impl AsyncFnMut(Vec<Removal>) 
 
 pub async fn list(client: &Client, encoding: Encoding) -> Outcome {
     let mut list = List::new(encoding, &["CID", "STATE", "NAME", "WHEN", "BY"]);
-    for_each_page(client, async |removals| removals.iter().try_for_each(|removal| print(&mut list, encoding, removal)))
-        .await?;
+    let print_page = async |removals: Vec<Removal>| {
+        for removal in &removals {
+            print(&mut list, encoding, removal)?;
+        }
+        Ok(())
+    };
+    for_each_page(client, print_page).await?;
     list.finish()
 }
 
@@ -95,6 +100,7 @@ pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore)
         let target = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };
         return print_result(client, encoding, item, &arguments.result, PinSource::State, target).await;
     }
+
     let is_selected = |removal: &Removal| {
         !removal.purged
             && arguments.since.is_none_or(|since| time_of(removal).seconds >= since.seconds)
@@ -106,7 +112,8 @@ pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore)
         bulk.track_content()?;
     }
     let restore_page = async |removals: Vec<Removal>| {
-        bulk.restore(removals.into_iter().filter(is_selected).filter_map(|removal| removal.pin).collect()).await
+        let pins = removals.into_iter().filter(is_selected).filter_map(|removal| removal.pin);
+        bulk.restore(pins.collect()).await
     };
     let mut work = for_each_page(client, restore_page).await;
     if work.is_ok() {

@@ -24,24 +24,28 @@ pub struct Builder<'a> {
     pub buffer: Vec<u8>,
 }
 
-/// A folder whose entries are being collected, with its name.
-type OpenFolder = (Vec<u8>, DirectoryEntries);
+/// A folder whose entries are being collected.
+#[derive(Default)]
+struct OpenFolder {
+    name: Vec<u8>,
+    entries: DirectoryEntries,
+}
 
 impl Builder<'_> {
     /// Returns the root of a file or a folder.
     pub fn files(&mut self, top: &Path, walk: &Walk) -> Outcome<Cid> {
         // The first folder has only `top`, and is never built.
-        let (mut open, mut last): (Vec<OpenFolder>, Option<Node>) = (vec![OpenFolder::default()], None);
+        let mut open = vec![OpenFolder::default()];
+        let mut last_entry = None;
         walk.visit(top, |Found { path, below, metadata }| {
             self.close(&mut open, below.components().count() + 1)?;
             let name = below.file_name().unwrap_or_default().as_bytes();
-            let node = if metadata.is_dir() {
-                open.push((name.to_vec(), DirectoryEntries::default()));
+            if metadata.is_dir() {
+                open.push(OpenFolder { name: name.to_vec(), entries: DirectoryEntries::default() });
                 return Ok(());
-            } else if metadata.is_symlink() {
-                let target = std::fs::read_link(path).map_err(|error| failed(path, error))?;
-                let (block, node) = symlink(PROFILE.format(), target.as_os_str().as_bytes(), Attributes::default());
-                (self.emit)(block).map(|()| node)?
+            }
+            let node = if metadata.is_symlink() {
+                self.link(path)?
             } else if metadata.is_file() || name.is_empty() {
                 self.file(path)?
             } else {
@@ -52,26 +56,38 @@ impl Builder<'_> {
                 return Ok(());
             };
             add_entry(&mut open, name, &node);
-            last = Some(node);
+            last_entry = Some(node);
             Ok(())
         })?;
-        Ok(self.close(&mut open, 1)?.or(last).ok_or_else(|| failed(top, "nothing to publish"))?.cid)
+
+        let top_folder = self.close(&mut open, 1)?;
+        let root = top_folder.or(last_entry).ok_or_else(|| failed(top, "nothing to publish"))?;
+        Ok(root.cid)
     }
 
     /// Builds the innermost folders until `depth` of them are open, and returns the last one.
     fn close(&mut self, open: &mut Vec<OpenFolder>, depth: usize) -> Outcome<Option<Node>> {
         let mut last = None;
         while open.len() > depth
-            && let Some((name, entries)) = open.pop()
+            && let Some(OpenFolder { name, entries }) = open.pop()
         {
             for next in entries.into_blocks(PROFILE.format(), Attributes::default()) {
                 let (block, node) = next.map_err(|error| Failure::local("building a folder", error))?;
                 (self.emit)(block)?;
                 last = Some(node);
             }
-            last.iter().for_each(|node| add_entry(open, &name, node));
+            if let Some(node) = &last {
+                add_entry(open, &name, node);
+            }
         }
         Ok(last)
+    }
+
+    fn link(&mut self, path: &Path) -> Outcome<Node> {
+        let target = std::fs::read_link(path).map_err(|error| failed(path, error))?;
+        let (block, node) = symlink(PROFILE.format(), target.as_os_str().as_bytes(), Attributes::default());
+        (self.emit)(block)?;
+        Ok(node)
     }
 
     fn file(&mut self, path: &Path) -> Outcome<Node> {
@@ -89,7 +105,10 @@ impl Builder<'_> {
             builder.push(rest, &mut blocks);
         }
         let node = builder.finish(&mut blocks);
-        blocks.into_iter().try_for_each(&mut self.emit).map(|()| node)
+        for block in blocks {
+            (self.emit)(block)?;
+        }
+        Ok(node)
     }
 
     /// Returns the root that a CAR file names.
@@ -113,17 +132,22 @@ impl Builder<'_> {
         let mut file = File::open(path).map_err(|error| failed(path, error))?;
         let mut blocks = Vec::new();
         self.buffer.resize(READ_BYTES, 0);
-        while let length @ 1.. = file.read(&mut self.buffer).map_err(|error| failed(path, error))? {
+        loop {
+            let length = file.read(&mut self.buffer).map_err(|error| failed(path, error))?;
+            if length == 0 {
+                return Ok(());
+            }
             convert(&self.buffer[..length], &mut blocks)?;
-            blocks.drain(..).try_for_each(&mut self.emit)?;
+            for block in blocks.drain(..) {
+                (self.emit)(block)?;
+            }
             self.bar.inc(length as u64);
         }
-        Ok(())
     }
 }
 
 fn add_entry(open: &mut [OpenFolder], name: &[u8], node: &Node) {
-    if let Some((_, entries)) = open.last_mut() {
-        entries.push(name, &node.cid.to_bytes(), node.dag_bytes);
+    if let Some(folder) = open.last_mut() {
+        folder.entries.push(name, &node.cid.to_bytes(), node.dag_bytes);
     }
 }

@@ -50,17 +50,23 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
         .map(parse_condition)
         .transpose()
         .map_err(|error| Failure::local("reading --if-current", error))?;
-    let cid = (!path.exists()).then(|| to_cid(&path.to_string_lossy())).transpose();
-    let cid = cid.map_err(|_| {
-        Failure::local(format!("reading {}", path.display()), "this is neither a file, a folder nor a CID")
-    })?;
+    let cid = if path.exists() {
+        None
+    } else {
+        let unknown =
+            |_| Failure::local(format!("reading {}", path.display()), "this is neither a file, a folder nor a CID");
+        Some(to_cid(&path.to_string_lossy()).map_err(unknown)?)
+    };
+
     if settings != Settings::default() {
         client.names().configure(settings.request(&name)).await?;
     }
     let request = PublishName { name, cid: cid.map(|cid| cid.to_bytes()).unwrap_or_default(), if_current };
     if cid.is_some() {
-        return waiting.report(client, encoding, client.names().publish(request).await?.into_inner()).await;
+        let name = client.names().publish(request).await?.into_inner();
+        return waiting.report(client, encoding, name).await;
     }
+
     let has_suffix = path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("car"));
     let walk = Walk::new(&Files { hidden, ignore, ..Files::default() })?;
     let version = LocalVersion { path, is_car: format.map_or(has_suffix, |format| format == "car"), walk };

@@ -9,6 +9,7 @@ use futures::StreamExt as _;
 use indicatif::ProgressBar;
 use ipfs_unixfs::Block;
 use ipfs_unixfs::content::inventory;
+use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::names::current;
 use pinfold_proto::api::{NameRequest, StatusRequest, UploadVersionRequest, VersionBlock};
@@ -30,6 +31,8 @@ const MAX_KNOWN_BLOCKS: usize = 4_000_000;
 const MESSAGE_BYTES: usize = 512 * 1024;
 const QUEUED_MESSAGES: usize = 4;
 
+type Sender = mpsc::Sender<UploadVersionRequest>;
+
 pub struct LocalVersion {
     pub path: PathBuf,
     pub is_car: bool,
@@ -45,19 +48,18 @@ pub async fn run(
 ) -> Outcome<(Name, u64)> {
     let mut total = 0;
     version.walk.visit(&version.path, |found| {
-        total += if found.metadata.is_file() { found.metadata.len() } else { 0 };
+        if found.metadata.is_file() {
+            total += found.metadata.len();
+        }
         Ok(())
     })?;
     let bar = progress::bytes(encoding, Some(total));
     let known = known_blocks(client, &publish.name).await.unwrap_or_default();
+
     let (sender, mut messages) = mpsc::channel(QUEUED_MESSAGES);
     let reading = tokio::task::spawn_blocking({
         let bar = bar.clone();
-        move || {
-            read(&version, known, &bar, &|message| {
-                sender.blocking_send(message).map_err(|_| Failure::Network("the peer has ended the upload".to_owned()))
-            })
-        }
+        move || read(&version, known, &bar, &sender)
     });
     // The call begins with the first message, because the peer ends an upload that pauses. It also publishes nothing
     // without the last one.
@@ -69,9 +71,13 @@ pub async fn run(
         None => Err(Failure::local("reading the files", "nothing to publish")),
     };
     bar.finish_and_clear();
-    match (uploaded, reading.await.map_err(|error| Failure::local("reading the files", error))?) {
-        (Ok(name), Ok(sent)) => Ok((name.into_inner(), sent)),
-        (Err(failure), Ok(_) | Err(Failure::Network(_))) | (_, Err(failure)) => Err(failure),
+
+    let sent = reading.await.map_err(|error| Failure::local("reading the files", error))?;
+    match (uploaded, sent) {
+        (Ok(name), Ok(sent_bytes)) => Ok((name.into_inner(), sent_bytes)),
+        // If the peer has ended the upload, its answer says why.
+        (Err(failure), Ok(_) | Err(Failure::Network(_))) => Err(failure),
+        (_, Err(failure)) => Err(failure),
     }
 }
 
@@ -79,58 +85,104 @@ pub async fn run(
 /// listing them would download the content.
 async fn known_blocks(client: &Client, name: &str) -> Option<HashSet<Vec<u8>>> {
     let name = client.names().get(NameRequest { name: name.to_owned() }).await.ok()?.into_inner();
-    let root = cid_from_bytes(current(&name)).ok().filter(|root| root.version() == cid::Version::V1)?;
+    let root = cid_from_bytes(current(&name)).ok()?;
+    if root.version() != cid::Version::V1 {
+        return None;
+    }
     let request = StatusRequest { cid: root.to_bytes(), local: false, former_holders: false };
     let status = client.pins().status(request).await.ok()?.into_inner();
-    status.peers.iter().find(|peer| peer.status() == TrackerStatus::Pinned)?;
+    let has_complete_copy = status.peers.iter().any(|peer| peer.status() == TrackerStatus::Pinned);
+    if !has_complete_copy {
+        return None;
+    }
     inventory(&ClusterBlocks::new(client), root, MAX_KNOWN_BLOCKS).await.ok()
 }
 
-/// Returns the size of the new blocks. Comparing a large folder can take long without finding any, so they wait in a
-/// temporary file until all are known.
-fn read(
-    version: &LocalVersion,
-    mut known: HashSet<Vec<u8>>,
-    bar: &ProgressBar,
-    send: &dyn Fn(UploadVersionRequest) -> Outcome,
-) -> Outcome<u64> {
-    let failed =
-        |error: io::Error| Failure::local("keeping the changes in a temporary file; TMPDIR chooses its folder", error);
-    let mut spool = (!known.is_empty()).then(tempfile::tempfile).transpose().map_err(failed)?;
-    let mut message = UploadVersionRequest::default();
-    let mut message_bytes = 0;
-    let mut sent = 0;
-    let mut emit = |Block { cid, data }| {
-        let cid = cid.to_bytes();
-        if known.contains(&cid) {
+/// Turns a version into blocks, and sends the new ones. Returns their size.
+fn read(version: &LocalVersion, known: HashSet<Vec<u8>>, bar: &ProgressBar, sender: &Sender) -> Outcome<u64> {
+    let mut outbox = Outbox::new(known, sender)?;
+    let mut builder = Builder { emit: &mut |block| outbox.push(block), bar, buffer: Vec::new() };
+    let root =
+        if version.is_car { builder.car(&version.path)? } else { builder.files(&version.path, &version.walk)? };
+    outbox.finish(root, bar)
+}
+
+/// Collects the blocks that the cluster lacks in messages.
+struct Outbox<'a> {
+    sender: &'a Sender,
+    /// The binary CIDs of the blocks that the cluster has, or that are in a message already.
+    known: HashSet<Vec<u8>>,
+    /// Comparing a large folder can take long without finding any new block, so full messages wait in this temporary
+    /// file until all are known. `None` if there is nothing to compare with.
+    spool: Option<File>,
+    /// The message that is being filled.
+    message: UploadVersionRequest,
+    message_bytes: usize,
+    /// The size of all new blocks.
+    new_bytes: u64,
+}
+
+impl<'a> Outbox<'a> {
+    fn new(known: HashSet<Vec<u8>>, sender: &'a Sender) -> Outcome<Outbox<'a>> {
+        let spool = if known.is_empty() { None } else { Some(tempfile::tempfile().map_err(spool_failed)?) };
+        Ok(Outbox { sender, known, spool, message: UploadVersionRequest::default(), message_bytes: 0, new_bytes: 0 })
+    }
+
+    fn push(&mut self, block: Block) -> Outcome {
+        let cid = block.cid.to_bytes();
+        if self.known.contains(&cid) {
             return Ok(());
         }
-        known.extend((known.len() < MAX_KNOWN_BLOCKS).then(|| cid.clone()));
-        (message_bytes, sent) = (message_bytes + cid.len() + data.len(), sent + data.len() as u64);
-        message.blocks.push(VersionBlock { cid, data });
-        if message_bytes < MESSAGE_BYTES {
-            return Ok(());
+        if self.known.len() < MAX_KNOWN_BLOCKS {
+            self.known.insert(cid.clone());
         }
-        message_bytes = 0;
-        match (std::mem::take(&mut message), &mut spool) {
-            (full, Some(file)) => file
-                .write_all(&[&full.encoded_len().to_be_bytes(), full.encode_to_vec().as_slice()].concat())
-                .map_err(failed),
-            (full, None) => send(full),
+        self.message_bytes += cid.len() + block.data.len();
+        self.new_bytes += block.data.len() as u64;
+        self.message.blocks.push(VersionBlock { cid, data: block.data });
+        if self.message_bytes >= MESSAGE_BYTES {
+            self.flush()?;
         }
-    };
-    let mut builder = Builder { emit: &mut emit, bar, buffer: Vec::new() };
-    let root = if version.is_car { builder.car(&version.path) } else { builder.files(&version.path, &version.walk) }?;
-    if let Some(mut file) = spool {
-        file.rewind().map_err(failed)?;
-        bar.set_position(0);
-        bar.set_length(sent);
-        while let Some(full) = next_spooled(&mut file).map_err(failed)? {
-            bar.inc(full.encoded_len() as u64);
-            send(full)?;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Outcome {
+        let message = std::mem::take(&mut self.message);
+        self.message_bytes = 0;
+        match &mut self.spool {
+            Some(file) => write_spooled(file, &message).map_err(spool_failed),
+            None => send(self.sender, message),
         }
     }
-    send(UploadVersionRequest { root: root.to_bytes(), ..message }).map(|()| sent)
+
+    /// Sends the spooled messages, and then the last one with the root. Returns the size of all new blocks.
+    fn finish(self, root: Cid, bar: &ProgressBar) -> Outcome<u64> {
+        if let Some(mut file) = self.spool {
+            file.rewind().map_err(spool_failed)?;
+            bar.set_position(0);
+            bar.set_length(self.new_bytes);
+            while let Some(message) = next_spooled(&mut file).map_err(spool_failed)? {
+                bar.inc(message.encoded_len() as u64);
+                send(self.sender, message)?;
+            }
+        }
+        send(self.sender, UploadVersionRequest { root: root.to_bytes(), ..self.message })?;
+        Ok(self.new_bytes)
+    }
+}
+
+fn send(sender: &Sender, message: UploadVersionRequest) -> Outcome {
+    sender.blocking_send(message).map_err(|_| Failure::Network("the peer has ended the upload".to_owned()))
+}
+
+fn spool_failed(error: io::Error) -> Failure {
+    Failure::local("keeping the changes in a temporary file; TMPDIR chooses its folder", error)
+}
+
+/// Appends the length of a message, and the message.
+fn write_spooled(file: &mut File, message: &UploadVersionRequest) -> io::Result<()> {
+    let encoded = message.encode_to_vec();
+    file.write_all(&encoded.len().to_be_bytes())?;
+    file.write_all(&encoded)
 }
 
 fn next_spooled(file: &mut File) -> io::Result<Option<UploadVersionRequest>> {

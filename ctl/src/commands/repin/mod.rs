@@ -41,9 +41,11 @@ impl std::str::FromStr for Rate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Rate, String> {
+        if text == "default" {
+            return Ok(Rate::Default);
+        }
         match text.parse::<u32>() {
-            Ok(rate @ 1..) => Ok(Rate::PerSecond(rate)),
-            _ if text == "default" => Ok(Rate::Default),
+            Ok(rate) if rate > 0 => Ok(Rate::PerSecond(rate)),
             Ok(_) | Err(_) => {
                 Err("must be `default` or a number of at least 1; to stop re-replication, use `ctl repin pause`"
                     .to_owned())

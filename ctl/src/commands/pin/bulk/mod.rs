@@ -148,7 +148,10 @@ impl<'a> Bulk<'a> {
     /// Counts a pin that the cluster has accepted.
     fn accept(&mut self, cid: &[u8]) -> Outcome {
         self.succeeded += 1;
-        self.accepted.as_mut().map_or(Ok(()), |accepted| accepted.add(cid))
+        if let Some(accepted) = &mut self.accepted {
+            accepted.add(cid)?;
+        }
+        Ok(())
     }
 
     /// Shows what the command is doing between two requests.

@@ -36,8 +36,12 @@ fn entries_of(line: u64, value: &Value) -> Vec<io::Result<Entry>> {
 fn entry(line: u64, cid: Option<&str>, pin: &Value) -> Option<io::Result<Entry>> {
     let Some(cid) = cid else { return Some(Err(problem(line, "this object has no CID in a field called \"cid\""))) };
     let mode = text(pin, &MODES).unwrap_or_default();
-    let entry = Entry::new(line, cid, text(pin, &NAMES).unwrap_or_default());
-    (!mode.starts_with("indirect")).then(|| Ok(Entry { mode: (mode == "direct").then_some(PinMode::Direct), ..entry }))
+    if mode.starts_with("indirect") {
+        return None;
+    }
+    let name = text(pin, &NAMES).unwrap_or_default();
+    let mode = (mode == "direct").then_some(PinMode::Direct);
+    Some(Ok(Entry { mode, ..Entry::new(line, cid, name) }))
 }
 
 fn text<'a>(value: &'a Value, pointers: &[&str]) -> Option<&'a str> {

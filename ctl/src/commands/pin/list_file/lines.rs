@@ -28,21 +28,29 @@ impl Listing {
     /// Recognises the output of a program.
     pub fn recognise(sample: &[(u64, String)], copy: &File) -> io::Result<Option<Listing>> {
         let Some((first_number, first)) = sample.first() else { return Ok(None) };
-        let all_are_kubo_pins = sample.iter().all(|(_, line)| kubo_pin(line).is_some());
-        let is_certain = |line: &str| kubo_pin(line).is_some_and(|(_, kind, name)| kind != "direct" || name.is_empty());
-        Ok(Some(match first.split_whitespace().take(2).collect::<Vec<_>>()[..] {
-            ["CID", "COPIES"] => Listing::Columns,
-            ["added", _] => Listing::Added { wrapped_until: last_wrapper(copy)? },
-            _ if cluster_pin(first).is_some() => Listing::ClusterPins,
-            _ if first.ends_with(':') && sample.get(1).is_some_and(|(_, line)| is_peer(line)) => Listing::Statuses,
-            _ if all_are_kubo_pins && sample.iter().any(|(_, line)| is_certain(line)) => Listing::KuboPins,
-            _ if all_are_kubo_pins => {
-                let why = "\"direct\" may begin the name, or be the pin mode in the output of `ipfs pin ls`; use CSV \
-                           with the first line cid,name";
-                return Err(problem(*first_number, why));
-            }
-            _ => return Ok(None),
-        }))
+        let first_words: Vec<&str> = first.split_whitespace().take(2).collect();
+        if first_words == ["CID", "COPIES"] {
+            return Ok(Some(Listing::Columns));
+        }
+        if matches!(first_words[..], ["added", _]) {
+            return Ok(Some(Listing::Added { wrapped_until: last_wrapper(copy)? }));
+        }
+        if cluster_pin(first).is_some() {
+            return Ok(Some(Listing::ClusterPins));
+        }
+        if first.ends_with(':') && sample.get(1).is_some_and(|(_, line)| is_peer(line)) {
+            return Ok(Some(Listing::Statuses));
+        }
+
+        let kubo_pins: Option<Vec<PinLine<'_>>> = sample.iter().map(|(_, line)| kubo_pin(line)).collect();
+        let Some(kubo_pins) = kubo_pins else { return Ok(None) };
+        let is_certain = kubo_pins.iter().any(|pin| pin.kind != "direct" || pin.name.is_empty());
+        if !is_certain {
+            let why = "\"direct\" may begin the name, or be the pin mode in the output of `ipfs pin ls`; use CSV \
+                       with the first line cid,name";
+            return Err(problem(*first_number, why));
+        }
+        Ok(Some(Listing::KuboPins))
     }
 
     pub fn description(self) -> &'static str {
@@ -77,13 +85,13 @@ impl Listing {
             }
             Listing::Plain => entry(first, rest, None),
             Listing::KuboPins => match kubo_pin(line).ok_or_else(|| unlike("ipfs pin ls"))? {
-                (_, "indirect", _) => None,
-                (cid, kind, name) => entry(cid, name, (kind == "direct").then_some(PinMode::Direct)),
+                PinLine { kind: "indirect", .. } => None,
+                PinLine { cid, kind, name } => entry(cid, name, (kind == "direct").then_some(PinMode::Direct)),
             },
             Listing::ClusterPins => match cluster_pin(line).ok_or_else(|| unlike("pin ls"))? {
                 // The internal pins of sharded content.
-                (_, _, "SHARD-PIN" | "CLUSTERDAG-PIN" | "CLUSTERDAG-PIN-DIRECT") => None,
-                (cid, name, kind) => entry(cid, name, (kind == "PIN-DIRECT").then_some(PinMode::Direct)),
+                PinLine { kind: "SHARD-PIN" | "CLUSTERDAG-PIN" | "CLUSTERDAG-PIN-DIRECT", .. } => None,
+                PinLine { cid, kind, name } => entry(cid, name, (kind == "PIN-DIRECT").then_some(PinMode::Direct)),
             },
             Listing::Statuses if is_peer(line) => None,
             Listing::Statuses => {
@@ -120,18 +128,27 @@ fn names_other_content(address: &str, name: &str) -> bool {
     cids.is_ok_and(|cids| cids.into_iter().any(|cid| to_cid(address).ok() != Some(cid)))
 }
 
-/// Returns the CID, the type and the name.
-fn kubo_pin(line: &str) -> Option<(&str, &str, &str)> {
-    let (cid, rest) = line.trim().split_once(' ')?;
-    let (kind, name) = rest.split_once(' ').unwrap_or((rest, ""));
-    (["recursive", "direct", "indirect"].contains(&kind) && Content::parse(cid).is_ok()).then_some((cid, kind, name))
+/// A line in the output of `pin ls`.
+struct PinLine<'a> {
+    cid: &'a str,
+    /// The type of the pin, as the program writes it.
+    kind: &'a str,
+    name: &'a str,
 }
 
-/// Returns the CID, the name and the type. The name may contain bars too.
-fn cluster_pin(line: &str) -> Option<(&str, &str, &str)> {
-    let (cid, rest) = line.rsplit_once(" | Repl. Factor: ")?.0.split_once(" | ")?;
+fn kubo_pin(line: &str) -> Option<PinLine<'_>> {
+    let (cid, rest) = line.trim().split_once(' ')?;
+    let (kind, name) = rest.split_once(' ').unwrap_or((rest, ""));
+    let is_pin = ["recursive", "direct", "indirect"].contains(&kind) && Content::parse(cid).is_ok();
+    is_pin.then_some(PinLine { cid, kind, name })
+}
+
+/// The name may contain bars too.
+fn cluster_pin(line: &str) -> Option<PinLine<'_>> {
+    let (start, _) = line.rsplit_once(" | Repl. Factor: ")?;
+    let (cid, rest) = start.split_once(" | ")?;
     let (name, kind) = rest.rsplit_once(" | ")?;
-    Some((cid.trim(), name, kind))
+    Some(PinLine { cid: cid.trim(), kind, name })
 }
 
 fn is_peer(line: &str) -> bool {
@@ -150,8 +167,13 @@ fn last_wrapper(copy: &File) -> io::Result<u64> {
     for line in significant_lines(copy)? {
         let (number, line) = line?;
         let Some((_, path)) = added(&line) else { continue };
-        wrapper = if path.is_empty() { number } else { wrapper };
+        if path.is_empty() {
+            wrapper = number;
+        }
         unfinished = path.contains('/').then_some(number);
     }
-    unfinished.map_or(Ok(wrapper), |number| Err(problem(number, "this output of `add` ends before its root")))
+    match unfinished {
+        Some(number) => Err(problem(number, "this output of `add` ends before its root")),
+        None => Ok(wrapper),
+    }
 }

@@ -59,7 +59,9 @@ impl List {
         let copy = copy.into_inner().map_err(io::IntoInnerError::into_error)?;
         let form = if is_json { Form::Json } else { recognise(&copy)? };
         let list = List { copy, form, is_windows_1252: text.is_windows_1252() };
-        list.entries()?.try_for_each(|entry| entry.map(drop))?;
+        for entry in list.entries()? {
+            entry?;
+        }
         Ok(list)
     }
 
@@ -91,7 +93,9 @@ fn copy_text(text: &mut impl io::BufRead, copy: &mut impl io::Write) -> io::Resu
         if text.take(MAX_LINE_BYTES + 1).read_until(b'\n', &mut line)? == 0 {
             break;
         }
-        is_json = is_json.or(line.trim_ascii().first().map(|first| b"{[".contains(first)));
+        if is_json.is_none() {
+            is_json = line.trim_ascii().first().map(|first| b"{[".contains(first));
+        }
         if line.contains(&0) {
             return Err(problem(number, "this is not text; if it is a spreadsheet, save it as CSV"));
         }
@@ -108,7 +112,10 @@ fn recognise(copy: &File) -> io::Result<Form> {
     if let Some(listing) = Listing::recognise(&sample, copy)? {
         return Ok(Form::Lines(listing));
     }
-    Ok(Table::recognise(&sample, copy)?.map_or(Form::Lines(Listing::Plain), Form::Table))
+    match Table::recognise(&sample, copy)? {
+        Some(table) => Ok(Form::Table(table)),
+        None => Ok(Form::Lines(Listing::Plain)),
+    }
 }
 
 fn from_start(mut copy: &File) -> io::Result<BufReader<&File>> {

@@ -37,10 +37,7 @@ impl Table {
         let mut titles_until = 0;
         for (number, line) in sample {
             let first_word = line.split_whitespace().next().unwrap_or_default();
-            let found = DELIMITERS.into_iter().map(|delimiter| (delimiter, cells(line, delimiter)));
-            let mut found: Vec<_> = found.filter(|(_, cells)| is_row(cells)).collect();
-            found.sort_by_key(|(_, cells)| std::cmp::Reverse(cells.len()));
-            let table = match found.into_iter().next() {
+            let table = match widest_row(line) {
                 Some((delimiter, cells)) if cells.iter().all(|cell| to_cid(cell).is_err()) => {
                     Table::with_titles(*number, delimiter, &cells)
                 }
@@ -55,7 +52,10 @@ impl Table {
                 }
                 None => {
                     let is_title = line.split(['\t', ',', ';', ' ']).all(|word| word.len() <= MAX_TITLE_BYTES);
-                    titles_until = if is_title && *number == sample[0].0 { *number } else { titles_until };
+                    let is_first_line = *number == sample[0].0;
+                    if is_title && is_first_line {
+                        titles_until = *number;
+                    }
                     continue;
                 }
             };
@@ -109,15 +109,17 @@ impl Table {
             return Ok(None);
         }
         // With a missing or an additional cell, the others may be in the wrong columns.
-        let is_cut_short =
-            (2..self.columns).contains(&row.len()) && self.name.max(Some(self.address)) >= Some(row.len());
-        if row.iter().skip(self.columns).any(|cell| !cell.is_empty()) || is_cut_short && self.address > 0 {
+        let last_needed = self.name.map_or(self.address, |name| name.max(self.address));
+        let is_cut_short = (2..self.columns).contains(&row.len()) && last_needed >= row.len();
+        let has_extra_cell = row.iter().skip(self.columns).any(|cell| !cell.is_empty());
+        if has_extra_cell || (is_cut_short && self.address > 0) {
             let found = row.len();
             let expected = self.columns;
             let advice = "put names that contain the separator in quotation marks";
             return Err(problem(line, format!("{found} columns, but the first line has {expected}; {advice}")));
         }
-        Ok(Some(Entry::new(line, address, self.name.and_then(|name| row.get(name)).unwrap_or_default())))
+        let name = self.name.and_then(|column| row.get(column)).unwrap_or_default();
+        Ok(Some(Entry::new(line, address, name)))
     }
 }
 
@@ -125,6 +127,12 @@ fn reader(delimiter: u8) -> ReaderBuilder {
     let mut builder = ReaderBuilder::new();
     builder.delimiter(delimiter).has_headers(false).flexible(true).trim(Trim::All);
     builder
+}
+
+/// Returns the delimiter that splits a line into the row with the most cells, and these cells.
+fn widest_row(line: &str) -> Option<(u8, StringRecord)> {
+    let splits = DELIMITERS.into_iter().map(|delimiter| (delimiter, cells(line, delimiter)));
+    splits.filter(|(_, cells)| is_row(cells)).min_by_key(|(_, cells)| std::cmp::Reverse(cells.len()))
 }
 
 fn cells(line: &str, delimiter: u8) -> StringRecord {
