@@ -1,4 +1,4 @@
-//! What the network needs to know about the content and the friends of its node.
+//! What the network needs to know about the content of its node and the other members of the cluster.
 
 use async_trait::async_trait;
 use ipfs_unixfs::Verified;
@@ -29,5 +29,5 @@ pub trait Content: Send + Sync + 'static {
     async fn are_complete(&self, pins: &[Cid]) -> Result<Vec<bool>>;
 
     /// Gets a block of a pin from another member, without storing it.
-    async fn borrow(&self, want: Want) -> Option<Verified>;
+    async fn fetch_from_member(&self, want: Want) -> Option<Verified>;
 }

@@ -68,6 +68,7 @@ impl Record {
             "TTL": ttl_nanos,
         });
         let data = serde_ipld_dagcbor::to_vec(&data).map_err(|error| error.to_string())?;
+
         let sign = |parts: &[&[u8]]| key.sign(&parts.concat()).map(Some).map_err(|error| error.to_string());
         let is_in_name = public_key(&key.public().to_peer_id(), None).is_ok();
         let entry = Entry {
@@ -101,6 +102,7 @@ impl Record {
         if !public_key(name, entry.public_key.as_deref())?.verify(&signed, signature) {
             return Err("the signature is wrong".to_owned());
         }
+
         let values = Values::decode(data)?;
         if entry.signature_v1.is_some() || entry.value.is_some() {
             values.check_copies(&entry)?;
@@ -110,6 +112,7 @@ impl Record {
         if expiry <= now {
             return Err(format!("expired at {expiry}"));
         }
+
         // Early records have a binary CID instead of a path.
         let value = match cid_from_bytes(&values.value) {
             Ok(cid) => format!("/ipfs/{cid}"),

@@ -29,8 +29,14 @@ const ANNOUNCE_FILE: &str = "announce.db";
 
 const TIDY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The addresses of the DHT servers are saved once in this many `TIDY_INTERVAL`s.
+const ROUNDS_PER_SAVE: u64 = 60;
+
+/// First pause after a public node has found no servers, or could not be dialed back.
+const FIRST_RECONNECT_PAUSE: Duration = Duration::from_secs(2);
+
 /// Interval at which a public node connects to its closest servers, where others look for its addresses.
-const PRESENCE_INTERVAL: Duration = Duration::from_secs(600);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum number of origins of a pin that are dialed.
 const MAX_ORIGINS: usize = 10;
@@ -70,6 +76,7 @@ impl Network {
         };
         let failed = |error: io::Error| Error::internal(format!("{}: {error}", folder.display()));
         std::fs::create_dir_all(&folder).map_err(failed)?;
+
         let shutdown = Shutdown::new();
         let (swarm, streams) = Swarm::start(key, &config, shutdown.clone()).map_err(failed)?;
         let dht = Arc::new(Dht::new(swarm.clone(), &config, folder.join(SERVERS_FILE)));
@@ -79,6 +86,7 @@ impl Network {
                 Some(Announcer::open(&folder.join(ANNOUNCE_FILE), dht.clone(), &swarm.own, config.strategy).await?)
             }
         };
+
         let bitswap = Arc::new(Bitswap::new(swarm.clone()));
         let search = Arc::new(Search {
             swarm: swarm.clone(),
@@ -117,7 +125,7 @@ impl Network {
         });
         let announcing = async {
             if let Some(announcer) = announcer {
-                tokio::join!(announcer.run(content.clone()), self.0.stay_present(announcer));
+                tokio::join!(announcer.run(content.clone()), self.0.stay_findable(announcer));
             }
         };
         tokio::join!(announcing, self.0.tidy(&*content));
@@ -202,7 +210,7 @@ impl Inner {
     async fn answer(self: Arc<Self>, incoming: Incoming) {
         let connection = incoming.connection.clone();
         let answering = async {
-            let (protocol, stream, _turn) = incoming.accept(&Network::PROTOCOLS).await?;
+            let (protocol, stream, _permit) = incoming.accept(&Network::PROTOCOLS).await?;
             match protocol {
                 IDENTIFY => identify::introduce(&self.swarm, &connection, &Network::PROTOCOLS, stream).await,
                 PING => identify::answer_pings(stream).await,
@@ -228,7 +236,7 @@ impl Inner {
             metrics::counter!("pinfold_network_received_bytes_total").absolute(self.swarm.traffic.received.total());
             metrics::counter!("pinfold_network_sent_bytes_total").absolute(self.swarm.traffic.sent.total());
             drop(connections);
-            if round.is_multiple_of(60) {
+            if round.is_multiple_of(ROUNDS_PER_SAVE) {
                 self.save_servers().await;
             }
         }
@@ -241,24 +249,26 @@ impl Inner {
     }
 
     /// Stays connected to the servers at which others look for this node, and lets them check that it can be reached.
-    async fn stay_present(&self, announcer: &Announcer) {
-        let mut backoff = Backoff::new(Duration::from_secs(2), PRESENCE_INTERVAL);
+    async fn stay_findable(&self, announcer: &Announcer) {
+        let mut backoff = Backoff::new(FIRST_RECONNECT_PAUSE, RECONNECT_INTERVAL);
         loop {
-            let servers =
-                self.dht.closest(self.swarm.own.to_bytes()).await.map(|found| found.servers).unwrap_or_default();
+            let found = self.dht.closest(self.swarm.own.to_bytes()).await;
+            let servers = found.map(|found| found.servers).unwrap_or_default();
             let mut closest: Vec<_> =
                 servers.iter().take(CLOSEST).filter_map(|server| self.swarm.connection(&server.peer)).collect();
             let _holds: Vec<Hold> = closest.iter().map(|connection| connection.hold()).collect();
+
             closest.shuffle(&mut rand::rng());
             reach::check(&self.swarm, &closest).await;
             announcer.retry();
+
             let is_reachable = self.swarm.addresses.is_reachable();
             metrics::gauge!("pinfold_network_unreachable").set(f64::from(is_reachable == Some(false)));
             if closest.is_empty() || is_reachable != Some(true) {
                 sleep(backoff.pause()).await;
             } else {
                 backoff.reset();
-                sleep(PRESENCE_INTERVAL).await;
+                sleep(RECONNECT_INTERVAL).await;
             }
         }
     }

@@ -77,7 +77,7 @@ impl Content for Memory {
         Ok(self.pin_modes(pins).await?.iter().map(Option::is_some).collect())
     }
 
-    async fn borrow(&self, want: Want) -> Option<Verified> {
+    async fn fetch_from_member(&self, want: Want) -> Option<Verified> {
         self.loans.fetch_add(1, Ordering::Relaxed);
         self.elsewhere.lock().get(&want.cid).cloned()
     }

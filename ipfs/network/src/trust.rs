@@ -15,17 +15,19 @@ pub enum Trust {
 
 impl Trust {
     pub fn permits(self, ip: IpAddr) -> bool {
-        is_public(ip)
-            || self == Trust::AlsoPrivate
-                && match ip.to_canonical() {
-                    IpAddr::V4(ip) => {
-                        let is_carrier_nat = matches!(ip.octets(), [100, 64..=127, ..]);
-                        // Some VPNs and clouds use these reserved ranges.
-                        let is_reserved = matches!(ip.octets(), [198, 18 | 19, ..] | [240..=254, ..]);
-                        ip.is_private() || ip.is_loopback() || is_carrier_nat || is_reserved
-                    }
-                    IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
-                }
+        is_public(ip) || (self == Trust::AlsoPrivate && is_private(ip))
+    }
+}
+
+fn is_private(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => {
+            let is_carrier_nat = matches!(ip.octets(), [100, 64..=127, ..]);
+            // Some VPNs and clouds use these reserved ranges.
+            let is_reserved = matches!(ip.octets(), [198, 18 | 19, ..] | [240..=254, ..]);
+            ip.is_private() || ip.is_loopback() || is_carrier_nat || is_reserved
+        }
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
     }
 }
 

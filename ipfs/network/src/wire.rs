@@ -67,7 +67,10 @@ pub fn fields(mut rest: Bytes) -> impl Iterator<Item = (u32, Field)> {
             WireType::ThirtyTwoBit => 4,
             WireType::StartGroup | WireType::EndGroup => return None,
         };
-        (length <= rest.remaining()).then(|| (tag, Field::Bytes(rest.split_to(length))))
+        if length > rest.remaining() {
+            return None;
+        }
+        Some((tag, Field::Bytes(rest.split_to(length))))
     })
     .fuse()
 }

@@ -20,9 +20,9 @@ const PINS_AT_ONCE: u32 = 1000;
 /// unless it is large.
 const KEYS_AT_ONCE: usize = 50_000;
 
-/// Number of blocks that are read together, and that are borrowed at the same time.
+/// Number of blocks that are read together, and that are fetched from other members at the same time.
 const BLOCKS_AT_ONCE: usize = 128;
-const PARALLEL_LOANS: usize = 8;
+const PARALLEL_MEMBER_FETCHES: usize = 8;
 
 /// Number of blocks with links that a walk remembers, so that it does not follow them twice.
 const MAX_SEEN: usize = 200_000;
@@ -41,18 +41,27 @@ impl Inner {
             let _ = timeout(RETRY_INTERVAL, self.has_new_pins.notified()).await;
             return Ok(());
         }
-        let complete = content.are_complete(&pins.iter().map(|pin| pin.cid).collect::<Vec<_>>()).await?;
+
+        let cids: Vec<Cid> = pins.iter().map(|pin| pin.cid).collect();
+        let complete = content.are_complete(&cids).await?;
         for (lane, is_new) in [(Lane::Roots, true), (Lane::Sweep, false)] {
             let mut keys = Vec::new();
             let mut stages = Vec::new();
             for (pin, is_complete) in pins.iter().zip(&complete).filter(|(pin, _)| pin.is_new == is_new) {
-                let is_ready = *is_complete && content.allows(&pin.cid);
-                keys.extend((is_ready && !is_identity(&pin.cid)).then_some((pin.id, pin.cid)));
-                let is_all = self.strategy == Strategy::Roots || pin.is_direct || pin.cid.codec() == codec::RAW;
-                stages.push((pin.id, is_ready.then_some(if is_all { Stage::All } else { Stage::Root })));
+                if !is_complete || !content.allows(&pin.cid) {
+                    stages.push((pin.id, None));
+                    continue;
+                }
+                if !is_identity(&pin.cid) {
+                    keys.push((pin.id, pin.cid));
+                }
+                let is_only_key = self.strategy == Strategy::Roots || pin.is_direct || pin.cid.codec() == codec::RAW;
+                let stage = if is_only_key { Stage::All } else { Stage::Root };
+                stages.push((pin.id, Some(stage)));
             }
             self.store.add(&keys, lane, &stages, now()).await.map_err(failed)?;
         }
+
         self.has_new_keys.notify_one();
         self.has_new_roots.notify_one();
         Ok(())
@@ -64,16 +73,10 @@ impl Inner {
             let _ = timeout(RETRY_INTERVAL, self.has_new_roots.notified()).await;
             return Ok(());
         }
-        let mut listing =
-            Listing { inner: self, content, run: self.listing.begin().await, keys: Vec::new(), stages: Vec::new() };
-        let listed = async {
-            for pin in pins {
-                let is_complete = listing.walk(pin).await?;
-                listing.stages.push((pin.id, is_complete.then_some(Stage::All)));
-            }
-            listing.write().await
-        };
-        let listed = listed.await;
+
+        let run = self.listing.begin().await;
+        let mut listing = Listing { inner: self, content, run, keys: Vec::new(), stages: Vec::new() };
+        let listed = listing.walk_all(pins).await;
         listing.run.finish(&listed);
         listed
     }
@@ -89,15 +92,24 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
+    async fn walk_all(&mut self, pins: Vec<Pin>) -> Result<()> {
+        for pin in pins {
+            let is_complete = self.walk(pin).await?;
+            self.stages.push((pin.id, is_complete.then_some(Stage::All)));
+        }
+        self.write().await
+    }
+
     /// Returns false if a block is missing, because its holders are down or the pin has been removed.
     async fn walk(&mut self, pin: Pin) -> Result<bool> {
         let mut pending = vec![pin.cid];
         let mut seen = HashSet::new();
         while !pending.is_empty() {
-            let blocks =
-                self.read(pin.cid, &pending.iter().rev().take(BLOCKS_AT_ONCE).copied().collect::<Vec<_>>()).await?;
+            let batch: Vec<Cid> = pending.iter().rev().take(BLOCKS_AT_ONCE).copied().collect();
+            let blocks = self.read(pin.cid, &batch).await?;
             pending.truncate(pending.len() - blocks.len());
             self.run.step(blocks.len() as u64).await;
+
             for block in blocks {
                 let Some(block) = block else { return Ok(false) };
                 let links = links_to_list(&block, self.inner.strategy);
@@ -124,10 +136,9 @@ impl Listing<'_> {
         if !stored.is_empty() {
             return Ok(stored);
         }
-        Ok(futures::future::join_all(
-            cids.iter().take(PARALLEL_LOANS).map(|cid| self.content.borrow(Want { cid: *cid, root })),
-        )
-        .await)
+        let wants = cids.iter().take(PARALLEL_MEMBER_FETCHES).map(|cid| Want { cid: *cid, root });
+        let fetches = wants.map(|want| self.content.fetch_from_member(want));
+        Ok(futures::future::join_all(fetches).await)
     }
 
     async fn write(&mut self) -> Result<()> {

@@ -140,8 +140,10 @@ impl Inner {
     async fn sweep(&self) -> Result<()> {
         let current = now() / SLOT_SECONDS;
         let last = self.store.slot().await.map_err(failed)?;
+        let earliest = current + 1 - SLOTS;
         // If the clock was set back, the sweep continues from the new time.
-        for slot in (last + 1).clamp(current + 1 - SLOTS, current + i64::from(last == current))..=current {
+        let first = if last > current { current } else { (last + 1).max(earliest) };
+        for slot in first..=current {
             self.store.renew(self.region_of(slot), Some(slot), now()).await.map_err(failed)?;
         }
         self.store.forget_removed().await.map_err(failed)?;
@@ -151,7 +153,16 @@ impl Inner {
     }
 
     fn region_of(&self, slot: i64) -> Region {
-        Region::numbered(u32::try_from((slot + self.phase).rem_euclid(SLOTS)).unwrap_or(0), SLOT_BITS)
+        let number = (slot + self.phase).rem_euclid(SLOTS);
+        Region::numbered(u32::try_from(number).unwrap_or(0), SLOT_BITS)
+    }
+
+    /// Makes all keys due, even those that were announced a short time ago.
+    async fn renew_all(&self) -> Result<()> {
+        for slot in 0..SLOTS {
+            self.store.renew(self.region_of(slot), None, now()).await.map_err(failed)?;
+        }
+        Ok(())
     }
 
     async fn send_when_due(self: &Arc<Self>, content: &Arc<dyn Content>) {
@@ -162,8 +173,8 @@ impl Inner {
             if is_requested || self.store.has_due().await.unwrap_or(true) {
                 let mut run = self.sending.begin().await;
                 let sending = async {
-                    for slot in (0..SLOTS).filter(|_| is_requested) {
-                        self.store.renew(self.region_of(slot), None, now()).await.map_err(failed)?;
+                    if is_requested {
+                        self.renew_all().await?;
                     }
                     self.send_all(content, &mut run).await
                 };

@@ -1,6 +1,7 @@
 //! Sends the keys that are due to their closest servers. One look-up serves all keys of a region.
 
 use std::collections::HashMap;
+use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,52 +43,102 @@ struct Step {
     failure: Option<Error>,
 }
 
-type Slice = (Lane, Region);
+impl Step {
+    /// A step that gives up all keys up to `last`.
+    fn failed(last: Position, error: Error) -> Step {
+        Step { announced: 0, last, failure: Some(error) }
+    }
+}
+
+/// A part of the key space in one lane. Its keys are sent in a pass of consecutive steps.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Slice {
+    lane: Lane,
+    region: Region,
+}
+
+/// The progress of one pass through a slice.
+struct Pass {
+    slice: Slice,
+    /// The position at which the current step begins.
+    next: Position,
+    has_failed: bool,
+}
+
+fn all_slices() -> impl Iterator<Item = Slice> {
+    LANES.into_iter().flat_map(|(lane, bits)| {
+        (0..1 << bits).map(move |number| Slice { lane, region: Region::numbered(number, bits) })
+    })
+}
+
+/// Returns for each server the indexes of the keys to which it is among the closest.
+fn assign_keys(servers: &[Contact], keys: &[Cid]) -> Vec<Vec<usize>> {
+    let mut by_distance: Vec<(usize, Position)> =
+        servers.iter().map(|server| position_of(&server.peer)).enumerate().collect();
+    let mut shares = vec![Vec::new(); servers.len()];
+    for (key_index, key) in keys.iter().enumerate() {
+        let key_position = position_of_block(key);
+        by_distance.sort_unstable_by_key(|(_, position)| position ^ key_position);
+        for (server_index, _) in by_distance.iter().take(CLOSEST) {
+            shares[*server_index].push(key_index);
+        }
+    }
+    shares
+}
 
 const NO_ADDRESS: &str = "this node has no public address; run `ctl doctor`";
 
 impl Inner {
     /// Returns when no key is due any more, except for those that have failed, or when an operator starts a new run.
     pub(super) async fn send_all(self: &Arc<Self>, content: &Arc<dyn Content>, run: &mut Run) -> Result<()> {
-        let slices = LANES
-            .into_iter()
-            .flat_map(|(lane, bits)| (0..1 << bits).map(move |number| (lane, Region::numbered(number, bits))));
         // A slice may be begun again after this time. It is `None` while a step runs.
-        let mut free_at: HashMap<Slice, Option<Instant>> = slices.map(|slice| (slice, Some(Instant::now()))).collect();
+        let mut free_at: HashMap<Slice, Option<Instant>> =
+            all_slices().map(|slice| (slice, Some(Instant::now()))).collect();
         let mut steps = JoinSet::new();
         let mut outcome = Ok(());
-        let start = |steps: &mut JoinSet<_>, slice: Slice, range: RangeInclusive<Position>, has_failed: bool| {
-            let inner = self.clone();
-            let content = content.clone();
-            steps.spawn(async move { (slice, has_failed, inner.step(&*content, slice.0, range).await) });
-        };
+
         while !self.sending.is_requested() {
-            for (slice, free_at) in &mut free_at {
-                if free_at.take_if(|at| *at <= Instant::now()).is_some() {
-                    start(&mut steps, *slice, slice.1.range(), false);
+            for (&slice, free_at) in &mut free_at {
+                if free_at.is_some_and(|at| at <= Instant::now()) {
+                    *free_at = None;
+                    let pass = Pass { slice, next: slice.region.first, has_failed: false };
+                    steps.spawn(self.clone().advance(content.clone(), pass));
                 }
             }
+
             let ended = tokio::select! {
                 ended = steps.join_next() => ended,
                 () = sleep(RESTART_INTERVAL) => continue,
             };
             let Some(ended) = ended else { return outcome };
-            let (slice, mut has_failed, step) = ended.map_err(|error| Error::internal(error.to_string()))?;
-            let end = *slice.1.range().end();
-            if let Some(Step { announced, last, failure }) =
-                step.unwrap_or_else(|error| Some(Step { announced: 0, last: end, failure: Some(error) }))
-            {
-                has_failed |= failure.is_some();
-                outcome = failure.map_or(outcome, Err);
-                run.step(announced).await;
-                if last < end {
-                    start(&mut steps, slice, last + 1..=end, has_failed);
+            let (mut pass, step) = ended.map_err(|error| Error::internal(error.to_string()))?;
+
+            if let Some(step) = step {
+                if let Some(error) = step.failure {
+                    pass.has_failed = true;
+                    outcome = Err(error);
+                }
+                run.step(step.announced).await;
+                if step.last < *pass.slice.region.range().end() {
+                    pass.next = step.last + 1;
+                    steps.spawn(self.clone().advance(content.clone(), pass));
                     continue;
                 }
             }
-            free_at.insert(slice, Some(Instant::now() + if has_failed { FAILURE_PAUSE } else { RESTART_INTERVAL }));
+            let pause = if pass.has_failed { FAILURE_PAUSE } else { RESTART_INTERVAL };
+            free_at.insert(pass.slice, Some(Instant::now() + pause));
         }
         outcome
+    }
+
+    /// Runs the next step of a pass. There is none if no key is due. An error ends the pass.
+    async fn advance(self: Arc<Self>, content: Arc<dyn Content>, pass: Pass) -> (Pass, Option<Step>) {
+        let end = *pass.slice.region.range().end();
+        let step = match self.step(&*content, pass.slice.lane, pass.next..=end).await {
+            Ok(step) => step,
+            Err(error) => Some(Step::failed(end, error)),
+        };
+        (pass, step)
     }
 
     /// Announces the first key in a range that is due, and those that share its region.
@@ -102,19 +153,22 @@ impl Inner {
         if !self.dht.has_address() {
             return Err(Error::unavailable(NO_ADDRESS));
         }
-        let found =
-            self.dht.closest(first.hash().to_bytes()).await.map_err(|error| Error::unavailable(error.to_string()))?;
-        let unsound = || Some(Error::unavailable("too few servers of the DHT have answered"));
+
+        let found = self.dht.closest(first.hash().to_bytes()).await;
+        let found = found.map_err(|error| Error::unavailable(error.to_string()))?;
+        let near = found.region().range();
+        let skipped = || Step::failed(*near.end(), Error::unavailable("too few servers of the DHT have answered"));
         if !found.is_sound {
-            return Ok(Some(Step { last: *found.region().range().end(), failure: unsound(), ..step }));
+            return Ok(Some(skipped()));
         }
-        keys.retain(|key| found.region().range().contains(&position_of_block(key)));
+
+        keys.retain(|key| near.contains(&position_of_block(key)));
         if keys.len() < KEYS_TO_EXPLORE as usize {
             self.send(content, &found.servers, vec![first], &mut step).await?;
             return Ok(Some(step));
         }
-        let skipped = Step { announced: 0, last: *found.region().range().end(), failure: unsound() };
-        let Some((region, servers)) = explore(&*self.dht, found).await else { return Ok(Some(skipped)) };
+
+        let Some((region, servers)) = explore(&*self.dht, found).await else { return Ok(Some(skipped())) };
         let mut next = step.last;
         let end = *region.range().end().min(range.end());
         for _ in 0..PAGES {
@@ -122,8 +176,10 @@ impl Inner {
             let Some(last) = keys.last() else { break };
             step.last = position_of_block(last);
             self.send(content, &servers, keys, &mut step).await?;
-            let Some(after) = step.last.checked_add(1).filter(|_| step.failure.is_none()) else { break };
-            next = after;
+            if step.failure.is_some() || step.last == Position::MAX {
+                break;
+            }
+            next = step.last + 1;
         }
         Ok(Some(step))
     }
@@ -131,43 +187,45 @@ impl Inner {
     /// A key is announced when at least half of its closest servers have taken it.
     async fn send(&self, content: &dyn Content, servers: &[Contact], keys: Vec<Cid>, step: &mut Step) -> Result<()> {
         let (keys, denied): (Vec<Cid>, Vec<Cid>) = keys.into_iter().partition(|key| content.allows(key));
-        let mut by_distance: Vec<(Position, usize)> =
-            servers.iter().map(|server| position_of(&server.peer)).zip(0..).collect();
-        let mut shares: Vec<Vec<usize>> = vec![Vec::new(); servers.len()];
-        for (key, at) in keys.iter().map(position_of_block).zip(0..) {
-            by_distance.sort_unstable_by_key(|(server, _)| server ^ key);
-            by_distance.iter().take(CLOSEST).for_each(|(_, server)| shares[*server].push(at));
+        let mut requests = Vec::new();
+        for (server, share) in servers.iter().zip(assign_keys(servers, &keys)) {
+            if !share.is_empty() {
+                requests.push(self.send_share(server, &keys, share));
+            }
         }
-        let all = &keys;
-        let sending: Vec<_> = servers
-            .iter()
-            .zip(shares)
-            .filter(|(_, share)| !share.is_empty())
-            .map(|(server, share)| async move {
-                self.dht
-                    .provide(server, share.iter().map(|at| all[*at].hash().to_bytes()).collect())
-                    .await
-                    .map(|()| share)
-            })
-            .collect();
-        let mut takers = vec![0; keys.len()];
+        let results: Vec<_> = stream::iter(requests).buffer_unordered(CLOSEST).collect().await;
+
+        let mut acceptances = vec![0; keys.len()];
         let mut why = "too few servers of the DHT have taken the records";
-        for sent in stream::iter(sending).buffer_unordered(CLOSEST).collect::<Vec<_>>().await {
-            match sent {
-                Ok(share) => share.into_iter().for_each(|at| takers[at] += 1),
-                Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => why = NO_ADDRESS,
+        for result in results {
+            match result {
+                Ok(share) => {
+                    for index in share {
+                        acceptances[index] += 1;
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => why = NO_ADDRESS,
                 Err(error) => tracing::debug!(%error, "a server has not taken provider records"),
             }
         }
+
         let needed = servers.len().min(CLOSEST).div_ceil(2);
         let announced: Vec<Cid> =
-            keys.iter().zip(takers).filter(|(_, takers)| *takers >= needed).map(|(key, _)| *key).collect();
+            keys.iter().zip(acceptances).filter(|(_, count)| *count >= needed).map(|(key, _)| *key).collect();
         if announced.len() < keys.len() {
             step.failure = Some(Error::unavailable(why));
         }
         step.announced += announced.len() as u64;
         metrics::counter!("pinfold_network_announced_keys_total").increment(announced.len() as u64);
+
         self.store.done(&denied, None).await.map_err(failed)?;
         self.store.done(&announced, Some(now())).await.map_err(failed)
+    }
+
+    /// Sends the keys with the indexes in `share` to a server. Returns `share` if the server has taken them.
+    async fn send_share(&self, server: &Contact, keys: &[Cid], share: Vec<usize>) -> io::Result<Vec<usize>> {
+        let hashes = share.iter().map(|index| keys[*index].hash().to_bytes()).collect();
+        self.dht.provide(server, hashes).await?;
+        Ok(share)
     }
 }

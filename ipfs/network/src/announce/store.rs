@@ -40,7 +40,12 @@ PRAGMA user_version = 1;
 ";
 
 const CACHE_KIB: u32 = 8 * 1024;
-const PATIENCE: Duration = Duration::from_secs(60);
+const ACQUIRE_DEADLINE: Duration = Duration::from_secs(60);
+
+const READERS: u32 = 2;
+
+/// Maximum number of keys that one statement inserts.
+const KEYS_PER_INSERT: usize = 4096;
 
 /// Seconds for which an announcement makes another one of the same key unnecessary.
 const FRESH_SECONDS: i64 = 3600;
@@ -82,7 +87,7 @@ fn blob(position: Position) -> Vec<u8> {
     position.to_be_bytes().to_vec()
 }
 
-fn text(cid: &Cid) -> String {
+fn position_hex(cid: &Cid) -> String {
     hex::encode(blob(position_of_block(cid)))
 }
 
@@ -90,7 +95,7 @@ fn cid_of(bytes: &[u8]) -> Result<Cid> {
     Cid::try_from(bytes).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
-fn list<T: serde::Serialize>(items: impl Iterator<Item = T>) -> String {
+fn json_array<T: serde::Serialize>(items: impl Iterator<Item = T>) -> String {
     json!(items.collect::<Vec<_>>()).to_string()
 }
 
@@ -110,8 +115,8 @@ impl Store {
     }
 
     async fn connect(path: &Path, strategy: Strategy) -> Result<Store, SchemaError> {
-        let writer =
-            pinfold_sqlite::pool(pinfold_sqlite::writer(path, CACHE_KIB, Durability::AtCheckpoint), 1, PATIENCE);
+        let options = pinfold_sqlite::writer(path, CACHE_KIB, Durability::AtCheckpoint);
+        let writer = pinfold_sqlite::pool(options, 1, ACQUIRE_DEADLINE);
         let preparing = async {
             SCHEMA.prepare(&mut *writer.acquire().await?).await?;
             let mut writing = writer.begin().await?;
@@ -125,7 +130,9 @@ impl Store {
             writer.close().await;
             return Err(error);
         }
-        Ok(Store { writer, reader: pinfold_sqlite::pool(pinfold_sqlite::reader(path), 2, PATIENCE) })
+
+        let reader = pinfold_sqlite::pool(pinfold_sqlite::reader(path), READERS, ACQUIRE_DEADLINE);
+        Ok(Store { writer, reader })
     }
 
     pub async fn close(&self) {
@@ -136,13 +143,16 @@ impl Store {
     /// Adds pins, and removes those without a mode. New pins are listed before others. Returns whether a pin has to be
     /// listed.
     pub async fn set(&self, pins: &[(Cid, Option<PinMode>)], is_new: bool) -> Result<bool> {
-        let rows = list(
-            pins.iter().map(|(cid, mode)| (hex::encode(cid.to_bytes()), mode.map(|mode| mode == PinMode::Direct))),
-        );
+        let rows = json_array(pins.iter().map(|(cid, mode)| {
+            let is_direct = mode.map(|mode| mode == PinMode::Direct);
+            (hex::encode(cid.to_bytes()), is_direct)
+        }));
         let mut writing = self.writer.begin().await?;
+
         let remove = "DELETE FROM pins WHERE id IN (SELECT p.id FROM json_each(?) j CROSS JOIN pins p
             ON cid = unhex(j.value ->> 0) WHERE direct IS NOT j.value ->> 1)";
         sqlx::query(remove).bind(&rows).execute(&mut *writing).await?;
+
         let add = "INSERT INTO pins (cid, direct, new, retry_at) SELECT unhex(value ->> 0), value ->> 1, ?2, -?2 FROM json_each(?1)
             WHERE value ->> 1 IS NOT NULL AND NOT EXISTS (SELECT 1 FROM pins WHERE cid = unhex(value ->> 0) AND (stage = 2 OR NOT ?2))
             ON CONFLICT DO UPDATE SET retry_at = excluded.retry_at";
@@ -174,14 +184,16 @@ impl Store {
         let mut keys: Vec<_> = keys.iter().map(|(pin, cid)| (position_of_block(cid), pin, cid)).collect();
         keys.sort_unstable_by_key(|(at, ..)| *at);
         let mut writing = self.writer.begin().await?;
+
         // The sweep repeats the keys that a new version shares with an earlier one.
         let add = "INSERT OR IGNORE INTO keys SELECT position, pin, cid, iif(time > ?3, 0, ?2), time FROM (
             SELECT unhex(value ->> 0) AS position, value ->> 1 AS pin, unhex(value ->> 2) AS cid,
                 ifnull((SELECT announced_at FROM keys WHERE position = unhex(value ->> 0) LIMIT 1), 0) AS time
             FROM json_each(?1))";
-        for part in keys.chunks(4096) {
-            let rows =
-                list(part.iter().map(|(at, pin, cid)| (hex::encode(blob(*at)), pin, hex::encode(cid.to_bytes()))));
+        for part in keys.chunks(KEYS_PER_INSERT) {
+            let rows = json_array(
+                part.iter().map(|(at, pin, cid)| (hex::encode(blob(*at)), pin, hex::encode(cid.to_bytes()))),
+            );
             sqlx::query(add)
                 .bind(rows)
                 .bind(lane as i64)
@@ -189,11 +201,12 @@ impl Store {
                 .execute(&mut *writing)
                 .await?;
         }
+
         let advance =
             "UPDATE pins SET stage = ifnull(j.value ->> 1, stage), failures = iif(j.value ->> 1, 0, failures + 1),
                 retry_at = iif(j.value ->> 1, 0, ?2 + (1 << min(failures, 7)))
             FROM json_each(?1) j WHERE pins.id = j.value ->> 0";
-        let rows = list(pins.iter().map(|(pin, stage)| (pin, stage.map(|stage| stage as i64))));
+        let rows = json_array(pins.iter().map(|(pin, stage)| (pin, stage.map(|stage| stage as i64))));
         sqlx::query(advance).bind(rows).bind(now).execute(&mut *writing).await?;
         writing.commit().await
     }
@@ -209,13 +222,16 @@ impl Store {
         let first = blob(*region.range().start());
         let last = blob(*region.range().end());
         let mut writing = self.writer.begin().await?;
+
         let forget =
             "DELETE FROM keys WHERE position BETWEEN ? AND ? AND NOT EXISTS (SELECT 1 FROM pins WHERE id = pin)";
         sqlx::query(forget).bind(&first).bind(&last).execute(&mut *writing).await?;
+
         let renew =
             "UPDATE keys SET due = 1 WHERE position BETWEEN ? AND ? AND due = 0 AND announced_at NOT BETWEEN ? AND ?";
         let fresh_since = if slot.is_some() { now - FRESH_SECONDS } else { i64::MAX };
         sqlx::query(renew).bind(&first).bind(&last).bind(fresh_since).bind(now).execute(&mut *writing).await?;
+
         sqlx::query("UPDATE meta SET slot = ifnull(?, slot)").bind(slot).execute(&mut *writing).await?;
         writing.commit().await
     }
@@ -223,7 +239,8 @@ impl Store {
     /// Forgets the due keys of removed pins, which each search for due keys has to pass.
     pub async fn forget_removed(&self) -> Result<()> {
         let query = "DELETE FROM keys INDEXED BY due WHERE due > 0 AND NOT EXISTS (SELECT 1 FROM pins WHERE id = pin)";
-        sqlx::query(query).execute(&self.writer).await.map(drop)
+        sqlx::query(query).execute(&self.writer).await?;
+        Ok(())
     }
 
     pub async fn has_due(&self) -> Result<bool> {
@@ -241,10 +258,12 @@ impl Store {
         rows.iter().map(|cid| cid_of(cid)).collect()
     }
 
-    /// Ends the turn of keys. Without a time, they were skipped.
+    /// Marks keys as no longer due. Without a time, they were skipped.
     pub async fn done(&self, keys: &[Cid], announced_at: Option<i64>) -> Result<()> {
         let query = "UPDATE keys SET due = 0, announced_at = ifnull(?2, announced_at) WHERE position IN (SELECT unhex(value) FROM json_each(?1))";
-        sqlx::query(query).bind(list(keys.iter().map(text))).bind(announced_at).execute(&self.writer).await.map(drop)
+        let positions = json_array(keys.iter().map(position_hex));
+        sqlx::query(query).bind(positions).bind(announced_at).execute(&self.writer).await?;
+        Ok(())
     }
 
     pub async fn announced_at(&self, cid: &Cid) -> Result<Option<i64>> {
@@ -256,8 +275,8 @@ impl Store {
     pub async fn roots_of(&self, cids: &[Cid]) -> Result<Vec<Option<Cid>>> {
         let query = "SELECT (SELECT pins.cid FROM keys CROSS JOIN pins ON pins.id = pin WHERE position = unhex(j.value) LIMIT 1)
             FROM json_each(?) j ORDER BY j.key";
-        let rows: Vec<Option<Vec<u8>>> =
-            sqlx::query_scalar(query).bind(list(cids.iter().map(text))).fetch_all(&self.reader).await?;
+        let positions = json_array(cids.iter().map(position_hex));
+        let rows: Vec<Option<Vec<u8>>> = sqlx::query_scalar(query).bind(positions).fetch_all(&self.reader).await?;
         rows.iter().map(|root| root.as_deref().map(cid_of).transpose()).collect()
     }
 }

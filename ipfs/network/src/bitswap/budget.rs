@@ -38,10 +38,18 @@ impl Budget {
         if start > Instant::now() {
             sleep_until(start).await;
         }
-        let busy_limit = self.busy_limit.filter(|_| start < *self.busy_until.lock());
-        if let Some(limit) = self.limit.into_iter().chain(busy_limit).min() {
+        if let Some(limit) = self.limit_at(start) {
             *spent_until = start + Duration::from_secs_f64(bytes as f64 / limit.max(1) as f64);
         }
+    }
+
+    fn limit_at(&self, time: Instant) -> Option<u64> {
+        if let Some(busy_limit) = self.busy_limit
+            && time < *self.busy_until.lock()
+        {
+            return Some(self.limit.map_or(busy_limit, |limit| limit.min(busy_limit)));
+        }
+        self.limit
     }
 }
 

@@ -1,5 +1,5 @@
 //! Fetches blocks over bitswap. The nodes that have had a block of a DAG are its holders, and each want goes to the
-//! holder that has room for it first. If no holder has a block, all connected nodes are asked whether they have it,
+//! first holder whose window has space for it. If no holder has a block, a WANT_HAVE is broadcast to all connected nodes,
 //! while a search connects to further ones.
 
 use std::collections::HashSet;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::future::{BoxFuture, FutureExt as _, WeakShared};
+use futures::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
 use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
 use ipfs_unixfs::Verified;
 use moka::policy::EvictionPolicy;
@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::message::{Hash, Kind, MAX_WANTS};
-use super::supplier::{Answer, Turn};
+use super::provider::{Answer, WindowPermit};
 use super::{Bitswap, Link, Search};
 use crate::exchange::{BlockExchange, Want};
 use crate::swarm::Contact;
@@ -39,14 +39,14 @@ const MAX_MISSES: u32 = 16;
 const LARGE_BATCH: usize = 64;
 
 /// Maximum number of blocks whose holders are looked for at the same time.
-const PARALLEL_CANVASSES: usize = 128;
+const PARALLEL_BROADCASTS: usize = 128;
 
 /// Interval at which new connections are noticed.
 const CONNECTIONS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Minimum time for which a pin with origins waits. An origin behind NAT has to dial this node. The time is longer than
 /// a dial can take, so that it does not show whether a port is open.
-const ORIGIN_PATIENCE: Duration = Duration::from_secs(10);
+const MIN_ORIGIN_WAIT: Duration = Duration::from_secs(10);
 
 /// Time after which another node is asked for the same block too: after a holder, and after a node that only says that
 /// it has the block.
@@ -54,7 +54,7 @@ const HOLDER_HEAD_START: Duration = Duration::from_secs(15);
 const CANDIDATE_HEAD_START: Duration = Duration::from_secs(1);
 
 /// Timeout for finding the holders of a block.
-const CANVASS_DEADLINE: Duration = Duration::from_secs(60);
+const BROADCAST_DEADLINE: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub struct Fetcher(Arc<Inner>);
@@ -63,38 +63,46 @@ struct Inner {
     bitswap: Arc<Bitswap>,
     search: Arc<Search>,
     dags: Cache<Hash, Arc<Dag>>,
-    canvasses: Semaphore,
+    broadcasts: Semaphore,
 }
 
 #[derive(Default)]
 struct Dag {
-    /// Each holder with the number of blocks in a row that it has lacked.
-    holders: Mutex<Vec<(PeerId, u32)>>,
+    holders: Mutex<Vec<Holder>>,
     origins: Mutex<Vec<Contact>>,
     /// The running search for the root, which all blocks share.
     search: Mutex<Option<WeakShared<BoxFuture<'static, Vec<String>>>>>,
     has_sought_more: AtomicBool,
 }
 
+#[derive(Clone)]
+struct Holder {
+    peer: PeerId,
+    /// Number of blocks in a row that it has lacked.
+    misses: u32,
+}
+
+/// A node that has answered a broadcast with the block, or with HAVE.
+type Candidate = (Arc<Link>, Answer);
+
 impl Dag {
     fn add(&self, peer: PeerId) {
         let mut holders = self.holders.lock();
-        holders.retain(|(holder, _)| *holder != peer);
+        holders.retain(|holder| holder.peer != peer);
         holders.truncate(MAX_HOLDERS - 1);
-        holders.push((peer, 0));
+        holders.push(Holder { peer, misses: 0 });
     }
 
     fn record(&self, peer: PeerId, answer: &Answer) {
-        self.holders.lock().retain_mut(|(holder, misses)| {
-            if *holder == peer {
-                *misses = match answer {
-                    Answer::Block(_) | Answer::Has => 0,
-                    Answer::Lacks => *misses + 1,
-                    Answer::Silent => MAX_MISSES,
-                };
-            }
-            *misses < MAX_MISSES
-        });
+        let mut holders = self.holders.lock();
+        if let Some(holder) = holders.iter_mut().find(|holder| holder.peer == peer) {
+            holder.misses = match answer {
+                Answer::Block(_) | Answer::Has => 0,
+                Answer::Lacks => holder.misses + 1,
+                Answer::Silent => MAX_MISSES,
+            };
+        }
+        holders.retain(|holder| holder.misses < MAX_MISSES);
     }
 }
 
@@ -105,7 +113,7 @@ impl Fetcher {
             .time_to_idle(DAG_TTL)
             .eviction_policy(EvictionPolicy::lru())
             .build();
-        Fetcher(Arc::new(Inner { bitswap, search, dags, canvasses: Semaphore::new(PARALLEL_CANVASSES) }))
+        Fetcher(Arc::new(Inner { bitswap, search, dags, broadcasts: Semaphore::new(PARALLEL_BROADCASTS) }))
     }
 
     /// The origins are dialed when a block of the DAG is needed.
@@ -119,38 +127,42 @@ impl Inner {
         self.dags.get_with(*root.hash(), Arc::default)
     }
 
-    /// Waits until one of the holders that have not been tried has room for a want.
-    async fn free_holder(&self, dag: &Dag, tried: &[PeerId]) -> Option<(Arc<Link>, Turn)> {
+    /// Waits until one of the holders that have not been tried has space in its window.
+    async fn free_holder(&self, dag: &Dag, tried: &[PeerId]) -> Option<(Arc<Link>, WindowPermit)> {
         let holders = dag.holders.lock().clone();
-        let usable = holders
-            .into_iter()
-            .filter(|(peer, _)| !tried.contains(peer) && self.bitswap.swarm.connection(peer).is_some());
-        let turns: FuturesUnordered<_> = usable
-            .map(|(peer, _)| self.bitswap.link(peer))
-            .map(|link| async move { link.supplier.turn(Kind::Block).await.map(|turn| (link, turn)) })
-            .collect();
-        turns.filter_map(ready).next().await
+        let permits = FuturesUnordered::new();
+        for Holder { peer, .. } in holders {
+            if tried.contains(&peer) || self.bitswap.swarm.connection(&peer).is_none() {
+                continue;
+            }
+            let link = self.bitswap.link(peer);
+            permits.push(async move {
+                let permit = link.provider.reserve(Kind::Block).await?;
+                Some((link, permit))
+            });
+        }
+        permits.filter_map(ready).next().await
     }
 
     /// Asks a node for a block, and keeps its connection meanwhile.
-    async fn order(&self, link: &Link, cid: Cid, turn: Turn) -> (PeerId, Answer) {
-        let peer = link.supplier.peer;
+    async fn request_block(&self, link: &Link, cid: Cid, permit: WindowPermit) -> (PeerId, Answer) {
+        let peer = link.provider.peer;
         let _hold = self.bitswap.swarm.connection(&peer).map(|connection| connection.hold());
-        (peer, link.supplier.ask(cid, Kind::Block, turn).await)
+        (peer, link.provider.ask(cid, Kind::Block, permit).await)
     }
 
     /// Asks one holder after the other, beginning with `next`. A slow holder does not keep the next one waiting.
-    async fn ask_holders(&self, dag: &Dag, cid: Cid, mut next: Option<(Arc<Link>, Turn)>) -> Option<Verified> {
+    async fn ask_holders(&self, dag: &Dag, cid: Cid, mut next: Option<(Arc<Link>, WindowPermit)>) -> Option<Verified> {
         let mut tried = Vec::new();
-        let mut orders = FuturesUnordered::new();
+        let mut requests = FuturesUnordered::new();
         loop {
-            if let Some((link, turn)) = next.take() {
-                tried.push(link.supplier.peer);
-                orders.push(async move { self.order(&link, cid, turn).await });
+            if let Some((link, permit)) = next.take() {
+                tried.push(link.provider.peer);
+                requests.push(async move { self.request_block(&link, cid, permit).await });
             }
             tokio::select! {
                 biased;
-                ended = orders.next() => {
+                ended = requests.next() => {
                     let (peer, answer) = ended?;
                     dag.record(peer, &answer);
                     if let Answer::Block(block) = answer {
@@ -159,7 +171,7 @@ impl Inner {
                 }
                 another = sleep(HOLDER_HEAD_START).then(|()| self.free_holder(dag, &tried)) => next = another,
             }
-            if orders.is_empty() && next.is_none() {
+            if requests.is_empty() && next.is_none() {
                 next = self.free_holder(dag, &tried).await;
             }
         }
@@ -167,9 +179,9 @@ impl Inner {
 
     /// Asks all nodes that are or get connected whether they have a block, and sends those that do to `found`. Returns
     /// what has happened, once nobody is left to ask.
-    async fn canvass(&self, dag: &Dag, want: Want, found: mpsc::Sender<(Arc<Link>, Answer)>) -> String {
-        let _turn = self.canvasses.acquire().await;
-        let patience = if dag.origins.lock().is_empty() { Duration::ZERO } else { ORIGIN_PATIENCE };
+    async fn broadcast(&self, dag: &Dag, want: Want, found: mpsc::Sender<Candidate>) -> String {
+        let _permit = self.broadcasts.acquire().await;
+        let min_wait = if dag.origins.lock().is_empty() { Duration::ZERO } else { MIN_ORIGIN_WAIT };
         let started = Instant::now();
         let mut asked = HashSet::new();
         let mut questions = FuturesUnordered::new();
@@ -177,7 +189,8 @@ impl Inner {
         let mut report = None;
         let mut ticks = interval(CONNECTIONS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while started.elapsed() < CANVASS_DEADLINE {
+
+        while started.elapsed() < BROADCAST_DEADLINE {
             tokio::select! {
                 Some((link, answer)) = questions.next() => {
                     if matches!(answer, Answer::Block(_) | Answer::Has) && found.send((link, answer)).await.is_err() {
@@ -189,23 +202,17 @@ impl Inner {
                 _ = ticks.tick() => {}
             }
             // A node is asked again on a new connection, because it may not answer through a relay.
-            for connection in
-                self.bitswap.swarm.connections().into_iter().filter(|connection| asked.insert(connection.id()))
-            {
-                let link = self.bitswap.link(connection.peer);
-                questions.push(async move {
-                    let answer = match link.supplier.turn(Kind::Have).await {
-                        Some(turn) => link.supplier.ask(want.cid, Kind::Have, turn).await,
-                        None => Answer::Silent,
-                    };
-                    (link, answer)
-                });
+            for connection in self.bitswap.swarm.connections() {
+                if asked.insert(connection.id()) {
+                    questions.push(ask_for_presence(self.bitswap.link(connection.peer), want.cid));
+                }
             }
-            if report.is_some() && questions.is_empty() && started.elapsed() >= patience {
+            if report.is_some() && questions.is_empty() && started.elapsed() >= min_wait {
                 break;
             }
         }
-        let mut report = report.unwrap_or_else(|| vec![format!("the search took longer than {CANVASS_DEADLINE:?}")]);
+
+        let mut report = report.unwrap_or_else(|| vec![format!("the search took longer than {BROADCAST_DEADLINE:?}")]);
         report.push(match asked.len() {
             0 => "no IPFS node is connected".to_owned(),
             count => format!("none of {count} connected IPFS nodes sent the block"),
@@ -213,33 +220,92 @@ impl Inner {
         report.join(", ")
     }
 
+    /// Asks the candidates for the block in the order of their answers, and makes the one that sends it a holder.
+    async fn ask_candidates(
+        &self,
+        dag: &Dag,
+        cid: Cid,
+        candidates: &mut mpsc::Receiver<Candidate>,
+    ) -> Option<Verified> {
+        let mut requests = FuturesUnordered::new();
+        let mut next_start = Instant::now();
+        loop {
+            tokio::select! {
+                Some(ended) = requests.next() => {
+                    if let Some((peer, Answer::Block(block))) = ended {
+                        dag.add(peer);
+                        return Some(block);
+                    }
+                    next_start = Instant::now();
+                }
+                Some(candidate) = async { sleep_until(next_start).await; candidates.recv().await } => {
+                    requests.push(self.ask_candidate(candidate, cid));
+                    next_start = Instant::now() + CANDIDATE_HEAD_START;
+                }
+                else => return None,
+            }
+        }
+    }
+
+    async fn ask_candidate(&self, (link, answer): Candidate, cid: Cid) -> Option<(PeerId, Answer)> {
+        if !matches!(answer, Answer::Has) {
+            return Some((link.provider.peer, answer));
+        }
+        let permit = link.provider.reserve(Kind::Block).await?;
+        Some(self.request_block(&link, cid, permit).await)
+    }
+
+    /// Joins the running search for the root of a DAG, or starts one.
+    fn root_search(&self, dag: &Dag, root: Cid) -> Shared<BoxFuture<'static, Vec<String>>> {
+        let mut running = dag.search.lock();
+        let unfinished = running.as_ref().and_then(WeakShared::upgrade).filter(|search| search.peek().is_none());
+        let shared = unfinished.unwrap_or_else(|| {
+            let search = self.search.clone();
+            let origins = dag.origins.lock().clone();
+            async move { search.connect(root, &origins).await }.boxed().shared()
+        });
+        *running = shared.downgrade();
+        shared
+    }
+
     /// Whoever provides the root usually has the whole DAG, so the block itself is looked up only afterwards.
     async fn search(&self, dag: &Dag, want: Want) -> Vec<String> {
-        let for_root = {
-            let mut running = dag.search.lock();
-            let shared = running.as_ref().and_then(WeakShared::upgrade).filter(|search| search.peek().is_none());
-            let shared = shared.unwrap_or_else(|| {
-                let search = self.search.clone();
-                let origins = dag.origins.lock().clone();
-                async move { search.connect(want.root, &origins).await }.boxed().shared()
-            });
-            *running = shared.downgrade();
-            shared
-        };
-        let report = for_root.await;
+        let report = self.root_search(dag, want.root).await;
         if want.cid == want.root { report } else { self.search.connect(want.cid, &[]).await }
     }
 
     /// Finds further holders of a large DAG.
     async fn seek_more(self: Arc<Self>, dag: Arc<Dag>, root: Cid) {
-        let (found, mut holders) = mpsc::channel::<(Arc<Link>, Answer)>(1);
+        let (found, mut holders) = mpsc::channel::<Candidate>(1);
         let adding = async {
             while let Some((link, _)) = holders.recv().await {
-                dag.add(link.supplier.peer);
+                dag.add(link.provider.peer);
             }
         };
-        tokio::join!(self.canvass(&dag, Want { cid: root, root }, found), adding);
+        tokio::join!(self.broadcast(&dag, Want { cid: root, root }, found), adding);
     }
+}
+
+/// One block of a batch, with the holder that is asked first.
+struct BlockRequest {
+    inner: Arc<Inner>,
+    dag: Arc<Dag>,
+    cid: Cid,
+    first: Option<(Arc<Link>, WindowPermit)>,
+}
+
+impl BlockRequest {
+    async fn run(self) -> Option<Verified> {
+        self.inner.ask_holders(&self.dag, self.cid, self.first).await
+    }
+}
+
+async fn ask_for_presence(link: Arc<Link>, cid: Cid) -> (Arc<Link>, Answer) {
+    let answer = match link.provider.reserve(Kind::Have).await {
+        Some(permit) => link.provider.ask(cid, Kind::Have, permit).await,
+        None => Answer::Silent,
+    };
+    (link, answer)
 }
 
 #[async_trait]
@@ -251,39 +317,20 @@ impl BlockExchange for Fetcher {
     async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
         let inner = &self.0;
         let dag = self.0.dag(&want.root);
-        if let Some(block) = inner.ask_holders(&dag, want.cid, inner.free_holder(&dag, &[]).await).await {
+        let first = inner.free_holder(&dag, &[]).await;
+        if let Some(block) = inner.ask_holders(&dag, want.cid, first).await {
             return Ok(Some(block));
         }
-        let (found, mut holders) = mpsc::channel::<(Arc<Link>, Answer)>(MAX_HOLDERS);
-        let fetching = async {
-            let mut orders = FuturesUnordered::new();
-            let mut next_start = Instant::now();
-            let order = async |link: Arc<Link>, answer| match answer {
-                Answer::Has => Some(inner.order(&link, want.cid, link.supplier.turn(Kind::Block).await?).await),
-                answer => Some((link.supplier.peer, answer)),
-            };
-            loop {
-                tokio::select! {
-                    Some(ended) = orders.next() => {
-                        if let Some((peer, Answer::Block(block))) = ended {
-                            dag.add(peer);
-                            return Some(block);
-                        }
-                        next_start = Instant::now();
-                    }
-                    Some((link, answer)) = async { sleep_until(next_start).await; holders.recv().await } => {
-                        orders.push(order(link, answer));
-                        next_start = Instant::now() + CANDIDATE_HEAD_START;
-                    }
-                    else => return None,
-                }
-            }
-        };
-        let mut fetching = std::pin::pin!(fetching);
-        let mut canvass = std::pin::pin!(inner.canvass(&dag, want, found));
+
+        let (found, mut candidates) = mpsc::channel(MAX_HOLDERS);
+        let mut fetching = std::pin::pin!(inner.ask_candidates(&dag, want.cid, &mut candidates));
+        let mut broadcast = std::pin::pin!(inner.broadcast(&dag, want, found));
         tokio::select! {
             biased;
-            report = &mut canvass => fetching.await.map(Some).ok_or(FetchError::NoProviders(format!("bitswap: {report}"))),
+            report = &mut broadcast => match fetching.await {
+                Some(block) => Ok(Some(block)),
+                None => Err(FetchError::NoProviders(format!("bitswap: {report}"))),
+            },
             block = &mut fetching => Ok(block),
         }
     }
@@ -296,13 +343,15 @@ impl BlockExchange for Fetcher {
             self.0.bitswap.swarm.spawn(self.0.clone().seek_more(dag.clone(), root));
         }
         let inner = self.0.clone();
-        // One block at a time waits for room, so that it sees new holders and the latest block sizes.
+        // One block at a time waits for a window, so that it sees new holders and the latest block sizes.
         let asking = stream::iter(cids).then(move |cid| {
             let inner = inner.clone();
             let dag = dag.clone();
-            async move { (inner.free_holder(&dag, &[]).await, inner, dag, cid) }
+            async move {
+                let first = inner.free_holder(&dag, &[]).await;
+                BlockRequest { inner, dag, cid, first }
+            }
         });
-        let asking = asking.map(|(first, inner, dag, cid)| async move { inner.ask_holders(&dag, cid, first).await });
-        asking.buffer_unordered(MAX_WANTS).filter_map(ready).boxed()
+        asking.map(BlockRequest::run).buffer_unordered(MAX_WANTS).filter_map(ready).boxed()
     }
 }

@@ -33,7 +33,7 @@ pub struct Wanted {
     /// Higher priorities are served first.
     pub priority: i32,
     /// Whether the node wants to be told if the block is missing.
-    pub wants_refusal: bool,
+    pub send_dont_have: bool,
 }
 
 /// A block as it arrives, without a proof of what it is.
@@ -86,7 +86,7 @@ struct Entry {
     #[prost(bool, tag = 4)]
     is_have: bool,
     #[prost(bool, tag = 5)]
-    wants_refusal: bool,
+    send_dont_have: bool,
 }
 
 #[derive(prost::Message)]
@@ -95,6 +95,17 @@ struct Presence {
     cid: Vec<u8>,
     #[prost(bool, tag = 2)]
     is_missing: bool,
+}
+
+impl Entry {
+    /// `None` if the entry cancels a want.
+    fn wanted(&self) -> Option<Wanted> {
+        if self.is_cancel {
+            return None;
+        }
+        let kind = if self.is_have { Kind::Have } else { Kind::Block };
+        Some(Wanted { kind, priority: self.priority, send_dont_have: self.send_dont_have })
+    }
 }
 
 impl Payload {
@@ -111,8 +122,10 @@ impl Payload {
     /// Hashes the data with the function that the prefix names.
     pub fn hash(&self) -> Option<Hash> {
         let mut prefix = self.prefix.clone();
-        let [_, _, code, size] = [(); 4].map(|()| decode_varint(&mut prefix).ok());
-        let like = Hash::wrap(code?, [0; 64].get(..usize::try_from(size?).ok()?)?).ok()?;
+        let [_version, _codec, code, size] = std::array::from_fn(|_| decode_varint(&mut prefix).ok());
+        let size = usize::try_from(size?).ok()?;
+        let zeros = [0; 64];
+        let like = Hash::wrap(code?, zeros.get(..size)?).ok()?;
         Some(HashFunction::of_hash(&like)?.digest(&self.data))
     }
 }
@@ -125,11 +138,15 @@ impl Message {
             match field {
                 (1, Field::Bytes(list)) => message.decode_list(list),
                 (3, Field::Bytes(block)) if message.blocks.len() < MAX_ENTRIES => {
-                    message.blocks.extend(Payload::decode(block).ok())
+                    if let Ok(payload) = Payload::decode(block) {
+                        message.blocks.push(payload);
+                    }
                 }
                 (4, Field::Bytes(presence)) if message.presences.len() < MAX_ENTRIES => {
                     let presence = Presence::decode(presence).unwrap_or_default();
-                    message.presences.extend(cid_of(&presence.cid).map(|cid| (cid, !presence.is_missing)));
+                    if let Some(cid) = cid_of(&presence.cid) {
+                        message.presences.push((cid, !presence.is_missing));
+                    }
                 }
                 _ => {}
             }
@@ -141,11 +158,10 @@ impl Message {
         for field in fields(list) {
             match field {
                 (1, Field::Bytes(entry)) if self.wants.len() < MAX_ENTRIES => {
-                    let Entry { cid, priority, is_cancel, is_have, wants_refusal } =
-                        Entry::decode(entry).unwrap_or_default();
-                    let wanted =
-                        Wanted { kind: if is_have { Kind::Have } else { Kind::Block }, priority, wants_refusal };
-                    self.wants.extend(cid_of(&cid).map(|cid| (cid, (!is_cancel).then_some(wanted))));
+                    let entry = Entry::decode(entry).unwrap_or_default();
+                    if let Some(cid) = cid_of(&entry.cid) {
+                        self.wants.push((cid, entry.wanted()));
+                    }
                 }
                 (2, Field::Number(is_full)) => self.is_full = is_full != 0,
                 _ => {}
@@ -160,13 +176,13 @@ impl Message {
             priority: wanted.map_or(0, |wanted| wanted.priority),
             is_cancel: wanted.is_none(),
             is_have: wanted.is_some_and(|wanted| wanted.kind == Kind::Have),
-            wants_refusal: wanted.is_some_and(|wanted| wanted.wants_refusal),
+            send_dont_have: wanted.is_some_and(|wanted| wanted.send_dont_have),
         };
         let presence = |(cid, has): (Cid, bool)| Presence { cid: cid.to_bytes(), is_missing: !has };
         let list = List { entries: self.wants.into_iter().map(entry).collect(), is_full: self.is_full };
         let list = (list.is_full || !list.entries.is_empty()).then_some(list);
-        Encoded { list, blocks: self.blocks, presences: self.presences.into_iter().map(presence).collect() }
-            .encode_length_delimited_to_vec()
+        let presences = self.presences.into_iter().map(presence).collect();
+        Encoded { list, blocks: self.blocks, presences }.encode_length_delimited_to_vec()
     }
 }
 
@@ -189,7 +205,7 @@ mod tests {
     fn messages_survive_encoding_and_blocks_are_known_by_their_hash() {
         let (one, other) = (block(1, 10), block(2, 10));
         let old = Verified::unchanged(Cid::new_v0(*one.cid().hash()).unwrap(), one.data().clone());
-        let wanted = Wanted { kind: Kind::Have, priority: 7, wants_refusal: true };
+        let wanted = Wanted { kind: Kind::Have, priority: 7, send_dont_have: true };
         let message = Message {
             wants: vec![(*one.cid(), Some(wanted)), (*other.cid(), None)],
             is_full: true,

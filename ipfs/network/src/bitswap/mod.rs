@@ -1,16 +1,16 @@
-//! Bitswap in both directions. To this node, each connected node is a `Supplier` that it asks for blocks, and a
-//! `Customer` that asks for them.
+//! Bitswap in both directions. For each connected node, a `Provider` has what this node wants from it, and a `Ledger`
+//! has what it wants from this node.
 
 mod budget;
-mod customer;
 mod fetch;
-mod lending;
+mod ledger;
+mod member_blocks;
 pub mod message;
 mod outbox;
+mod provider;
 mod receive;
 mod search;
 mod serve;
-mod supplier;
 
 use std::collections::HashMap;
 use std::io;
@@ -22,10 +22,10 @@ use pinfold_base::memory::{MemoryLimit, ReaderMemory};
 use pinfold_base::shutdown::Shutdown;
 use tokio::sync::Semaphore;
 
-use self::customer::Customer;
+use self::ledger::Ledger;
 use self::outbox::Outbox;
-use self::receive::{NODE_BYTES, Rooms};
-use self::supplier::Supplier;
+use self::provider::Provider;
+use self::receive::{Inbox, NODE_BYTES};
 use crate::swarm::{Connection, Stream, Swarm};
 
 pub(crate) use budget::Budget;
@@ -42,7 +42,7 @@ const LEAVING_BYTES: usize = 64 * 1024 * 1024;
 pub(crate) struct Bitswap {
     swarm: Arc<Swarm>,
     links: Mutex<HashMap<PeerId, Arc<Link>>>,
-    rooms: Rooms,
+    inbox: Inbox,
     leaving: MemoryLimit,
     /// Set before the first stream is handed to `receive`.
     pub server: OnceLock<Server>,
@@ -50,10 +50,10 @@ pub(crate) struct Bitswap {
 
 /// Everything about one connected node.
 struct Link {
-    supplier: Supplier,
-    customer: Customer,
+    provider: Provider,
+    ledger: Ledger,
     /// Limits the memory for its messages.
-    room: Arc<Semaphore>,
+    message_memory: Arc<Semaphore>,
     /// Counts the memory for messages that are on their way from it, and to it.
     arriving: ReaderMemory,
     leaving: ReaderMemory,
@@ -66,50 +66,51 @@ impl Bitswap {
         Bitswap {
             swarm,
             links: Mutex::default(),
-            rooms: Rooms::default(),
+            inbox: Inbox::default(),
             leaving: MemoryLimit::new(LEAVING_BYTES),
             server: OnceLock::new(),
         }
     }
 
     pub async fn receive(self: &Arc<Self>, connection: &Connection, stream: Stream) -> io::Result<()> {
-        self.rooms.receive(&self.link(connection.peer), connection, stream).await
+        self.inbox.receive(&self.link(connection.peer), connection, stream).await
     }
 
     /// The link ends when the node has no connection.
     fn link(self: &Arc<Self>, peer: PeerId) -> Arc<Link> {
-        let create = || {
-            let too_slow = Shutdown::new();
-            let link = Arc::new(Link {
-                supplier: Supplier::new(peer),
-                customer: Customer::default(),
-                room: Arc::new(Semaphore::new(NODE_BYTES)),
-                arriving: self.rooms.arriving.reader(too_slow.clone()),
-                leaving: self.leaving.reader(too_slow.clone()),
-                too_slow,
-            });
-            self.swarm.spawn(self.clone().run(link.clone()));
-            link
-        };
-        self.links.lock().entry(peer).or_insert_with(create).clone()
+        self.links.lock().entry(peer).or_insert_with(|| self.start_link(peer)).clone()
+    }
+
+    fn start_link(self: &Arc<Self>, peer: PeerId) -> Arc<Link> {
+        let too_slow = Shutdown::new();
+        let link = Arc::new(Link {
+            provider: Provider::new(peer),
+            ledger: Ledger::default(),
+            message_memory: Arc::new(Semaphore::new(NODE_BYTES)),
+            arriving: self.inbox.arriving.reader(too_slow.clone()),
+            leaving: self.leaving.reader(too_slow.clone()),
+            too_slow,
+        });
+        self.swarm.spawn(self.clone().run(link.clone()));
+        link
     }
 
     async fn run(self: Arc<Self>, link: Arc<Link>) {
-        let peer = link.supplier.peer;
+        let peer = link.provider.peer;
         let outbox = || Outbox::new(self.swarm.clone(), peer, link.leaving.clone());
         let serving = async {
-            link.customer.changed().await;
+            link.ledger.changed().await;
             if let Some(server) = self.server.get() {
-                server.serve(peer, &link.customer, outbox(), &link.leaving).await;
+                server.serve(peer, &link.ledger, outbox(), &link.leaving).await;
             }
         };
         tokio::select! {
             () = self.swarm.disconnected(&peer) => {}
-            () = link.supplier.send_changes(outbox()) => {}
+            () = link.provider.send_changes(outbox()) => {}
             () = serving => {}
             () = link.too_slow.triggered() => self.swarm.disconnect(&peer),
         }
         self.links.lock().remove(&peer);
-        link.supplier.close();
+        link.provider.close();
     }
 }

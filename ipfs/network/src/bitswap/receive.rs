@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::AsyncReadExt as _;
-use pinfold_base::memory::MemoryLimit;
+use pinfold_base::memory::{MemoryLimit, Reservation};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Link;
@@ -34,60 +34,78 @@ const PIECE_DEADLINE: Duration = Duration::from_secs(30);
 const IDLE_TIME: Duration = Duration::from_secs(600);
 
 /// The memory of a message with blocks.
-pub struct Room {
+pub struct MessageMemory {
     pub bytes: usize,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
-pub struct Rooms {
+pub struct Inbox {
     pub arriving: MemoryLimit,
     arrived: Arc<Semaphore>,
 }
 
-impl Default for Rooms {
-    fn default() -> Rooms {
-        Rooms { arriving: MemoryLimit::new(ARRIVING_BYTES), arrived: Arc::new(Semaphore::new(ARRIVED_BYTES)) }
+impl Default for Inbox {
+    fn default() -> Inbox {
+        Inbox { arriving: MemoryLimit::new(ARRIVING_BYTES), arrived: Arc::new(Semaphore::new(ARRIVED_BYTES)) }
     }
 }
 
-async fn take(room: &Arc<Semaphore>, bytes: usize) -> io::Result<OwnedSemaphorePermit> {
+async fn reserve(memory: &Arc<Semaphore>, bytes: usize) -> io::Result<OwnedSemaphorePermit> {
     let count = u32::try_from(bytes).map_err(io::Error::other)?;
-    within(PIECE_DEADLINE, async { room.clone().acquire_many_owned(count).await.map_err(io::Error::other) }).await
+    within(PIECE_DEADLINE, async { memory.clone().acquire_many_owned(count).await.map_err(io::Error::other) }).await
 }
 
-impl Rooms {
+async fn skip_message(stream: &mut Stream, length: usize) -> io::Result<()> {
+    let message = stream.take(length as u64);
+    within(PIECE_DEADLINE, futures::io::copy(message, &mut futures::io::sink())).await?;
+    Ok(())
+}
+
+/// The reservation grows with the bytes that arrive, not with the length that the sender claims.
+async fn read_message(
+    link: &Link,
+    stream: &mut Stream,
+    length: usize,
+    reservation: &mut Reservation,
+) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(length);
+    for start in (0..length).step_by(PIECE_BYTES) {
+        bytes.resize(length.min(start + PIECE_BYTES), 0);
+        reservation.resize(bytes.len());
+        within(PIECE_DEADLINE, stream.read_exact(&mut bytes[start..])).await?;
+        if length > PIECE_BYTES {
+            link.provider.progress();
+        }
+    }
+    Ok(bytes)
+}
+
+impl Inbox {
     /// Reads a stream until it ends, which is an error too.
     pub(super) async fn receive(&self, link: &Link, connection: &Connection, mut stream: Stream) -> io::Result<()> {
         loop {
             let length = within(IDLE_TIME, read_length(&mut stream, MAX_MESSAGE_BYTES)).await?;
-            if link.supplier.is_delivering() {
+            if link.provider.is_delivering() {
                 // While the disk is slower than the network, the data waits at the sender.
-                drop(take(&self.arrived, length).await?);
+                let permit = reserve(&self.arrived, length).await?;
+                drop(permit);
             } else if length > MAX_UNASKED_BYTES {
-                within(PIECE_DEADLINE, futures::io::copy((&mut stream).take(length as u64), &mut futures::io::sink()))
-                    .await?;
+                skip_message(&mut stream, length).await?;
                 continue;
             }
-            let own = take(&link.room, length).await?;
+
+            let node_permit = reserve(&link.message_memory, length).await?;
             let mut reservation = link.arriving.reservation();
-            let mut bytes = Vec::with_capacity(length);
-            for start in (0..length).step_by(PIECE_BYTES) {
-                bytes.resize(length.min(start + PIECE_BYTES), 0);
-                reservation.resize(bytes.len());
-                within(PIECE_DEADLINE, stream.read_exact(&mut bytes[start..])).await?;
-                if length > PIECE_BYTES {
-                    link.supplier.progress();
-                }
-            }
+            let bytes = read_message(link, &mut stream, length, &mut reservation).await?;
             connection.touch();
+
             let Message { wants, is_full, blocks, presences } = Message::decode(bytes.into());
-            link.customer.change(wants, is_full);
-            link.supplier.receive_presences(presences);
-            if !blocks.is_empty() && link.supplier.is_waited_for() {
-                link.supplier.receive_blocks(
-                    blocks,
-                    Room { bytes: length, _permits: [own, take(&self.arrived, length).await?] },
-                );
+            link.ledger.change(wants, is_full);
+            link.provider.receive_presences(presences);
+            if !blocks.is_empty() && link.provider.is_waited_for() {
+                let shared_permit = reserve(&self.arrived, length).await?;
+                let memory = MessageMemory { bytes: length, _permits: [node_permit, shared_permit] };
+                link.provider.receive_blocks(blocks, memory);
             }
         }
     }

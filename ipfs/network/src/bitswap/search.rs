@@ -42,8 +42,8 @@ impl Search {
             }
             self.connect_to_providers(cid, look_up).await
         };
-        let (reached, mut report) =
-            tokio::join!(join_all(origins.iter().map(|origin| self.reach(origin))), to_providers);
+        let to_origins = join_all(origins.iter().map(|origin| self.reach(origin)));
+        let (reached, mut report) = tokio::join!(to_origins, to_providers);
         if !origins.is_empty() {
             let reached = reached.into_iter().filter(|is_reached| *is_reached).count();
             report.insert(0, format!("reached {reached} of {} origins", origins.len()));
@@ -54,30 +54,38 @@ impl Search {
     async fn connect_to_providers(&self, cid: Cid, look_up: Option<LookUp>) -> Vec<String> {
         let (found, mut named) = mpsc::channel(MAX_PROVIDERS);
         let from_routers = self.named_by_routers(look_up, found.clone());
-        let from_dht = async move {
-            let mut seen = HashSet::new();
-            let add = |provider: Contact| drop(seen.insert(provider.peer).then(|| found.try_send(provider)));
-            self.dht.find_providers(&cid, add).await.map(|()| seen.len())
-        };
+        let from_dht = self.named_by_dht(cid, found);
+
         let mut seen = HashSet::from([self.swarm.own]);
         let providers = stream::poll_fn(move |context| named.poll_recv(context))
             .filter(move |provider| ready(seen.insert(provider.peer)));
         let dials = providers.take(MAX_PROVIDERS).map(|provider| async move { self.reach(&provider).await });
-        let ((), in_dht, reached) =
-            tokio::join!(from_routers, from_dht, dials.buffer_unordered(PARALLEL_DIALS).collect::<Vec<bool>>());
+        let dialing = dials.buffer_unordered(PARALLEL_DIALS).collect::<Vec<bool>>();
+        let ((), in_dht, dialed) = tokio::join!(from_routers, from_dht, dialing);
+
         let mut report = vec![match in_dht {
             Ok(0) => "the DHT named no providers".to_owned(),
             Ok(count) => format!("the DHT named {count}"),
             Err(error) => error.to_string(),
         }];
-        if !reached.is_empty() {
-            report.push(format!(
-                "reached {} of {} providers",
-                reached.iter().filter(|is_reached| **is_reached).count(),
-                reached.len()
-            ));
+        if !dialed.is_empty() {
+            let reached = dialed.iter().filter(|is_reached| **is_reached).count();
+            report.push(format!("reached {reached} of {} providers", dialed.len()));
         }
         report
+    }
+
+    /// Returns the number of providers.
+    async fn named_by_dht(&self, cid: Cid, found: mpsc::Sender<Contact>) -> crate::Result<usize> {
+        let mut seen = HashSet::new();
+        let add = |provider: Contact| {
+            if seen.insert(provider.peer) {
+                // Providers beyond the limit are not needed.
+                let _ = found.try_send(provider);
+            }
+        };
+        self.dht.find_providers(&cid, add).await?;
+        Ok(seen.len())
     }
 
     async fn named_by_routers(&self, look_up: Option<LookUp>, found: mpsc::Sender<Contact>) {
@@ -86,11 +94,11 @@ impl Search {
         let mut seen = HashSet::new();
         loop {
             let current = answers.borrow_and_update().clone();
-            for node in
-                current.routers.into_iter().flat_map(|answer| answer.nodes).filter(|node| seen.insert(node.peer))
-            {
-                // Providers beyond the limit are not needed.
-                let _ = found.try_send(Contact::new(node.peer, node.addresses, self.trust_in_strangers));
+            for node in current.routers.into_iter().flat_map(|answer| answer.nodes) {
+                if seen.insert(node.peer) {
+                    // Providers beyond the limit are not needed.
+                    let _ = found.try_send(Contact::new(node.peer, node.addresses, self.trust_in_strangers));
+                }
             }
             if current.is_complete || answers.changed().await.is_err() {
                 return;

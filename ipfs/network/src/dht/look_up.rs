@@ -50,54 +50,100 @@ enum State {
     Failed,
 }
 
+struct Candidate {
+    server: Contact,
+    state: State,
+}
+
+/// The servers that a look-up has heard of.
+struct Candidates {
+    target: Position,
+    by_distance: BTreeMap<Position, Candidate>,
+}
+
+impl Candidates {
+    fn add(&mut self, servers: Vec<Contact>) {
+        for server in servers {
+            let distance = position_of(&server.peer) ^ self.target;
+            let is_news = match self.by_distance.get(&distance) {
+                None => true,
+                // Another server may know an address that works.
+                Some(known) => {
+                    known.server.addresses.is_empty() && !server.addresses.is_empty() && known.state != State::Answered
+                }
+            };
+            if is_news {
+                self.by_distance.insert(distance, Candidate { server, state: State::Named });
+            }
+        }
+    }
+
+    /// The closest servers that have not failed, with their distances.
+    fn closest(&mut self) -> impl Iterator<Item = (&Position, &mut Candidate)> {
+        self.by_distance.iter_mut().filter(|(_, candidate)| candidate.state != State::Failed).take(CLOSEST)
+    }
+
+    fn set_state(&mut self, distance: Position, state: State) {
+        if let Some(candidate) = self.by_distance.get_mut(&distance) {
+            candidate.state = state;
+        }
+    }
+
+    fn in_state(&self, state: State) -> impl Iterator<Item = &Contact> {
+        self.by_distance.values().filter(move |candidate| candidate.state == state).map(|candidate| &candidate.server)
+    }
+
+    fn result(&self, is_complete: bool) -> Found {
+        let servers: Vec<Contact> = self.in_state(State::Answered).cloned().collect();
+        let min_answers = if self.by_distance.len() < CLOSEST { 1 } else { CLOSEST / 2 };
+        let is_sound = is_complete && servers.len() >= min_answers;
+        // Servers that have failed count here, because replies name them instead of others.
+        let farthest = self.by_distance.keys().nth(CLOSEST - 1);
+        let complete_bits = farthest.map_or(0, |distance| common_bits(*distance, 0) + 1);
+        Found { target: self.target, servers, complete_bits, is_sound }
+    }
+}
+
 /// Asks ever closer servers, until the closest ones have all answered.
 pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl FnMut(&mut Reply) + Send) -> Found {
     let target = position(&request.key);
     let end = Instant::now() + DEADLINE;
-    let mut known: BTreeMap<Position, (Contact, State)> = BTreeMap::new();
-    let mut named = dht.seeds(target);
+    let mut candidates = Candidates { target, by_distance: BTreeMap::new() };
+    candidates.add(dht.seeds(target));
+
     let mut running = FuturesUnordered::new();
     let mut requests = 0;
     let is_complete = loop {
-        for server in named.drain(..) {
-            let entry =
-                known.entry(position_of(&server.peer) ^ target).or_insert_with(|| (server.clone(), State::Named));
-            // Another server may know an address that works.
-            if entry.0.addresses.is_empty() && !server.addresses.is_empty() && entry.1 != State::Answered {
-                *entry = (server, State::Named);
-            }
-        }
-        let mut is_complete = true;
-        for (distance, (server, state)) in
-            known.iter_mut().filter(|(_, (_, state))| *state != State::Failed).take(CLOSEST)
-        {
-            if *state == State::Named && running.len() < PARALLEL_REQUESTS && requests < MAX_REQUESTS {
-                let distance = *distance;
-                let server = server.clone();
+        for (&distance, candidate) in candidates.closest() {
+            if candidate.state == State::Named && running.len() < PARALLEL_REQUESTS && requests < MAX_REQUESTS {
+                let server = candidate.server.clone();
                 running.push(async move { (distance, dht.ask(&server, request).await) });
-                (*state, requests) = (State::Asked, requests + 1);
+                candidate.state = State::Asked;
+                requests += 1;
             }
-            is_complete &= *state == State::Answered;
         }
-        let next = if is_complete { None } else { timeout_at(end, running.next()).await.ok().flatten() };
-        let Some((distance, reply)) = next else { break is_complete };
-        known
-            .entry(distance)
-            .and_modify(|(_, state)| *state = if reply.is_some() { State::Answered } else { State::Failed });
-        if let Some(mut reply) = reply {
-            on_reply(&mut reply);
-            named = reply.closer;
+        if candidates.closest().all(|(_, candidate)| candidate.state == State::Answered) {
+            break true;
+        }
+
+        let Ok(Some((distance, reply))) = timeout_at(end, running.next()).await else { break false };
+        match reply {
+            Some(mut reply) => {
+                candidates.set_state(distance, State::Answered);
+                on_reply(&mut reply);
+                candidates.add(reply.closer);
+            }
+            None => candidates.set_state(distance, State::Failed),
         }
     };
-    let with = |wanted| known.values().filter(move |(_, state)| *state == wanted).map(|(server, _)| server);
-    let servers: Vec<Contact> = with(State::Answered).cloned().collect();
-    let is_sound = is_complete && servers.len() >= if known.len() < CLOSEST { 1 } else { CLOSEST / 2 };
-    if is_sound {
-        with(State::Failed).for_each(|server| dht.forget(server));
+
+    let found = candidates.result(is_complete);
+    if found.is_sound {
+        for server in candidates.in_state(State::Failed) {
+            dht.forget(server);
+        }
     }
-    // Servers that have failed count here, because they take places in the answers.
-    let complete_bits = known.keys().nth(CLOSEST - 1).map_or(0, |distance| common_bits(*distance, 0) + 1);
-    Found { target, servers, complete_bits, is_sound }
+    found
 }
 
 impl Found {
@@ -123,12 +169,15 @@ pub async fn explore(dht: &impl Servers, start: Found) -> Option<(Region, Vec<Co
     for _ in 0..MAX_LOOK_UPS {
         let gap = match gaps.pop() {
             Some(gap) => gap,
-            None if region.bits == 0 || servers.keys().filter(|at| region.range().contains(at)).count() >= CLOSEST => {
-                return Some((region, servers.into_values().collect()));
-            }
             None => {
-                let wider = Region::around(region.first, region.bits - 1);
-                std::mem::replace(&mut region, wider).sibling()
+                let in_region = servers.keys().filter(|at| region.range().contains(at)).count();
+                if region.bits == 0 || in_region >= CLOSEST {
+                    return Some((region, servers.into_values().collect()));
+                }
+                // The region has too few servers, so it is doubled.
+                let other_half = region.sibling();
+                region = Region::around(region.first, region.bits - 1);
+                other_half
             }
         };
         let found = look_up(dht, &Request::new(FIND_NODE, gap.key()), |_| {}).await;

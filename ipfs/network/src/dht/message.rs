@@ -61,25 +61,25 @@ impl Reply {
     pub fn decode(bytes: Bytes, trust: Trust) -> Reply {
         let mut reply = Reply::default();
         for field in fields(bytes) {
-            let (list, node) = match field {
-                (1, Field::Number(kind)) => {
-                    reply.kind = i32::try_from(kind).unwrap_or_default();
-                    continue;
-                }
-                (3, Field::Bytes(record)) => {
-                    reply.value = Stored::decode(record).ok().map(|record| record.value);
-                    continue;
-                }
-                (8, Field::Bytes(node)) => (&mut reply.closer, node),
-                (9, Field::Bytes(node)) => (&mut reply.providers, node),
-                _ => continue,
-            };
-            // One more than the closest servers can be the node that was asked for.
-            if list.len() <= CLOSEST && node.len() <= MAX_NODE_BYTES {
-                list.extend(contact(node, trust));
+            match field {
+                (1, Field::Number(kind)) => reply.kind = i32::try_from(kind).unwrap_or_default(),
+                (3, Field::Bytes(record)) => reply.value = Stored::decode(record).ok().map(|record| record.value),
+                (8, Field::Bytes(node)) => add_node(&mut reply.closer, node, trust),
+                (9, Field::Bytes(node)) => add_node(&mut reply.providers, node, trust),
+                _ => {}
             }
         }
         reply
+    }
+}
+
+fn add_node(list: &mut Vec<Contact>, node: Bytes, trust: Trust) {
+    // One more than the closest servers can be the node that was asked for.
+    if list.len() > CLOSEST || node.len() > MAX_NODE_BYTES {
+        return;
+    }
+    if let Some(contact) = contact(node, trust) {
+        list.push(contact);
     }
 }
 

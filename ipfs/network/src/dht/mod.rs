@@ -47,6 +47,9 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 /// Additional time for each record that a server has to store.
 const RECORD_TIME: Duration = Duration::from_millis(100);
 
+/// Number of provider records that are written together.
+const RECORDS_PER_WRITE: usize = 128;
+
 /// Time for which a server that could not be reached is not dialed again.
 const UNREACHABLE_TTL: Duration = Duration::from_secs(120);
 const MAX_UNREACHABLE: u64 = 4096;
@@ -75,7 +78,9 @@ impl Dht {
         // Without the file, the bootstrap nodes lead to the network.
         let saved = text::read(&file, MAX_FILE_BYTES).ok().flatten().unwrap_or_default();
         let saved: Vec<Multiaddr> = saved.lines().filter_map(|line| line.parse().ok()).collect();
-        Contact::group(&saved, trust).into_iter().for_each(|server| table.add(server));
+        for server in Contact::group(&saved, trust) {
+            table.add(server);
+        }
         Dht {
             swarm,
             bootstrap: Contact::group(&config.bootstrap, Trust::AlsoPrivate),
@@ -112,39 +117,56 @@ impl Dht {
 
     /// Reports providers as they are named, possibly more than once.
     pub async fn find_providers(&self, cid: &Cid, mut report: impl FnMut(Contact) + Send) -> Result<()> {
-        let _turn = self.look_ups.acquire().await;
+        let _permit = self.look_ups.acquire().await;
         let request = Request::new(GET_PROVIDERS, cid.hash().to_bytes());
-        self.checked(look_up(self, &request, |reply| reply.providers.drain(..).for_each(&mut report)).await).map(drop)
+        let on_reply = |reply: &mut Reply| {
+            for provider in reply.providers.drain(..) {
+                report(provider);
+            }
+        };
+        self.checked(look_up(self, &request, on_reply).await)?;
+        Ok(())
     }
 
     /// Reports the values that servers have for a key. They have not been verified.
     pub async fn get_value(&self, key: Vec<u8>, mut report: impl FnMut(Vec<u8>) + Send) -> Result<()> {
-        let _turn = self.look_ups.acquire().await;
+        let _permit = self.look_ups.acquire().await;
         let request = Request::new(GET_VALUE, key);
-        self.checked(look_up(self, &request, |reply| reply.value.take().into_iter().for_each(&mut report)).await)
-            .map(drop)
+        let on_reply = |reply: &mut Reply| {
+            if let Some(value) = reply.value.take() {
+                report(value);
+            }
+        };
+        self.checked(look_up(self, &request, on_reply).await)?;
+        Ok(())
     }
 
     /// Sends a value to the servers that are closest to its key. Fails unless one of them accepts it.
     pub async fn put_value(&self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
         let servers = self.closest(key.clone()).await?.servers;
         let request = Request { record: Some(Stored { key: key.clone(), value }), ..Request::new(PUT_VALUE, key) };
-        let replies =
-            futures::future::join_all(servers.iter().take(CLOSEST).map(|server| self.ask(server, &request))).await;
-        let refused = || FetchError::Down("no server of the DHT has accepted the record".to_owned());
-        replies.into_iter().flatten().next().map(drop).ok_or_else(refused)
+        let puts = servers.iter().take(CLOSEST).map(|server| self.ask(server, &request));
+        let replies = futures::future::join_all(puts).await;
+        if replies.iter().all(Option::is_none) {
+            return Err(FetchError::Down("no server of the DHT has accepted the record".to_owned()));
+        }
+        Ok(())
     }
 
     /// Finds the addresses of a node. The look-up connects to the node if it can.
     pub async fn find_node(&self, peer: PeerId) -> Option<Contact> {
-        let _turn = self.look_ups.acquire().await;
+        let _permit = self.look_ups.acquire().await;
         let mut addresses = Vec::new();
         let collect = |reply: &mut Reply| {
-            addresses
-                .extend(reply.closer.iter().filter(|node| node.peer == peer).flat_map(|node| node.addresses.clone()))
+            for node in reply.closer.iter().filter(|node| node.peer == peer) {
+                addresses.extend_from_slice(&node.addresses);
+            }
         };
         look_up(self, &Request::new(FIND_NODE, peer.to_bytes()), collect).await;
-        (!addresses.is_empty()).then(|| Contact::new(peer, addresses, self.trust))
+        if addresses.is_empty() {
+            return None;
+        }
+        Some(Contact::new(peer, addresses, self.trust))
     }
 
     /// Tells a server that this node provides the blocks with these multihashes.
@@ -157,14 +179,16 @@ impl Dht {
         if addresses.is_empty() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
+
         let mut record = Request {
             kind: ADD_PROVIDER,
             key: Vec::new(),
             record: None,
             provider: Some(Node { id: self.swarm.own.to_bytes(), addresses }),
         };
-        within(REQUEST_DEADLINE + RECORD_TIME.mul_f64(keys.len() as f64), async {
-            for part in keys.chunks(128) {
+        let deadline = REQUEST_DEADLINE + RECORD_TIME.mul_f64(keys.len() as f64);
+        within(deadline, async {
+            for part in keys.chunks(RECORDS_PER_WRITE) {
                 let mut bytes = Vec::new();
                 for key in part {
                     record.key.clone_from(key);
@@ -181,13 +205,15 @@ impl Dht {
     }
 
     fn checked(&self, found: Found) -> Result<Found> {
-        match (found.servers.is_empty(), self.bootstrap.is_empty()) {
-            (false, _) => Ok(found),
-            (true, false) => Err(FetchError::Down("no server of the DHT has answered".to_owned())),
-            (true, true) => {
-                Err(FetchError::Down("the DHT is not used, because ipfs.embedded.bootstrap is empty".to_owned()))
-            }
+        if !found.servers.is_empty() {
+            return Ok(found);
         }
+        let why = if self.bootstrap.is_empty() {
+            "the DHT is not used, because ipfs.embedded.bootstrap is empty"
+        } else {
+            "no server of the DHT has answered"
+        };
+        Err(FetchError::Down(why.to_owned()))
     }
 
     async fn connect(&self, server: &Contact) -> Option<Arc<Connection>> {
@@ -204,9 +230,8 @@ impl Dht {
 }
 
 async fn open(connection: &Connection) -> io::Result<Stream> {
-    connection
-        .open(if ip_of(&connection.address).is_some_and(is_public) { &PUBLIC_PROTOCOLS } else { &PRIVATE_PROTOCOLS })
-        .await
+    let is_public_server = ip_of(&connection.address).is_some_and(is_public);
+    connection.open(if is_public_server { &PUBLIC_PROTOCOLS } else { &PRIVATE_PROTOCOLS }).await
 }
 
 impl Servers for Dht {

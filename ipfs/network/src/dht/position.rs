@@ -49,7 +49,8 @@ impl Region {
 
     /// Finds a key in the region by trial, because servers cannot be asked for a position. It looks like a peer ID.
     pub fn key(self) -> Vec<u8> {
-        let mut key = [[0x12, 0x20].as_slice(), &[0; 32]].concat();
+        const SHA2_256_PREFIX: [u8; 2] = [0x12, 0x20];
+        let mut key = [SHA2_256_PREFIX.as_slice(), &[0; 32]].concat();
         for trial in 0_u64.. {
             key[2..10].copy_from_slice(&trial.to_be_bytes());
             if self.range().contains(&position(&key)) {

@@ -15,6 +15,9 @@ use crate::swarm::{Contact, ip_of};
 /// Maximum number of servers in one public range of addresses, so that one operator cannot fill the table.
 const MAX_PER_RANGE: usize = 3;
 
+/// Number of servers with which a look-up begins.
+const SEEDS: usize = 3 * CLOSEST;
+
 pub struct Table {
     own: Position,
     servers: BTreeMap<Position, Contact>,
@@ -35,10 +38,15 @@ impl Table {
         let at = position_of(&server.peer);
         let range = range_of(&server);
         let others = || self.servers.iter().filter(|(other, _)| **other != at);
-        let as_far = others().filter(|(other, _)| common_bits(self.own, **other) == common_bits(self.own, at)).count();
-        let neighbours = others().filter(|(_, other)| range.is_some() && range_of(other) == range).count();
-        if as_far < CLOSEST && neighbours < MAX_PER_RANGE && !server.addresses.is_empty() {
-            self.has_changed |= self.servers.insert(at, server.clone()) != Some(server);
+        let bucket = common_bits(self.own, at);
+        let in_bucket = others().filter(|(other, _)| common_bits(self.own, **other) == bucket).count();
+        let in_range = others().filter(|(_, other)| range.is_some() && range_of(other) == range).count();
+        if in_bucket >= CLOSEST || in_range >= MAX_PER_RANGE || server.addresses.is_empty() {
+            return;
+        }
+        let previous = self.servers.insert(at, server.clone());
+        if previous != Some(server) {
+            self.has_changed = true;
         }
     }
 
@@ -50,24 +58,30 @@ impl Table {
     pub fn closest(&self, target: Position) -> Vec<Contact> {
         let mut servers: Vec<_> = self.servers.iter().collect();
         servers.sort_unstable_by_key(|(at, _)| *at ^ target);
-        servers.into_iter().take(3 * CLOSEST).map(|(_, server)| server.clone()).collect()
+        servers.into_iter().take(SEEDS).map(|(_, server)| server.clone()).collect()
     }
 
     /// The addresses of all servers, if they have changed since the last call.
     pub fn take_changed(&mut self) -> Option<Vec<Multiaddr>> {
-        let addresses = self
-            .servers
-            .values()
-            .filter_map(|server| Some(server.addresses.first()?.clone().with(Protocol::P2p(server.peer))));
-        std::mem::take(&mut self.has_changed).then(|| addresses.collect())
+        if !self.has_changed {
+            return None;
+        }
+        self.has_changed = false;
+        let address_of = |server: &Contact| Some(server.addresses.first()?.clone().with(Protocol::P2p(server.peer)));
+        Some(self.servers.values().filter_map(address_of).collect())
     }
 }
 
+/// The /16 network of a public IPv4 address, or the /32 network of a public IPv6 address.
 fn range_of(server: &Contact) -> Option<u32> {
-    Some(match ip_of(server.addresses.first()?).filter(|ip| is_public(*ip))? {
-        IpAddr::V4(ip) => ip.to_bits() >> 16,
-        IpAddr::V6(ip) => u32::try_from(ip.to_bits() >> 96).ok()?,
-    })
+    let ip = ip_of(server.addresses.first()?)?;
+    if !is_public(ip) {
+        return None;
+    }
+    match ip {
+        IpAddr::V4(ip) => Some(ip.to_bits() >> 16),
+        IpAddr::V6(ip) => u32::try_from(ip.to_bits() >> 96).ok(),
+    }
 }
 
 #[cfg(test)]

@@ -107,6 +107,7 @@ impl Endpoint {
         let _permit = self.requests.acquire().await.map_err(|error| failed(&error))?;
         self.check_not_busy()?;
         measurement.started = Some(Instant::now());
+
         let mut url = self.base.join(&format!("ipfs/{cid}")).map_err(|error| failed(&error))?;
         url.set_query(Some("format=raw"));
         let request = client.get(url).header(header::ACCEPT, RAW_BLOCK);
@@ -122,6 +123,7 @@ impl Endpoint {
                 return Err(FetchError::Busy(format!("{host}: answered {status}")));
             }
         }
+
         let mut data = BytesMut::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| failed(&root_cause(&error)))? {
             if data.len() + chunk.len() > MAX_BLOCK_BYTES {
@@ -137,9 +139,11 @@ impl Endpoint {
 /// 503 usually means that the gateway is broken.
 fn busy_pause(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
     let asked = retry_after(headers);
-    let is_busy =
-        status == StatusCode::TOO_MANY_REQUESTS || status == StatusCode::SERVICE_UNAVAILABLE && asked.is_some();
-    is_busy.then(|| asked.unwrap_or_default().clamp(MIN_BUSY_PAUSE, MAX_BUSY_PAUSE))
+    match status {
+        StatusCode::TOO_MANY_REQUESTS => Some(asked.unwrap_or_default().clamp(MIN_BUSY_PAUSE, MAX_BUSY_PAUSE)),
+        StatusCode::SERVICE_UNAVAILABLE => Some(asked?.clamp(MIN_BUSY_PAUSE, MAX_BUSY_PAUSE)),
+        _ => None,
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -57,6 +57,13 @@ impl Search {
     }
 }
 
+/// What a gateway has answered.
+struct Response {
+    url: Url,
+    endpoint: Arc<Endpoint>,
+    result: Result<Option<Verified>>,
+}
+
 /// The requests for one block.
 #[derive(Default)]
 struct Attempts {
@@ -116,10 +123,6 @@ impl Providers {
     /// meantime.
     async fn ask(&self, search: &Search, cid: &Cid, attempts: &mut Attempts) -> Option<(Url, Verified)> {
         let client = self.routers.provider_client();
-        let request = |url: Url, endpoint: Arc<Endpoint>| async move {
-            let answer = endpoint.get(client, cid).await;
-            (url, endpoint, answer)
-        };
         let mut answers = search.look_up.answers();
         let mut running = FuturesUnordered::new();
         let mut next_start = Instant::now();
@@ -134,22 +137,22 @@ impl Providers {
                     let head_start = (2 * endpoint.expected_time()).clamp(MIN_HEAD_START, MAX_HEAD_START);
                     next_start = Instant::now() + head_start;
                     attempts.asked.push(url.clone());
-                    running.push(request(url, endpoint));
+                    running.push(async move {
+                        let result = endpoint.get(client, cid).await;
+                        Response { url, endpoint, result }
+                    });
                     continue;
                 }
                 None if running.is_empty() && is_complete => return None,
                 Some(_) | None => {}
             }
+
             tokio::select! {
-                Some((url, endpoint, answer)) = running.next() => {
-                    match answer {
+                Some(Response { url, endpoint, result }) = running.next() => {
+                    match result {
                         Ok(Some(block)) => return Some((url, block)),
                         Ok(None) => attempts.problems.push(format!("{}: not found", endpoint.host())),
-                        Err(error) => {
-                            attempts.has_failed = true;
-                            attempts.is_busy |= matches!(error, FetchError::Busy(_));
-                            attempts.problems.push(error.to_string());
-                        }
+                        Err(error) => attempts.add_failure(&error),
                     }
                     next_start = Instant::now();
                 }
@@ -177,6 +180,7 @@ impl BlockExchange for Providers {
         if attempts.is_busy {
             return Err(attempts.busy());
         }
+
         let mut last = root.clone();
         if want.cid != want.root {
             last = self.search(&want.cid);
@@ -188,6 +192,7 @@ impl BlockExchange for Providers {
         if attempts.is_busy {
             return Err(attempts.busy());
         }
+
         // Forget the look-ups of the root and of the block, so that the next attempt asks the routers again.
         self.searches.lock().retain(|cid, _| *cid != want.root && *cid != want.cid);
         Err(attempts.explain(&last.look_up.complete().await))
@@ -195,6 +200,12 @@ impl BlockExchange for Providers {
 }
 
 impl Attempts {
+    fn add_failure(&mut self, error: &FetchError) {
+        self.has_failed = true;
+        self.is_busy |= matches!(error, FetchError::Busy(_));
+        self.problems.push(error.to_string());
+    }
+
     fn busy(mut self) -> FetchError {
         self.problems.truncate(MAX_PROBLEMS);
         FetchError::Busy(self.problems.join("; "))

@@ -109,7 +109,7 @@ impl Names {
 
     /// Whether this domain, in lower case, is that of a website.
     pub fn is_site(&self, domain: &str) -> bool {
-        self.sites.contains_key(domain) || domain.contains('.') && self.own.read().contains_key(domain)
+        self.sites.contains_key(domain) || (domain.contains('.') && self.own.read().contains_key(domain))
     }
 
     pub async fn resolve(&self, name: &str) -> Result<Named, Failure> {
@@ -118,11 +118,16 @@ impl Names {
         let mut ttl = None;
         let mut signer = None;
         for _ in 0..MAX_STEPS {
-            let spelling = key_of(&name).map_or_else(|| name.to_ascii_lowercase(), |key| peer_id_base36(&key));
+            let key = key_of(&name);
+            let spelling = match &key {
+                Some(key) => peer_id_base36(key),
+                None => name.to_ascii_lowercase(),
+            };
             if let Some(cid) = self.own.read().get(&spelling).copied() {
                 return Ok(Named { cid, path, ttl, signer });
             }
-            let (value, value_ttl) = match key_of(&name) {
+
+            let (value, value_ttl) = match key {
                 Some(key) => {
                     let record = self.record(&key).await?;
                     signer = signer.or(Some((key, record.sequence)));
@@ -131,6 +136,7 @@ impl Names {
                 None => self.domain(&name).await?,
             };
             ttl = [ttl, value_ttl].into_iter().flatten().min();
+
             let invalid =
                 || Failure::new(StatusCode::BAD_GATEWAY, format!("{name}: invalid value {:?}", shorten(&value)));
             let mut segments = value.split('/').filter(|segment| !segment.is_empty()).map(str::to_owned);
@@ -170,6 +176,7 @@ impl Names {
         if let Some(answer) = self.cached(key) {
             return answer;
         }
+
         let failure = |status, why: &str| Failure::new(status, format!("resolve {}: {why}", peer_id_base36(key)));
         let answer = match self.records.newest(key).await {
             Ok(Some(record)) => Ok(Arc::new(record)),
@@ -177,6 +184,7 @@ impl Names {
             Ok(None) => Err(failure(StatusCode::NOT_FOUND, "this peer uses neither routers nor the DHT")),
             Err(problem) => Err(failure(StatusCode::BAD_GATEWAY, &problem)),
         };
+
         let ttl = match &answer {
             Ok(record) => record.max_age(Timestamp::now()).min(MAX_TTL),
             Err(_) => FAILURE_TTL,
@@ -194,10 +202,12 @@ impl Names {
     /// The content path of a domain.
     async fn domain(&self, name: &str) -> Result<(String, Option<Duration>), Failure> {
         let name = name.to_ascii_lowercase();
-        match self.sites.get(&name) {
-            Some(value) if value != BY_DNS => return Ok((value.clone(), None)),
-            Some(_) | None => {}
+        if let Some(value) = self.sites.get(&name)
+            && value != BY_DNS
+        {
+            return Ok((value.clone(), None));
         }
+
         let not_found = |reason: &str| Failure::new(StatusCode::NOT_FOUND, format!("resolve {name}: {reason}"));
         if !name.contains('.') {
             return Err(not_found("neither a key nor a domain"));
@@ -213,6 +223,7 @@ impl Names {
                 return Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, format!("resolve {name}: DNS does not answer")));
             }
         };
+
         let values = answer.answers().iter().filter_map(|record| match &record.data {
             RData::TXT(text) => {
                 let text = String::from_utf8_lossy(&text.txt_data.concat()).into_owned();
@@ -228,8 +239,10 @@ impl Names {
 /// Returns the content path in a TXT record. `None` if the record is invalid, or belongs to another system than IPFS.
 fn dnslink_path(record: &str) -> Option<String> {
     let value = record.strip_prefix("dnslink=")?.trim();
-    let content = Content::parse(value).ok().filter(|_| !value.contains("://") && !value.starts_with("/ipld/"))?;
-    Some(match content {
+    if value.contains("://") || value.starts_with("/ipld/") {
+        return None;
+    }
+    Some(match Content::parse(value).ok()? {
         Content::Cid(cid) => format!("/ipfs/{cid}"),
         Content::Path(path) => path,
     })

@@ -1,5 +1,6 @@
 //! Reads and writes IPNS records, at the delegated routers and in the DHT.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -16,6 +17,7 @@ use reqwest::{Client, Url};
 use tokio::time::{Instant, timeout_at};
 
 use crate::Network;
+use crate::dht::Dht;
 use crate::ipns::{MAX_BYTES, Record};
 use crate::routers::{ANSWER_DEADLINE, Routers};
 
@@ -41,8 +43,8 @@ fn url_of(router: &Url, key: &PeerId) -> Url {
     url
 }
 
-fn at(router: &Url) -> impl Fn(String) -> String {
-    move |problem| format!("{}: {problem}", router.host_str().unwrap_or_default())
+fn router_problem(router: &Url, problem: impl Display) -> String {
+    format!("{}: {problem}", router.host_str().unwrap_or_default())
 }
 
 impl Records {
@@ -51,7 +53,7 @@ impl Records {
         self.routers.is_some() || self.dht().is_some()
     }
 
-    fn dht(&self) -> Option<&crate::dht::Dht> {
+    fn dht(&self) -> Option<&Dht> {
         self.network.as_ref().filter(|network| network.has_dht()).map(Network::dht)
     }
 
@@ -65,20 +67,14 @@ impl Records {
         let from_dht: &Mutex<Option<Record>> = &Mutex::default();
         let mut answers: FuturesUnordered<BoxFuture<Result<Option<Record>, String>>> = FuturesUnordered::new();
         for (client, router) in self.routers() {
-            answers.push(async move { ask(client, router, key).await.map_err(at(router)) }.boxed());
+            let asking =
+                async move { ask_router(client, router, key).await.map_err(|problem| router_problem(router, problem)) };
+            answers.push(asking.boxed());
         }
-        answers.extend(self.dht().map(|dht| {
-            async move {
-                let compare = |bytes| {
-                    let found = Record::verify(key, bytes, Timestamp::now()).ok();
-                    let mut newest = from_dht.lock();
-                    *newest = newest.take().into_iter().chain(found).max_by_key(Record::rank);
-                };
-                dht.get_value(dht_key(key), compare).await.map_err(|error| error.to_string())?;
-                Ok(from_dht.lock().take())
-            }
-            .boxed()
-        }));
+        if let Some(dht) = self.dht() {
+            answers.push(ask_dht(dht, key, from_dht).boxed());
+        }
+
         let mut records = Vec::new();
         let mut problem = None;
         let mut deadline = Instant::now() + DEADLINE;
@@ -92,7 +88,10 @@ impl Records {
                 Err(error) => problem = Some(error),
             }
         }
-        records.extend(from_dht.lock().take());
+
+        if let Some(record) = from_dht.lock().take() {
+            records.push(record);
+        }
         if !answers.is_empty() {
             problem = Some(format!("no answer within {DEADLINE:?}"));
         }
@@ -104,24 +103,47 @@ impl Records {
 
     /// Sends a record to the DHT and to all routers. It has to reach the DHT or, if there is none, one router.
     pub async fn publish(&self, key: &PeerId, record: &Record) -> Result<(), String> {
-        let to_routers = join_all(self.routers().map(|(client, router)| async move {
-            let request =
-                client.put(url_of(router, key)).header(header::CONTENT_TYPE, RECORD_TYPE).timeout(ANSWER_DEADLINE);
-            let response =
-                request.body(record.bytes.clone()).send().await.and_then(reqwest::Response::error_for_status);
-            response.map(drop).map_err(|error| root_cause(&error).to_string()).map_err(at(router))
-        }));
+        let to_routers = join_all(self.routers().map(|(client, router)| put_to_router(client, router, key, record)));
         let to_dht = async {
-            Some(self.dht()?.put_value(dht_key(key), record.bytes.clone()).await.map_err(|error| error.to_string()))
+            let dht = self.dht()?;
+            let put = dht.put_value(dht_key(key), record.bytes.clone()).await;
+            Some(put.map_err(|error| error.to_string()))
         };
-        let (routers, dht) = tokio::join!(to_routers, to_dht);
-        dht.or_else(|| routers.into_iter().reduce(Result::or))
-            .unwrap_or_else(|| Err("there is neither a DHT nor a router".to_owned()))
+        let (router_results, dht_result) = tokio::join!(to_routers, to_dht);
+        if let Some(result) = dht_result {
+            return result;
+        }
+        match router_results.into_iter().reduce(Result::or) {
+            Some(result) => result,
+            None => Err("there is neither a DHT nor a router".to_owned()),
+        }
     }
 }
 
+async fn put_to_router(client: &Client, router: &Url, key: &PeerId, record: &Record) -> Result<(), String> {
+    let request = client.put(url_of(router, key)).header(header::CONTENT_TYPE, RECORD_TYPE).timeout(ANSWER_DEADLINE);
+    let response = request.body(record.bytes.clone()).send().await;
+    match response.and_then(reqwest::Response::error_for_status) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(router_problem(router, root_cause(&error))),
+    }
+}
+
+/// While the look-up runs, `newest` has the best record so far.
+async fn ask_dht(dht: &Dht, key: &PeerId, newest: &Mutex<Option<Record>>) -> Result<Option<Record>, String> {
+    let keep_newest = |bytes| {
+        let Ok(record) = Record::verify(key, bytes, Timestamp::now()) else { return };
+        let mut kept = newest.lock();
+        if kept.as_ref().is_none_or(|kept| record.rank() >= kept.rank()) {
+            *kept = Some(record);
+        }
+    };
+    dht.get_value(dht_key(key), keep_newest).await.map_err(|error| error.to_string())?;
+    Ok(newest.lock().take())
+}
+
 /// Asks a delegated router for a record, and verifies it.
-async fn ask(client: &Client, router: &Url, key: &PeerId) -> Result<Option<Record>, String> {
+async fn ask_router(client: &Client, router: &Url, key: &PeerId) -> Result<Option<Record>, String> {
     let text = |error: reqwest::Error| root_cause(&error).to_string();
     let request = client.get(url_of(router, key)).header(header::ACCEPT, RECORD_TYPE).timeout(ANSWER_DEADLINE);
     let mut response = request.send().await.map_err(text)?;
@@ -134,6 +156,7 @@ async fn ask(client: &Client, router: &Url, key: &PeerId) -> Result<Option<Recor
         StatusCode::BAD_REQUEST | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED => return Ok(None),
         status => return Err(format!("answered {status}")),
     }
+
     let mut bytes = BytesMut::new();
     while let Some(chunk) = response.chunk().await.map_err(text)? {
         bytes.extend_from_slice(&chunk);

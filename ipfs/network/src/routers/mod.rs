@@ -105,10 +105,9 @@ impl Routers {
         if urls.is_empty() {
             return Ok(None);
         }
-        let builder = || http_client::for_strangers().connect_timeout(CONNECT_DEADLINE);
         let to_routers = http_client::builder().redirect(http_client::safe_redirects());
-        let to_providers =
-            builder().dns_resolver(Arc::new(CheckedDns { trust, proxy: http_client::https_proxy_host() }));
+        let dns = CheckedDns { trust, proxy: http_client::https_proxy_host() };
+        let to_providers = http_client::for_strangers().connect_timeout(CONNECT_DEADLINE).dns_resolver(Arc::new(dns));
         let failed = |error| Error::internal(format!("{ROUTERS}: {error}"));
         Ok(Some(Routers(Arc::new(Inner {
             urls: urls.iter().map(|url| parse(url)).collect::<Result<_>>()?,
@@ -185,13 +184,18 @@ impl Progress<'_> {
         let Some(peer) = id.and_then(|id| parse_peer_id(id).ok()) else { return };
         let node = Contact::new(peer, addresses.iter().filter_map(|address| address.parse().ok()), Trust::AlsoPrivate);
         if addresses.is_empty() || !node.addresses.is_empty() {
-            self.change(|answer| answer.nodes.extend((answer.nodes.len() < MAX_NODES).then_some(node)));
+            self.change(|answer| {
+                if answer.nodes.len() < MAX_NODES {
+                    answer.nodes.push(node);
+                }
+            });
         }
     }
 
     fn gateways(&self) -> usize {
         self.all.borrow().routers.get(self.at).map_or(0, |answer| answer.gateways.len())
     }
+
     fn change(&self, change: impl FnOnce(&mut Answer)) {
         self.all.send_modify(|answers| {
             if let Some(answer) = answers.routers.get_mut(self.at) {
@@ -238,15 +242,16 @@ impl Inner {
             StatusCode::NOT_FOUND => return Ok(()),
             status => return Err(format!("answered {status}")),
         }
+
         let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let is_stream = media_type.is_some_and(|value| value.starts_with(LINES));
         let mut records = Records::new(if is_stream { Layout::Lines } else { Layout::Document });
         let mut bytes = 0;
         while let Some(piece) = response.chunk().await.map_err(|error| root_cause(&error).to_string())? {
             for record in records.read(&piece) {
-                let urls = record.addresses.unwrap_or_default();
-                progress.add_node(record.id.as_deref(), &urls);
-                let urls: Vec<Url> = urls.iter().filter_map(|address| gateway_url(address)).collect();
+                let addresses = record.addresses.unwrap_or_default();
+                progress.add_node(record.id.as_deref(), &addresses);
+                let urls: Vec<Url> = addresses.iter().filter_map(|address| gateway_url(address)).collect();
                 self.add_provider(urls, filter, progress);
             }
             bytes += piece.len();
@@ -303,10 +308,10 @@ impl fmt::Display for Answer {
             (_, _, 0) => write!(f, "{router} named {providers}, none of them over HTTP")?,
             (_, _, _) => write!(f, "{router} named {providers}, {over_http} of them over HTTP")?,
         }
-        match ignored {
-            0 => Ok(()),
-            ignored => write!(f, " ({ignored} ignored because of private addresses; to use them, set {ALLOW_PRIVATE})"),
+        if *ignored > 0 {
+            write!(f, " ({ignored} ignored because of private addresses; to use them, set {ALLOW_PRIVATE})")?;
         }
+        Ok(())
     }
 }
 

@@ -17,6 +17,7 @@ pub fn gateway_url(address: &str) -> Option<Url> {
         ("dns" | "dns4" | "dns6", name) => Host::parse(name).ok()?,
         _ => return None,
     };
+
     let mut port = None;
     let mut is_http = false;
     let mut has_tls = false;
@@ -26,15 +27,25 @@ pub fn gateway_url(address: &str) -> Option<Url> {
             "tcp" => port = Some(parts.next()?.parse().ok()?),
             "tls" => has_tls = true,
             // The certificate is valid only for this name.
-            "sni" => (host, has_tls) = (Host::parse(parts.next()?).ok()?, true),
+            "sni" => {
+                host = Host::parse(parts.next()?).ok()?;
+                has_tls = true;
+            }
             "http" => is_http = true,
-            "https" => (is_http, has_tls) = (true, true),
+            "https" => {
+                is_http = true;
+                has_tls = true;
+            }
             "http-path" => path = unescape(parts.next()?, Plus::IsPlus)?.into_owned(),
-            "p2p" | "ipfs" => drop(parts.next()?),
+            "p2p" | "ipfs" => {
+                let _peer_id = parts.next()?;
+            }
             _ => return None,
         }
     }
-    let mut url: Url = format!("{}://{host}/", if has_tls { "https" } else { "http" }).parse().ok()?;
+
+    let scheme = if has_tls { "https" } else { "http" };
+    let mut url: Url = format!("{scheme}://{host}/").parse().ok()?;
     url.set_port(port).ok()?;
     url.set_path(&path);
     is_http.then_some(url)
@@ -43,7 +54,10 @@ pub fn gateway_url(address: &str) -> Option<Url> {
 /// Whether the host of a URL may be contacted. Names are checked when they are resolved.
 pub fn is_permitted(url: &Url, trust: Trust) -> bool {
     let host = url.host_str().unwrap_or_default();
-    host.trim_matches(['[', ']']).parse::<IpAddr>().ok().is_none_or(|ip| trust.permits(ip))
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => trust.permits(ip),
+        Err(_) => true,
+    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,9 @@ use crate::trust::Trust;
 /// Maximum number of addresses that are kept of one node.
 const MAX_ADDRESSES: usize = 12;
 
+/// Maximum number of these that lead through a relay.
+const MAX_RELAYED_ADDRESSES: usize = MAX_ADDRESSES / 3;
+
 /// Maximum size of an address in binary form.
 const MAX_ADDRESS_BYTES: usize = 512;
 
@@ -81,7 +84,8 @@ impl Contact {
                 list.push(address);
             }
         }
-        relayed.truncate(MAX_ADDRESSES / 3);
+
+        relayed.truncate(MAX_RELAYED_ADDRESSES);
         direct.truncate(MAX_ADDRESSES - relayed.len());
         direct.append(&mut relayed);
         Contact { peer, addresses: direct, trust }

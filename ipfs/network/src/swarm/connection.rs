@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use multiaddr::{Multiaddr, Protocol};
@@ -21,7 +21,7 @@ const MAX_INCOMING_STREAMS: usize = 32;
 
 /// How long a connection rests when it has too many streams, before it resets the newest one. Kubo opens a stream for
 /// each message, and a burst of them ends as soon as they have been read.
-const STREAM_PATIENCE: Duration = Duration::from_millis(100);
+const STREAM_LIMIT_WAIT: Duration = Duration::from_millis(100);
 
 /// Timeout for opening a stream and agreeing on its protocol.
 const OPEN_DEADLINE: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ pub struct Connection {
 pub struct Incoming {
     pub connection: Arc<Connection>,
     stream: yamux::Stream,
-    turn: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Incoming {
@@ -53,7 +53,7 @@ impl Incoming {
     ) -> io::Result<(&'static str, Stream, OwnedSemaphorePermit)> {
         let (protocol, stream) =
             timeout(OPEN_DEADLINE, listener_select_proto(self.stream, protocols.to_vec())).await??;
-        Ok((protocol, stream, self.turn))
+        Ok((protocol, stream, self.permit))
     }
 }
 
@@ -69,12 +69,15 @@ impl Connection {
         let (openings, requests) = mpsc::channel(1);
         slot.touch();
         let connection = Arc::new(Connection { peer, address, is_incoming, slot, openings });
-        (connection.clone(), async move {
-            if let Some(Err(error)) = connection.slot.end.race(connection.drive(muxer, requests, streams)).await {
+        let driven = connection.clone();
+        let task = async move {
+            let driving = driven.drive(muxer, requests, streams);
+            if let Some(Err(error)) = driven.slot.end.race(driving).await {
                 tracing::debug!(%peer, %error, "lost a connection");
             }
-            connection.close();
-        })
+            driven.close();
+        };
+        (connection, task)
     }
 
     pub fn id(&self) -> u64 {
@@ -108,7 +111,8 @@ impl Connection {
             let (opening, opened) = oneshot::channel();
             self.openings.send(opening).await.map_err(|_| io::ErrorKind::NotConnected)?;
             let stream = opened.await.map_err(|_| io::ErrorKind::NotConnected)?;
-            Ok(dialer_select_proto(stream, protocols.to_vec(), Version::V1).await?.1)
+            let (_, negotiated) = dialer_select_proto(stream, protocols.to_vec(), Version::V1).await?;
+            Ok(negotiated)
         })
         .await
     }
@@ -119,32 +123,42 @@ impl Connection {
         mut requests: mpsc::Receiver<Opening>,
         streams: mpsc::Sender<Incoming>,
     ) -> yamux::Result<()> {
-        let turns = Arc::new(Semaphore::new(MAX_INCOMING_STREAMS));
+        let permits = Arc::new(Semaphore::new(MAX_INCOMING_STREAMS));
         let mut waiting: Option<Opening> = None;
         loop {
-            let next = poll_fn(|context| {
-                loop {
-                    if waiting.is_none()
-                        && let Poll::Ready(request) = requests.poll_recv(context)
-                    {
-                        waiting = request;
-                    }
-                    if waiting.is_some()
-                        && let Poll::Ready(stream) = muxer.poll_new_outbound(context)?
-                    {
-                        // The caller may be gone.
-                        drop(waiting.take().map(|opening| opening.send(stream)));
-                    } else {
-                        return muxer.poll_next_inbound(context);
-                    }
-                }
-            });
+            let next = poll_fn(|context| poll_streams(&mut muxer, &mut requests, &mut waiting, context));
             let Some(stream) = next.await.transpose()? else { return Ok(()) };
-            if let Ok(Ok(turn)) = timeout(STREAM_PATIENCE, turns.clone().acquire_owned()).await
-                && streams.send(Incoming { connection: self.clone(), stream, turn }).await.is_err()
+            if let Ok(Ok(permit)) = timeout(STREAM_LIMIT_WAIT, permits.clone().acquire_owned()).await
+                && streams.send(Incoming { connection: self.clone(), stream, permit }).await.is_err()
             {
                 return Ok(());
             }
+        }
+    }
+}
+
+/// Opens the streams that this node requests, and returns the next one that the other node opens. `waiting` keeps a
+/// request until the muxer can open a stream for it.
+fn poll_streams(
+    muxer: &mut Muxer,
+    requests: &mut mpsc::Receiver<Opening>,
+    waiting: &mut Option<Opening>,
+    context: &mut Context<'_>,
+) -> Poll<Option<yamux::Result<yamux::Stream>>> {
+    loop {
+        if waiting.is_none()
+            && let Poll::Ready(request) = requests.poll_recv(context)
+        {
+            *waiting = request;
+        }
+        if waiting.is_some()
+            && let Poll::Ready(stream) = muxer.poll_new_outbound(context)?
+            && let Some(opening) = waiting.take()
+        {
+            // The caller may be gone.
+            let _ = opening.send(stream);
+        } else {
+            return muxer.poll_next_inbound(context);
         }
     }
 }

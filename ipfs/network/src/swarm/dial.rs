@@ -1,6 +1,7 @@
 //! Connects to other nodes. Errors do not say what happened at an address, so that nobody can scan ports with them.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,15 +32,16 @@ impl Swarm {
     pub fn connect<'a>(self: &'a Arc<Self>, contact: &'a Contact) -> Attempt<'a> {
         let dialing = async move {
             let lock = self.dial_lock(contact.peer);
-            let _turn = lock.lock().await;
-            match self.connection(&contact.peer) {
-                Some(connection) => Some(connection),
-                None if contact.peer == self.own => None,
-                None => {
-                    let routes = contact.addresses.iter().filter_map(Route::of);
-                    first(routes.map(|route| self.dial(contact.peer, route, contact.trust).boxed()).collect()).await
-                }
+            let _guard = lock.lock().await;
+            if let Some(connection) = self.connection(&contact.peer) {
+                return Some(connection);
             }
+            if contact.peer == self.own {
+                return None;
+            }
+            let routes = contact.addresses.iter().filter_map(Route::of);
+            let attempts = routes.map(|route| self.dial(contact.peer, route, contact.trust).boxed()).collect();
+            first(attempts).await
         };
         timeout(DIAL_DEADLINE, dialing).map(|dialed| dialed.ok().flatten()).boxed()
     }
@@ -66,15 +68,15 @@ impl Swarm {
     }
 
     async fn dial_directly(self: &Arc<Self>, peer: PeerId, target: Target, trust: Trust) -> Option<Arc<Connection>> {
-        let attempts = self.resolver.sockets(target, peer, trust).await.into_iter().map(|socket| {
-            async move {
-                let slot = self.slots.take(None, &self.shutdown)?;
-                let pipe = async { pipe(TcpStream::connect(socket).await?, self.traffic.clone()) };
-                self.establish(peer, tcp_address(socket.ip(), socket.port()), pipe, slot, None).await
-            }
-            .boxed()
-        });
-        first(attempts.collect()).await
+        let sockets = self.resolver.sockets(target, peer, trust).await;
+        let attempts = sockets.into_iter().map(|socket| self.dial_socket(peer, socket).boxed()).collect();
+        first(attempts).await
+    }
+
+    async fn dial_socket(self: &Arc<Self>, peer: PeerId, socket: SocketAddr) -> Option<Arc<Connection>> {
+        let slot = self.slots.take(None, &self.shutdown)?;
+        let pipe = async { pipe(TcpStream::connect(socket).await?, self.traffic.clone()) };
+        self.establish(peer, tcp_address(socket.ip(), socket.port()), pipe, slot, None).await
     }
 
     async fn establish(
@@ -102,7 +104,9 @@ async fn first(attempts: Vec<Attempt<'_>>) -> Option<Arc<Connection>> {
     let mut waiting = attempts.into_iter();
     let mut running = FuturesUnordered::new();
     loop {
-        running.extend(waiting.next());
+        if let Some(attempt) = waiting.next() {
+            running.push(attempt);
+        }
         tokio::select! {
             ended = running.next() => if let Some(connection) = ended? {
                 return Some(connection);

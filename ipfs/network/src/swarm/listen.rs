@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use multiaddr::Multiaddr;
+use multiaddr::{Multiaddr, Protocol};
 use parking_lot::Mutex;
 use pinfold_base::address::is_public;
 use socket2::{Domain, Socket, Type};
@@ -56,21 +56,23 @@ impl Addresses {
         let mut listeners = Vec::new();
         let mut problem = None;
         for socket in &config.listen {
+            let is_any_ipv6 = socket.is_ipv6() && socket.ip().is_unspecified();
             match listen(*socket) {
                 Ok(listener) => listeners.push(listener),
                 // Many machines have no IPv6.
-                Err(error)
-                    if socket.is_ipv6() && socket.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
-                }
+                Err(error) if is_any_ipv6 && error.kind() != io::ErrorKind::AddrInUse => {}
                 Err(error) => problem = Some(format!("cannot listen on {socket}: {error}")),
             }
         }
-        let listening = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
-        let configured = config.announced.clone();
-        (
-            Addresses { listening, problem, configured, interfaces: Mutex::default(), outside: Mutex::default() },
-            listeners,
-        )
+
+        let addresses = Addresses {
+            listening: listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect(),
+            problem,
+            configured: config.announced.clone(),
+            interfaces: Mutex::default(),
+            outside: Mutex::default(),
+        };
+        (addresses, listeners)
     }
 
     /// All addresses of the node, the public ones first.
@@ -79,7 +81,11 @@ impl Addresses {
             return self.configured.clone();
         }
         let mut all = self.of_interfaces();
-        all.extend(self.outside.lock().forwarded.clone().filter(|address| !all.contains(address)));
+        if let Some(forwarded) = &self.outside.lock().forwarded
+            && !all.contains(forwarded)
+        {
+            all.push(forwarded.clone());
+        }
         all.sort_by_key(scope);
         all
     }
@@ -90,10 +96,14 @@ impl Addresses {
 
     /// The port at which strangers are expected. A NAT may forward a configured one to another port.
     pub fn outside_port(&self) -> Option<u16> {
-        let mut parts = self.configured.iter().filter(|address| scope(address) == Scope::Internet).flatten();
-        let configured =
-            parts.find_map(|part| if let multiaddr::Protocol::Tcp(port) = part { Some(port) } else { None });
-        configured.or(self.listening.first().map(SocketAddr::port))
+        for address in self.configured.iter().filter(|address| scope(address) == Scope::Internet) {
+            for part in address {
+                if let Protocol::Tcp(port) = part {
+                    return Some(port);
+                }
+            }
+        }
+        self.listening.first().map(SocketAddr::port)
     }
 
     /// The addresses that are of use to the node at the other end of a connection.
@@ -104,7 +114,10 @@ impl Addresses {
     /// Whether the node can be reached from the internet, by the latest evidence. `None` if there is none.
     pub fn is_reachable(&self) -> Option<bool> {
         let Outside { reached_at, missed_at, .. } = *self.outside.lock();
-        reached_at.or(missed_at).map(|_| reached_at > missed_at)
+        if reached_at.is_none() && missed_at.is_none() {
+            return None;
+        }
+        Some(reached_at > missed_at)
     }
 
     /// Whether it is certain that strangers cannot connect.
@@ -117,22 +130,21 @@ impl Addresses {
         cached.take_if(|(at, _)| at.elapsed() > INTERFACES_TTL);
         let (_, addresses) = cached.get_or_insert_with(|| {
             let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-            let of_socket = |socket: &SocketAddr| -> Vec<Multiaddr> {
-                if !socket.ip().is_unspecified() {
-                    return vec![tcp_address(socket.ip(), socket.port())];
-                }
-                let is_usable = |ip: &IpAddr| ip.is_ipv4() == socket.is_ipv4() && Trust::AlsoPrivate.permits(*ip);
-                interfaces
-                    .iter()
-                    .map(if_addrs::Interface::ip)
-                    .filter(is_usable)
-                    .map(|ip| tcp_address(ip, socket.port()))
-                    .collect()
-            };
-            (Instant::now(), self.listening.iter().flat_map(of_socket).collect())
+            let addresses = self.listening.iter().flat_map(|socket| addresses_of_socket(*socket, &interfaces));
+            (Instant::now(), addresses.collect())
         });
         addresses.clone()
     }
+}
+
+/// A socket without a specific IP address listens on all interfaces.
+fn addresses_of_socket(socket: SocketAddr, interfaces: &[if_addrs::Interface]) -> Vec<Multiaddr> {
+    if !socket.ip().is_unspecified() {
+        return vec![tcp_address(socket.ip(), socket.port())];
+    }
+    let is_usable = |ip: &IpAddr| ip.is_ipv4() == socket.is_ipv4() && Trust::AlsoPrivate.permits(*ip);
+    let ips = interfaces.iter().map(if_addrs::Interface::ip).filter(is_usable);
+    ips.map(|ip| tcp_address(ip, socket.port())).collect()
 }
 
 /// From how far away an address can be used.
@@ -172,9 +184,8 @@ impl Swarm {
                     let swarm = self.clone();
                     let end = slot.end.clone();
                     tokio::spawn(async move {
-                        if let Some(Err(error)) =
-                            end.race(within(HANDSHAKE_DEADLINE, swarm.accept(tcp, from, slot))).await
-                        {
+                        let handshake = within(HANDSHAKE_DEADLINE, swarm.accept(tcp, from, slot));
+                        if let Some(Err(error)) = end.race(handshake).await {
                             tracing::trace!(%from, %error, "a handshake has failed");
                         }
                     });

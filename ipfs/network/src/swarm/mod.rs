@@ -140,14 +140,18 @@ impl Swarm {
         tokio::spawn(async move {
             task.await;
             drop(relay);
-            let mut connections = swarm.connections.lock();
-            let list = connections.entry(peer).or_default();
-            list.retain(|connection| connection.id() != id);
-            if list.is_empty() {
-                connections.remove(&peer);
-            }
+            swarm.remove(peer, id);
         });
         Ok(connection)
+    }
+
+    fn remove(&self, peer: PeerId, connection_id: u64) {
+        let mut connections = self.connections.lock();
+        let list = connections.entry(peer).or_default();
+        list.retain(|connection| connection.id() != connection_id);
+        if list.is_empty() {
+            connections.remove(&peer);
+        }
     }
 }
 

@@ -24,7 +24,10 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const HANDSHAKE_TIME: Duration = Duration::from_millis(200);
 
 /// Number of nodes that are asked at the same time.
-const WITNESSES: usize = 5;
+const PARALLEL_DIAL_BACKS: usize = 5;
+
+/// The kind of a request.
+const DIAL: i32 = 0;
 
 /// The statuses of an answer that say something about this node.
 const OK: i32 = 0;
@@ -32,7 +35,6 @@ const DIAL_FAILED: i32 = 100;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Message {
-    /// 0 for a request.
     #[prost(int32, optional, tag = 1)]
     kind: Option<i32>,
     #[prost(message, optional, tag = 2)]
@@ -56,35 +58,48 @@ struct Answer {
 /// Asks some of the nodes to dial back, and records the result in the addresses of the swarm.
 pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) {
     let started = Instant::now();
-    let outside = nodes.iter().filter(|node| !node.is_relayed() && ip_of(&node.address).is_some_and(is_public));
-    let asked: Vec<_> = outside.take(WITNESSES).map(|node| within(DEADLINE, ask(swarm, node))).collect();
-    let answers: Vec<Option<Multiaddr>> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+    let public = nodes.iter().filter(|node| !node.is_relayed() && ip_of(&node.address).is_some_and(is_public));
+    let requests: Vec<_> =
+        public.take(PARALLEL_DIAL_BACKS).map(|node| within(DEADLINE, request_dial_back(swarm, node))).collect();
+    let results = futures::future::join_all(requests).await;
+    let answers: Vec<Option<Multiaddr>> = results.into_iter().filter_map(Result::ok).collect();
     if answers.is_empty() {
         return;
     }
+
     sleep(HANDSHAKE_TIME).await;
     let mut outside = swarm.addresses.outside.lock();
     // An answer alone proves nothing, because anybody can say that a dial has succeeded.
     if outside.reached_at > Some(started) {
-        let agreed =
-            answers.iter().flatten().max_by_key(|one| answers.iter().flatten().filter(|other| other == one).count());
-        outside.forwarded = agreed.cloned().or(outside.forwarded.take());
+        if let Some(address) = most_reported(&answers) {
+            outside.forwarded = Some(address.clone());
+        }
     } else {
-        (outside.missed_at, outside.forwarded) = (Some(Instant::now()), None);
+        outside.missed_at = Some(Instant::now());
+        outside.forwarded = None;
     }
 }
 
+fn most_reported(answers: &[Option<Multiaddr>]) -> Option<&Multiaddr> {
+    let addresses = || answers.iter().flatten();
+    addresses().max_by_key(|one| addresses().filter(|other| other == one).count())
+}
+
 /// Returns the address at which a node sees this one, or `None` if its dial has failed.
-async fn ask(swarm: &Swarm, node: &Connection) -> io::Result<Option<Multiaddr>> {
+async fn request_dial_back(swarm: &Swarm, node: &Connection) -> io::Result<Option<Multiaddr>> {
     let ip = ip_of(&observed_address(node).await?).filter(|ip| is_public(*ip));
     // Kubo dials no names, so a configured one is not enough.
     let port = swarm.addresses.outside_port();
-    let observed = ip.zip(port).map(|(ip, port)| tcp_address(ip, port)).ok_or_else(|| invalid("no address to dial"))?;
+    let (Some(ip), Some(port)) = (ip, port) else { return Err(invalid("no address to dial")) };
+    let observed = tcp_address(ip, port);
+
     let addresses = swarm.addresses.public().iter().chain([&observed]).map(Multiaddr::to_vec).collect();
     let request = Some(Request { node: Some(Node { id: swarm.own.to_bytes(), addresses }) });
     let mut stream = node.open(&[AUTONAT]).await?;
-    wire::write(&mut stream, &Message { kind: Some(0), request, answer: None }).await?;
-    match wire::read::<Message>(&mut stream, MAX_MESSAGE_BYTES).await?.answer.map(|answer| answer.status) {
+    wire::write(&mut stream, &Message { kind: Some(DIAL), request, answer: None }).await?;
+
+    let response: Message = wire::read(&mut stream, MAX_MESSAGE_BYTES).await?;
+    match response.answer.map(|answer| answer.status) {
         Some(OK) => Ok(Some(observed)),
         Some(DIAL_FAILED) => Ok(None),
         Some(_) | None => Err(invalid("the node has not tried")),

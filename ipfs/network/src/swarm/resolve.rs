@@ -17,6 +17,9 @@ use super::address::{Route, Target};
 const MAX_LOOK_UPS: usize = 8;
 const MAX_SOCKETS: usize = 4;
 
+/// Maximum number of threads that wait for the resolver of the system.
+const MAX_THREADS: usize = 16;
+
 #[derive(Default)]
 pub struct Resolver(OnceLock<Option<TokioResolver>>);
 
@@ -50,10 +53,10 @@ impl Resolver {
 
 /// The look-up keeps its thread even if the caller gives up, and the block store needs these threads too.
 async fn ask_system(name: String, port: u16) -> Option<Vec<SocketAddr>> {
-    static THREADS: Semaphore = Semaphore::const_new(16);
-    let turn = THREADS.acquire().await.ok()?;
+    static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
+    let permit = THREADS.acquire().await.ok()?;
     let look_up = move || {
-        let _turn = turn;
+        let _permit = permit;
         Some((name, port).to_socket_addrs().ok()?.collect())
     };
     tokio::task::spawn_blocking(look_up).await.ok()?

@@ -1,5 +1,5 @@
 //! Limits the number of connections. Each one has a slot from its first byte on. When all slots are taken, the
-//! connection that matters least makes room, so that nobody can lock others out by connecting first.
+//! connection that matters least is evicted, so that nobody can lock others out by connecting first.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ const MAX_PER_ADDRESS: usize = 8;
 /// behind NAT dials only once to offer the content of a pin, which may wait in a queue.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
-/// Time for which a connection that this node has dialed is among the last to make room, so that it can be put to use.
+/// Time for which a connection that this node has dialed is among the last to be evicted, so that it can be put to use.
 const FRESH_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
@@ -39,6 +39,17 @@ struct Entry {
     end: Shutdown,
 }
 
+impl Table {
+    /// Ends the connection that matters least among the candidates. Returns `None` if all of them are held.
+    fn evict(&mut self, is_candidate: impl Fn(&Entry) -> bool) -> Option<()> {
+        let candidates = self.entries.iter().filter(|(_, entry)| entry.holds == 0 && is_candidate(entry));
+        let (&id, _) = candidates
+            .min_by_key(|(id, entry)| (entry.is_fresh_dial(), entry.source.is_some(), entry.used_at, **id))?;
+        self.entries.remove(&id)?.end.trigger();
+        Some(())
+    }
+}
+
 impl Entry {
     fn is_fresh_dial(&self) -> bool {
         self.source.is_none() && self.used_at.is_some_and(|at| at.elapsed() < FRESH_TIME)
@@ -55,7 +66,10 @@ pub struct Slot {
 }
 
 /// Protects a connection for as long as this node needs it.
-pub struct Hold(Slots, u64);
+pub struct Hold {
+    slots: Slots,
+    id: u64,
+}
 
 impl Slots {
     pub fn new(max: usize) -> Slots {
@@ -66,15 +80,14 @@ impl Slots {
     pub fn take(&self, source: Option<IpAddr>, parent: &Shutdown) -> Option<Slot> {
         let source = source.map(|ip| if ip.is_loopback() { ip } else { client_network(ip) });
         let mut table = self.0.lock();
-        let neighbours = table.entries.values().filter(|entry| entry.source == source).count();
-        let is_crowded = source.is_some_and(|ip| !ip.is_loopback()) && neighbours >= MAX_PER_ADDRESS;
-        if is_crowded || table.entries.len() >= table.max {
-            let rivals =
-                table.entries.iter().filter(|(_, entry)| entry.holds == 0 && (!is_crowded || entry.source == source));
-            let (&least, _) = rivals
-                .min_by_key(|(id, entry)| (entry.is_fresh_dial(), entry.source.is_some(), entry.used_at, **id))?;
-            table.entries.remove(&least)?.end.trigger();
+        let from_source = table.entries.values().filter(|entry| entry.source == source).count();
+        let is_source_full = source.is_some_and(|ip| !ip.is_loopback()) && from_source >= MAX_PER_ADDRESS;
+        if is_source_full {
+            table.evict(|entry| entry.source == source)?;
+        } else if table.entries.len() >= table.max {
+            table.evict(|_| true)?;
         }
+
         table.last_id += 1;
         let id = table.last_id;
         let end = parent.child();
@@ -91,7 +104,9 @@ impl Slots {
     }
 
     fn change(&self, id: u64, change: impl FnOnce(&mut Entry)) {
-        self.0.lock().entries.get_mut(&id).map(change);
+        if let Some(entry) = self.0.lock().entries.get_mut(&id) {
+            change(entry);
+        }
     }
 }
 
@@ -102,7 +117,7 @@ impl Slot {
 
     pub fn hold(&self) -> Hold {
         self.slots.change(self.id, |entry| entry.holds += 1);
-        Hold(self.slots.clone(), self.id)
+        Hold { slots: self.slots.clone(), id: self.id }
     }
 
     /// Ends the connection, and frees its slot.
@@ -120,7 +135,10 @@ impl Drop for Slot {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.0.change(self.1, |entry| (entry.holds, entry.used_at) = (entry.holds - 1, Some(Instant::now())));
+        self.slots.change(self.id, |entry| {
+            entry.holds -= 1;
+            entry.used_at = Some(Instant::now());
+        });
     }
 }
 

@@ -29,8 +29,14 @@ pub type Pipe = Box<dyn Duplex>;
 #[derive(Debug, Default)]
 pub struct Meter {
     total: AtomicU64,
-    /// The total at the last sample, and the rate before it.
-    sample: Mutex<(u64, f64)>,
+    sample: Mutex<Sample>,
+}
+
+#[derive(Debug, Default)]
+struct Sample {
+    total: u64,
+    /// The rate since the previous sample.
+    per_second: f64,
 }
 
 impl Meter {
@@ -39,13 +45,14 @@ impl Meter {
     }
 
     pub fn per_second(&self) -> f64 {
-        self.sample.lock().1
+        self.sample.lock().per_second
     }
 
     pub(super) fn sample(&self, after: Duration) {
         let mut sample = self.sample.lock();
         let total = self.total();
-        *sample = (total, (total - sample.0) as f64 / after.as_secs_f64());
+        sample.per_second = (total - sample.total) as f64 / after.as_secs_f64();
+        sample.total = total;
     }
 }
 
@@ -55,35 +62,38 @@ pub struct Traffic {
     pub sent: Meter,
 }
 
-struct Socket(TcpStream, Arc<Traffic>);
+struct Socket {
+    tcp: TcpStream,
+    traffic: Arc<Traffic>,
+}
 
 pub fn pipe(tcp: TcpStream, traffic: Arc<Traffic>) -> io::Result<Pipe> {
     tcp.set_nodelay(true)?;
     SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
-    Ok(Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, Socket(tcp, traffic))))
+    Ok(Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, Socket { tcp, traffic })))
 }
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut buffer = ReadBuf::new(bytes);
-        ready!(Pin::new(&mut self.0).poll_read(context, &mut buffer))?;
-        self.1.received.total.fetch_add(buffer.filled().len() as u64, Ordering::Relaxed);
+        ready!(Pin::new(&mut self.tcp).poll_read(context, &mut buffer))?;
+        self.traffic.received.total.fetch_add(buffer.filled().len() as u64, Ordering::Relaxed);
         Poll::Ready(Ok(buffer.filled().len()))
     }
 }
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.0).poll_write(context, bytes))?;
-        self.1.sent.total.fetch_add(written as u64, Ordering::Relaxed);
+        let written = ready!(Pin::new(&mut self.tcp).poll_write(context, bytes))?;
+        self.traffic.sent.total.fetch_add(written as u64, Ordering::Relaxed);
         Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.tcp).poll_flush(context)
     }
 
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.tcp).poll_shutdown(context)
     }
 }

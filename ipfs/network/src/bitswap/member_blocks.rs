@@ -1,5 +1,5 @@
 //! Serves blocks that only other members have. They are asked only for blocks that are known to belong to a pin: its
-//! root, what this node announces, and the links of blocks that were borrowed before.
+//! root, what this node announces, and the links of blocks that were fetched from them before.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,25 +23,31 @@ const LINK_TTL: Duration = Duration::from_secs(600);
 const MISS_TTL: Duration = Duration::from_secs(5);
 const MAX_MISSES: u64 = 4096;
 
-/// Number of blocks that are borrowed at the same time.
-const PARALLEL: usize = 16;
+/// Number of blocks that are fetched at the same time.
+const PARALLEL_FETCHES: usize = 16;
 
-pub struct Lending {
+pub struct MemberBlocks {
     content: Arc<dyn Content>,
     announcer: Option<Announcer>,
     /// The root of the pin to which each link belongs.
     links: Cache<Hash, Arc<Cid>>,
     misses: Cache<Hash, ()>,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
-impl Lending {
-    pub fn new(content: Arc<dyn Content>, announcer: Option<Announcer>) -> Lending {
+impl MemberBlocks {
+    pub fn new(content: Arc<dyn Content>, announcer: Option<Announcer>) -> MemberBlocks {
         let links =
             Cache::builder().max_capacity(MAX_LINKS).time_to_live(LINK_TTL).eviction_policy(EvictionPolicy::lru());
         let misses =
             Cache::builder().max_capacity(MAX_MISSES).time_to_live(MISS_TTL).eviction_policy(EvictionPolicy::lru());
-        Lending { content, announcer, links: links.build(), misses: misses.build(), turns: Semaphore::new(PARALLEL) }
+        MemberBlocks {
+            content,
+            announcer,
+            links: links.build(),
+            misses: misses.build(),
+            permits: Semaphore::new(PARALLEL_FETCHES),
+        }
     }
 
     /// Returns the root of a pin for each block that is worth asking the members for.
@@ -53,31 +59,33 @@ impl Lending {
             Some(announcer) => announcer.roots_of(cids).await,
             None => vec![None; cids.len()],
         };
-        // A block can be a pin of its own, even if the pin through which it is known has been removed.
-        let candidates: Vec<Cid> = cids
-            .iter()
-            .zip(announced)
-            .flat_map(|(cid, announced)| {
-                [*cid, self.links.get(cid.hash()).map_or(*cid, |root| *root), announced.unwrap_or(*cid)]
-            })
-            .collect();
-        let mut distinct = candidates.clone();
+
+        let mut candidates = Vec::with_capacity(cids.len());
+        for (cid, announced_root) in cids.iter().zip(announced) {
+            let linked_root = self.links.get(cid.hash()).map_or(*cid, |root| *root);
+            // A block can be a pin of its own, even if the pin through which it is known has been removed.
+            candidates.push([*cid, linked_root, announced_root.unwrap_or(*cid)]);
+        }
+
+        let mut distinct = candidates.as_flattened().to_vec();
         distinct.sort_unstable();
         distinct.dedup();
         let modes = self.content.pin_modes(&distinct).await?;
         let mode = |root: &Cid| modes[distinct.binary_search(root).ok()?];
-        let root = |(cid, roots): (&Cid, &[Cid])| {
+
+        let root_of = |cid: &Cid, roots: &[Cid]| {
             let recursive = roots.iter().find(|root| mode(root) == Some(PinMode::Recursive));
             // A direct pin does not cover the blocks to which its root links.
             let direct = || roots.iter().find(|root| root.hash() == cid.hash() && mode(root).is_some());
-            recursive.or_else(direct).copied().filter(|_| !self.misses.contains_key(cid.hash()))
+            let root = *recursive.or_else(direct)?;
+            if self.misses.contains_key(cid.hash()) { None } else { Some(root) }
         };
-        Ok(cids.iter().zip(candidates.chunks(3)).map(root).collect())
+        Ok(cids.iter().zip(&candidates).map(|(cid, roots)| root_of(cid, roots)).collect())
     }
 
-    pub async fn borrow(&self, want: Want) -> Option<Verified> {
-        let _turn = self.turns.acquire().await;
-        let Some(block) = self.content.borrow(want).await else {
+    pub async fn fetch(&self, want: Want) -> Option<Verified> {
+        let _permit = self.permits.acquire().await;
+        let Some(block) = self.content.fetch_from_member(want).await else {
             self.misses.insert(*want.cid.hash(), ());
             return None;
         };

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::message::{Kind, MAX_WANTS, Wanted};
 
 #[derive(Default)]
-pub struct Customer {
+pub struct Ledger {
     wants: Mutex<HashMap<Cid, Entry>>,
     has_changed: Notify,
 }
@@ -22,7 +22,7 @@ struct Entry {
     is_unmet: bool,
 }
 
-impl Customer {
+impl Ledger {
     /// Wants beyond the limit are dropped, as in Kubo.
     pub fn change(&self, changes: Vec<(Cid, Option<Wanted>)>, is_full: bool) {
         if changes.is_empty() && !is_full {
@@ -33,17 +33,21 @@ impl Customer {
             wants.clear();
         }
         for (cid, wanted) in changes {
-            match (wanted, wants.remove(&cid)) {
-                (Some(mut wanted), earlier) if wants.len() < MAX_WANTS => {
-                    if earlier.is_some_and(|entry| entry.wanted.kind == Kind::Block) {
-                        wanted.kind = Kind::Block;
-                    }
-                    wants.insert(cid, Entry { wanted, is_unmet: false });
-                }
-                (Some(_) | None, _) => {}
+            let earlier = wants.remove(&cid);
+            let Some(mut wanted) = wanted else { continue };
+            if wants.len() >= MAX_WANTS {
+                continue;
             }
+            if earlier.is_some_and(|entry| entry.wanted.kind == Kind::Block) {
+                wanted.kind = Kind::Block;
+            }
+            wants.insert(cid, Entry { wanted, is_unmet: false });
         }
         self.has_changed.notify_one();
+    }
+
+    pub fn clear(&self) {
+        self.change(Vec::new(), true);
     }
 
     pub async fn changed(&self) {
@@ -66,10 +70,11 @@ impl Customer {
         }
     }
 
-    /// Keeps a want for a later look.
-    pub fn put_aside(&self, cid: &Cid) {
+    /// Keeps a want for a missing block until `retry_unmet`. The node gets no second DONT_HAVE for it.
+    pub fn mark_unmet(&self, cid: &Cid) {
         if let Some(entry) = self.wants.lock().get_mut(cid) {
-            (entry.is_unmet, entry.wanted.wants_refusal) = (true, false);
+            entry.is_unmet = true;
+            entry.wanted.send_dont_have = false;
         }
     }
 
@@ -77,8 +82,10 @@ impl Customer {
         self.wants.lock().values().any(|entry| entry.is_unmet)
     }
 
-    pub fn look_again(&self) {
-        self.wants.lock().values_mut().for_each(|entry| entry.is_unmet = false);
+    pub fn retry_unmet(&self) {
+        for entry in self.wants.lock().values_mut() {
+            entry.is_unmet = false;
+        }
     }
 }
 
@@ -88,28 +95,28 @@ mod tests {
     use crate::tests::block;
 
     fn want(number: u32, kind: Kind) -> (Cid, Option<Wanted>) {
-        (*block(number, 4).cid(), Some(Wanted { kind, priority: number.cast_signed(), wants_refusal: true }))
+        (*block(number, 4).cid(), Some(Wanted { kind, priority: number.cast_signed(), send_dont_have: true }))
     }
 
     #[test]
     fn wants_are_limited_sorted_cancelled_and_replaced() {
-        let customer = Customer::default();
-        customer.change((0..3000).map(|number| want(number, Kind::Block)).collect(), false);
-        assert_eq!(customer.next(usize::MAX).len(), MAX_WANTS);
-        customer.change(vec![(want(1023, Kind::Block).0, None), want(1022, Kind::Have)], false);
+        let ledger = Ledger::default();
+        ledger.change((0..3000).map(|number| want(number, Kind::Block)).collect(), false);
+        assert_eq!(ledger.next(usize::MAX).len(), MAX_WANTS);
+        ledger.change(vec![(want(1023, Kind::Block).0, None), want(1022, Kind::Have)], false);
         let (cid, wanted) = want(1022, Kind::Block);
-        assert_eq!(customer.next(1), [(cid, wanted.unwrap())]);
-        customer.change(vec![want(5000, Kind::Have)], true);
-        assert_eq!(customer.next(usize::MAX).len(), 1);
+        assert_eq!(ledger.next(1), [(cid, wanted.unwrap())]);
+        ledger.change(vec![want(5000, Kind::Have)], true);
+        assert_eq!(ledger.next(usize::MAX).len(), 1);
     }
 
     #[test]
     fn a_want_for_the_block_survives_the_answer_to_an_earlier_question() {
-        let customer = Customer::default();
-        customer.change(vec![want(1, Kind::Have)], false);
-        let (cid, asked) = customer.next(1)[0];
-        customer.change(vec![want(1, Kind::Block)], false);
-        customer.answered(&cid, asked);
-        assert_eq!(customer.next(1)[0].1.kind, Kind::Block);
+        let ledger = Ledger::default();
+        ledger.change(vec![want(1, Kind::Have)], false);
+        let (cid, asked) = ledger.next(1)[0];
+        ledger.change(vec![want(1, Kind::Block)], false);
+        ledger.answered(&cid, asked);
+        assert_eq!(ledger.next(1)[0].1.kind, Kind::Block);
     }
 }

@@ -14,31 +14,45 @@ use tokio::time::{Instant, timeout_at};
 
 use super::message::{Hash, Kind, MAX_WANTS, Message, Payload, Wanted};
 use super::outbox::Outbox;
-use super::receive::Room;
+use super::receive::MessageMemory;
 
 /// Expected size of the blocks that have been asked for, but not taken yet. At 100 ms, this allows 160 MB/s.
 const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// The least that a want takes of the window. Some places in the list of the other node stay free for wants whose
-/// cancellation is on its way.
-const MIN_SHARE: u32 = WINDOW_BYTES / (MAX_WANTS as u32 - 64);
+/// Number of entries in the other node's wantlist that stay free for wants whose cancellation is on its way.
+const SPARE_WANTS: u32 = 64;
+
+/// Minimum number of bytes that a want takes of the window.
+const MIN_SHARE: u32 = WINDOW_BYTES / (MAX_WANTS as u32 - SPARE_WANTS);
+
+/// Number of wants after which the priorities of blocks repeat.
+const PRIORITY_CYCLE: u64 = 1 << 30;
+
+/// With each smaller block, the expected size falls by one part in this many.
+const SIZE_DECAY: u32 = 16;
 
 /// The expected size of blocks before the first has arrived.
 const USUAL_BLOCK_BYTES: u32 = 256 * 1024;
 
 /// When a node is no longer expected to answer a want.
-struct Patience {
+struct Timeouts {
     /// Time without any data of a large message.
     silence: Duration,
     /// Time without a wanted block, because anybody can send data.
-    drought: Duration,
+    without_block: Duration,
     total: Duration,
 }
 
-const FOR_BLOCK: Patience =
-    Patience { silence: Duration::from_secs(10), drought: Duration::from_secs(60), total: Duration::from_secs(300) };
-const FOR_HAVE: Patience =
-    Patience { silence: Duration::from_secs(4), drought: Duration::from_secs(10), total: Duration::from_secs(30) };
+const BLOCK_TIMEOUTS: Timeouts = Timeouts {
+    silence: Duration::from_secs(10),
+    without_block: Duration::from_secs(60),
+    total: Duration::from_secs(300),
+};
+const HAVE_TIMEOUTS: Timeouts = Timeouts {
+    silence: Duration::from_secs(4),
+    without_block: Duration::from_secs(10),
+    total: Duration::from_secs(30),
+};
 
 pub enum Answer {
     Block(Verified),
@@ -48,9 +62,9 @@ pub enum Answer {
 }
 
 /// The right to have one open want.
-pub type Turn = OwnedSemaphorePermit;
+pub type WindowPermit = OwnedSemaphorePermit;
 
-pub struct Supplier {
+pub struct Provider {
     pub peer: PeerId,
     window: Arc<Semaphore>,
     state: Mutex<State>,
@@ -62,30 +76,31 @@ struct State {
     /// Changes of the wants that have not been sent yet.
     changes: HashMap<Hash, (Cid, Option<Wanted>)>,
     last_id: u64,
+    /// The expected size of the next block.
     block_bytes: u32,
     progress_at: Instant,
     delivered_at: Instant,
     /// When the last want for a block was made.
-    ordered_at: Option<Instant>,
+    block_wanted_at: Option<Instant>,
 }
 
 struct Waiter {
     id: u64,
     cid: Cid,
     kind: Kind,
-    /// A block keeps the room of its message until it is taken.
-    answer: oneshot::Sender<(Answer, Option<Arc<Room>>)>,
+    /// A block keeps the memory of its message until it is taken.
+    answer: oneshot::Sender<(Answer, Option<Arc<MessageMemory>>)>,
 }
 
 /// Withdraws a want when nobody waits for it any more.
 struct Waiting<'a> {
-    supplier: &'a Supplier,
+    provider: &'a Provider,
     cid: Cid,
     id: u64,
 }
 
-impl Supplier {
-    pub fn new(peer: PeerId) -> Supplier {
+impl Provider {
+    pub fn new(peer: PeerId) -> Provider {
         let state = State {
             waiters: HashMap::new(),
             changes: HashMap::new(),
@@ -93,9 +108,9 @@ impl Supplier {
             block_bytes: USUAL_BLOCK_BYTES,
             progress_at: Instant::now(),
             delivered_at: Instant::now(),
-            ordered_at: None,
+            block_wanted_at: None,
         };
-        Supplier {
+        Provider {
             peer,
             window: Arc::new(Semaphore::new(WINDOW_BYTES as usize)),
             state: Mutex::new(state),
@@ -103,20 +118,23 @@ impl Supplier {
         }
     }
 
-    /// Waits for room in the window. Returns `None` if the node is gone.
-    pub async fn turn(&self, kind: Kind) -> Option<Turn> {
+    /// Waits for space in the window. Returns `None` if the node is gone.
+    pub async fn reserve(&self, kind: Kind) -> Option<WindowPermit> {
         let share = if kind == Kind::Block { self.state.lock().block_bytes } else { 0 };
         self.window.clone().acquire_many_owned(share.clamp(MIN_SHARE, WINDOW_BYTES)).await.ok()
     }
 
-    pub async fn ask(&self, cid: Cid, kind: Kind, _turn: Turn) -> Answer {
+    pub async fn ask(&self, cid: Cid, kind: Kind, _permit: WindowPermit) -> Answer {
         let (answer, mut answered) = oneshot::channel();
         let _waiting = self.register(cid, kind, answer);
         let asked_at = Instant::now();
-        let Patience { silence, drought, total } = if kind == Kind::Block { FOR_BLOCK } else { FOR_HAVE };
+        let Timeouts { silence, without_block, total } =
+            if kind == Kind::Block { BLOCK_TIMEOUTS } else { HAVE_TIMEOUTS };
         let deadline = || {
             let State { progress_at, delivered_at, .. } = *self.state.lock();
-            (progress_at.max(asked_at) + silence).min(delivered_at.max(asked_at) + drought).min(asked_at + total)
+            let silence_ends = progress_at.max(asked_at) + silence;
+            let block_is_due = delivered_at.max(asked_at) + without_block;
+            silence_ends.min(block_is_due).min(asked_at + total)
         };
         while !self.window.is_closed() {
             match timeout_at(deadline(), &mut answered).await {
@@ -128,27 +146,32 @@ impl Supplier {
         answered.try_recv().map_or(Answer::Silent, |(answer, _)| answer)
     }
 
-    fn register(&self, cid: Cid, kind: Kind, answer: oneshot::Sender<(Answer, Option<Arc<Room>>)>) -> Waiting<'_> {
+    fn register(
+        &self,
+        cid: Cid,
+        kind: Kind,
+        answer: oneshot::Sender<(Answer, Option<Arc<MessageMemory>>)>,
+    ) -> Waiting<'_> {
         let state = &mut *self.state.lock();
         state.last_id += 1;
         let waiters = state.waiters.entry(*cid.hash()).or_default();
         if waiters.iter().all(|waiter| waiter.kind == Kind::Have) {
             // Earlier wants are served first, but questions do not wait behind blocks.
-            let place = if kind == Kind::Block { 1 + state.last_id % (1 << 30) } else { 0 };
-            let priority = i32::MAX - i32::try_from(place).unwrap_or(0);
-            state.changes.insert(*cid.hash(), (cid, Some(Wanted { kind, priority, wants_refusal: true })));
+            let rank = if kind == Kind::Block { 1 + state.last_id % PRIORITY_CYCLE } else { 0 };
+            let priority = i32::MAX - i32::try_from(rank).unwrap_or(0);
+            state.changes.insert(*cid.hash(), (cid, Some(Wanted { kind, priority, send_dont_have: true })));
             self.has_changes.notify_one();
         }
         if kind == Kind::Block {
-            state.ordered_at = Some(Instant::now());
+            state.block_wanted_at = Some(Instant::now());
         }
         waiters.push(Waiter { id: state.last_id, cid, kind, answer });
-        Waiting { supplier: self, cid, id: state.last_id }
+        Waiting { provider: self, cid, id: state.last_id }
     }
 
     /// Whether the node has been asked for blocks lately.
     pub fn is_delivering(&self) -> bool {
-        self.state.lock().ordered_at.is_some_and(|at| at.elapsed() < FOR_BLOCK.total)
+        self.state.lock().block_wanted_at.is_some_and(|at| at.elapsed() < BLOCK_TIMEOUTS.total)
     }
 
     /// Records that a part of a large message has arrived.
@@ -161,24 +184,26 @@ impl Supplier {
     }
 
     /// Hands blocks to those who wait for them.
-    pub fn receive_blocks(&self, blocks: Vec<Payload>, room: Room) {
-        let room = Arc::new(room);
+    pub fn receive_blocks(&self, blocks: Vec<Payload>, memory: MessageMemory) {
+        let memory = Arc::new(memory);
         for payload in blocks {
             let Some(hash) = payload.hash() else { continue };
             // A small block must not keep the memory of a large message.
-            let data =
-                if 2 * payload.data.len() < room.bytes { Bytes::copy_from_slice(&payload.data) } else { payload.data };
+            let is_small = 2 * payload.data.len() < memory.bytes;
+            let data = if is_small { Bytes::copy_from_slice(&payload.data) } else { payload.data };
+
             let mut state = self.state.lock();
             for waiter in state.waiters.remove(&hash).unwrap_or_default() {
                 let size = u32::try_from(data.len()).unwrap_or(WINDOW_BYTES);
-                state.block_bytes = size.max(state.block_bytes - state.block_bytes / 16);
-                (state.progress_at, state.delivered_at) = (Instant::now(), Instant::now());
+                state.block_bytes = size.max(state.block_bytes - state.block_bytes / SIZE_DECAY);
+                state.progress_at = Instant::now();
+                state.delivered_at = Instant::now();
                 let answer = match check_bounds(&waiter.cid, &data) {
                     Ok(()) => Answer::Block(Verified::unchanged(waiter.cid, data.clone())),
                     Err(_) => Answer::Lacks,
                 };
                 // The waiter may be gone.
-                let _ = waiter.answer.send((answer, Some(room.clone())));
+                let _ = waiter.answer.send((answer, Some(memory.clone())));
             }
         }
     }
@@ -188,7 +213,8 @@ impl Supplier {
         for (cid, has) in presences {
             let Some(waiters) = state.waiters.get_mut(cid.hash()) else { continue };
             for waiter in waiters.extract_if(.., |waiter| !has || waiter.kind == Kind::Have) {
-                let _ = waiter.answer.send((if has { Answer::Has } else { Answer::Lacks }, None));
+                let answer = if has { Answer::Has } else { Answer::Lacks };
+                let _ = waiter.answer.send((answer, None));
             }
         }
     }
@@ -197,10 +223,14 @@ impl Supplier {
     pub async fn send_changes(&self, mut outbox: Outbox) {
         loop {
             outbox.idle_until(self.has_changes.notified()).await;
-            let mut wants: Vec<_> = std::mem::take(&mut self.state.lock().changes).into_values().collect();
-            // Cancellations come first, because they make room in the list of the other node.
+            let changes = std::mem::take(&mut self.state.lock().changes);
+            if changes.is_empty() {
+                continue;
+            }
+            let mut wants: Vec<_> = changes.into_values().collect();
+            // Cancellations come first, because they free entries in the other node's wantlist.
             wants.sort_by_key(|(_, wanted)| wanted.map(|wanted| -wanted.priority));
-            if !wants.is_empty() && outbox.send(Message { wants, ..Message::default() }).await.is_err() {
+            if outbox.send(Message { wants, ..Message::default() }).await.is_err() {
                 self.state.lock().waiters.clear();
             }
         }
@@ -215,7 +245,7 @@ impl Supplier {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let mut state = self.supplier.state.lock();
+        let mut state = self.provider.state.lock();
         let hash = self.cid.hash();
         // A node forgets a want when it sends the block, but keeps it after any other answer.
         let Some(waiters) = state.waiters.get_mut(hash) else { return };
@@ -223,7 +253,7 @@ impl Drop for Waiting<'_> {
         if waiters.is_empty() {
             state.waiters.remove(hash);
             state.changes.insert(*hash, (self.cid, None));
-            self.supplier.has_changes.notify_one();
+            self.provider.has_changes.notify_one();
         }
     }
 }
