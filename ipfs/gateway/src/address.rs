@@ -13,6 +13,9 @@ use super::escape::{url_component, url_path};
 /// Maximum length of a DNS label.
 const MAX_LABEL: usize = 63;
 
+/// Maximum number of characters of a path that an error message quotes in full.
+const MAX_QUOTED_CHARS: usize = 200;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Namespace {
     Ipfs,
@@ -166,6 +169,7 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
     if let Some(route) = follow_uri(target) {
         return route;
     }
+
     let Some(bytes) = unescape_bytes(target.path.as_bytes(), Plus::IsPlus) else {
         return invalid(target.path, "invalid escape");
     };
@@ -174,17 +178,9 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
         Ok(split) => split,
         Err(reason) => return invalid(&path, reason),
     };
-    if let Some((namespace, root, gateway)) = subdomain(target.host, gateways) {
-        let mount = Mount::Subdomain { gateway: gateway.to_owned() };
-        let resource = |root| Resource { namespace, root, segments, has_slash, mount };
-        return match canonical_root(namespace, &root) {
-            Err(reason) => Route::Invalid(reason),
-            Ok(canonical) if canonical != label_to_name(namespace, &root) && namespace == Namespace::Ipns => {
-                let to = format!("{}://{canonical}.ipns.{gateway}{}", target.scheme, target.path);
-                Route::Redirect { to: with_query(to, target.query), status: 301 }
-            }
-            Ok(_) => Route::Content(resource(label_to_name(namespace, &root))),
-        };
+
+    if let Some(subdomain) = subdomain(target.host, gateways) {
+        return route_subdomain(target, subdomain, segments, has_slash);
     }
     if target.host_kind == HostKind::Website {
         return Route::Content(Resource {
@@ -195,6 +191,7 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
             mount: Mount::Website { host: target.host.to_owned() },
         });
     }
+
     let mut segments = segments.into_iter();
     let Some(first) = segments.next().map(|name| name.to_string()) else { return Route::Home };
     if first == "routing" {
@@ -207,6 +204,7 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
     {
         return invalid(&path, &error.message);
     }
+
     let segments: Vec<BString> = segments.collect();
     let is_gateway = gateways.iter().any(|gateway| is_host(target.host, gateway));
     let resource = Resource { namespace, root, segments, has_slash, mount: Mount::Path };
@@ -216,12 +214,27 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
     }
 }
 
+fn route_subdomain(target: &Target<'_>, subdomain: Subdomain<'_>, segments: Vec<BString>, has_slash: bool) -> Route {
+    let Subdomain { namespace, label, gateway } = subdomain;
+    let canonical = match canonical_root(namespace, label) {
+        Ok(canonical) => canonical,
+        Err(reason) => return Route::Invalid(reason),
+    };
+    let root = label_to_name(namespace, label);
+    if namespace == Namespace::Ipns && canonical != root {
+        let to = format!("{}://{canonical}.ipns.{gateway}{}", target.scheme, target.path);
+        return Route::Redirect { to: with_query(to, target.query), status: 301 };
+    }
+    let mount = Mount::Subdomain { gateway: gateway.to_owned() };
+    Route::Content(Resource { namespace, root, segments, has_slash, mount })
+}
+
 fn invalid(path: &str, reason: &str) -> Route {
     Route::Invalid(format!("invalid path {:?}: {reason}", shorten_path(path)))
 }
 
 fn shorten_path(path: &str) -> String {
-    if path.escape_debug().count() > 200 { shorten(path) } else { path.to_owned() }
+    if path.escape_debug().count() > MAX_QUOTED_CHARS { shorten(path) } else { path.to_owned() }
 }
 
 /// Splits a path at its slashes, and resolves `.` and `..`.
@@ -230,7 +243,11 @@ fn split(path: &[u8]) -> Result<(Vec<BString>, bool), &'static str> {
     for segment in path.split_str("/") {
         match segment {
             b"" | b"." => {}
-            b".." => drop(segments.pop().ok_or("the path leads out of the root")?),
+            b".." => {
+                if segments.pop().is_none() {
+                    return Err("the path leads out of the root");
+                }
+            }
             name => segments.push(name.into()),
         }
     }
@@ -247,6 +264,7 @@ fn follow_uri(target: &Target<'_>) -> Option<Route> {
     if uri.is_empty() {
         return None;
     }
+
     let (namespace, rest) = match uri.split_once("://") {
         Some((scheme, rest)) => (Namespace::parse(&scheme.to_ascii_lowercase()), rest),
         // Users may also enter a CID or a path without a scheme.
@@ -258,7 +276,11 @@ fn follow_uri(target: &Target<'_>) -> Option<Route> {
     let Some(namespace) = namespace else {
         return Some(Route::Invalid("uri: the scheme must be ipfs or ipns".to_owned()));
     };
-    let (path, query) = rest.split_once('?').map_or((rest, None), |(path, query)| (path, Some(query)));
+
+    let (path, query) = match rest.split_once('?') {
+        Some((path, query)) => (path, Some(query)),
+        None => (rest, None),
+    };
     // The path in a URI is escaped already.
     let path = unescape(path, Plus::IsPlus).unwrap_or(path.into());
     let to = format!("/{}/{}", namespace.name(), url_path(path.trim_start_matches('/')));
@@ -284,18 +306,24 @@ pub fn without_port(host: &str) -> &str {
     }
 }
 
-/// Splits a host such as `<root>.ipfs.localhost:8080` into the namespace, the root and the gateway.
-fn subdomain<'a>(host: &'a str, gateways: &[String]) -> Option<(Namespace, String, &'a str)> {
+/// The parts of a host such as `<label>.ipfs.localhost:8080`.
+struct Subdomain<'a> {
+    namespace: Namespace,
+    label: &'a str,
+    gateway: &'a str,
+}
+
+fn subdomain<'a>(host: &'a str, gateways: &[String]) -> Option<Subdomain<'a>> {
     for (at, _) in host.match_indices('.') {
         let labels = &host[..at];
         let gateway = &host[at + 1..];
         if !gateways.iter().any(|known| is_host(gateway, known)) {
             continue;
         }
-        if let Some((root, name)) = labels.rsplit_once('.')
+        if let Some((label, name)) = labels.rsplit_once('.')
             && let Some(namespace) = Namespace::parse(&name.to_ascii_lowercase())
         {
-            return Some((namespace, root.to_owned(), gateway));
+            return Some(Subdomain { namespace, label, gateway });
         }
     }
     None
@@ -370,16 +398,16 @@ fn to_subdomain(resource: &Resource, target: &Target<'_>) -> Route {
 
 /// Redirects from an outdated form of an IPNS key to the canonical one.
 fn to_canonical_name(resource: Resource, target: &Target<'_>) -> Route {
-    match (resource.namespace, parse_peer_id(&resource.root)) {
-        (Namespace::Ipns, Ok(peer))
-            if peer_id_base36(&peer) != resource.root && !resource.root.starts_with(['k', 'b']) =>
-        {
-            let rest = target.path.splitn(4, '/').nth(3).map_or(String::new(), |rest| format!("/{rest}"));
-            let to = format!("/ipns/{}{rest}", peer_id_base36(&peer));
-            Route::Redirect { to: with_query(to, target.query), status: 302 }
-        }
-        (Namespace::Ipfs | Namespace::Ipns, _) => Route::Content(resource),
+    if resource.namespace == Namespace::Ipns
+        && let Ok(peer) = parse_peer_id(&resource.root)
+        && peer_id_base36(&peer) != resource.root
+        && !resource.root.starts_with(['k', 'b'])
+    {
+        let rest = target.path.splitn(4, '/').nth(3).map_or(String::new(), |rest| format!("/{rest}"));
+        let to = format!("/ipns/{}{rest}", peer_id_base36(&peer));
+        return Route::Redirect { to: with_query(to, target.query), status: 302 };
     }
+    Route::Content(resource)
 }
 
 #[cfg(test)]

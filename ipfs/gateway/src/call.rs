@@ -6,14 +6,14 @@ use bstr::BString;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use ipfs_unixfs::content::{BlockSource as _, ReadError, Resolved, resolve};
+use pinfold_base::Cid;
 use pinfold_base::query::{Plus, Query, unescape};
-use pinfold_base::{Cid, Error};
 
 use super::Shared;
 use super::address::{Namespace, Resource};
 use super::denylist::AllowedBlocks;
 use super::etag::{self, Freshness};
-use super::format::Wish;
+use super::format::RequestedFormat;
 use super::range::Part;
 use super::reply::{Failure, Reply};
 
@@ -26,10 +26,11 @@ pub struct Call<'a> {
     /// Path from `root` to the content. Empty unless an IPNS name or a domain refers to a path inside a DAG.
     pub base: Vec<BString>,
     pub freshness: Freshness,
-    pub wish: Wish,
+    pub requested: RequestedFormat,
     pub blocks: AllowedBlocks,
     /// The escaped path and the query, as the client sent them.
-    pub url: (&'a str, Option<&'a str>),
+    pub raw_path: &'a str,
+    pub raw_query: Option<&'a str>,
 }
 
 pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
@@ -63,7 +64,8 @@ impl Call<'_> {
         if ipfs_unixfs::is_identity(cid) {
             return Ok(());
         }
-        self.blocks.blocks(vec![*cid]).await.map(drop).map_err(|error: Error| ReadError::from(error).into())
+        self.blocks.blocks(vec![*cid]).await.map_err(ReadError::from)?;
+        Ok(())
     }
 
     /// Counts a generated body towards the client's memory limit. Blocks from `self.blocks` are counted already.
@@ -74,7 +76,10 @@ impl Call<'_> {
     /// Returns a response with status 304 if the client already has a copy with one of these `ETag` values.
     pub fn not_modified(&self, tags: &[String]) -> Option<Reply> {
         let header = header(self.headers, "if-none-match");
-        let tag = tags.iter().find(|tag| !header.is_empty() && etag::matches(header, tag))?;
+        if header.is_empty() {
+            return None;
+        }
+        let tag = tags.iter().find(|tag| etag::matches(header, tag))?;
         Some(self.cached(Reply::new(StatusCode::NOT_MODIFIED).with("etag", tag)))
     }
 
@@ -83,8 +88,10 @@ impl Call<'_> {
     /// it.
     pub fn part(&self, reply: &Reply, size: u64) -> Part {
         let first_part = header(self.headers, "if-range");
-        let is_unchanged = first_part.is_empty() || first_part == reply.etag();
-        Part::parse(is_unchanged.then(|| header(self.headers, "range")), size)
+        if !first_part.is_empty() && first_part != reply.etag() {
+            return Part::Whole;
+        }
+        Part::parse(Some(header(self.headers, "range")), size)
     }
 
     /// Adds the header that tells caches how long they may keep the content.

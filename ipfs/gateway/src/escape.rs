@@ -1,7 +1,5 @@
 //! Escapes text for URLs, headers and HTML. This module does no I/O.
 
-use std::fmt::Write as _;
-
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
 /// Characters that are escaped in the path of a URL, the same as in Go.
@@ -56,15 +54,12 @@ pub enum Disposition {
 /// Returns the value of the header `Content-Disposition`. It contains the file name twice: in ASCII for old clients,
 /// and in UTF-8.
 pub fn content_disposition(disposition: Disposition, name: &str) -> String {
-    let mut header = match disposition {
+    let kind = match disposition {
         Disposition::Inline => "inline",
         Disposition::Attachment => "attachment",
-    }
-    .to_owned();
+    };
     let ascii: String = name.chars().map(|character| if character.is_ascii() { character } else { '_' }).collect();
-    // Writing to a string cannot fail.
-    let _ = write!(header, "; filename=\"{}\"; filename*=UTF-8''{}", url_component(&ascii), url_component(name));
-    header
+    format!("{kind}; filename=\"{}\"; filename*=UTF-8''{}", url_component(&ascii), url_component(name))
 }
 
 #[cfg(test)]

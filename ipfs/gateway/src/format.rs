@@ -94,7 +94,7 @@ impl Format {
 
 /// What a client asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct RequestedFormat {
     pub format: Option<Format>,
     /// Parameters of the media type, such as `order=dfs`.
     parameters: Parameters,
@@ -103,23 +103,26 @@ pub struct Wish {
 }
 
 /// Determines the requested format. The query parameter takes precedence over the header.
-pub fn negotiate(query: &Query<'_>, accept: &str) -> Wish {
+pub fn negotiate(query: &Query<'_>, accept: &str) -> RequestedFormat {
     let preferred = preferred(accept);
     // Websites have parameters of their own, as in `photo.jpg?format=webp`, so an unknown format is ignored.
-    match (FORMATS.into_iter().find(|format| format.name() == query.get("format")), preferred) {
+    let from_query = FORMATS.into_iter().find(|format| format.name() == query.get("format"));
+    match (from_query, preferred) {
         (Some(format), preferred) => {
             let parameters = preferred.filter(|(other, _)| *other == format).map(|(_, parameters)| parameters);
-            Wish { format: Some(format), parameters: parameters.unwrap_or_default(), is_from_header: false }
+            RequestedFormat { format: Some(format), parameters: parameters.unwrap_or_default(), is_from_header: false }
         }
-        (None, Some((format, parameters))) => Wish { format: Some(format), parameters, is_from_header: true },
-        (None, None) => Wish::default(),
+        (None, Some((format, parameters))) => {
+            RequestedFormat { format: Some(format), parameters, is_from_header: true }
+        }
+        (None, None) => RequestedFormat::default(),
     }
 }
 
-impl Wish {
+impl RequestedFormat {
     /// Whether the client takes a website as it is. HTTP libraries accept JSON by default, whatever they request.
     pub fn is_for_website(&self) -> bool {
-        self.format.is_none() || self.is_from_header && matches!(self.format, Some(Format::Json | Format::Cbor))
+        self.format.is_none() || (self.is_from_header && matches!(self.format, Some(Format::Json | Format::Cbor)))
     }
 }
 
@@ -128,7 +131,8 @@ type Parameters = Vec<(String, String)>;
 
 /// Returns the [`Format`] that the client prefers, with the parameters of its media type.
 fn preferred(accept: &str) -> Option<(Format, Parameters)> {
-    let mut best: Option<(f32, Format, Parameters)> = None;
+    let mut best = None;
+    let mut best_weight = 0.0;
     for range in accept.split(',') {
         let mut parts = range.split(';').map(str::trim);
         let media_type = parts.next().unwrap_or_default();
@@ -142,24 +146,25 @@ fn preferred(accept: &str) -> Option<(Format, Parameters)> {
             .collect();
         let weight = parameters.iter().find(|(name, _)| name == "q").and_then(|(_, value)| value.parse().ok());
         let weight = weight.unwrap_or(1.0_f32);
-        if weight > 0.0 && best.as_ref().is_none_or(|(other, ..)| weight > *other) {
-            best = Some((weight, format, parameters));
+        if weight > best_weight {
+            best_weight = weight;
+            best = Some((format, parameters));
         }
     }
-    best.map(|(_, format, parameters)| (format, parameters))
+    best
 }
 
 /// Which blocks a CAR file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CarWish {
+pub struct CarOptions {
     pub scope: Scope,
     pub duplicates: Duplicates,
 }
 
-impl CarWish {
-    pub fn parse(query: &Query<'_>, wish: &Wish) -> Result<CarWish, String> {
+impl CarOptions {
+    pub fn parse(query: &Query<'_>, requested: &RequestedFormat) -> Result<CarOptions, String> {
         let parameter = |name: &str| match query.get(&format!("car-{name}")) {
-            "" => wish.parameters.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value),
+            "" => requested.parameters.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value),
             value => value,
         };
         match parameter("version") {
@@ -180,6 +185,7 @@ impl CarWish {
             "y" => Duplicates::Send,
             other => return Err(format!("dups: {:?} is neither y nor n", shorten(other))),
         };
+
         let range = match query.get("entity-bytes") {
             "" => None,
             text => Some(
@@ -193,7 +199,7 @@ impl CarWish {
             ("" | "all", _) => Scope::All,
             (other, _) => return Err(format!("dag-scope: {:?} is not block, entity or all", shorten(other))),
         };
-        Ok(CarWish { scope, duplicates })
+        Ok(CarOptions { scope, duplicates })
     }
 
     pub fn media_type(self) -> &'static str {
@@ -246,17 +252,17 @@ pub fn content_location(path: &str, query: Option<&str>, format: Format) -> Stri
 mod tests {
     use super::*;
 
-    fn wish(query: &str, accept: &str) -> Wish {
+    fn requested(query: &str, accept: &str) -> RequestedFormat {
         negotiate(&Query::parse(Some(query)), accept)
     }
 
-    fn car(query: &str, accept: &str) -> Result<CarWish, String> {
-        CarWish::parse(&Query::parse(Some(query)), &wish(query, accept))
+    fn car(query: &str, accept: &str) -> Result<CarOptions, String> {
+        CarOptions::parse(&Query::parse(Some(query)), &requested(query, accept))
     }
 
     #[test]
     fn the_query_parameter_is_stronger_than_the_header() {
-        let format = |query, accept| wish(query, accept).format;
+        let format = |query, accept| requested(query, accept).format;
         assert_eq!(format("", "text/html, */*"), None);
         assert_eq!(format("", "text/html, application/vnd.ipld.raw"), Some(Format::Raw));
         assert_eq!(format("format=car", "application/vnd.ipld.raw"), Some(Format::Car));
@@ -267,12 +273,12 @@ mod tests {
 
     #[test]
     fn parameters_of_a_car_file_come_from_both() {
-        let whole = CarWish { scope: Scope::All, duplicates: Duplicates::Omit };
+        let whole = CarOptions { scope: Scope::All, duplicates: Duplicates::Omit };
         assert_eq!(car("format=car", ""), Ok(whole));
         assert_eq!(car("", "application/vnd.ipld.car; order=unk; dups=n").unwrap(), whole);
         let both = car("format=car&car-dups=y", "application/vnd.ipld.car; dups=n").unwrap();
         assert_eq!(both.duplicates, Duplicates::Send);
-        let range = |text: &str| car(&format!("entity-bytes={text}"), "").map(|wish| wish.scope);
+        let range = |text: &str| car(&format!("entity-bytes={text}"), "").map(|requested| requested.scope);
         assert_eq!(range("-5:*"), Ok(Scope::Entity(ByteRange { first: -5, last: None })));
         assert_eq!(range("512:-256"), Ok(Scope::Entity(ByteRange { first: 512, last: Some(-256) })));
         for bad in ["x", "1", "5:4", "-4:-5", ":", "1:2:3"] {

@@ -92,6 +92,7 @@ impl Gateway {
     pub fn set_sites(&self, sites: impl IntoIterator<Item = Site>) {
         let gateways: Vec<String> =
             self.0.config.subdomain_hosts.iter().map(|host| address::without_port(host).to_ascii_lowercase()).collect();
+
         let mut subdomains = BTreeMap::new();
         let mut others = BTreeMap::new();
         for Site { label, names, root } in sites {
@@ -99,6 +100,7 @@ impl Gateway {
             subdomains.extend(hosts.map(|host| (format!("{label}.{host}"), root)));
             others.extend(names.into_iter().map(|name| (name, root)));
         }
+
         subdomains.append(&mut others);
         subdomains.retain(|host, _| !gateways.contains(host));
         self.0.names.set_own(subdomains);

@@ -31,17 +31,27 @@ impl Part {
     }
 }
 
+/// Accepts only digits, unlike `str::parse`, which also accepts a plus sign.
+fn number(text: &str) -> Option<u64> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
+}
+
 /// Parses `first-last`, `first-` or `-length`. The result is empty if the resource has none of the bytes.
 fn parse_one(text: &str, size: u64) -> Option<Range<u64>> {
     let (first, last) = text.split_once('-')?;
-    let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok())?;
     match (first, last) {
         ("", last) => Some(size.saturating_sub(number(last)?)..size),
         (first, "") => Some(number(first)?.min(size)..size),
         (first, last) => {
             let first = number(first)?;
             let last = number(last)?;
-            (first <= last).then(|| first.min(size)..last.saturating_add(1).min(size))
+            if first > last {
+                return None;
+            }
+            Some(first.min(size)..last.saturating_add(1).min(size))
         }
     }
 }

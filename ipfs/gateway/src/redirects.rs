@@ -44,8 +44,12 @@ pub fn find(file: &str, path: &str, query: Option<&str>) -> Result<Option<Action
         }
     }
     let path: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
-    let matching = rules.iter().find_map(|rule| Some((rule, rule.values(&path)?)));
-    matching.map(|(rule, values)| rule.action(&values, query)).transpose()
+    for rule in &rules {
+        if let Some(values) = rule.values(&path) {
+            return rule.action(&values, query).map(Some);
+        }
+    }
+    Ok(None)
 }
 
 fn parse(line: &str) -> Result<Rule<'_>, String> {
@@ -66,24 +70,32 @@ fn parse(line: &str) -> Result<Rule<'_>, String> {
     if !to.starts_with('/') && !is_url {
         return Err(format!("{:?} is neither a path nor a URL", shorten(to)));
     }
+    Ok(Rule { from: parse_pattern(from)?, to, status })
+}
+
+fn parse_pattern(from: &str) -> Result<Vec<Segment<'_>>, String> {
     let names: Vec<&str> = from.split('/').filter(|segment| !segment.is_empty()).collect();
     let mut segments: Vec<Segment<'_>> = Vec::with_capacity(names.len());
     for (at, name) in names.iter().enumerate() {
-        let segment = match name.strip_prefix(':') {
-            Some(name) => Segment::Placeholder(name),
-            None if *name == "*" && at + 1 == names.len() => Segment::Splat,
+        let is_last = at + 1 == names.len();
+        let segment = if let Some(placeholder) = name.strip_prefix(':') {
+            Segment::Placeholder(placeholder)
+        } else if is_last && *name == "*" {
+            Segment::Splat
+        } else {
             // As in Kubo, an asterisk at the end of a longer name is an ordinary character.
-            None if name.strip_suffix('*').filter(|_| at + 1 == names.len()).unwrap_or(name).contains('*') => {
+            let checked = if is_last { name.strip_suffix('*').unwrap_or(name) } else { name };
+            if checked.contains('*') {
                 return Err("an asterisk must be the last segment of a path".to_owned());
             }
-            None => Segment::Text(name),
+            Segment::Text(name)
         };
         if matches!(segment, Segment::Placeholder(_)) && segments.contains(&segment) {
             return Err(format!("the placeholder {} occurs twice in a path", shorten(name)));
         }
         segments.push(segment);
     }
-    Ok(Rule { from: segments, to, status })
+    Ok(segments)
 }
 
 impl Rule<'_> {
@@ -100,7 +112,9 @@ impl Rule<'_> {
             let (first, others) = rest.split_first()?;
             match segment {
                 Segment::Text(text) if text == first => {}
-                Segment::Placeholder(name) => drop(values.insert(name, (*first).to_owned())),
+                Segment::Placeholder(name) => {
+                    values.insert(name, (*first).to_owned());
+                }
                 Segment::Text(_) | Segment::Splat => return None,
             }
             rest = others;
@@ -110,15 +124,15 @@ impl Rule<'_> {
 
     fn action(&self, values: &HashMap<&str, String>, query: Option<&str>) -> Result<Action, String> {
         let to = expand(self.to, values)?;
-        Ok(match self.status {
-            300..400 => Action::Redirect { to: add_query(to, query), status: self.status },
-            _ if !to.starts_with('/') => return Err(format!("{:?} is a URL, which needs a redirect", shorten(&to))),
-            // Scripts on the page can read a query, but it is not part of the name of a file.
-            status => Action::Serve {
-                path: if self.to.contains('?') { to.split('?').next().unwrap_or_default().to_owned() } else { to },
-                status,
-            },
-        })
+        if (300..400).contains(&self.status) {
+            return Ok(Action::Redirect { to: add_query(to, query), status: self.status });
+        }
+        if !to.starts_with('/') {
+            return Err(format!("{:?} is a URL, which needs a redirect", shorten(&to)));
+        }
+        // Scripts on the page can read a query, but it is not part of the name of a file.
+        let path = if self.to.contains('?') { to.split('?').next().unwrap_or_default().to_owned() } else { to };
+        Ok(Action::Serve { path, status: self.status })
     }
 }
 

@@ -96,17 +96,21 @@ impl Reply {
             Content::Whole(data) => Some(data.len() as u64),
             Content::Stream { length, .. } => *length,
         };
-        let body = match self.body {
-            _ if method == Method::HEAD => Body::empty(),
-            Content::Whole(data) => Body::from(data),
-            Content::Stream { data, length } => streamed(data, length),
+        let body = if method == Method::HEAD {
+            Body::empty()
+        } else {
+            match self.body {
+                Content::Whole(data) => Body::from(data),
+                Content::Stream { data, length } => streamed(data, length),
+            }
         };
+
         let mut response = Response::new(body);
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         *headers = self.headers;
         let has_length = !matches!(self.status, StatusCode::NOT_MODIFIED | StatusCode::NO_CONTENT);
-        if let Some(length) = length.filter(|_| has_length) {
+        if has_length && let Some(length) = length {
             headers.insert(CONTENT_LENGTH, length.into());
         }
         for (name, value) in CORS {

@@ -11,7 +11,7 @@ use super::call::{Call, filename, header, redirect};
 use super::etag::Freshness;
 use super::format::{Format, content_location, negotiate};
 use super::reply::{Failure, Reply};
-use super::routing::{self, Question};
+use super::routing::{self, RoutingRequest};
 use super::{Shared, pages, tar, trustless, web};
 use crate::Search;
 
@@ -24,18 +24,20 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
     } else {
         HostKind::Gateway
     };
+
     let parameters = Query::parse(query);
     let accept = header(&head.headers, "accept");
-    let wish = negotiate(&parameters, accept);
-    let is_verifiable = wish.format.is_some_and(Format::is_verifiable);
+    let requested = negotiate(&parameters, accept);
+    let is_verifiable = requested.format.is_some_and(Format::is_verifiable);
     let trust = if is_verifiable { Trust::Verifying } else { Trust::Trusting };
+
     let target = Target { host, host_kind, trust, scheme: scheme(shared, head), path, query };
     let resource = match route(&target, &shared.config.subdomain_hosts) {
         Route::Content(resource) => resource,
         Route::Redirect { to, status } => return redirect(&to, status),
         Route::Routing(path) => {
-            let question = Question { path: &path, query: &parameters, accept, host, scheme: target.scheme };
-            return routing::answer(shared, &question).await;
+            let request = RoutingRequest { path: &path, query: &parameters, accept, host, scheme: target.scheme };
+            return routing::answer(shared, &request).await;
         }
         Route::Home => return Ok(Reply::html(StatusCode::OK, pages::home_page())),
         Route::Invalid(reason) => return Err(Failure::invalid(reason)),
@@ -50,7 +52,7 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
             let cid = parse_cid(&resource.root).map_err(|error| Failure::invalid(error.message))?;
             (cid, Vec::new(), Freshness::Immutable)
         }
-        Namespace::Ipns if wish.format == Some(Format::IpnsRecord) => {
+        Namespace::Ipns if requested.format == Some(Format::IpnsRecord) => {
             return trustless::name_record(shared, &head.headers, &resource, filename(&parameters)).await;
         }
         Namespace::Ipns => {
@@ -58,12 +60,24 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
             (named.cid, named.path.into_iter().map(Into::into).collect(), Freshness::Named(named.ttl))
         }
     };
+
     let is_cached_only = header(&head.headers, "cache-control").contains("only-if-cached");
     let search = if is_cached_only { Search::OwnDisk } else { Search::AllSources };
     let memory = shared.memory.reader(disconnect);
     let blocks = shared.denylist.filter(shared.node.blocks(root, search, memory));
-    let url = (path, query);
-    let call = Call { headers: &head.headers, query: parameters, resource, root, base, freshness, wish, blocks, url };
+    let call = Call {
+        headers: &head.headers,
+        query: parameters,
+        resource,
+        root,
+        base,
+        freshness,
+        requested,
+        blocks,
+        raw_path: path,
+        raw_query: query,
+    };
+
     call.check_path(shared, &call.resource.segments)?;
     match dispatch(shared, &call).await {
         Err(failure) if is_cached_only && failure.status == StatusCode::NOT_FOUND => {
@@ -74,7 +88,7 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
 }
 
 async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
-    let reply = match call.wish.format {
+    let reply = match call.requested.format {
         Some(Format::Car) => trustless::car(shared, call).await?,
         Some(Format::Raw) => trustless::block(shared, call).await?,
         Some(Format::Tar) => tar::archive(shared, call).await?,
@@ -87,22 +101,26 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     };
     let reply = reply.with("x-ipfs-path", &call.resource.content_path());
     // A website is not the document that the URL with the parameter `format` would name.
-    let is_document =
-        !call.wish.is_for_website() || call.wish.format.is_some_and(|format| reply.has_type(format.media_type()));
-    Ok(match call.wish.format.filter(|_| call.wish.is_from_header && is_document) {
-        Some(format) => reply.with("content-location", &content_location(call.url.0, call.url.1, format)),
-        None => reply,
-    })
+    let is_document = !call.requested.is_for_website()
+        || call.requested.format.is_some_and(|format| reply.has_type(format.media_type()));
+    if call.requested.is_from_header
+        && is_document
+        && let Some(format) = call.requested.format
+    {
+        return Ok(reply.with("content-location", &content_location(call.raw_path, call.raw_query, format)));
+    }
+    Ok(reply)
 }
 
 /// The host that the client used, even if a reverse proxy has replaced the header `Host`.
 fn host(head: &Parts) -> &str {
-    match header(&head.headers, "x-forwarded-host") {
-        "" => match head.uri.authority() {
-            Some(authority) => authority.as_str(),
-            None => header(&head.headers, "host"),
-        },
-        forwarded => forwarded,
+    let forwarded = header(&head.headers, "x-forwarded-host");
+    if !forwarded.is_empty() {
+        return forwarded;
+    }
+    match head.uri.authority() {
+        Some(authority) => authority.as_str(),
+        None => header(&head.headers, "host"),
     }
 }
 

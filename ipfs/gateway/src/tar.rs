@@ -24,6 +24,7 @@ pub async fn archive(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure>
     if let EntityKind::Other(_) = load(&call.blocks, &resolved.cid).await?.kind {
         return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, "only files and directories can be sent as tar"));
     }
+
     let mut archive = write_tar(call.blocks.clone(), resolved.cid.to_string(), resolved.cid).boxed();
     let mut checked = Vec::new();
     let mut bytes = 0;
@@ -33,6 +34,7 @@ pub async fn archive(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure>
         bytes += data.len();
         checked.push(Ok(data));
     }
+
     let name = call.filename().unwrap_or_else(|| format!("{}.tar", resolved.cid));
     let reply = Reply::new(StatusCode::OK)
         .with("content-type", Format::Tar.media_type())

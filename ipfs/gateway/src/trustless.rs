@@ -8,7 +8,7 @@ use pinfold_base::time::Timestamp;
 use super::address::Resource;
 use super::call::{Call, header, roots};
 use super::escape::{Disposition, content_disposition};
-use super::format::{CarWish, Format};
+use super::format::{CarOptions, Format};
 use super::range::Part;
 use super::reply::{Failure, Reply};
 use super::{Shared, etag};
@@ -23,6 +23,7 @@ pub async fn block(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     if let Some(reply) = call.not_modified(std::slice::from_ref(&tag)) {
         return Ok(reply);
     }
+
     let data = ipfs_unixfs::content::read_block(&call.blocks, &resolved.cid).await?.into_data();
     let name = call.filename().unwrap_or_else(|| format!("{}.bin", resolved.cid));
     let reply = Reply::new(StatusCode::OK)
@@ -53,23 +54,24 @@ pub fn part_of(reply: Reply, data: bytes::Bytes, call: &Call<'_>) -> Reply {
 
 /// Sends a CAR file with the blocks that prove the path, and the requested blocks at the end of the path.
 pub async fn car(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
-    let wish = CarWish::parse(&call.query, &call.wish).map_err(Failure::invalid)?;
+    let options = CarOptions::parse(&call.query, &call.requested).map_err(Failure::invalid)?;
     let resolved = call.resolve(shared).await?;
     // The file also contains the blocks on the path from the root to the content, so its `ETag` must depend on the
     // root.
     let path = if resolved.cid == call.root { String::new() } else { format!(".{}", call.root) };
-    let tag = format!("W/\"{}.car{path}{}\"", resolved.cid, wish.tag());
+    let tag = format!("W/\"{}.car{path}{}\"", resolved.cid, options.tag());
     if let Some(reply) = call.not_modified(std::slice::from_ref(&tag)) {
         return Ok(reply);
     }
+
     call.require(&resolved.cid).await?;
     let name = call.filename().unwrap_or_else(|| match call.resource.segments.last() {
         Some(last) => format!("{}_{last}.car", call.root),
         None => format!("{}.car", call.root),
     });
-    let file = write_car(call.blocks.clone(), &resolved, wish.scope, wish.duplicates);
+    let file = write_car(call.blocks.clone(), &resolved, options.scope, options.duplicates);
     let reply = Reply::new(StatusCode::OK)
-        .with("content-type", wish.media_type())
+        .with("content-type", options.media_type())
         .with("content-disposition", &content_disposition(Disposition::Attachment, &name))
         .with("x-content-type-options", "nosniff")
         .with("accept-ranges", "none")
@@ -94,6 +96,7 @@ pub async fn name_record(
     if !if_none_match.is_empty() && etag::matches(if_none_match, &tag) {
         return Ok(Reply::new(StatusCode::NOT_MODIFIED).with("etag", &tag));
     }
+
     let name = filename.unwrap_or_else(|| format!("{}.ipns-record", resource.root));
     Ok(Reply::new(StatusCode::OK)
         .with("content-type", Format::IpnsRecord.media_type())

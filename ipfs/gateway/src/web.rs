@@ -1,5 +1,6 @@
 //! Responses for browsers: files, websites, directory pages, and documents in JSON or CBOR.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use bstr::{BString, ByteSlice as _};
@@ -30,9 +31,9 @@ const MAX_ENTRIES: usize = 10_000;
 /// Maximum total length of the paths on a directory page. Without this limit, long names could fill the memory.
 const MAX_PATHS_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of entries that are loaded to find out whether they are folders.
-const MAX_LOOKED_INTO: usize = 100;
-const PARALLEL_LOOKS: usize = 8;
-const LOOK_DEADLINE: Duration = Duration::from_secs(1);
+const MAX_PROBED_ENTRIES: usize = 100;
+const PARALLEL_PROBES: usize = 8;
+const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 /// Content security policy of pages that share their origin with other content. Their scripts run in an isolated
 /// origin, without access to browser storage or to other pages.
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
@@ -40,7 +41,9 @@ const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-moda
 pub async fn answer(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     match call.find(&call.resource.segments).await {
         Ok(resolved) => serve(shared, call, resolved, StatusCode::OK).await,
-        Err(error @ ReadError::NoSuchLink { .. }) if call.resource.has_own_origin() && call.wish.is_for_website() => {
+        Err(error @ ReadError::NoSuchLink { .. })
+            if call.resource.has_own_origin() && call.requested.is_for_website() =>
+        {
             match apply_redirects(shared, call).await? {
                 Some(reply) => Ok(reply),
                 None => Err(error.into()),
@@ -58,10 +61,11 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
     if !resolved.remainder.is_empty() {
         return Err(inside_a_block());
     }
-    match call.wish.format {
+    match call.requested.format {
         None | Some(Format::Json | Format::Cbor) => {}
         Some(format) => return Err(not_acceptable(format)),
     }
+
     let tags = [etag::content(&resolved.cid, None), etag::directory_page(&resolved.cid)];
     if let Some(reply) = call.not_modified(&tags) {
         // The client's copy may be the index page of a directory. This page may be blocked even if the directory is
@@ -72,6 +76,7 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
         }
         return Ok(reply);
     }
+
     let reply = call.cached(Reply::new(status).with("etag", &tags[0]).with("x-ipfs-roots", &roots(&resolved)));
     match load(&call.blocks, &resolved.cid).await?.kind {
         EntityKind::File(node) => {
@@ -115,41 +120,45 @@ async fn file(call: &Call<'_>, reply: Reply, node: FileNode, name: Option<&str>)
             return Ok(reply.with("content-range", &format!("bytes */{size}")));
         }
     };
+
     // Read the first block before the headers are sent, so that a missing block leads to an error status.
     let mut data = read_file(call.blocks.clone(), &node, range.clone()).boxed();
     let first = data.try_next().await?.unwrap_or_default();
     let media_type = match name.and_then(media_type::by_name) {
         Some(media_type) => media_type,
         None if range.start == 0 => {
-            media_type::by_content(&first, first.len() as u64 == size && first.len() <= SNIFF_BYTES).to_owned()
+            let is_whole = first.len() as u64 == size && first.len() <= SNIFF_BYTES;
+            media_type::by_content(&first, is_whole).to_owned()
         }
         None => "application/octet-stream".to_owned(),
     };
+
+    let reply = with_file_headers(call, reply, &media_type);
     let length = range.end - range.start;
-    let reply = reply.with("accept-ranges", "bytes").with("content-type", &media_type);
-    let reply = match call.filename() {
-        Some(name) if call.is_download() => {
-            reply.with("content-disposition", &content_disposition(Disposition::Attachment, &name))
-        }
-        Some(name) => reply.with("content-disposition", &content_disposition(Disposition::Inline, &name)),
-        None if call.is_download() => reply.with("content-disposition", "attachment"),
-        None => reply,
-    };
-    let reply = if media_type::is_active(&media_type) && !call.resource.has_own_origin() {
-        reply.with("content-security-policy", SANDBOX)
-    } else {
-        reply
-    };
-    Ok(if first.len() as u64 == length {
-        reply.body(first)
-    } else {
-        reply.stream(stream::once(async { Ok::<Bytes, ReadError>(first) }).chain(data).boxed(), Some(length))
-    })
+    if first.len() as u64 == length {
+        return Ok(reply.body(first));
+    }
+    let body = stream::once(async { Ok::<Bytes, ReadError>(first) }).chain(data);
+    Ok(reply.stream(body.boxed(), Some(length)))
+}
+
+fn with_file_headers(call: &Call<'_>, mut reply: Reply, media_type: &str) -> Reply {
+    reply = reply.with("accept-ranges", "bytes").with("content-type", media_type);
+    if let Some(name) = call.filename() {
+        let disposition = if call.is_download() { Disposition::Attachment } else { Disposition::Inline };
+        reply = reply.with("content-disposition", &content_disposition(disposition, &name));
+    } else if call.is_download() {
+        reply = reply.with("content-disposition", "attachment");
+    }
+    if media_type::is_active(media_type) && !call.resource.has_own_origin() {
+        reply = reply.with("content-security-policy", SANDBOX);
+    }
+    reply
 }
 
 /// Redirects to the path with a final slash, because relative links on a page depend on the slash.
 fn add_slash(call: &Call<'_>) -> Result<Reply, Failure> {
-    let query = call.url.1.map(|query| format!("?{query}")).unwrap_or_default();
+    let query = call.raw_query.map(|query| format!("?{query}")).unwrap_or_default();
     redirect(&format!("{}/{query}", call.resource.url()), 301)
 }
 
@@ -180,7 +189,7 @@ async fn directory(
     resolved: Resolved,
     kind: EntityKind,
 ) -> Result<Reply, Failure> {
-    if !call.wish.is_for_website() {
+    if !call.requested.is_for_website() {
         return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, "a directory can only be sent as HTML, tar, car or raw"));
     }
     if !call.resource.has_slash {
@@ -194,6 +203,10 @@ async fn directory(
             }
         };
     }
+    directory_page(call, &resolved, kind).await
+}
+
+async fn directory_page(call: &Call<'_>, resolved: &Resolved, kind: EntityKind) -> Result<Reply, Failure> {
     let folder_bytes = call.resource.url().len();
     let mut entries = Vec::new();
     let mut paths_bytes = 0;
@@ -215,20 +228,21 @@ async fn directory(
     }
     entries.sort_by(|one, other| one.name.cmp(&other.name));
     find_folders(call, &mut entries).await;
+
     let page = listing_page(&call.resource, &Listing { cid: resolved.cid, entries, is_cut });
     let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &etag::directory_page(&resolved.cid));
-    Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(&resolved))))
+    Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(resolved))))
 }
 
 /// Loads entries whose names do not reveal their kind, to find out which of them are folders.
 async fn find_folders(call: &Call<'_>, entries: &mut [Entry]) {
     let is_unclear = |entry: &Entry| entry.kind == EntryKind::Unknown && entry.cid.codec() == codec::DAG_PB;
     let unclear = entries.iter().enumerate().filter(|(_, entry)| is_unclear(entry)).map(|(at, entry)| (at, entry.cid));
-    let unclear: Vec<(usize, Cid)> = unclear.take(MAX_LOOKED_INTO).collect();
+    let unclear: Vec<(usize, Cid)> = unclear.take(MAX_PROBED_ENTRIES).collect();
     let mut loaded = stream::iter(unclear)
         .map(|(at, cid)| async move { (at, load(&call.blocks, &cid).await) })
-        .buffer_unordered(PARALLEL_LOOKS);
-    let looking = async {
+        .buffer_unordered(PARALLEL_PROBES);
+    let probing = async {
         while let Some((at, found)) = loaded.next().await {
             if let Ok(EntityKind::Directory(_) | EntityKind::Shard(_)) = found.map(|entity| entity.kind) {
                 entries[at].kind = EntryKind::Folder;
@@ -236,7 +250,7 @@ async fn find_folders(call: &Call<'_>, entries: &mut [Entry]) {
         }
     };
     // If an entry is not loaded in time, the page shows the icon of a file.
-    let _ = timeout(LOOK_DEADLINE, looking).await;
+    let _ = timeout(PROBE_DEADLINE, probing).await;
 }
 
 /// Sends a dag-json, dag-cbor, json or cbor block, or a page that shows it.
@@ -245,18 +259,19 @@ async fn document(call: &Call<'_>, resolved: &Resolved, own: Format) -> Result<R
         return Err(inside_a_block());
     }
     let cid = &resolved.cid;
-    let format = call.wish.format.unwrap_or(own);
+    let format = call.requested.format.unwrap_or(own);
     if !format.accepts(cid.codec()) {
         return Err(not_acceptable(format));
     }
-    let tag = etag::content(cid, Some(format));
+
     let accepts_html = header(call.headers, "accept").contains("text/html");
     let is_dag = matches!(cid.codec(), codec::DAG_JSON | codec::DAG_CBOR);
-    let wants_page = call.wish.format.is_none() && accepts_html && is_dag && !call.is_download();
-    let page_tag = etag::document_page(cid);
-    if let Some(reply) = call.not_modified(&[if wants_page { page_tag.clone() } else { tag.clone() }]) {
+    let wants_page = call.requested.format.is_none() && accepts_html && is_dag && !call.is_download();
+    let tag = if wants_page { etag::document_page(cid) } else { etag::content(cid, Some(format)) };
+    if let Some(reply) = call.not_modified(std::slice::from_ref(&tag)) {
         return Ok(reply);
     }
+
     let block = read_block(&call.blocks, cid).await?;
     if wants_page {
         if !call.resource.has_slash {
@@ -264,9 +279,10 @@ async fn document(call: &Call<'_>, resolved: &Resolved, own: Format) -> Result<R
         }
         let value = decode_value(&block).map_err(ReadError::from)?;
         let page = document_page(&call.resource, cid, own, &value);
-        let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &page_tag);
+        let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &tag);
         return Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(resolved))));
     }
+
     let (disposition, extension) = match format {
         Format::DagJson | Format::Json => (Disposition::Inline, "json"),
         Format::DagCbor | Format::Cbor | Format::Raw | Format::Car | Format::Tar | Format::IpnsRecord => {
@@ -284,56 +300,73 @@ async fn document(call: &Call<'_>, resolved: &Resolved, own: Format) -> Result<R
     Ok(part_of(call.cached(reply), block.into_data(), call))
 }
 
-/// Applies the rules of the website to a path that does not exist. Returns `None` if no rule matches.
-async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Reply>, Failure> {
-    let unreadable = |reason: String| {
-        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("could not parse _redirects: {reason}"))
-    };
+fn unreadable_redirects(reason: impl Display) -> Failure {
+    Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("could not parse _redirects: {reason}"))
+}
+
+/// Returns the text of the website's file `_redirects`, if it has one.
+async fn read_redirects(call: &Call<'_>) -> Result<Option<String>, Failure> {
     let rules = match call.find(&[REDIRECTS.into()]).await {
         Ok(rules) => rules,
         Err(ReadError::NoSuchLink { .. }) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     let EntityKind::File(node) = load(&call.blocks, &rules.cid).await?.kind else {
-        return Err(unreadable("not a file".to_owned()));
+        return Err(unreadable_redirects("not a file"));
     };
     if node.size_bytes() > redirects::MAX_BYTES {
-        return Err(unreadable(format!("redirects file size cannot exceed {} bytes", redirects::MAX_BYTES)));
+        return Err(unreadable_redirects(format!("redirects file size cannot exceed {} bytes", redirects::MAX_BYTES)));
     }
-    let text = read_file(call.blocks.clone(), &node, 0..node.size_bytes());
-    let text: Vec<Bytes> = text.try_collect().await?;
-    let text = pinfold_base::text::decode(&text.concat()).map_err(|error| unreadable(error.to_string()))?;
+    let pieces: Vec<Bytes> = read_file(call.blocks.clone(), &node, 0..node.size_bytes()).try_collect().await?;
+    let text = pinfold_base::text::decode(&pieces.concat()).map_err(unreadable_redirects)?;
+    Ok(Some(text))
+}
+
+/// Applies the rules of the website to a path that does not exist. Returns `None` if no rule matches.
+async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Reply>, Failure> {
+    let Some(rules) = read_redirects(call).await? else { return Ok(None) };
     let path = format!("/{}", bstr::join("/", &call.resource.segments).as_bstr());
-    let (path, status) = match redirects::find(&text, &path, call.url.1).map_err(unreadable)? {
+    let reply = match redirects::find(&rules, &path, call.raw_query).map_err(unreadable_redirects)? {
         None => return Ok(None),
-        Some(Action::Redirect { to, status }) => return redirect(&to, status).map(Some),
-        Some(Action::Serve { path, status }) => (path, status),
+        Some(Action::Redirect { to, status }) => redirect(&to, status)?,
+        Some(Action::Serve { path, status }) => {
+            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
+            serve_rewritten(shared, call, &path, status).await?
+        }
     };
+    Ok(Some(reply))
+}
+
+/// Sends the file that a rule in `_redirects` names, with the status of the rule.
+async fn serve_rewritten(shared: &Shared, call: &Call<'_>, path: &str, status: StatusCode) -> Result<Reply, Failure> {
     let mut segments: Vec<BString> =
         path.split('/').filter(|part| !matches!(*part, "" | ".")).map(Into::into).collect();
     call.check_path(shared, &segments)?;
     let resolved = call.find(&segments).await?;
     shared.denylist.check_cids(&resolved.roots)?;
+
     let mut cid = resolved.cid;
     let mut kind = load(&call.blocks, &resolved.cid).await?.kind;
     if let EntityKind::Directory(_) | EntityKind::Shard(_) = kind
         && let Some(index) = find_index(shared, call, &segments, cid).await?
     {
-        (cid, kind) = (index, load(&call.blocks, &index).await?.kind);
+        cid = index;
+        kind = load(&call.blocks, &index).await?.kind;
         segments.push(INDEX.into());
     }
-    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
+
     let tag = etag::content(&cid, None);
     if status == StatusCode::OK
         && let Some(reply) = call.not_modified(std::slice::from_ref(&tag))
     {
-        return Ok(Some(reply));
+        return Ok(reply);
     }
     let EntityKind::File(node) = kind else {
         let message = format!("a rule in _redirects names {path}, which is neither a file nor a folder with {INDEX}");
         return Err(Failure::new(StatusCode::NOT_FOUND, message));
     };
     let reply = Reply::new(StatusCode::OK).with("etag", &tag).with("x-ipfs-roots", &roots(&resolved));
-    let reply = file(call, call.cached(reply), node, segments.last().map(BString::to_string).as_deref()).await?;
-    Ok(Some(if status == StatusCode::OK { reply } else { reply.status(status) }))
+    let name = segments.last().map(BString::to_string);
+    let reply = file(call, call.cached(reply), node, name.as_deref()).await?;
+    Ok(if status == StatusCode::OK { reply } else { reply.status(status) })
 }

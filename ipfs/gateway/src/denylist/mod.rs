@@ -4,7 +4,6 @@
 mod rules;
 
 use std::fs::File;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -124,7 +123,9 @@ async fn read(files: Vec<PathBuf>) -> Result<Rules> {
         for path in &files {
             let ignored = read_file(path, &mut rules)?;
             tracing::info!(path = %path.display(), "loaded a denylist");
-            ignored.iter().for_each(|ignored| tracing::warn!("{ignored}"));
+            if let Some(warning) = ignored {
+                tracing::warn!("{warning}");
+            }
         }
         rules.sort();
         Ok(rules)
@@ -134,19 +135,26 @@ async fn read(files: Vec<PathBuf>) -> Result<Rules> {
 
 /// Fails if the gateway would refuse one of the files. Returns a warning for each file with lines that block nothing.
 pub fn check_denylists(files: &[PathBuf]) -> Result<Vec<String>> {
-    files.iter().filter_map(|path| read_file(path, &mut Rules::default()).transpose()).collect()
+    let mut warnings = Vec::new();
+    for path in files {
+        if let Some(warning) = read_file(path, &mut Rules::default())? {
+            warnings.push(warning);
+        }
+    }
+    Ok(warnings)
 }
 
 /// Returns a warning if lines were ignored.
 fn read_file(path: &Path, rules: &mut Rules) -> Result<Option<String>> {
     let name = format!("{KEY}: {}", path.display());
-    let read = File::open(path).map_err(|error| error.to_string()).and_then(|file| rules.read(text::Reader::new(file)));
-    let ignored = read.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
-    Ok(ignored.first.map(|(line, text)| {
-        let others = match ignored.count - 1 {
-            0 => String::new(),
-            more => format!("; neither are {more} more lines"),
-        };
-        format!("{name}: line {line} blocks nothing, because {text:?} is not a rule like /ipfs/<cid>{others}")
-    }))
+    let invalid = |error: String| Error::invalid(format!("{name}: {error}"));
+    let file = File::open(path).map_err(|error| invalid(error.to_string()))?;
+    let ignored = rules.read(text::Reader::new(file)).map_err(invalid)?;
+
+    let Some((line, text)) = ignored.first else { return Ok(None) };
+    let others = match ignored.count - 1 {
+        0 => String::new(),
+        more => format!("; neither are {more} more lines"),
+    };
+    Ok(Some(format!("{name}: line {line} blocks nothing, because {text:?} is not a rule like /ipfs/<cid>{others}")))
 }

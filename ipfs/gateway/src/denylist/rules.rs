@@ -17,6 +17,7 @@ const MAX_LINE_BYTES: u64 = 2 * 1024 * 1024;
 /// Maximum length of the header, as in the specification.
 const MAX_HEADER_BYTES: usize = 1024 * 1024;
 const SHA2_256: u64 = 0x12;
+const SHA2_256_BYTES: usize = 32;
 /// Characters that surround a CID or a URL which was copied from a table.
 const AROUND_ADDRESS: [char; 3] = ['"', ',', ';'];
 
@@ -68,39 +69,56 @@ fn is_rule(line: &str) -> bool {
     item.starts_with('/') || content_address::Content::parse(item.trim_matches(AROUND_ADDRESS)).is_ok()
 }
 
+/// The lines of a list up to the point at which it is clear whether the list has a header.
+struct Start {
+    lines: Vec<String>,
+    /// Whether the last of the lines is `---`. A list without such a line has no header.
+    is_header: bool,
+    is_whole_list: bool,
+}
+
+fn read_start(list: &mut impl BufRead) -> Result<Start, String> {
+    let mut lines = Vec::new();
+    let mut bytes = 0;
+    while let Some(line) = read_line(list)? {
+        let is_header = line.trim_end() == "---";
+        bytes += line.len();
+        lines.push(line);
+        if is_header || bytes > MAX_HEADER_BYTES {
+            return Ok(Start { lines, is_header, is_whole_list: false });
+        }
+    }
+    Ok(Start { lines, is_header: false, is_whole_list: true })
+}
+
+/// Returns `None` at the end of the list.
+fn read_line(list: &mut impl BufRead) -> Result<Option<String>, String> {
+    let mut line = String::new();
+    list.by_ref().take(MAX_LINE_BYTES).read_line(&mut line).map_err(|error| error.to_string())?;
+    Ok(if line.is_empty() { None } else { Some(line) })
+}
+
 impl Rules {
     /// Adds the rules of a list. Invalid lines are skipped.
     pub fn read(&mut self, mut lines: impl BufRead) -> Result<Ignored, String> {
         let mut ignored = Ignored::default();
-        // Lines before `---` are a header and not rules. A list without such a line has no header.
-        let mut header: Option<Vec<String>> = Some(Vec::new());
-        let mut header_bytes = 0;
-        for number in 1.. {
-            let mut line = String::new();
-            let read = lines.by_ref().take(MAX_LINE_BYTES).read_line(&mut line).map_err(|error| error.to_string())?;
-            let is_over = read == 0;
-            header_bytes += read;
-            if let Some(start) = &mut header {
-                if line.trim_end() == "---" {
-                    check_version(start)?;
-                    // If two lists have been joined, the rules of the first one come before the header of the second.
-                    for (number, line) in (1..).zip(&*start).filter(|(_, line)| is_rule(line)) {
-                        self.add(number, line, &mut ignored);
-                    }
-                    header = None;
-                    continue;
-                }
-                if !is_over && header_bytes <= MAX_HEADER_BYTES {
-                    start.push(line);
-                    continue;
-                }
-                for (number, line) in (1..).zip(header.take().unwrap_or_default()) {
-                    self.add(number, &line, &mut ignored);
-                }
+        let start = read_start(&mut lines)?;
+        if start.is_header {
+            check_version(&start.lines)?;
+        }
+        for (number, line) in (1..).zip(&start.lines) {
+            // If two lists have been joined, the rules of the first one come before the header of the second.
+            if !start.is_header || is_rule(line) {
+                self.add(number, line, &mut ignored);
             }
-            if is_over {
-                break;
-            }
+        }
+        if start.is_whole_list {
+            return Ok(ignored);
+        }
+
+        let mut number = start.lines.len();
+        while let Some(line) = read_line(&mut lines)? {
+            number += 1;
             self.add(number, &line, &mut ignored);
         }
         Ok(ignored)
@@ -128,7 +146,7 @@ impl Rules {
 
     fn add_hash(&mut self, text: &str, effect: Effect) -> Option<()> {
         let (code, digest) = match hex::decode(text) {
-            Ok(digest) if digest.len() == 32 => (SHA2_256, digest),
+            Ok(digest) if digest.len() == SHA2_256_BYTES => (SHA2_256, digest),
             Ok(_) | Err(_) => {
                 let bytes = Base::Base58Btc.decode(text).ok()?;
                 let hash = multihash::Multihash::<64>::from_bytes(&bytes).ok()?;
@@ -151,9 +169,9 @@ impl Rules {
         } else {
             (Namespace::Ipns, item.strip_prefix("/ipns/")?)
         };
-        let (root, path) = rest.split_once('/').map_or((rest, None), |(root, path)| (root, Some(path)));
+        let (root, path) = rest.split_once('/').unwrap_or((rest, ""));
         let subject = subject(namespace, root)?;
-        let path = unescape(path.unwrap_or_default(), Plus::IsPlus)?;
+        let path = unescape(path, Plus::IsPlus)?;
         let (path, kind) = match path.strip_suffix('*') {
             Some(prefix) => (prefix.trim_end_matches('/'), Match::Prefix),
             None => (path.trim_end_matches('/'), Match::Exact),
@@ -185,6 +203,7 @@ impl Rules {
         if let Some(rule) = self.paths.get(&subject).and_then(|rules| rules.iter().rev().find(matches)) {
             return rule.effect == Effect::Block;
         }
+
         if self.hashes.is_empty() {
             return false;
         }

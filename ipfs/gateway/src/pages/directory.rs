@@ -37,16 +37,17 @@ pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
     let bytes: u64 = listing.entries.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
     let count = listing.entries.len();
     let noun = if count == 1 { "entry" } else { "entries" };
-    let summary = match listing.is_cut {
-        true => format!("The first {count} entries. To get all of them, download the folder"),
-        false => format!("{count} {noun}, {}", size_text(bytes)),
+    let summary = if listing.is_cut {
+        format!("The first {count} entries. To get all of them, download the folder")
+    } else {
+        format!("{count} {noun}, {}", size_text(bytes))
     };
     let url = html(&resource.url());
     // For the root of a path, the line "Index of" already contains the CID.
-    let own_cid = match listing.cid.to_string() {
-        cid if cid == resource.root => String::new(),
-        cid => format!("<br><span class=\"ipfs-hash\">{cid}</span>"),
-    };
+    let cid = listing.cid.to_string();
+    let own_cid =
+        if cid == resource.root { String::new() } else { format!("<br><span class=\"ipfs-hash\">{cid}</span>") };
+
     // Writing to a string cannot fail.
     let _ = writeln!(
         body,
@@ -54,6 +55,7 @@ pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
          <thead><tr><th class=\"icon\"></th><th scope=\"col\">Name</th><th scope=\"col\" class=\"cid\">CID</th>\
          <th scope=\"col\" class=\"size\">Size</th></tr></thead>\n<tbody>"
     );
+
     if !resource.segments.is_empty() {
         let _ = writeln!(
             body,
@@ -62,21 +64,27 @@ pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
             icon(EntryKind::Folder, "", 0)
         );
     }
-    for Entry { name, cid, kind, bytes } in &listing.entries {
-        let link = format!("{url}/{}", html(&url_path(name)));
-        let _ = writeln!(
-            body,
-            "<tr><td class=\"icon\">{}</td><td><a href=\"{link}\">{}</a></td>\
-             <td class=\"cid\"><a class=\"ipfs-hash\" translate=\"no\" {}>{}</a></td><td class=\"size\">{}</td></tr>",
-            icon(*kind, &link, *bytes),
-            html(&name.to_str_lossy()),
-            resource.link_to(cid, &name.to_str_lossy()),
-            short(cid),
-            size_text(*bytes)
-        );
+    for entry in &listing.entries {
+        write_row(&mut body, resource, &url, entry);
     }
     body.push_str("</tbody>\n</table>\n");
     page(&resource.content_path(), &body)
+}
+
+/// `folder_url` must be escaped for an attribute.
+fn write_row(body: &mut String, resource: &Resource, folder_url: &str, entry: &Entry) {
+    let Entry { name, cid, kind, bytes } = entry;
+    let link = format!("{folder_url}/{}", html(&url_path(name)));
+    let _ = writeln!(
+        body,
+        "<tr><td class=\"icon\">{}</td><td><a href=\"{link}\">{}</a></td>\
+         <td class=\"cid\"><a class=\"ipfs-hash\" translate=\"no\" {}>{}</a></td><td class=\"size\">{}</td></tr>",
+        icon(*kind, &link, *bytes),
+        html(&name.to_str_lossy()),
+        resource.link_to(cid, &name.to_str_lossy()),
+        short(cid),
+        size_text(*bytes)
+    );
 }
 
 /// Returns the name of a directory. The root of a DAG has no name, unless it is a website.

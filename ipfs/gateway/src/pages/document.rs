@@ -29,10 +29,6 @@ pub fn document_page(resource: &Resource, cid: &Cid, format: Format, value: &Ipl
 /// Writes a value in a form similar to JSON, in which CIDs are links.
 fn write_value(value: &Ipld, depth: usize, resource: &Resource, text: &mut String) {
     let quoted = |value: &str| html(&serde_json::Value::from(value).to_string());
-    let line = |text: &mut String, depth: usize| {
-        text.push('\n');
-        text.extend(std::iter::repeat_n("  ", depth));
-    };
     // Writing to a string cannot fail.
     let _ = match value {
         Ipld::Null => write!(text, "null"),
@@ -49,13 +45,12 @@ fn write_value(value: &Ipld, depth: usize, resource: &Resource, text: &mut Strin
                     text.push_str("…,");
                     break;
                 }
-                line(text, depth + 1);
+                start_line(text, depth + 1);
                 write_value(value, depth + 1, resource, text);
                 text.push(',');
             }
-            end_list(text, list.is_empty());
             if !list.is_empty() {
-                line(text, depth);
+                end_list(text, depth);
             }
             write!(text, "]")
         }
@@ -66,25 +61,28 @@ fn write_value(value: &Ipld, depth: usize, resource: &Resource, text: &mut Strin
                     text.push_str("…,");
                     break;
                 }
-                line(text, depth + 1);
+                start_line(text, depth + 1);
                 let _ = write!(text, "{}: ", quoted(key));
                 write_value(value, depth + 1, resource, text);
                 text.push(',');
             }
-            end_list(text, map.is_empty());
             if !map.is_empty() {
-                line(text, depth);
+                end_list(text, depth);
             }
             write!(text, "}}")
         }
     };
 }
 
-/// Removes the comma after the last value.
-fn end_list(text: &mut String, is_empty: bool) {
-    if !is_empty {
-        text.pop();
-    }
+fn start_line(text: &mut String, depth: usize) {
+    text.push('\n');
+    text.extend(std::iter::repeat_n("  ", depth));
+}
+
+/// Removes the comma after the last value, and starts the line of the closing bracket.
+fn end_list(text: &mut String, depth: usize) {
+    text.pop();
+    start_line(text, depth);
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ const NDJSON: &str = "application/x-ndjson";
 const LIFETIME: &str = "public, max-age=15";
 
 /// A request to the routing API.
-pub struct Question<'a> {
+pub struct RoutingRequest<'a> {
     /// The parts of the path after `/routing`.
     pub path: &'a [String],
     pub query: &'a Query<'a>,
@@ -36,10 +36,10 @@ pub struct Question<'a> {
     pub scheme: &'a str,
 }
 
-pub async fn answer(shared: &Shared, question: &Question<'_>) -> Result<Reply, Failure> {
-    let path: Vec<&str> = question.path.iter().map(String::as_str).collect();
+pub async fn answer(shared: &Shared, request: &RoutingRequest<'_>) -> Result<Reply, Failure> {
+    let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     let invalid = |error: pinfold_base::Error| Failure::new(StatusCode::UNPROCESSABLE_ENTITY, error.message);
-    let client = Client::new(question);
+    let client = Client::new(request);
     let (name, records) = match path.as_slice() {
         ["v1", "providers", cid] => {
             let cid = parse_cid(cid).map_err(invalid)?;
@@ -52,11 +52,13 @@ pub async fn answer(shared: &Shared, question: &Question<'_>) -> Result<Reply, F
             return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, message));
         }
     };
-    let filter = Filter::parse(question.query);
+
+    let filter = Filter::parse(request.query);
     let records = records.into_iter().filter_map(|record| filter.apply(record)).take(MAX_RECORDS);
     let records: Vec<Value> = records.map(|record| record.to_json()).collect();
+
     // The response is not streamed anyway, and Helia 7 fails on NDJSON with several records.
-    let (media_type, body) = if question.accept.contains(NDJSON) && !question.accept.contains(JSON) {
+    let (media_type, body) = if request.accept.contains(NDJSON) && !request.accept.contains(JSON) {
         (NDJSON, records.iter().map(|record| format!("{record}\n")).collect())
     } else {
         (JSON, json!({name: records}).to_string())
@@ -72,8 +74,8 @@ struct Client {
 }
 
 impl Client {
-    fn new(question: &Question<'_>) -> Client {
-        let reached_at = address::reached_at(question.host, question.scheme);
+    fn new(request: &RoutingRequest<'_>) -> Client {
+        let reached_at = address::reached_at(request.host, request.scheme);
         Client { is_local: reached_at.as_ref().is_some_and(is_local), reached_at }
     }
 
