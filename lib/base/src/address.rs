@@ -113,10 +113,12 @@ pub fn is_http(address: &Multiaddr) -> bool {
 /// Adds the transport to an address that has none: `/ip4/1.2.3.4/tcp/8080` becomes `/ip4/1.2.3.4/tcp/8080/http`, and with
 /// TLS `…/tls/http`.
 pub fn with_transport(address: Multiaddr, scheme: &str) -> Multiaddr {
-    match scheme {
-        _ if is_http(&address) => address,
-        "https" => address.with(Protocol::Tls).with(Protocol::Http),
-        _ => address.with(Protocol::Http),
+    if is_http(&address) {
+        address
+    } else if scheme == "https" {
+        address.with(Protocol::Tls).with(Protocol::Http)
+    } else {
+        address.with(Protocol::Http)
     }
 }
 

@@ -35,29 +35,38 @@ impl ByteDebt {
 
 /// One limit for several transfers. Clones share it.
 #[derive(Clone, Debug)]
-pub struct ByteRate(Arc<Mutex<(u64, ByteDebt)>>);
+pub struct ByteRate(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    per_second: u64,
+    debt: ByteDebt,
+}
 
 impl Default for ByteRate {
     fn default() -> ByteRate {
-        ByteRate(Arc::new(Mutex::new((0, ByteDebt::new(Instant::now())))))
+        let state = State { per_second: 0, debt: ByteDebt::new(Instant::now()) };
+        ByteRate(Arc::new(Mutex::new(state)))
     }
 }
 
 impl ByteRate {
     /// 0 removes the limit.
     pub fn set(&self, per_second: u64) {
-        self.0.lock().0 = per_second;
+        self.0.lock().per_second = per_second;
     }
 
     /// Waits until the earlier transfers are within the limit, and then counts this one.
     pub async fn take(&self, bytes: u64) {
         loop {
             let wait = {
-                let (per_second, debt) = &mut *self.0.lock();
-                match debt.wait(*per_second, Instant::now()) {
-                    Duration::ZERO => return debt.add(bytes),
-                    wait => wait,
+                let State { per_second, debt } = &mut *self.0.lock();
+                let wait = debt.wait(*per_second, Instant::now());
+                if wait.is_zero() {
+                    debt.add(bytes);
+                    return;
                 }
+                wait
             };
             tokio::time::sleep(wait.min(RECHECK)).await;
         }

@@ -22,6 +22,7 @@ pub fn to_path(text: &str) -> Result<String> {
             Some(_) | None => format!("/ipfs/{text}"),
         });
     };
+
     let rest = rest.split(['?', '#']).next().unwrap_or_default().trim_start_matches('/').trim_end();
     let escaped = match scheme.to_ascii_lowercase().as_str() {
         // Many NFTs have addresses of the form `ipfs://ipfs/<cid>`.
@@ -68,8 +69,10 @@ impl Content {
         let path = to_path(text)?;
         let Some(rest) = path.strip_prefix("/ipfs/") else {
             let is_known = ["/ipns/", "/ipld/"].iter().any(|start| path.len() > start.len() && path.starts_with(start));
-            let unknown = || Error::invalid(format!("{:?} begins with neither /ipfs/ nor /ipns/", shorten(text)));
-            return if is_known { Ok(Content::Path(path)) } else { Err(unknown()) };
+            if !is_known {
+                return Err(Error::invalid(format!("{:?} begins with neither /ipfs/ nor /ipns/", shorten(text))));
+            }
+            return Ok(Content::Path(path));
         };
         let (root, below) = rest.split_once('/').unwrap_or((rest, ""));
         match parse_cid(root.trim_end()) {

@@ -45,20 +45,30 @@ pub fn direct() -> ClientBuilder {
 
 /// Starts a client for a server that the user has chosen.
 pub fn builder() -> ClientBuilder {
-    [Scheme::Https, Scheme::Http].into_iter().filter_map(Scheme::proxy).fold(direct(), ClientBuilder::proxy)
+    let mut builder = direct();
+    for scheme in [Scheme::Https, Scheme::Http] {
+        if let Some(proxy) = scheme.proxy() {
+            builder = builder.proxy(proxy);
+        }
+    }
+    builder
 }
 
 /// Starts a client for servers that strangers name. A proxy could reach private servers, so only requests over TLS use
 /// it: no private server has a certificate for a stranger's name.
 pub fn for_strangers() -> ClientBuilder {
-    Scheme::Https.proxy().into_iter().fold(direct(), ClientBuilder::proxy).redirect(redirect::Policy::none())
+    let builder = direct().redirect(redirect::Policy::none());
+    match Scheme::Https.proxy() {
+        Some(proxy) => builder.proxy(proxy),
+        None => builder,
+    }
 }
 
 /// The host of the proxy for HTTPS, if there is one.
 pub fn https_proxy_host() -> Option<String> {
     let address = Scheme::Https.proxy_address()?;
-    let url = Url::parse(&if address.contains("://") { address } else { format!("http://{address}") });
-    url.ok()?.host_str().map(str::to_owned)
+    let url = if address.contains("://") { address } else { format!("http://{address}") };
+    Url::parse(&url).ok()?.host_str().map(str::to_owned)
 }
 
 /// Lets a client reach a server that may listen on a Unix socket.
@@ -88,8 +98,11 @@ pub fn authorization(secret: &str) -> Result<HeaderMap> {
 /// Returns the pause that a response asks for in `Retry-After`.
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let until_date = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
-    text.parse().ok().map(Duration::from_secs).or_else(until_date)
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = httpdate::parse_http_date(text).ok()?;
+    date.duration_since(SystemTime::now()).ok()
 }
 
 #[derive(Clone, Copy)]
@@ -134,10 +147,12 @@ pub fn safe_redirects() -> redirect::Policy {
 fn is_safe(first: &Url, next: &Url) -> bool {
     let old = first.host_str().unwrap_or_default();
     let new = next.host_str().unwrap_or_default();
-    let is_within_host = new == old || first.domain().is_some() && new.ends_with(&format!(".{old}"));
+    let is_subdomain = first.domain().is_some() && new.ends_with(&format!(".{old}"));
+    let is_within_host = new == old || is_subdomain;
     let is_same_server = is_within_host && first.scheme() == next.scheme() && first.port() == next.port();
     let is_private_address = new.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| !is_public(ip));
-    is_same_server || next.scheme() == "https" && (is_within_host || !is_private_address && !is_localhost(new))
+    let is_private_host = is_private_address || is_localhost(new);
+    is_same_server || (next.scheme() == "https" && (is_within_host || !is_private_host))
 }
 
 fn is_localhost(name: &str) -> bool {
@@ -151,9 +166,10 @@ impl Resolve for SystemDns {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
             // reqwest replaces the port.
-            let found: Vec<SocketAddr> = match is_localhost(name.as_str()) {
-                true => vec![(Ipv4Addr::LOCALHOST, 0).into(), (Ipv6Addr::LOCALHOST, 0).into()],
-                false => tokio::net::lookup_host((name.as_str(), 0)).await?.collect(),
+            let found: Vec<SocketAddr> = if is_localhost(name.as_str()) {
+                vec![(Ipv4Addr::LOCALHOST, 0).into(), (Ipv6Addr::LOCALHOST, 0).into()]
+            } else {
+                tokio::net::lookup_host((name.as_str(), 0)).await?.collect()
             };
             Ok(Box::new(found.into_iter()) as Addrs)
         })

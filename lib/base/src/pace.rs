@@ -56,7 +56,8 @@ impl Pace {
         if self.measured_at.elapsed() >= window {
             let usage = Usage::read();
             self.is_busy = usage.is_busy_since(&self.usage);
-            (self.usage, self.measured_at) = (usage, Instant::now());
+            self.usage = usage;
+            self.measured_at = Instant::now();
         }
         self.is_busy
     }

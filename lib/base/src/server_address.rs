@@ -44,6 +44,7 @@ impl ServerAddress {
         if text.parse::<u64>().is_ok() {
             return Err(bad(&"there is no host"));
         }
+
         let url = match text.parse::<Ipv6Addr>() {
             Ok(ip) => format!("tcp://[{ip}]"),
             Err(_) if text.contains("://") => text.to_owned(),
@@ -53,6 +54,7 @@ impl ServerAddress {
         if !matches!(url.scheme(), "http" | "https" | "tcp") {
             return Err(bad(&"the scheme must be http or https"));
         }
+
         let host = url.host_str().filter(|host| !host.is_empty()).ok_or_else(|| bad(&"there is no host"))?;
         let unescaped = |text: &str| unescape(text, Plus::IsPlus).map_or_else(|| text.to_owned(), String::from);
         let credentials = format!("{}:{}", unescaped(url.username()), unescaped(url.password().unwrap_or_default()));
@@ -70,6 +72,7 @@ impl ServerAddress {
         if let Some(Protocol::Unix(path)) = address.iter().next() {
             return Ok(at(Socket::Unix(Path::new("/").join(path.as_ref())), false));
         }
+
         let mut port = None;
         let mut uses_tls = false;
         for part in address.iter().skip(1) {
@@ -83,8 +86,10 @@ impl ServerAddress {
                 }
             }
         }
+
         let port = port.unwrap_or(if uses_tls { 443 } else { default_port });
-        let socket = host_port(&address.iter().take(1).collect::<Multiaddr>().with(Protocol::Tcp(port)))?;
+        let host: Multiaddr = address.iter().take(1).collect();
+        let socket = host_port(&host.with(Protocol::Tcp(port)))?;
         Ok(at(Socket::Tcp(socket), uses_tls))
     }
 

@@ -40,10 +40,23 @@ pub fn parse_size(text: &str) -> Result<u64> {
     let size = text.trim().to_ascii_lowercase();
     let number_bytes = size.find(|character: char| !character.is_ascii_digit() && character != '.');
     let (number, unit) = size.split_at(number_bytes.unwrap_or(size.len()));
+
     let unit = unit.trim_start();
     let prefix = unit.strip_suffix('b').unwrap_or(unit);
-    let (prefix, base) = prefix.strip_suffix('i').map_or((prefix, 1000_u128), |prefix| (prefix, 1024));
-    let (power, _) = (0..).zip(["", "k", "m", "g", "t", "p"]).find(|(_, known)| *known == prefix).ok_or_else(bad)?;
+    let (prefix, base): (&str, u128) = match prefix.strip_suffix('i') {
+        Some(prefix) => (prefix, 1024),
+        None => (prefix, 1000),
+    };
+    let power = match prefix {
+        "" => 0,
+        "k" => 1,
+        "m" => 2,
+        "g" => 3,
+        "t" => 4,
+        "p" => 5,
+        _ => return Err(bad()),
+    };
+
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     // A fraction of a byte is a mistake: `1.000` probably means a thousand.
     if power == 0 && (!fraction.is_empty() || base == 1024) {

@@ -1,7 +1,7 @@
 //! Response bodies that are produced while they are sent.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -31,15 +31,11 @@ impl<E> http_body::Body for Streamed<E> {
     type Error = E;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, E>>> {
-        let next = Pin::new(&mut self.data).poll_next(context);
-        next.map(|data| {
-            data.map(|data| {
-                data.map(|data| {
-                    self.left = self.left.map(|left| left.saturating_sub(data.len() as u64));
-                    Frame::data(data)
-                })
-            })
-        })
+        let next = ready!(Pin::new(&mut self.data).poll_next(context));
+        if let Some(Ok(data)) = &next {
+            self.left = self.left.map(|left| left.saturating_sub(data.len() as u64));
+        }
+        Poll::Ready(next.map(|result| result.map(Frame::data)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -91,10 +91,12 @@ impl<R: Read> Reader<R> {
             return;
         }
         if self.decoder.is_none() {
-            let marked = std::mem::take(&mut self.is_at_start).then(|| encoding_at_start(&self.raw)).flatten();
+            let marked = if self.is_at_start { encoding_at_start(&self.raw) } else { None };
+            self.is_at_start = false;
             let encoding = marked.or_else(|| encoding_of_bytes(&self.raw, self.is_at_end));
             self.decoder = encoding.map(Encoding::new_decoder_without_bom_handling);
         }
+
         let Some(decoder) = &mut self.decoder else {
             let ascii = Encoding::ascii_valid_up_to(&self.raw);
             let decoded: String = self.raw.drain(..ascii).map(char::from).collect();
@@ -137,11 +139,14 @@ impl<R: Read> Reader<R> {
 
 /// Recognises a byte order mark, and UTF-16 without one.
 fn encoding_at_start(start: &[u8]) -> Option<&'static Encoding> {
-    Encoding::for_bom(start).map(|(encoding, _)| encoding).or(match start {
+    if let Some((encoding, _)) = Encoding::for_bom(start) {
+        return Some(encoding);
+    }
+    match start {
         [1..=127, 0, 1..=127, 0, ..] => Some(UTF_16LE),
         [0, 1..=127, 0, 1..=127, ..] => Some(UTF_16BE),
         _ => None,
-    })
+    }
 }
 
 /// Decides by the first character outside of ASCII. Returns `None` if there is none, or if it is incomplete.
@@ -151,7 +156,8 @@ fn encoding_of_bytes(bytes: &[u8], is_at_end: bool) -> Option<&'static Encoding>
         Ok("") => None,
         Ok(_) => Some(UTF_8),
         Err(error) if error.valid_up_to() > 0 => Some(UTF_8),
-        Err(error) => (error.error_len().is_some() || is_at_end).then_some(WINDOWS_1252),
+        Err(error) if error.error_len().is_some() || is_at_end => Some(WINDOWS_1252),
+        Err(_) => None,
     }
 }
 

@@ -111,6 +111,9 @@ impl<'de> serde::Deserialize<'de> for Timestamp {
 const SECOND_NS: u128 = 1_000_000_000;
 const DAY_SECONDS: u128 = 24 * 3600;
 
+/// Maximum length of a duration in text form.
+const MAX_DURATION_TEXT_BYTES: usize = 64;
+
 /// Parses a duration such as `300ms`, `1.5h`, `2h45m`, `30d` or `2 weeks`. Negative durations are refused.
 pub fn parse_duration(text: &str) -> Result<Duration> {
     let bad = || Error::invalid(format!("invalid duration {:?}; write it like 90s, 12h or 30d", shorten(text)));
@@ -119,9 +122,10 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
     if rest == "0" {
         return Ok(Duration::ZERO);
     }
-    if rest.is_empty() || rest.len() > 64 {
+    if rest.is_empty() || rest.len() > MAX_DURATION_TEXT_BYTES {
         return Err(bad());
     }
+
     // Whole numbers are added as integers, because `f64` cannot represent large ones exactly.
     let mut whole_ns: u128 = 0;
     let mut fractional_ns: f64 = 0.0;
@@ -136,6 +140,7 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
         }
         rest = tail;
     }
+
     // A number that is too large becomes the largest integer, which the next check refuses.
     let nanos = whole_ns.saturating_add(fractional_ns.round() as u128);
     if nanos > i64::MAX as u128 {

@@ -115,9 +115,10 @@ impl Worker {
                 return Err(Error::rejected(format!("{name} cannot be started by hand")));
             }
             Change::Start if status.pause().is_some() => return Err(paused(name)),
-            Change::Start => {
-                self.0.send_modify(|status| (status.is_requested, status.next_run) = (Some(true), Some(Instant::now())))
-            }
+            Change::Start => self.0.send_modify(|status| {
+                status.is_requested = Some(true);
+                status.next_run = Some(Instant::now());
+            }),
             Change::Pause(duration) if duration.is_zero() || duration > MAX_PAUSE => {
                 return Err(Error::invalid("a pause must be longer than 0 and at most 168h"));
             }
@@ -183,8 +184,11 @@ impl Worker {
 
     fn start(&self) -> Run {
         self.0.send_modify(|status| {
-            (status.running, status.next_run) = (Some(0), None);
-            status.is_requested = status.is_requested.map(|_| false);
+            status.running = Some(0);
+            status.next_run = None;
+            if status.is_requested.is_some() {
+                status.is_requested = Some(false);
+            }
         });
         let now = Instant::now();
         let error = Some("the run was interrupted".to_owned());
@@ -240,6 +244,7 @@ impl Run {
             (status.throttle, status.pause().is_some())
         };
         let Some(percent) = throttle else { return };
+
         let busy = self.step_started.elapsed();
         let rest = busy * (FULL_SPEED - percent) / percent;
         if !rest.is_zero() && rest < MIN_REST && !is_paused {
