@@ -168,7 +168,9 @@ impl Buf for Unsent {
 
     fn advance(&mut self, count: usize) {
         self.data.advance(count);
-        if let Some(Waiting(exchange)) = self.waiting.as_ref().filter(|_| count > 0) {
+        if count > 0
+            && let Some(Waiting(exchange)) = &self.waiting
+        {
             exchange.activity.0.lock().last_progress = Instant::now();
         }
         if self.data.is_empty() {

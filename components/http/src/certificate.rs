@@ -50,10 +50,10 @@ pub fn acceptor(section: &'static str, source: &PortCertificate, shutdown: Shutd
 
 /// Fails if a port could not start with this certificate.
 pub(crate) fn check(section: &str, source: &PortCertificate) -> Result<()> {
-    match source {
-        PortCertificate::Files { .. } => load(section, source, &rustls::crypto::ring::default_provider()).map(drop),
-        PortCertificate::Acme(_) => Ok(()),
+    if let PortCertificate::Files { .. } = source {
+        load(section, source, &rustls::crypto::ring::default_provider())?;
     }
+    Ok(())
 }
 
 /// The certificates of a port.
@@ -71,18 +71,16 @@ struct Port {
 impl ResolvesServerCert for Port {
     fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let is_check = client.alpn().is_some_and(|mut protocols| protocols.any(|name| name == CHALLENGE_PROTOCOL));
-        match &self.source {
+        if is_check && let PortCertificate::Acme(files) = &self.source {
             // Reading this file blocks the thread for only a few microseconds, because the file is small and local.
-            PortCertificate::Acme(files) if is_check => {
-                read_challenge(&files.challenge(), &self.provider).map(Arc::new)
-            }
-            PortCertificate::Acme(_) | PortCertificate::Files { .. } => {
-                let own = client
-                    .server_name()
-                    .and_then(|name| self.of_domains.read().get(&name.to_ascii_lowercase()).cloned());
-                Some(own.unwrap_or_else(|| self.current.read().clone()))
-            }
+            return read_challenge(&files.challenge(), &self.provider).map(Arc::new);
         }
+        if let Some(name) = client.server_name()
+            && let Some(certificate) = self.of_domains.read().get(&name.to_ascii_lowercase())
+        {
+            return Some(certificate.clone());
+        }
+        Some(self.current.read().clone())
     }
 }
 
@@ -165,11 +163,16 @@ enum Unusable {
 fn read(certificates: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, Unusable> {
     let unreadable = |path: &Path, error: &dyn std::fmt::Display| format!("read {}: {error}", path.display());
     let pem = |path: &Path| text::read_to_string(path).map_err(|error| unreadable(path, &error));
-    let chain = CertificateDer::pem_slice_iter(pem(certificates).map_err(Unusable::Certificates)?.as_bytes())
+
+    let chain_pem = pem(certificates).map_err(Unusable::Certificates)?;
+    let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| Unusable::Certificates(unreadable(certificates, &error)))?;
-    let private = PrivateKeyDer::from_pem_slice(pem(key).map_err(Unusable::Key)?.as_bytes())
-        .map_err(|error| Unusable::Key(unreadable(key, &error)))?;
+
+    let key_pem = pem(key).map_err(Unusable::Key)?;
+    let private =
+        PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|error| Unusable::Key(unreadable(key, &error)))?;
+
     CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => Unusable::Key(format!(
             "the key in {} does not belong to the certificate in {}",

@@ -18,6 +18,7 @@ use http::header::CONTENT_TYPE;
 use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use pinfold_common::acme::CHALLENGE_PROTOCOL;
@@ -76,12 +77,14 @@ pub async fn bind(config: &HttpConfig) -> Result<Vec<TcpListener>> {
 
 /// Fails if the files of a port would keep it from starting.
 pub fn check_files(config: &HttpConfig) -> Result<()> {
-    config.tls.iter().try_for_each(|source| super::certificate::check(config.section, source))?;
-    let key = format!("{}.http_log_file", config.section);
-    config
-        .log_file
-        .iter()
-        .try_for_each(|file| pinfold_common::files::check_writable(&file.path).map_err(|error| error.context(&key)))
+    if let Some(source) = &config.tls {
+        super::certificate::check(config.section, source)?;
+    }
+    if let Some(file) = &config.log_file {
+        let key = format!("{}.http_log_file", config.section);
+        pinfold_common::files::check_writable(&file.path).map_err(|error| error.context(&key))?;
+    }
+    Ok(())
 }
 
 /// Serves requests until `shutdown`, then waits up to `DRAIN_DEADLINE` for running requests.
@@ -94,6 +97,7 @@ pub async fn serve<H: Handler>(
     let tls = config.tls.as_ref().map(|files| acceptor(config.section, files, shutdown.clone())).transpose()?;
     let open_log = |file| AccessLog::open(config.section, file, shutdown.clone());
     let (log, log_writer) = config.log_file.as_ref().map(open_log).transpose()?.unzip();
+
     let limits = Limits {
         header_bytes: config.header_bytes,
         read_header: config.read_header_timeout,
@@ -103,14 +107,17 @@ pub async fn serve<H: Handler>(
         stall: config.stall_timeout,
     };
     let port = Port { handler, limits, log, connections: Connections::new(config.connections) };
-    join_all(listeners.into_iter().map(|listener| {
+
+    let mut accepting = Vec::new();
+    for listener in listeners {
         match listener.local_addr() {
             Ok(address) => tracing::info!(%address, section = config.section, tls = tls.is_some(), "listening"),
             Err(error) => tracing::warn!(%error, section = config.section, "cannot determine the listen address"),
         }
-        accept_all(listener, tls.clone(), port.clone(), shutdown.clone())
-    }))
-    .await;
+        accepting.push(accept_all(listener, tls.clone(), port.clone(), shutdown.clone()));
+    }
+    join_all(accepting).await;
+
     // `port` holds the last reference to the access log. Dropping it lets the writer of the log end.
     drop(port);
     if let Some(writer) = log_writer
@@ -143,7 +150,7 @@ struct Port<H> {
 /// Whether the request is a gRPC call. gRPC needs HTTP/2, except for gRPC-Web, which web pages can use over HTTP/1.1.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    request.version() == Version::HTTP_2 && content_type.starts_with(b"application/grpc") || is_grpc_web(request)
+    (request.version() == Version::HTTP_2 && content_type.starts_with(b"application/grpc")) || is_grpc_web(request)
 }
 
 /// Whether the request uses gRPC-Web, the variant of gRPC for web pages, which cannot read trailers.
@@ -160,6 +167,7 @@ impl<H: Handler> Port<H> {
         if is_grpc(&request) {
             return self.handler.handle(sent_by(client, request.map(Body::new))).await;
         }
+
         let log = self.log.map(|log| (log, request.method().clone(), request.uri().clone(), request.version()));
         let request = request.map(|body| match self.limits.read {
             Duration::ZERO => Body::new(body),
@@ -180,6 +188,7 @@ impl<H: Handler> Port<H> {
                 }
             }
         };
+
         if let Some((log, method, uri, version)) = &log {
             let status = answer.status();
             let bytes = answer.body().size_hint().exact();
@@ -255,7 +264,7 @@ where
 }
 
 /// The response to a request that exceeds a limit.
-fn no_room(message: &str) -> Response<Body> {
+fn overloaded(message: &str) -> Response<Body> {
     let error = ErrorJson { code: 503, message: format!("{message}; try again later") };
     let mut answer = Response::new(Body::from(to_go_json(&error)));
     *answer.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
@@ -282,6 +291,7 @@ async fn accept_all<H: Handler>(listener: TcpListener, tls: Option<TlsAcceptor>,
             close.race(serve_socket(socket, client, tls, port, Arc::new(connection), shutdown)).await;
         });
     }
+
     drop(listener);
     tasks.close();
     if timeout(DRAIN_DEADLINE, tasks.wait()).await.is_err() {
@@ -362,6 +372,7 @@ async fn serve_stream<S, H>(
     let first_deadline = if limits.read_header.is_zero() { limits.idle } else { limits.read_header };
     let first = shutdown.race(within(first_deadline, read_preface(&mut socket))).await;
     let Some(Ok(Some((received, is_http2)))) = first else { return };
+
     let purpose = connection.purpose;
     let activity = Arc::<Activity>::default();
     let shared_activity = activity.clone();
@@ -377,29 +388,22 @@ async fn serve_stream<S, H>(
                 // The connection is being closed, which also cancels this task.
                 Err(Refused::Closed) => return pending().await,
                 Err(Refused::TooManyRequests) => {
-                    let answer = no_room("too many requests are running");
+                    let answer = overloaded("too many requests are running");
                     return Ok(answer.map(|body| ResponseBody::new(body, activity.begin(None))));
                 }
             };
             let exchange = activity.begin(Some(running));
             let answer = match connection.purpose {
-                Purpose::HealthChecks if !H::is_health_check(&request) => no_room("all connections are in use"),
+                Purpose::HealthChecks if !H::is_health_check(&request) => overloaded("all connections are in use"),
                 Purpose::HealthChecks | Purpose::AnyRequest => port.answer(request, client).await,
             };
             Ok::<_, Infallible>(answer.map(|body| ResponseBody::new(body, exchange)))
         })
     });
+
     let result = if is_http2 {
         let io = TokioIo::new(ClientStream::http2(socket, received, limits.stall));
-        let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
-            .keep_alive_interval(HTTP2_KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(HTTP2_KEEP_ALIVE_INTERVAL)
-            .max_concurrent_streams(HTTP2_MAX_STREAMS)
-            .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
-            .max_header_list_size(limits.header_bytes as u32);
+        let builder = http2_builder(limits);
         let ending = shutdown.child();
         let http2 = builder.serve_connection(io, service);
         tokio::select! {
@@ -413,20 +417,38 @@ async fn serve_stream<S, H>(
         let header_bytes = limits.header_bytes;
         let read_header = limits.read_header;
         let io = TokioIo::new(ClientStream::http1(socket, received, header_bytes, read_header, limits.stall));
-        let mut builder = hyper::server::conn::http1::Builder::new();
-        builder
-            .timer(TokioTimer::new())
-            .title_case_headers(true)
-            .keep_alive(purpose == Purpose::AnyRequest)
-            // `ClientStream` passes on only complete request heads, so hyper's header timeout acts as the idle timeout.
-            .header_read_timeout((!limits.idle.is_zero()).then_some(limits.idle))
-            .max_header_size(limits.header_bytes + TE_TRAILERS.len());
-        run_connection(builder.serve_connection(io, service), |connection| connection.graceful_shutdown(), &shutdown)
-            .await
+        let builder = http1_builder(limits, purpose);
+        let http1 = builder.serve_connection(io, service);
+        run_connection(http1, |connection| connection.graceful_shutdown(), &shutdown).await
     };
     if let Err(error) = result {
         tracing::debug!(%error, %client, "connection failed");
     }
+}
+
+fn http2_builder(limits: Limits) -> http2::Builder<TokioExecutor> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .keep_alive_interval(HTTP2_KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(HTTP2_KEEP_ALIVE_INTERVAL)
+        .max_concurrent_streams(HTTP2_MAX_STREAMS)
+        .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(limits.header_bytes as u32);
+    builder
+}
+
+fn http1_builder(limits: Limits, purpose: Purpose) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .title_case_headers(true)
+        .keep_alive(purpose == Purpose::AnyRequest)
+        // `ClientStream` passes on only complete request heads, so hyper's header timeout acts as the idle timeout.
+        .header_read_timeout((!limits.idle.is_zero()).then_some(limits.idle))
+        .max_header_size(limits.header_bytes + TE_TRAILERS.len());
+    builder
 }
 
 /// Runs a connection until it ends. On `shutdown`, calls `close`, which ends the connection after its running requests.
