@@ -1,4 +1,4 @@
-//! The links between blocks, and from pins and leases to blocks. All functions run in the caller's transaction.
+//! The links between blocks, and from pins and temporary pins to blocks. All functions run in the caller's transaction.
 //!
 //! Lists are passed to SQLite as JSON, so that one prepared statement serves every length.
 
@@ -52,7 +52,7 @@ impl Node {
     }
 }
 
-/// Why a pin or a lease no longer holds its blocks.
+/// Why a pin or a temporary pin no longer holds its blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
     /// Nobody will want the blocks back.
@@ -109,7 +109,7 @@ pub async fn link(connection: &mut SqliteConnection, links: &[(i64, &Node)]) -> 
     Ok(children)
 }
 
-/// Removes all links of pins or leases, which are given by their positive IDs.
+/// Removes all links of pins or temporary pins, which are given by their positive IDs.
 pub async fn release(connection: &mut SqliteConnection, holders: &[i64], why: Release) -> sqlx::Result<()> {
     if holders.is_empty() {
         return Ok(());

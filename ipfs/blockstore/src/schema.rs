@@ -6,6 +6,7 @@ use pinfold_sqlite::{IN_HEADER, Schema};
 /// The version also describes the files of the blocks. Format 1 had its index in another file: see `store::legacy`.
 pub const SCHEMA: Schema = Schema { version: 2, version_query: IN_HEADER, tables: TABLES, steps: &[] };
 
+/// In these tables, "lease" means a temporary pin.
 const TABLES: &str = "
 CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 

@@ -1,5 +1,5 @@
-//! Garbage collection. The store knows which blocks no pin and no lease needs, so a collection only adds the roots that
-//! its caller wants to keep, and removes the rest in small steps. Pins and uploads continue meanwhile.
+//! Garbage collection. The store knows which blocks no pin and no temporary pin needs, so a collection only adds the
+//! roots that its caller wants to keep, and removes the rest in small steps. Pins and uploads continue meanwhile.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn retention(inner: &Inner) -> Cutoff {
 /// Whether [`Goal::Due`] would remove something.
 pub async fn is_due(inner: &Inner) -> Result<bool> {
     let store = &inner.store;
-    store.end_leases().await?;
+    store.end_temp_pins().await?;
     let cutoff = if store.shortage() > 0 { Cutoff::Age(0) } else { retention(inner) };
     Ok(store.adoption().is_none() && store.has_garbage(cutoff).await?)
 }
@@ -72,7 +72,7 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
             store.pin_removed(&row.cid).await?;
         }
     }
-    store.end_leases().await?;
+    store.end_temp_pins().await?;
     if let Goal::Purge(roots) = &goal {
         store.purge(roots).await?;
     }
@@ -80,10 +80,10 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
     if !store.has_garbage(Cutoff::Age(0)).await? {
         return Ok(());
     }
-    let lease = store.lease_for_collection();
+    let temp_pin = store.temp_pin_for_collection();
     let mut keep = keep.ready_chunks(ROOTS_AT_ONCE);
     while let Some(roots) = keep.next().await {
-        store.hold(&lease, &roots.into_iter().collect::<Result<Vec<Cid>>>()?).await?;
+        store.hold(&temp_pin, &roots.into_iter().collect::<Result<Vec<Cid>>>()?).await?;
     }
     store.audit().await?;
     let mut limit = BLOCKS_AT_ONCE;
@@ -103,8 +103,8 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
         };
         if removed.is_empty() {
             inner.recent.clear();
-            drop(lease);
-            return Ok(store.end_leases().await?);
+            drop(temp_pin);
+            return Ok(store.end_temp_pins().await?);
         }
         let removals = removed.iter().filter_map(Key::to_cid).map(GcEvent::Removed);
         for event in removals.chain(failures.into_iter().map(GcEvent::Failed)) {

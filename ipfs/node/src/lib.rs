@@ -31,7 +31,7 @@ use ipfs_network::{Mode, Network};
 
 use ipfs_blockstore::now;
 use ipfs_blockstore::recent::RecentBlocks;
-use ipfs_blockstore::store::{Enqueued, Lease, Options, Store, Usage};
+use ipfs_blockstore::store::{Enqueued, Options, Store, TempPin, Usage};
 
 use ipfs_network::exchange::{BlockExchange, Gateways, Providers};
 use ipfs_unixfs::{Verified, inline_data};
@@ -120,7 +120,7 @@ impl EmbeddedNode {
         let store = Store::open(Options {
             folder: config.folder.clone(),
             storage_max_bytes: config.storage_max_bytes,
-            lease_time: config.protection,
+            temp_pin_time: config.protection,
             shutdown: config.shutdown.clone(),
         })
         .await?;
@@ -172,7 +172,7 @@ impl EmbeddedNode {
         let converting = upkeep::convert(store.clone(), inner.converting.clone());
         let scrubbing = upkeep::scrub(store.clone(), inner.scrubbing.clone(), inner.scrub_due_at.clone());
         let workers =
-            futures::future::join5(replacing, searching, converting, scrubbing, upkeep::end_leases(store)).map(drop);
+            futures::future::join5(replacing, searching, converting, scrubbing, upkeep::end_temp_pins(store)).map(drop);
         let workers = tokio::spawn(finite("the upkeep of the embedded node", workers, inner.config.shutdown.clone()));
         *inner.upkeep.lock() = Some(AbortOnDropHandle::new(workers));
         Ok(EmbeddedNode(inner))
@@ -200,7 +200,7 @@ fn verify(block: Block) -> Result<Verified> {
 
 impl Inner {
     /// Verifies and queues blocks. Blocks with an identity CID are not stored.
-    async fn enqueue(&self, blocks: Vec<Result<Block>>, lease: &Arc<Lease>) -> Result<(PutReport, Enqueued)> {
+    async fn enqueue(&self, blocks: Vec<Result<Block>>, temp_pin: &Arc<TempPin>) -> Result<(PutReport, Enqueued)> {
         self.set_busy();
         let verifying = spawn_blocking(move || blocks.into_iter().map(|block| verify(block?)).collect::<Result<_>>());
         let mut blocks: Vec<Verified> =
@@ -208,7 +208,7 @@ impl Inner {
         blocks.retain(|block| inline_data(block.cid()).is_none());
         let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
         let report = PutReport { blocks: blocks.len() as u64, bytes, may_be_collected: false };
-        Ok((report, self.store.enqueue(blocks, Some(lease)).await?))
+        Ok((report, self.store.enqueue(blocks, Some(temp_pin)).await?))
     }
 
     /// Reads the first blocks of a list from the disk.
@@ -305,12 +305,12 @@ impl EmbeddedNode {
     }
 
     pub async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
-        let lease = self.0.store.lease();
+        let temp_pin = self.0.store.temp_pin();
         let mut groups = blocks.ready_chunks(GROUP_BLOCKS);
         let mut total = PutReport::default();
         let mut storing = FuturesUnordered::new();
         while let Some(group) = groups.next().await {
-            let (report, group) = self.0.enqueue(group, &lease).await?;
+            let (report, group) = self.0.enqueue(group, &temp_pin).await?;
             total.blocks += report.blocks;
             total.bytes += report.bytes;
             storing.push(group.on_disk());
@@ -322,7 +322,7 @@ impl EmbeddedNode {
         while let Some(stored) = storing.next().await {
             stored?;
         }
-        self.0.store.finish(&lease);
+        self.0.store.finish(&temp_pin);
         Ok(total)
     }
 

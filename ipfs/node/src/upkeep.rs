@@ -1,4 +1,5 @@
-//! The regular work on the store: converting it, scrubbing it, and ending its leases. All of it continues after a restart.
+//! The regular work on the store: converting it, scrubbing it, and ending its temporary pins. All of it continues after
+//! a restart.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ const SCRUB_INTERVAL: i64 = 25 * DAY;
 const REST_FACTOR: u32 = 4;
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-const LEASE_INTERVAL: Duration = Duration::from_secs(10);
+const TEMP_PIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Converts a store of an earlier release, or rebuilds a lost index.
 pub async fn convert(store: Store, worker: Worker) {
@@ -36,12 +37,12 @@ pub async fn convert(store: Store, worker: Worker) {
     }
 }
 
-pub async fn end_leases(store: Store) {
+pub async fn end_temp_pins(store: Store) {
     loop {
-        if let Err(error) = store.end_leases().await {
+        if let Err(error) = store.end_temp_pins().await {
             tracing::debug!(%error, "cannot end leases; retrying");
         }
-        sleep(LEASE_INTERVAL).await;
+        sleep(TEMP_PIN_INTERVAL).await;
     }
 }
 

@@ -3,13 +3,13 @@
 mod adoption;
 mod collection;
 mod damage;
-mod leases;
 mod legacy;
 mod pins;
 mod put;
 mod read;
 mod scrub;
 mod space;
+mod temp_pins;
 #[cfg(test)]
 mod tests;
 
@@ -30,12 +30,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use self::adoption::Adoption;
 pub use self::collection::{Collected, Cutoff};
-pub use self::leases::Lease;
 pub use self::pins::{Contents, PinRow};
 pub use self::put::Enqueued;
 pub use self::read::{Presence, Reader};
 pub use self::scrub::ScrubState;
 pub use self::space::Usage;
+pub use self::temp_pins::TempPin;
 use crate::database::Database;
 use crate::files::BlockFiles;
 use crate::key::Key;
@@ -52,7 +52,7 @@ pub struct Options {
     /// Maximum total size of all blocks. `None` follows the size of the disk.
     pub storage_max_bytes: Option<u64>,
     /// Time for which a finished upload holds its blocks, unless it is pinned before.
-    pub lease_time: Duration,
+    pub temp_pin_time: Duration,
     /// Triggered if a task of the store panics, or if the index is damaged.
     pub shutdown: Shutdown,
 }
@@ -73,7 +73,7 @@ struct Shared {
     files: BlockFiles,
     totals: Mutex<space::Totals>,
     room: space::Room,
-    leases: Arc<Mutex<leases::Table>>,
+    temp_pins: Arc<Mutex<temp_pins::Table>>,
     /// Limits the memory of the blocks that are queued or being written.
     queue_space: Arc<Semaphore>,
     /// Signals that a transaction has left changes that are not passed on yet.
@@ -101,7 +101,7 @@ impl Store {
             files,
             totals: Mutex::default(),
             room: space::Room::default(),
-            leases: Arc::default(),
+            temp_pins: Arc::default(),
             queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
             unsettled: Notify::new(),
             found_damage: Arc::default(),
@@ -148,7 +148,7 @@ impl Store {
 impl Shared {
     async fn load(&self) -> sqlx::Result<()> {
         let mut connection = self.database.writer.acquire().await?;
-        self.load_leases(&mut connection).await?;
+        self.load_temp_pins(&mut connection).await?;
         self.load_adoption(&mut connection).await?;
         self.load_totals(&mut connection).await
     }

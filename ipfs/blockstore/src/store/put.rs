@@ -11,7 +11,7 @@ use serde_json::json;
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::{Lease, Shared, Store, closed};
+use super::{Shared, Store, TempPin, closed};
 use crate::clock::now;
 use crate::files::{MAX_SMALL_BYTES, StagedFile};
 use crate::graph::{self, Node, for_list, hex_list, list};
@@ -28,7 +28,7 @@ const BATCH_BYTES: usize = 8 * 1024 * 1024;
 /// Where blocks come from.
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
-    Upload(Arc<Lease>),
+    Upload(Arc<TempPin>),
     /// A pin needs them already.
     Fetched,
     /// They have just been read from this store.
@@ -67,9 +67,9 @@ impl Enqueued {
 
 impl Store {
     /// Queues blocks, and returns as soon as the queue has space for them. They replace damaged copies. Without a
-    /// lease, they are garbage unless a pin leads to them.
-    pub async fn enqueue(&self, blocks: Vec<Verified>, lease: Option<&Arc<Lease>>) -> Result<Enqueued> {
-        self.enqueue_from(blocks, lease.cloned().map_or(Origin::Fetched, Origin::Upload)).await
+    /// temporary pin, they are garbage unless a pin leads to them.
+    pub async fn enqueue(&self, blocks: Vec<Verified>, temp_pin: Option<&Arc<TempPin>>) -> Result<Enqueued> {
+        self.enqueue_from(blocks, temp_pin.cloned().map_or(Origin::Fetched, Origin::Upload)).await
     }
 
     /// Records that blocks which were just read from the store are intact, and what they link to.
@@ -144,7 +144,7 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Gro
 
 impl Group {
     fn end(self, outcome: Result<()>) {
-        // When the caller hears of a failure, the lease must not be in use any more.
+        // When the caller hears of a failure, the temporary pin must not be in use any more.
         drop(self.origin);
         let _ = self.answer.send(outcome);
     }
@@ -245,7 +245,8 @@ async fn write_small<'a>(
     Ok(ids)
 }
 
-/// Links the nodes to their children, and the leases to those nodes that are not below another one of the same lease.
+/// Links the nodes to their children, and the temporary pins to those nodes that are not below another one of the same
+/// temporary pin.
 async fn write_links(
     connection: &mut SqliteConnection,
     arrivals: &[(&Arrival, &Origin)],
@@ -253,12 +254,12 @@ async fn write_links(
 ) -> sqlx::Result<()> {
     let mut links = Vec::new();
     let mut invalid = Vec::new();
-    let mut leased = HashMap::<i64, Vec<i64>>::new();
+    let mut temp_pinned = HashMap::<i64, Vec<i64>>::new();
     for ((arrival, origin), id) in arrivals.iter().zip(ids) {
         links.extend(arrival.children.iter().flatten().map(|child| (*id, child)));
         invalid.extend(arrival.children.is_none().then_some(*id));
-        if let Origin::Upload(lease) = origin {
-            leased.entry(lease.id).or_default().push(*id);
+        if let Origin::Upload(temp_pin) = origin {
+            temp_pinned.entry(temp_pin.id).or_default().push(*id);
         }
     }
     graph::link(connection, &links).await?;
@@ -272,7 +273,7 @@ async fn write_links(
     }
     let parsed = "UPDATE nodes SET parsed = 1 WHERE id IN (SELECT value FROM json_each(?)) AND parsed = 0";
     for_list(connection, parsed, &list(ids)).await?;
-    for (lease, ids) in leased {
+    for (temp_pin, ids) in temp_pinned {
         for statement in [
             "UPDATE nodes SET lease = ?1 WHERE id IN (SELECT value FROM json_each(?2))",
             "INSERT OR IGNORE INTO links SELECT -?1, j.value FROM json_each(?2) j WHERE NOT EXISTS
@@ -280,7 +281,7 @@ async fn write_links(
             "DELETE FROM links WHERE parent = -?1
                 AND child IN (SELECT l.child FROM json_each(?2) j CROSS JOIN links l ON l.parent = j.value)",
         ] {
-            sqlx::query(statement).bind(lease).bind(list(&ids)).execute(&mut *connection).await?;
+            sqlx::query(statement).bind(temp_pin).bind(list(&ids)).execute(&mut *connection).await?;
         }
     }
     Ok(())

@@ -116,8 +116,8 @@ impl Store {
         self.shared.run("look up a block", work).await
     }
 
-    /// Says for each block whether a pin or a lease needs it, and if so, its size unless it is absent or damaged. This
-    /// does not read the blocks.
+    /// Says for each block whether a pin or a temporary pin needs it, and if so, its size unless it is absent or
+    /// damaged. This does not read the blocks.
     pub async fn needed(&self, cids: &[Cid]) -> Result<Vec<(bool, Option<u64>)>> {
         let query = "SELECT b.id IS NOT NULL, iif(b.damaged, NULL, b.size) FROM json_each(?) j
             LEFT JOIN blocks b ON b.hash = unhex(j.value) AND b.holds > 0";

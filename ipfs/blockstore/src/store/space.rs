@@ -50,7 +50,7 @@ pub struct Usage {
     /// Total size of all blocks.
     pub bytes: u64,
     pub max_bytes: u64,
-    /// The part of `bytes` that no pin and no lease needs.
+    /// The part of `bytes` that no pin and no temporary pin needs.
     pub garbage_bytes: u64,
     /// The garbage that goes by itself when its space is needed.
     pub reclaimable_bytes: u64,

@@ -24,7 +24,7 @@ fn options(folder: &Path) -> Options {
     Options {
         folder: folder.to_owned(),
         storage_max_bytes: Some(1 << 30),
-        lease_time: Duration::ZERO,
+        temp_pin_time: Duration::ZERO,
         shutdown: Shutdown::new(),
     }
 }
@@ -60,7 +60,7 @@ async fn pin(store: &Store, blocks: &[Verified]) {
 }
 
 async fn collect(store: &Store, cutoff: Cutoff) -> usize {
-    store.end_leases().await.unwrap();
+    store.end_temp_pins().await.unwrap();
     store.collect(cutoff, u32::MAX, u64::MAX).await.unwrap().removed.len()
 }
 

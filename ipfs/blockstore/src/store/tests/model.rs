@@ -6,16 +6,16 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::store::{Lease, Presence};
+use crate::store::{Presence, TempPin};
 
 const BLOCKS: usize = 12;
-const LEASES: usize = 2;
+const TEMP_PINS: usize = 2;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Put { blocks: Vec<usize>, lease: Option<usize> },
-    Hold { root: usize, lease: usize },
-    EndLease { lease: usize, is_finished: bool },
+    Put { blocks: Vec<usize>, temp_pin: Option<usize> },
+    Hold { root: usize, temp_pin: usize },
+    EndTempPin { temp_pin: usize, is_finished: bool },
     Pin { root: usize, is_direct: bool },
     Unpin(usize),
     Collect { limit: u32 },
@@ -26,11 +26,11 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (block, lease) = (|| 0..BLOCKS, || 0..LEASES);
+    let (block, temp_pin) = (|| 0..BLOCKS, || 0..TEMP_PINS);
     prop_oneof![
-        8 => (prop::collection::vec(block(), 1..8), prop::option::of(lease())).prop_map(|(blocks, lease)| Step::Put { blocks, lease }),
-        1 => (block(), lease()).prop_map(|(root, lease)| Step::Hold { root, lease }),
-        3 => (lease(), any::<bool>()).prop_map(|(lease, is_finished)| Step::EndLease { lease, is_finished }),
+        8 => (prop::collection::vec(block(), 1..8), prop::option::of(temp_pin())).prop_map(|(blocks, temp_pin)| Step::Put { blocks, temp_pin }),
+        1 => (block(), temp_pin()).prop_map(|(root, temp_pin)| Step::Hold { root, temp_pin }),
+        3 => (temp_pin(), any::<bool>()).prop_map(|(temp_pin, is_finished)| Step::EndTempPin { temp_pin, is_finished }),
         4 => (block(), prop::bool::weighted(0.2)).prop_map(|(root, is_direct)| Step::Pin { root, is_direct }),
         4 => block().prop_map(Step::Unpin),
         4 => prop_oneof![Just(1), Just(100)].prop_map(|limit| Step::Collect { limit }),
@@ -50,7 +50,7 @@ struct Model {
     /// The damage that the store has seen.
     reported: BTreeSet<usize>,
     pins: BTreeMap<usize, PinMode>,
-    leased: [BTreeSet<usize>; LEASES],
+    temp_pinned: [BTreeSet<usize>; TEMP_PINS],
 }
 
 impl Model {
@@ -74,8 +74,8 @@ impl Model {
     }
 
     fn garbage(&self) -> BTreeSet<usize> {
-        let leased = self.leased.iter().flatten().map(|root| (root, &PinMode::Recursive));
-        let needed = self.pins.iter().chain(leased).flat_map(|(root, mode)| self.below(*root, *mode));
+        let temp_pinned = self.temp_pinned.iter().flatten().map(|root| (root, &PinMode::Recursive));
+        let needed = self.pins.iter().chain(temp_pinned).flat_map(|(root, mode)| self.below(*root, *mode));
         &self.stored - &needed.collect()
     }
 
@@ -88,7 +88,7 @@ impl Model {
     }
 
     async fn compare(&self, store: &Store) {
-        store.end_leases().await.unwrap();
+        store.end_temp_pins().await.unwrap();
         store.settle().await.unwrap();
         let usage = store.usage();
         let expected = (self.stored.len() as u64, self.bytes(&self.stored), self.bytes(&self.garbage()));
@@ -130,27 +130,33 @@ impl Model {
 async fn run(mut model: Model, steps: Vec<Step>) {
     let mut folders = vec![tempfile::tempdir().unwrap()];
     let mut store = open(&folders[0]).await;
-    let mut leases: [Arc<Lease>; LEASES] = std::array::from_fn(|_| store.lease());
+    let mut temp_pins: [Arc<TempPin>; TEMP_PINS] = std::array::from_fn(|_| store.temp_pin());
     for step in steps {
         match step {
-            Step::Put { blocks, lease } => {
+            Step::Put { blocks, temp_pin } => {
                 let group = blocks.iter().map(|at| model.blocks[*at].clone()).collect();
-                store.enqueue(group, lease.map(|lease| &leases[lease])).await.unwrap().on_disk().await.unwrap();
+                store
+                    .enqueue(group, temp_pin.map(|temp_pin| &temp_pins[temp_pin]))
+                    .await
+                    .unwrap()
+                    .on_disk()
+                    .await
+                    .unwrap();
                 model.damaged.retain(|at| !blocks.contains(at));
                 model.reported.retain(|at| !blocks.contains(at));
                 model.stored.extend(&blocks);
-                lease.into_iter().for_each(|lease| model.leased[lease].extend(&blocks));
+                temp_pin.into_iter().for_each(|temp_pin| model.temp_pinned[temp_pin].extend(&blocks));
             }
-            Step::Hold { root, lease } => {
-                store.hold(&leases[lease], &[*model.cid(root)]).await.unwrap();
-                model.leased[lease].insert(root);
+            Step::Hold { root, temp_pin } => {
+                store.hold(&temp_pins[temp_pin], &[*model.cid(root)]).await.unwrap();
+                model.temp_pinned[temp_pin].insert(root);
             }
-            Step::EndLease { lease, is_finished } => {
-                let ended = std::mem::replace(&mut leases[lease], store.lease());
+            Step::EndTempPin { temp_pin, is_finished } => {
+                let ended = std::mem::replace(&mut temp_pins[temp_pin], store.temp_pin());
                 if is_finished {
                     store.finish(&ended);
                 }
-                model.leased[lease].clear();
+                model.temp_pinned[temp_pin].clear();
             }
             Step::Pin { root, is_direct } => {
                 let mode = if is_direct { PinMode::Direct } else { PinMode::Recursive };
@@ -180,8 +186,8 @@ async fn run(mut model: Model, steps: Vec<Step>) {
                 folders.push(crash_image(&store).await);
                 store.close().await;
                 store = open(folders.last().unwrap()).await;
-                leases = std::array::from_fn(|_| store.lease());
-                model.leased = Default::default();
+                temp_pins = std::array::from_fn(|_| store.temp_pin());
+                model.temp_pinned = Default::default();
             }
         }
         model.compare(&store).await;
@@ -190,7 +196,7 @@ async fn run(mut model: Model, steps: Vec<Step>) {
         model.read(&store, block).await;
     }
     // In the end, nothing may be left behind.
-    drop(leases);
+    drop(temp_pins);
     for root in model.pins.keys() {
         store.pin_removed(model.cid(*root)).await.unwrap();
     }

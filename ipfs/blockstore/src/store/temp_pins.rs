@@ -1,6 +1,6 @@
-//! A lease holds blocks that have no pin yet. It has links to the tops of what was stored under it.
+//! A temporary pin holds blocks that have no pin yet. It has links to the tops of what was stored under it.
 //!
-//! The leases of the store end with the process. Its owner names the roots that must be kept for longer, at the
+//! The temporary pins of the store end with the process. Its owner names the roots that must be kept for longer, at the
 //! beginning of each collection.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -16,9 +16,9 @@ use super::{Shared, Store};
 use crate::Result;
 use crate::graph::{self, Node, Release};
 
-/// The IDs of leases are above this number, and those of pins below it.
+/// The IDs of temporary pins are above this number, and those of pins below it.
 const FIRST_ID: i64 = 1 << 40;
-/// Maximum number of finished leases. If there are more, the oldest ones end early.
+/// Maximum number of finished temporary pins. If there are more, the oldest ones end early.
 const MAX_FINISHED: usize = 250_000;
 const ENDED_AT_ONCE: usize = 1000;
 
@@ -26,27 +26,27 @@ const ENDED_AT_ONCE: usize = 1000;
 pub(super) struct Table {
     last_id: i64,
     running: BTreeSet<i64>,
-    /// The running leases that belong to collections.
+    /// The running temporary pins that belong to collections.
     collections: BTreeSet<i64>,
-    /// Leases with the times at which they end, the earliest first.
+    /// Temporary pins with the times at which they end, the earliest first.
     finished: VecDeque<(i64, Instant)>,
     failed: Vec<i64>,
 }
 
 /// Holds its blocks until it is dropped. They are then garbage that nobody wants back, unless it has been finished.
 #[derive(Debug)]
-pub struct Lease {
+pub struct TempPin {
     pub(super) id: i64,
     table: Arc<Mutex<Table>>,
 }
 
 impl std::fmt::Debug for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} running leases", self.running.len())
+        write!(f, "{} running temporary pins", self.running.len())
     }
 }
 
-impl Drop for Lease {
+impl Drop for TempPin {
     fn drop(&mut self) {
         let mut table = self.table.lock();
         table.collections.remove(&self.id);
@@ -57,33 +57,34 @@ impl Drop for Lease {
 }
 
 impl Store {
-    pub fn lease(&self) -> Arc<Lease> {
-        let mut table = self.shared.leases.lock();
+    pub fn temp_pin(&self) -> Arc<TempPin> {
+        let mut table = self.shared.temp_pins.lock();
         table.last_id += 1;
         let id = table.last_id;
         table.running.insert(id);
-        Arc::new(Lease { id, table: self.shared.leases.clone() })
+        Arc::new(TempPin { id, table: self.shared.temp_pins.clone() })
     }
 
-    /// A lease for the roots that a collection keeps. These are named only once, so it also takes over what finished
-    /// leases lose later: the pin of such an upload may still be on its way.
-    pub fn lease_for_collection(&self) -> Arc<Lease> {
-        let lease = self.lease();
-        self.shared.leases.lock().collections.insert(lease.id);
-        lease
+    /// A temporary pin for the roots that a collection keeps. These are named only once, so it also takes over what
+    /// finished temporary pins lose later: the pin of such an upload may still be on its way.
+    pub fn temp_pin_for_collection(&self) -> Arc<TempPin> {
+        let temp_pin = self.temp_pin();
+        self.shared.temp_pins.lock().collections.insert(temp_pin.id);
+        temp_pin
     }
 
-    /// Lets the lease of a successful upload last until its roots are pinned, but at most for the configured time.
-    pub fn finish(&self, lease: &Lease) {
-        let mut table = self.shared.leases.lock();
-        table.running.remove(&lease.id);
-        table.finished.push_back((lease.id, Instant::now() + self.shared.options.lease_time));
+    /// Lets the temporary pin of a successful upload last until its roots are pinned, but at most for the configured
+    /// time.
+    pub fn finish(&self, temp_pin: &TempPin) {
+        let mut table = self.shared.temp_pins.lock();
+        table.running.remove(&temp_pin.id);
+        table.finished.push_back((temp_pin.id, Instant::now() + self.shared.options.temp_pin_time));
     }
 
-    /// Adds whole DAGs to a lease, as far as they are or will be in the store.
-    pub async fn hold(&self, lease: &Lease, roots: &[Cid]) -> Result<()> {
+    /// Adds whole DAGs to a temporary pin, as far as they are or will be in the store.
+    pub async fn hold(&self, temp_pin: &TempPin, roots: &[Cid]) -> Result<()> {
         let nodes: Vec<Node> = roots.iter().flat_map(|root| Node::roots(root, PinMode::Recursive)).collect();
-        let links: Vec<_> = nodes.iter().map(|node| (-lease.id, node)).collect();
+        let links: Vec<_> = nodes.iter().map(|node| (-temp_pin.id, node)).collect();
         let work = async {
             let mut writing = self.shared.begin().await?;
             graph::link(&mut writing, &links).await?;
@@ -94,24 +95,24 @@ impl Store {
 
     /// Lets the next collection remove these DAGs regardless of their age, except for what others need.
     pub async fn purge(&self, roots: &[Cid]) -> Result<()> {
-        let lease = self.lease();
-        self.hold(&lease, roots).await?;
+        let temp_pin = self.temp_pin();
+        self.hold(&temp_pin, roots).await?;
         self.settle().await?;
         let work = async {
             let mut writing = self.shared.begin().await?;
-            self.shared.pass_to_collections(&mut writing, &[lease.id]).await?;
-            self.shared.hand_over(&mut writing, &[lease.id]).await?;
-            graph::release(&mut writing, &[lease.id], Release::Purged).await?;
+            self.shared.pass_to_collections(&mut writing, &[temp_pin.id]).await?;
+            self.shared.hand_over(&mut writing, &[temp_pin.id]).await?;
+            graph::release(&mut writing, &[temp_pin.id], Release::Purged).await?;
             self.shared.commit(writing).await.map(drop)
         };
         self.shared.run("purge blocks", work).await
     }
 
-    /// Releases the blocks of the leases that have failed or run out.
-    pub async fn end_leases(&self) -> Result<()> {
+    /// Releases the blocks of the temporary pins that have failed or run out.
+    pub async fn end_temp_pins(&self) -> Result<()> {
         loop {
             let (failed, expired) = {
-                let table = self.shared.leases.lock();
+                let table = self.shared.temp_pins.lock();
                 let surplus = table.finished.len().saturating_sub(MAX_FINISHED);
                 let due = table.finished.iter().enumerate().take(ENDED_AT_ONCE);
                 let due = due.take_while(|(at, (_, end))| *at < surplus || *end <= Instant::now());
@@ -129,7 +130,7 @@ impl Store {
                 self.shared.commit(writing).await
             };
             self.shared.run("end leases", work).await?;
-            let mut table = self.shared.leases.lock();
+            let mut table = self.shared.temp_pins.lock();
             table.failed.retain(|id| !failed.contains(id));
             while table.finished.pop_front_if(|(id, _)| expired.contains(id)).is_some() {}
         }
@@ -137,26 +138,26 @@ impl Store {
 }
 
 impl Shared {
-    /// The leases of the previous process have run out.
-    pub(super) async fn load_leases(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
+    /// The temporary pins of the previous process have run out.
+    pub(super) async fn load_temp_pins(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
         let query = sqlx::query_scalar("SELECT DISTINCT -parent FROM links WHERE parent < ?").bind(-FIRST_ID);
         let ids: Vec<i64> = query.fetch_all(connection).await?;
-        // Nodes remember the ID of a lease after its end, so IDs must not repeat.
+        // Nodes remember the ID of a temporary pin after its end, so IDs must not repeat.
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64;
-        let mut table = self.leases.lock();
+        let mut table = self.temp_pins.lock();
         table.last_id = ids.iter().copied().fold(FIRST_ID + clock, i64::max);
         table.finished = ids.into_iter().map(|id| (id, Instant::now())).collect();
         Ok(())
     }
 
-    /// Lets all running collections keep those roots of these holders that a finished lease has too.
+    /// Lets all running collections keep those roots of these holders that a finished temporary pin has too.
     pub(super) async fn pass_to_collections(
         &self,
         connection: &mut SqliteConnection,
         holders: &[i64],
     ) -> sqlx::Result<()> {
         let [collections, running] = {
-            let table = self.leases.lock();
+            let table = self.temp_pins.lock();
             if holders.is_empty() || table.collections.is_empty() {
                 return Ok(());
             }
@@ -170,12 +171,12 @@ impl Shared {
         insert.execute(connection).await.map(drop)
     }
 
-    /// Removes the links of finished leases to the roots of these holders, which now decide about them.
+    /// Removes the links of finished temporary pins to the roots of these holders, which now decide about them.
     pub(super) async fn hand_over(&self, connection: &mut SqliteConnection, holders: &[i64]) -> sqlx::Result<()> {
         if holders.is_empty() {
             return Ok(());
         }
-        let running = graph::list(&self.leases.lock().running.iter().copied().collect::<Vec<_>>());
+        let running = graph::list(&self.temp_pins.lock().running.iter().copied().collect::<Vec<_>>());
         let delete = "DELETE FROM links INDEXED BY parents WHERE parent < ?1 AND -parent NOT IN (SELECT value FROM json_each(?2))
             AND child IN (SELECT l.child FROM json_each(?3) j CROSS JOIN links l ON l.parent = -j.value)";
         sqlx::query(delete).bind(-FIRST_ID).bind(running).bind(graph::list(holders)).execute(connection).await.map(drop)
