@@ -13,7 +13,6 @@ use pinfold_sqlite::{Durability, SchemaError};
 use sqlx::sqlite::SqliteAutoVacuum;
 use sqlx::{SqliteConnection, SqlitePool};
 
-use crate::error::is_full;
 use crate::files::present;
 use crate::schema::SCHEMA;
 use crate::{Result, StoreError};
@@ -31,7 +30,7 @@ const PAGE_BYTES: u32 = 16 * 1024;
 const WRITER_CACHE_KIB: u32 = 32 * 1024;
 const READERS: u32 = 4;
 /// Maximum time to wait for a connection.
-const PATIENCE: Duration = Duration::from_secs(120);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Database {
     folder: PathBuf,
@@ -68,8 +67,8 @@ impl Database {
         }
         Database {
             folder: folder.to_owned(),
-            writer: pinfold_sqlite::pool(writing, 1, PATIENCE),
-            readers: pinfold_sqlite::pool(pinfold_sqlite::reader(&path), READERS, PATIENCE),
+            writer: pinfold_sqlite::pool(writing, 1, ACQUIRE_TIMEOUT),
+            readers: pinfold_sqlite::pool(pinfold_sqlite::reader(&path), READERS, ACQUIRE_TIMEOUT),
             shutdown: shutdown.clone(),
         }
     }
@@ -103,16 +102,19 @@ impl Database {
     fn failure(&self, doing: &str, error: &sqlx::Error) -> StoreError {
         let text = format!("embedded node: cannot {doing}");
         match error {
-            sqlx::Error::Io(error) if is_full(error) => StoreError::of_disk(&text, error),
+            sqlx::Error::Io(error) => StoreError::of_disk(&text, error),
             sqlx::Error::PoolClosed => StoreError::Closed("embedded node: the block store is closed".into()),
             sqlx::Error::PoolTimedOut => StoreError::Timeout(format!("{text}: the store is too busy")),
-            // Add the operating system's text, so that the message for a full disk is always the same.
-            _ if code(error) == Some(libsqlite3_sys::SQLITE_FULL) => {
-                StoreError::DiskFull(format!("{text}: No space left on device: {error}"))
+            other => {
+                if code(other) == Some(libsqlite3_sys::SQLITE_FULL) {
+                    // Add the operating system's text, so that the message for a full disk is always the same.
+                    StoreError::DiskFull(format!("{text}: No space left on device: {other}"))
+                } else if is_damage(other) {
+                    self.report_damage(&format!("{text}: {other}"))
+                } else {
+                    StoreError::Other(format!("{text}: {other}"))
+                }
             }
-            _ if is_damage(error) => self.report_damage(&format!("{text}: {error}")),
-            sqlx::Error::Io(error) => StoreError::of_disk(&text, error),
-            _ => StoreError::Other(format!("{text}: {error}")),
         }
     }
 
@@ -126,13 +128,14 @@ impl Database {
         StoreError::Closed(message)
     }
 
-    /// Creates the reserve if the disk has room for it.
+    /// Creates the reserve if the disk has space for it.
     pub fn keep_reserve(&self) {
         let path = self.folder.join(RESERVE);
         if !path.exists() && Disk::of(&self.folder).is_ok_and(|disk| disk.free_bytes > 4 * RESERVE_BYTES) {
             // The store works without it.
-            let flags = rustix::fs::FallocateFlags::empty();
-            let _ = File::create(path).map(|file| rustix::fs::fallocate(file, flags, 0, RESERVE_BYTES));
+            if let Ok(file) = File::create(path) {
+                let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, RESERVE_BYTES);
+            }
         }
     }
 
@@ -151,8 +154,10 @@ impl Database {
     }
 }
 
+/// The primary result code of SQLite, which is the lowest byte of the extended one.
 fn code(error: &sqlx::Error) -> Option<i32> {
-    Some(error.as_database_error()?.code()?.parse::<i32>().ok()? & 0xff)
+    let extended: i32 = error.as_database_error()?.code()?.parse().ok()?;
+    Some(extended & 0xff)
 }
 
 pub fn is_damage(error: &sqlx::Error) -> bool {
@@ -177,5 +182,6 @@ pub async fn setting(connection: &mut SqliteConnection, key: &str) -> sqlx::Resu
 }
 
 pub async fn set(connection: &mut SqliteConnection, key: &str, value: i64) -> sqlx::Result<()> {
-    sqlx::query("INSERT OR REPLACE INTO meta VALUES (?, ?)").bind(key).bind(value).execute(connection).await.map(drop)
+    sqlx::query("INSERT OR REPLACE INTO meta VALUES (?, ?)").bind(key).bind(value).execute(connection).await?;
+    Ok(())
 }

@@ -30,6 +30,6 @@ impl StoreError {
 }
 
 /// Whether there is no space left, or the user's quota is used up.
-pub fn is_full(error: &io::Error) -> bool {
+fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

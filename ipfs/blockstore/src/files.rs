@@ -69,6 +69,14 @@ impl Drop for StagedFile {
     }
 }
 
+/// A large block that is about to be published.
+pub struct LargeBlock {
+    pub key: Key,
+    pub data: Bytes,
+    /// `None` if the block's file was found intact.
+    pub staged: Option<StagedFile>,
+}
+
 impl BlockFiles {
     /// Creates the folders, and deletes unfinished files.
     pub fn open(folder: &Path) -> io::Result<BlockFiles> {
@@ -107,7 +115,8 @@ impl BlockFiles {
         let read = File::open(self.path(&key)).and_then(|mut file| {
             let version = FileVersion::of(&file.metadata()?);
             let mut data = Vec::new();
-            file.read_to_end(&mut data).map(|_| (version, data))
+            file.read_to_end(&mut data)?;
+            Ok((version, data))
         });
         let (version, data) = match present(read) {
             Ok(Some(read)) => read,
@@ -115,6 +124,7 @@ impl BlockFiles {
             Err(error) if is_unreadable(&error) => return Ok(Found::Damaged(error.to_string())),
             Err(error) => return Err(error),
         };
+
         if is_cache_allowed && self.verified.contains(&key, version) {
             return Ok(Found::Intact(Verified::unchanged(*cid, data.into())));
         }
@@ -133,13 +143,18 @@ impl BlockFiles {
     /// Writes those blocks under temporary names whose files are absent or differ. All files are written before the
     /// first one is synced, so that the file system can sync most of them at once.
     pub fn stage(&self, blocks: &[(&Key, &Bytes)]) -> io::Result<Vec<Option<StagedFile>>> {
-        let written = in_parallel(blocks, |(key, data)| match present(fs::read(self.path(key))) {
-            Ok(Some(found)) if found == **data => Ok(None),
+        let written = in_parallel(blocks, |(key, data)| self.write_unless_intact(key, data))?;
+        let files: Vec<&File> = written.iter().flatten().map(|(file, _)| file).collect();
+        in_parallel(&files, |file| file.sync_data())?;
+        Ok(written.into_iter().map(|written| written.map(|(_, staged)| staged)).collect())
+    }
+
+    fn write_unless_intact(&self, key: &Key, data: &[u8]) -> io::Result<Option<(File, StagedFile)>> {
+        match present(fs::read(self.path(key))) {
+            Ok(Some(found)) if found == data => Ok(None),
             Err(error) if !is_unreadable(&error) => Err(error),
             Ok(_) | Err(_) => self.write(data).map(Some),
-        })?;
-        in_parallel(&written.iter().flatten().collect::<Vec<_>>(), |(file, _)| file.sync_data())?;
-        Ok(written.into_iter().map(|written| written.map(|(_, staged)| staged)).collect())
+        }
     }
 
     fn write(&self, data: &[u8]) -> io::Result<(File, StagedFile)> {
@@ -150,26 +165,31 @@ impl BlockFiles {
         Ok((file, staged))
     }
 
-    /// Gives staged files their names, and makes these durable. A block without a staged file was found intact.
-    pub fn publish(&self, blocks: Vec<(Key, Bytes, Option<StagedFile>)>) -> io::Result<()> {
+    /// Gives staged files their names, and makes these durable.
+    pub fn publish(&self, blocks: Vec<LargeBlock>) -> io::Result<()> {
         let mut folders = BTreeSet::new();
-        for (key, data, staged) in blocks {
+        for LargeBlock { key, data, mut staged } in blocks {
             let path = self.path(&key);
             let folder = path.parent().unwrap_or(&self.blocks).to_owned();
             // A collection may have removed the file since it was found.
-            let staged =
-                if staged.is_none() && !path.exists() { self.stage(&[(&key, &data)])?.pop().flatten() } else { staged };
+            if staged.is_none() && !path.exists() {
+                staged = self.stage(&[(&key, &data)])?.pop().flatten();
+            }
             if let Some(mut staged) = staged {
                 if present(fs::rename(&staged.0, &path))?.is_none() {
                     fs::create_dir_all(&folder)?;
                     fs::rename(&staged.0, &path)?;
+                    // The two folders above it may have new entries too.
                     folders.extend(folder.ancestors().skip(1).take(2).map(Path::to_owned));
                 }
                 staged.0.clear();
             }
             folders.insert(folder);
         }
-        in_parallel(&folders.into_iter().collect::<Vec<_>>(), |folder| sync_folder(folder)).map(drop)
+
+        let folders: Vec<PathBuf> = folders.into_iter().collect();
+        in_parallel(&folders, |folder| sync_folder(folder))?;
+        Ok(())
     }
 
     /// Deletes the files of blocks, and returns an error message for each failure. Missing files are ignored.
@@ -191,7 +211,9 @@ impl BlockFiles {
         let Some(entries) = present(fs::read_dir(self.folder(number)))? else { return Ok(Vec::new()) };
         let mut keys = Vec::new();
         for entry in entries {
-            keys.extend(entry?.file_name().to_str().and_then(Key::from_name));
+            if let Some(key) = entry?.file_name().to_str().and_then(Key::from_name) {
+                keys.push(key);
+            }
         }
         Ok(keys)
     }

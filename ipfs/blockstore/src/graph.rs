@@ -15,6 +15,15 @@ use crate::key::Key;
 /// unknown codecs.
 const CODECS: [u64; 8] =
     [codec::RAW, codec::DAG_PB, codec::DAG_CBOR, codec::DAG_JSON, codec::DAG_JOSE, codec::GIT_RAW, 0, 0];
+/// The ID of a node is the ID of its block times this number, plus the number of its codec. The SQL statements contain
+/// it as a literal.
+pub const NODES_PER_BLOCK: i64 = CODECS.len() as i64;
+/// Number of entries at the start of [`CODECS`] that are in use.
+const KNOWN_CODECS: usize = 6;
+const LEAF_CODEC: i64 = 0;
+const UNKNOWN_CODEC: i64 = NODES_PER_BLOCK - 1;
+/// The value of `released_at` for purged blocks.
+pub const PURGED_AT: i64 = -1;
 /// Approximate number of nodes that one transaction settles.
 const SETTLED_AT_ONCE: u64 = 32 * 1024;
 
@@ -27,20 +36,27 @@ pub struct Node {
 
 impl Node {
     pub fn of(cid: &Cid) -> Node {
-        let known = CODECS[..CODECS.len() - 2].iter().position(|codec| *codec == cid.codec());
-        Node { key: Key::of(cid), codec: if is_leaf(cid) { 0 } else { known.unwrap_or(CODECS.len() - 1) as i64 } }
+        let codec = if is_leaf(cid) {
+            LEAF_CODEC
+        } else {
+            let known = CODECS[..KNOWN_CODECS].iter().position(|codec| *codec == cid.codec());
+            known.map_or(UNKNOWN_CODEC, |number| number as i64)
+        };
+        Node { key: Key::of(cid), codec }
     }
 
     /// Returns a CID for the node with this ID and hash.
     pub fn cid(id: i64, hash: Vec<u8>) -> Option<Cid> {
-        Some(Cid::new_v1(CODECS[(id % 8) as usize], *Key::from_bytes(hash).to_cid()?.hash()))
+        let codec = CODECS[(id % NODES_PER_BLOCK) as usize];
+        let raw = Key::from_bytes(hash).to_cid()?;
+        Some(Cid::new_v1(codec, *raw.hash()))
     }
 
     /// The nodes that a pin of this CID needs directly.
     pub fn roots(cid: &Cid, mode: PinMode) -> Vec<Node> {
         match (inline_data(cid), mode) {
             (None, PinMode::Recursive) => vec![Node::of(cid)],
-            (None, PinMode::Direct) => vec![Node { key: Key::of(cid), codec: 0 }],
+            (None, PinMode::Direct) => vec![Node { key: Key::of(cid), codec: LEAF_CODEC }],
             (Some(data), PinMode::Recursive) => Node::children(cid, &Bytes::copy_from_slice(data)).unwrap_or_default(),
             (Some(_), PinMode::Direct) => Vec::new(),
         }
@@ -91,7 +107,7 @@ pub async fn node_ids(connection: &mut SqliteConnection, nodes: &[&Node]) -> sql
         return Ok(Vec::new());
     }
     let blocks = block_ids(connection, &hex_list(nodes.iter().map(|node| node.key.as_bytes()))).await?;
-    let ids: Vec<i64> = blocks.iter().zip(nodes).map(|(block, node)| block * 8 + node.codec).collect();
+    let ids: Vec<i64> = blocks.iter().zip(nodes).map(|(block, node)| block * NODES_PER_BLOCK + node.codec).collect();
     let create = "INSERT OR IGNORE INTO nodes (id, state, parsed)
         SELECT value, b.size IS NOT NULL AND NOT b.damaged, value % 8 = 0 FROM json_each(?) CROSS JOIN blocks b ON b.id = value / 8";
     for_list(connection, create, &list(&ids)).await?;
@@ -100,7 +116,8 @@ pub async fn node_ids(connection: &mut SqliteConnection, nodes: &[&Node]) -> sql
 
 /// Adds links from parents, which are given by their IDs. Returns the IDs of the children.
 pub async fn link(connection: &mut SqliteConnection, links: &[(i64, &Node)]) -> sqlx::Result<Vec<i64>> {
-    let children = node_ids(connection, &links.iter().map(|(_, child)| *child).collect::<Vec<_>>()).await?;
+    let nodes: Vec<&Node> = links.iter().map(|(_, child)| *child).collect();
+    let children = node_ids(connection, &nodes).await?;
     let pairs: Vec<[i64; 2]> = links.iter().zip(&children).map(|((parent, _), child)| [*parent, *child]).collect();
     if !pairs.is_empty() {
         let insert = "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM json_each(?)";
@@ -118,12 +135,12 @@ pub async fn release(connection: &mut SqliteConnection, holders: &[i64], why: Re
     if why != Release::Unwanted {
         let mark = "UPDATE blocks SET released_at = ?2, removed = max(removed, ?3)
             WHERE id IN (SELECT child / 8 FROM json_each(?1) j CROSS JOIN links ON links.parent = -j.value)";
-        let time = if why == Release::Purged { -1 } else { now() };
-        sqlx::query(mark).bind(&holders).bind(time).bind(why != Release::Expired).execute(&mut *connection).await?;
+        let time = if why == Release::Purged { PURGED_AT } else { now() };
+        let is_removed = why != Release::Expired;
+        sqlx::query(mark).bind(&holders).bind(time).bind(is_removed).execute(&mut *connection).await?;
     }
-    for_list(connection, "DELETE FROM links WHERE parent IN (SELECT -value FROM json_each(?))", &holders)
-        .await
-        .map(drop)
+    for_list(connection, "DELETE FROM links WHERE parent IN (SELECT -value FROM json_each(?))", &holders).await?;
+    Ok(())
 }
 
 /// Passes changes on through the DAGs: downwards which nodes are needed, and upwards which are whole. Returns false if
@@ -141,11 +158,16 @@ pub async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
             WHERE id IN (SELECT id FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0) LIMIT 4096)",
     ];
     /// The cost of a statement, in nodes. It limits the time for a DAG that is one long chain.
-    const STATEMENT: u64 = 16;
+    const STATEMENT_COST: u64 = 16;
+
     let mut work = 0;
     for step in STEPS {
-        while let changed @ 1.. = sqlx::query(step).execute(&mut *connection).await?.rows_affected() {
-            work += changed + STATEMENT;
+        loop {
+            let changed = sqlx::query(step).execute(&mut *connection).await?.rows_affected();
+            if changed == 0 {
+                break;
+            }
+            work += changed + STATEMENT_COST;
             if work > SETTLED_AT_ONCE {
                 return Ok(false);
             }

@@ -33,14 +33,19 @@ impl CidStack {
         if self.top.len() < 2 * SEGMENT {
             return Ok(());
         }
+
         let bytes: Vec<u8> = self.top.drain(..SEGMENT).flat_map(|cid| cid.to_bytes()).collect();
         let file = self.file.take();
         let folder = self.folder.clone();
         let offset = self.file_bytes();
         let length = bytes.len();
         let write = move || {
-            let file = file.map_or_else(|| tempfile::tempfile_in(folder).map(Arc::new), Ok)?;
-            file.write_all_at(&bytes, offset).map(|()| file)
+            let file = match file {
+                Some(file) => file,
+                None => Arc::new(tempfile::tempfile_in(folder)?),
+            };
+            file.write_all_at(&bytes, offset)?;
+            Ok(file)
         };
         self.file = Some(blocking(write).await?);
         self.segments.push(length);
@@ -49,7 +54,8 @@ impl CidStack {
 
     pub async fn pop(&mut self) -> Result<Option<Cid>> {
         if self.top.is_empty()
-            && let Some((length, file)) = self.segments.pop().zip(self.file.clone())
+            && let Some(length) = self.segments.pop()
+            && let Some(file) = self.file.clone()
         {
             let offset = self.file_bytes();
             let read = move || {

@@ -3,7 +3,9 @@
 //!
 //! Every step can be repeated, and deletes a file only after its block is in the database. Large files stay as they are.
 
+use std::collections::HashSet;
 use std::fs;
+use std::io;
 use std::path::Path;
 
 use futures::StreamExt as _;
@@ -18,13 +20,23 @@ use super::{PinRow, Reader, Shared, Store, to_the_end};
 use crate::Result;
 use crate::clock::now;
 use crate::database::{DAMAGED_PREFIX, set, setting};
-use crate::files::{FOLDERS, MAX_SMALL_BYTES, present};
+use crate::files::{BlockFiles, FOLDERS, MAX_SMALL_BYTES, present};
 use crate::graph::{self, Node, for_list, hex_list, list};
 use crate::key::Key;
 
 /// Number of blocks or pins in one step.
 const AT_ONCE: usize = 256;
-const KEYS: [&str; 4] = ["adopting", "is_rebuild", "known_blocks", "known_bytes"];
+/// Approximate maximum size of the blocks that one call of [`Store::trace`] reads.
+const TRACE_BYTES: u64 = 16 * 1024 * 1024;
+const SALVAGE_CACHE_KIB: u32 = 512;
+/// Number of IDs skipped in one step at which the search for readable rows in a damaged database ends.
+const MAX_SKIPPED_IDS: i64 = 1 << 40;
+
+// The keys of an adoption in the table `meta`. `RELEASED_AT` is 0 if there is no adoption.
+const RELEASED_AT: &str = "adopting";
+const IS_REBUILD: &str = "is_rebuild";
+const KNOWN_BLOCKS: &str = "known_blocks";
+const KNOWN_BYTES: &str = "known_bytes";
 
 /// A conversion or a rebuild that is not finished. Until then, nothing is collected.
 #[derive(Clone, Copy, Debug)]
@@ -40,25 +52,23 @@ pub struct Adoption {
 
 impl Adoption {
     pub(super) async fn save(self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        let values = [self.released_at, self.is_rebuild.into(), self.blocks.cast_signed(), self.bytes.cast_signed()];
-        for (key, value) in KEYS.into_iter().zip(values).rev() {
-            set(connection, key, value).await?;
-        }
-        Ok(())
+        set(connection, KNOWN_BYTES, self.bytes.cast_signed()).await?;
+        set(connection, KNOWN_BLOCKS, self.blocks.cast_signed()).await?;
+        set(connection, IS_REBUILD, self.is_rebuild.into()).await?;
+        // This comes last, because it makes the adoption exist.
+        set(connection, RELEASED_AT, self.released_at).await
     }
 }
 
 impl Shared {
     pub(super) async fn load_adoption(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        let mut values = [0; KEYS.len()];
-        for (value, key) in values.iter_mut().zip(KEYS) {
-            *value = setting(connection, key).await?;
-        }
-        let [released_at, is_rebuild, blocks, bytes] = values;
-        let blocks = blocks.cast_unsigned();
-        let bytes = bytes.cast_unsigned();
-        *self.adoption.lock() =
-            (released_at != 0).then_some(Adoption { released_at, is_rebuild: is_rebuild != 0, blocks, bytes });
+        let adoption = Adoption {
+            released_at: setting(connection, RELEASED_AT).await?,
+            is_rebuild: setting(connection, IS_REBUILD).await? != 0,
+            blocks: setting(connection, KNOWN_BLOCKS).await?.cast_unsigned(),
+            bytes: setting(connection, KNOWN_BYTES).await?.cast_unsigned(),
+        };
+        *self.adoption.lock() = if adoption.released_at == 0 { None } else { Some(adoption) };
         Ok(())
     }
 }
@@ -72,16 +82,13 @@ impl Store {
     pub async fn adopt(&self, run: &mut Run) -> Result<()> {
         let Some(Adoption { released_at, .. }) = self.adoption() else { return Ok(()) };
         let folder = &self.shared.options.folder;
-        let entries = self
-            .shared
-            .run("list files", async { Ok(fs::read_dir(folder)?.collect::<std::io::Result<Vec<_>>>()?) })
-            .await?;
-        for entry in entries {
-            if entry.file_name().to_str().is_some_and(|name| name.starts_with(DAMAGED_PREFIX) && name.ends_with(".db"))
-            {
+        let listing = async { Ok(fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?) };
+        for entry in self.shared.run("list files", listing).await? {
+            if entry.file_name().to_str().is_some_and(is_damaged_database) {
                 self.salvage(&entry.path(), released_at, run).await?;
             }
         }
+
         self.adopt_files(run).await?;
         while self.link_legacy_pins().await? {
             run.step(0).await;
@@ -90,7 +97,11 @@ impl Store {
             run.step(0).await;
         }
         self.audit().await?;
-        let work = async { set(&mut *self.shared.database.writer.acquire().await?, KEYS[0], 0).await };
+
+        let work = async {
+            let mut connection = self.shared.database.writer.acquire().await?;
+            set(&mut connection, RELEASED_AT, 0).await
+        };
         self.shared.run("finish the conversion", work).await?;
         *self.shared.adoption.lock() = None;
         Ok(())
@@ -106,73 +117,87 @@ impl Store {
                 run.step(adopted).await;
             }
             if self.adoption().is_some() {
-                let shared = self.shared.clone();
-                to_the_end(async move {
-                    let work = async {
-                        let _writing = shared.begin().await?;
-                        shared
-                            .blocking(move |files| {
-                                files.prune(folder);
-                                Ok(())
-                            })
-                            .await
-                    };
-                    shared.run("remove a folder", work).await
-                })
-                .await?;
+                self.prune_folder(folder).await?;
             }
         }
         Ok(())
     }
 
-    async fn adopt_some(&self, keys: &[Key], released_at: i64) -> Result<u64> {
-        let query = "SELECT unhex(j.value) FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value)
-            WHERE b.size IS NULL OR b.small IS NOT NULL OR b.size <= ?";
-        let work = async {
-            let query =
-                sqlx::query_scalar(query).bind(hex_list(keys.iter().map(Key::as_bytes))).bind(MAX_SMALL_BYTES as i64);
-            let unknown: Vec<Vec<u8>> = query.fetch_all(&self.shared.database.readers).await?;
-            self.shared
-                .blocking(|files| {
-                    unknown.into_iter().map(Key::from_bytes).map(|key| Ok((files.size(&key)?, key))).collect()
-                })
-                .await
+    /// Removes the folder with this number if it is empty.
+    async fn prune_folder(&self, folder: usize) -> Result<()> {
+        let shared = self.shared.clone();
+        let prune = move |files: &BlockFiles| {
+            files.prune(folder);
+            Ok(())
         };
-        let sizes: Vec<(Option<u64>, Key)> = self.shared.run("look up files", work).await?;
-        if sizes.is_empty() {
+        to_the_end(async move {
+            let work = async {
+                // The transaction keeps others from publishing a file in the folder meanwhile.
+                let _writing = shared.begin().await?;
+                shared.blocking(prune).await
+            };
+            shared.run("remove a folder", work).await
+        })
+        .await
+    }
+
+    /// Moves the small ones of these files into the database, and records the others. Returns the number of files that
+    /// were unknown.
+    async fn adopt_some(&self, keys: &[Key], released_at: i64) -> Result<u64> {
+        let unknown = self.shared.run("look up files", self.unknown_files(keys)).await?;
+        if unknown.is_empty() {
             return Ok(0);
         }
-        let small = sizes.iter().filter(|(size, _)| size.is_some_and(|size| size <= MAX_SMALL_BYTES as u64));
-        let mut intact = self.read_all(&small.filter_map(|(_, key)| key.to_cid()).collect::<Vec<_>>()).await?;
+        let count = unknown.len() as u64;
+
+        let small: Vec<Cid> = unknown
+            .iter()
+            .filter(|(_, size)| size.is_some_and(|size| size <= MAX_SMALL_BYTES as u64))
+            .filter_map(|(key, _)| key.to_cid())
+            .collect();
+        let mut intact = self.read_all(&small).await?;
         // A truncated file may have been replaced in the meantime.
         intact.retain(|block| block.data().len() <= MAX_SMALL_BYTES);
         let moved: Vec<Key> = intact.iter().map(|block| Key::of(block.cid())).collect();
         if !intact.is_empty() {
             self.enqueue_from(intact, Origin::Adopted(released_at)).await?.on_disk().await?;
         }
-        let count = sizes.len() as u64;
+
         // A damaged file is recorded like a large one. The damage is found when a pin needs the block.
-        let staying: Vec<Key> = sizes.into_iter().map(|(_, key)| key).filter(|key| !moved.contains(key)).collect();
+        let staying: Vec<Key> = unknown.into_iter().map(|(key, _)| key).filter(|key| !moved.contains(key)).collect();
         let work = async {
             self.shared.blocking(move |files| files.remove(&moved)).await?;
-            let mut writing = self.shared.begin().await?;
-            let found: Vec<(Key, u64)> = self
-                .shared
-                .blocking(|files| {
-                    staying
-                        .into_iter()
-                        .filter_map(|key| files.size(&key).map(|size| size.map(|size| (key, size))).transpose())
-                        .collect()
-                })
-                .await?;
-            let ids = graph::block_ids(&mut writing, &hex_list(found.iter().map(|(key, _)| key.as_bytes()))).await?;
-            let rows: Vec<_> = ids.iter().zip(&found).map(|(id, (_, size))| json!([id, size])).collect();
-            let update = "UPDATE blocks SET size = j.value ->> 1, damaged = 0, released_at = iif(holds, 0, ?2)
-                FROM json_each(?1) j WHERE blocks.id = j.value ->> 0 AND size IS NULL";
-            sqlx::query(update).bind(json!(rows).to_string()).bind(released_at).execute(&mut *writing).await?;
-            self.shared.commit(writing).await
+            self.record_files(staying, released_at).await
         };
-        self.shared.run("adopt files", work).await.map(|_| count)
+        self.shared.run("adopt files", work).await?;
+        Ok(count)
+    }
+
+    /// Returns those of the keys that the index does not know as large files, with the sizes of their files.
+    async fn unknown_files(&self, keys: &[Key]) -> sqlx::Result<Vec<(Key, Option<u64>)>> {
+        let query = "SELECT unhex(j.value) FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value)
+            WHERE b.size IS NULL OR b.small IS NOT NULL OR b.size <= ?";
+        let hashes = hex_list(keys.iter().map(Key::as_bytes));
+        let query = sqlx::query_scalar(query).bind(hashes).bind(MAX_SMALL_BYTES as i64);
+        let unknown: Vec<Vec<u8>> = query.fetch_all(&self.shared.database.readers).await?;
+        let unknown: Vec<Key> = unknown.into_iter().map(Key::from_bytes).collect();
+        self.shared.blocking(move |files| with_sizes(files, unknown)).await
+    }
+
+    /// Gives rows to those of the files that still exist.
+    async fn record_files(&self, keys: Vec<Key>, released_at: i64) -> sqlx::Result<()> {
+        let mut writing = self.shared.begin().await?;
+        let mut found = self.shared.blocking(move |files| with_sizes(files, keys)).await?;
+        found.retain(|(_, size)| size.is_some());
+
+        let hashes = hex_list(found.iter().map(|(key, _)| key.as_bytes()));
+        let ids = graph::block_ids(&mut writing, &hashes).await?;
+        let rows: Vec<_> = ids.iter().zip(&found).map(|(id, (_, size))| json!([id, size])).collect();
+        let update = "UPDATE blocks SET size = j.value ->> 1, damaged = 0, released_at = iif(holds, 0, ?2)
+                FROM json_each(?1) j WHERE blocks.id = j.value ->> 0 AND size IS NULL";
+        sqlx::query(update).bind(json!(rows).to_string()).bind(released_at).execute(&mut *writing).await?;
+        self.shared.commit(writing).await?;
+        Ok(())
     }
 
     /// Returns those of the blocks that are intact.
@@ -191,45 +216,22 @@ impl Store {
     async fn salvage(&self, path: &Path, released_at: i64, run: &mut Run) -> Result<()> {
         let mut is_read = false;
         // With this setting, SQLite uses as much of the file as it can.
-        if let Ok(mut old) = pinfold_sqlite::options(path, 512).pragma("writable_schema", "on").connect().await {
-            let mut after = 0_i64;
-            let mut skip = 1_i64;
-            while skip < 1 << 40 {
-                let query = "SELECT id, function, data FROM small WHERE id > ? ORDER BY id LIMIT +?";
-                let rows = sqlx::query_as(query).bind(after).bind(AT_ONCE as i64).fetch(&mut old).take(AT_ONCE);
-                let rows: Vec<sqlx::Result<(i64, i64, Vec<u8>)>> = rows.collect().await;
-                if rows.is_empty() {
-                    is_read = true;
-                    break;
-                }
-                let before = after;
-                let mut blocks = Vec::new();
-                for (id, function, data) in rows.into_iter().map_while(sqlx::Result::ok) {
-                    after = after.max(id);
-                    // Wrong data gets another hash, so no pin will ever ask for it.
-                    let hash = HashFunction::of_code(function.cast_unsigned()).map(|function| function.digest(&data));
-                    blocks.extend(hash.map(|hash| Verified::unchanged(Cid::new_v1(codec::RAW, hash), data.into())));
-                }
-                // Step over damaged pages, a little faster each time.
-                (after, skip) =
-                    if after > before { (after, 1) } else { (after.saturating_add(skip), skip + skip / 8 + 1) };
-                if let count @ 1.. = blocks.len() as u64 {
-                    self.enqueue_from(blocks, Origin::Adopted(released_at)).await?.on_disk().await?;
-                    run.step(count).await;
-                }
-            }
+        let options = pinfold_sqlite::options(path, SALVAGE_CACHE_KIB).pragma("writable_schema", "on");
+        if let Ok(mut old) = options.connect().await {
+            is_read = self.copy_small_blocks(&mut old, released_at, run).await?;
             let _ = old.close().await;
         }
-        let kept =
-            path.with_file_name(format!("unreadable-{}-{}", now(), path.file_name().unwrap_or_default().display()));
+
+        let name = path.file_name().unwrap_or_default();
+        let kept = path.with_file_name(format!("unreadable-{}-{}", now(), name.display()));
         let put_away = async {
             for extension in ["db-wal", "db"] {
                 let file = path.with_extension(extension);
-                present(if is_read {
-                    fs::remove_file(file)
+                if is_read {
+                    present(fs::remove_file(file))?;
                 } else {
-                    fs::rename(file, kept.with_extension(extension))
-                })?;
+                    present(fs::rename(file, kept.with_extension(extension)))?;
+                }
             }
             Ok(())
         };
@@ -240,6 +242,46 @@ impl Store {
         Ok(())
     }
 
+    /// Stores the readable small blocks of a damaged database. Returns whether it has reached the end of the table.
+    async fn copy_small_blocks(&self, old: &mut SqliteConnection, released_at: i64, run: &mut Run) -> Result<bool> {
+        let mut after = 0_i64;
+        let mut skip = 1_i64;
+        while skip < MAX_SKIPPED_IDS {
+            let query = "SELECT id, function, data FROM small WHERE id > ? ORDER BY id LIMIT +?";
+            let rows = sqlx::query_as(query).bind(after).bind(AT_ONCE as i64).fetch(&mut *old).take(AT_ONCE);
+            let rows: Vec<sqlx::Result<(i64, i64, Vec<u8>)>> = rows.collect().await;
+            if rows.is_empty() {
+                return Ok(true);
+            }
+
+            let before = after;
+            let mut blocks = Vec::new();
+            for (id, code, data) in rows.into_iter().map_while(sqlx::Result::ok) {
+                after = after.max(id);
+                if let Some(function) = HashFunction::of_code(code.cast_unsigned()) {
+                    // Wrong data gets another hash, so no pin will ever ask for it.
+                    let cid = Cid::new_v1(codec::RAW, function.digest(&data));
+                    blocks.push(Verified::unchanged(cid, data.into()));
+                }
+            }
+
+            if after > before {
+                skip = 1;
+            } else {
+                // Step over damaged pages, a little faster each time.
+                after = after.saturating_add(skip);
+                skip += skip / 8 + 1;
+            }
+
+            if !blocks.is_empty() {
+                let count = blocks.len() as u64;
+                self.enqueue_from(blocks, Origin::Adopted(released_at)).await?.on_disk().await?;
+                run.step(count).await;
+            }
+        }
+        Ok(false)
+    }
+
     /// Gives some pins of format 1 their links. Returns false if there are no more.
     async fn link_legacy_pins(&self) -> Result<bool> {
         let work = async {
@@ -248,17 +290,21 @@ impl Store {
                 "SELECT id, cid, mode, pinning FROM pins INDEXED BY legacy WHERE legacy > 0 AND legacy = 2 LIMIT 4096";
             let rows = sqlx::query_as(query).fetch_all(&mut *writing).await?;
             let pins: Vec<(i64, PinRow)> = rows.into_iter().map(PinRow::of).collect::<sqlx::Result<_>>()?;
-            let roots: Vec<(i64, Node)> =
-                pins.iter().flat_map(|(id, pin)| pin.roots().into_iter().map(move |root| (-id, root))).collect();
-            graph::link(&mut writing, &roots.iter().map(|(id, root)| (*id, root)).collect::<Vec<_>>()).await?;
+
+            let mut roots = Vec::new();
+            for (id, pin) in &pins {
+                for root in pin.roots() {
+                    roots.push((-id, root));
+                }
+            }
+            let links: Vec<(i64, &Node)> = roots.iter().map(|(parent, root)| (*parent, root)).collect();
+            graph::link(&mut writing, &links).await?;
+
             let ids: Vec<i64> = pins.iter().map(|(id, _)| *id).collect();
-            for_list(
-                &mut writing,
-                "UPDATE pins SET legacy = (mode > 0) WHERE id IN (SELECT value FROM json_each(?))",
-                &list(&ids),
-            )
-            .await?;
-            self.shared.commit(writing).await.map(|_| !ids.is_empty())
+            let update = "UPDATE pins SET legacy = (mode > 0) WHERE id IN (SELECT value FROM json_each(?))";
+            for_list(&mut writing, update, &list(&ids)).await?;
+            self.shared.commit(writing).await?;
+            Ok(!ids.is_empty())
         };
         self.shared.run("convert pins", work).await
     }
@@ -270,20 +316,22 @@ impl Store {
             WHERE state = 1 AND needed LIMIT 2048";
         let rows: Vec<(i64, Vec<u8>, u64)> =
             self.shared.run("list blocks", sqlx::query_as(query).fetch_all(&self.shared.database.readers)).await?;
+
         let mut cids = Vec::new();
         let mut bytes = 0;
-        for (id, hash, size) in rows.into_iter() {
+        for (id, hash, size) in rows {
             let Some(cid) = Node::cid(id, hash) else {
                 return Err(self.shared.database.report_damage("a block has an invalid hash"));
             };
             cids.push(cid);
             bytes += size;
-            if bytes >= 16 * 1024 * 1024 {
+            if bytes >= TRACE_BYTES {
                 break;
             }
         }
+
         let blocks = self.read_all(&cids).await?;
-        let intact: std::collections::HashSet<Cid> = blocks.iter().map(|block| *block.cid()).collect();
+        let intact: HashSet<Cid> = blocks.iter().map(|block| *block.cid()).collect();
         let lost =
             cids.iter().filter(|cid| !intact.contains(cid)).map(|cid| (Key::of(cid), "it cannot be read".to_owned()));
         // Reading has tried this too, but an error must end the work here.
@@ -301,17 +349,34 @@ impl Store {
             let whole = "UPDATE pins INDEXED BY legacy SET legacy = 0 WHERE legacy > 0 AND legacy = 1 AND NOT EXISTS
                 (SELECT 1 FROM links CROSS JOIN nodes ON nodes.id = child WHERE parent = -pins.id AND NOT whole)";
             sqlx::query(whole).execute(&mut *writing).await?;
+
             let missing = "WITH RECURSIVE below (id) AS (
                     SELECT -id FROM pins INDEXED BY legacy WHERE legacy > 0 AND legacy = 1
                     UNION SELECT child FROM below CROSS JOIN links ON parent = below.id CROSS JOIN nodes ON nodes.id = child WHERE NOT whole)
                 UPDATE blocks SET damaged = 1 WHERE id IN (SELECT id / 8 FROM below WHERE id > 0) AND size IS NULL AND NOT damaged";
             let missing = sqlx::query(missing).execute(&mut *writing).await?.rows_affected();
-            self.shared.commit(writing).await.map(|_| missing)
+            self.shared.commit(writing).await?;
+            Ok(missing)
         };
-        if let missing @ 1.. = self.shared.run("check the converted pins", work).await? {
+        let missing = self.shared.run("check the converted pins", work).await?;
+        if missing > 0 {
             tracing::error!(blocks = missing, "blocks of complete pins are not on disk; fetching them again");
             self.report_damage(missing);
         }
         Ok(())
     }
+}
+
+fn is_damaged_database(name: &str) -> bool {
+    name.starts_with(DAMAGED_PREFIX) && name.ends_with(".db")
+}
+
+/// Adds the size of its file to each key, or `None` if there is no file.
+fn with_sizes(files: &BlockFiles, keys: Vec<Key>) -> io::Result<Vec<(Key, Option<u64>)>> {
+    let mut sized = Vec::with_capacity(keys.len());
+    for key in keys {
+        let size = files.size(&key)?;
+        sized.push((key, size));
+    }
+    Ok(sized)
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use pinfold_base::Cid;
+use sqlx::SqliteConnection;
 
 use super::{Shared, Store, to_the_end};
 use crate::clock::now;
@@ -22,7 +23,7 @@ pub enum Cutoff {
 impl Cutoff {
     fn time(self) -> i64 {
         match self {
-            Cutoff::Purged => -1,
+            Cutoff::Purged => graph::PURGED_AT,
             Cutoff::Age(seconds) => now().saturating_sub_unsigned(seconds).max(0),
         }
     }
@@ -93,20 +94,25 @@ impl Store {
 async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) -> sqlx::Result<Step> {
     let mut writing = shared.begin().await?;
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
-    if !graph::settle(&mut writing).await? || sqlx::query_scalar(unread).fetch_one(&mut *writing).await? {
-        return shared.commit(writing).await.map(|_| Step::Unsettled);
+    let is_settled = graph::settle(&mut writing).await?;
+    if !is_settled || sqlx::query_scalar(unread).fetch_one(&mut *writing).await? {
+        shared.commit(writing).await?;
+        return Ok(Step::Unsettled);
     }
+
     let lost = "SELECT n.id, b.hash FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7
         WHERE damaged AND needed AND parsed = 0 LIMIT 1";
     if let Some((id, hash)) = sqlx::query_as(lost).fetch_optional(&mut *writing).await? {
         return Ok(Step::Blocked(Node::cid(id, hash)));
     }
+
     // SQLite has no checksums, so the counts alone must not decide.
     let garbage = "SELECT id, hash, size, small IS NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
             WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed))
         FROM blocks b INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at <= ? ORDER BY released_at LIMIT +?";
     let rows: Vec<(i64, Vec<u8>, u64, bool, bool)> =
         sqlx::query_as(garbage).bind(cutoff.time()).bind(limit).fetch_all(&mut *writing).await?;
+
     let mut ids = Vec::new();
     let mut removed = Vec::new();
     let mut files = Vec::new();
@@ -116,7 +122,9 @@ async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) 
             return Ok(Step::Inconsistent);
         }
         let key = Key::from_bytes(hash);
-        files.extend(is_file.then(|| key.clone()));
+        if is_file {
+            files.push(key.clone());
+        }
         ids.push(id);
         removed.push(key);
         bytes += size;
@@ -124,9 +132,17 @@ async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) 
             break;
         }
     }
-    // The files go first, because that makes room for the transaction. After a crash, their rows are garbage without
+
+    // The files go first, because that frees space for the transaction. After a crash, their rows are garbage without
     // data, which does no harm.
     let failures = shared.blocking(move |store| store.remove(&files)).await?;
+    clear_rows(&mut writing, &ids).await?;
+    shared.commit(writing).await?;
+    Ok(Step::Done(Collected { removed, failures }))
+}
+
+/// Deletes the data and the links of the blocks with these IDs, and marks them as absent.
+async fn clear_rows(connection: &mut SqliteConnection, ids: &[i64]) -> sqlx::Result<()> {
     for statement in [
         "DELETE FROM small WHERE id IN (SELECT b.small FROM json_each(?) j CROSS JOIN blocks b ON b.id = j.value)",
         "DELETE FROM links WHERE parent IN (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
@@ -135,8 +151,7 @@ async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) 
         "UPDATE blocks SET size = NULL, small = NULL, damaged = 0, checked_at = 0, released_at = 0, removed = 0
             WHERE id IN (SELECT value FROM json_each(?))",
     ] {
-        for_list(&mut writing, statement, &list(&ids)).await?;
+        for_list(connection, statement, &list(ids)).await?;
     }
-    shared.commit(writing).await?;
-    Ok(Step::Done(Collected { removed, failures }))
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Records which blocks are damaged or have vanished. Their data stays until an intact copy replaces it: it may be the
 //! only copy, and the disk may be able to read it again. Their links stay too, and keep the blocks below them.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::Store;
 use crate::Result;
+use crate::files::BlockFiles;
 use crate::graph::{Node, hex_list};
 use crate::key::Key;
 
@@ -34,12 +36,7 @@ impl Store {
             self.shared.commit(writing).await?;
             Ok(holds.into_iter().filter(|holds| *holds > 0).count() as u64)
         };
-        let needed = self.shared.run("record damage", work).await.inspect_err(|_| {
-            let mut suspects = self.shared.suspects.lock();
-            let room = MAX_SUSPECTS.saturating_sub(suspects.len());
-            suspects.extend(blocks.iter().take(room).map(|(key, _)| key.clone()));
-            self.report_unrecorded_damage();
-        })?;
+        let needed = self.shared.run("record damage", work).await.inspect_err(|_| self.remember_suspects(&blocks))?;
         if needed > 0 {
             tracing::error!(
                 blocks = needed,
@@ -50,6 +47,14 @@ impl Store {
             self.report_damage(needed);
         }
         Ok(())
+    }
+
+    /// Keeps blocks in memory whose damage could not be recorded.
+    fn remember_suspects(&self, blocks: &[(Key, String)]) {
+        let mut suspects = self.shared.suspects.lock();
+        let free_slots = MAX_SUSPECTS.saturating_sub(suspects.len());
+        suspects.extend(blocks.iter().take(free_slots).map(|(key, _)| key.clone()));
+        self.report_unrecorded_damage();
     }
 
     pub(super) fn report_damage(&self, blocks: u64) {
@@ -90,11 +95,12 @@ impl Store {
                  other peers, and replaced slowly"
             ));
         }
-        self.adoption().filter(|adoption| adoption.is_rebuild).map(|_| {
-            "the index of the blocks was lost or damaged, and is being rebuilt; check the disk; blocks that cannot be \
-             saved come from other peers"
-                .to_owned()
-        })
+        if self.adoption().is_some_and(|adoption| adoption.is_rebuild) {
+            let warning = "the index of the blocks was lost or damaged, and is being rebuilt; check the disk; blocks that cannot be \
+             saved come from other peers";
+            return Some(warning.to_owned());
+        }
+        None
     }
 
     /// Returns at most `limit` needed blocks that are damaged, with their positions. They follow the position `after`.
@@ -118,37 +124,51 @@ impl Store {
             SELECT cid FROM above CROSS JOIN pins ON pins.id = -above.id WHERE mode > 0 LIMIT +?";
         let query = sqlx::query_scalar(query).bind(MAX_LISTED_PINS as i64).fetch_all(&self.shared.database.readers);
         let cids: Vec<Vec<u8>> = self.shared.run("list damaged pins", query).await?;
-        Ok((cids.len() < MAX_LISTED_PINS).then(|| cids.iter().filter_map(|cid| cid_from_bytes(cid).ok()).collect()))
+        if cids.len() >= MAX_LISTED_PINS {
+            return Ok(None);
+        }
+        Ok(Some(cids.iter().filter_map(|cid| cid_from_bytes(cid).ok()).collect()))
     }
 
     /// Looks for vanished files among some of the blocks that follow the position `after`. Returns the position to
     /// continue from and the number of files, or `None` at the end.
     pub async fn find_missing_after(&self, after: i64) -> Result<Option<(i64, u64)>> {
-        let work = async {
-            let readers = &self.shared.database.readers;
-            let next = sqlx::query_scalar("SELECT min(id) FROM blocks WHERE id > ?").bind(after);
-            let Some(first): Option<i64> = next.fetch_one(readers).await? else { return Ok(None) };
-            let query = "SELECT hash FROM blocks WHERE id BETWEEN ? AND ? AND size IS NOT NULL AND small IS NULL AND NOT damaged";
-            let hashes: Vec<Vec<u8>> =
-                sqlx::query_scalar(query).bind(first).bind(first + ROWS_AT_ONCE).fetch_all(readers).await?;
-            self.shared
-                .blocking(move |files| {
-                    let count = hashes.len() as u64;
-                    let mut missing = Vec::new();
-                    for key in hashes.into_iter().map(Key::from_bytes) {
-                        if files.size(&key)?.is_none() {
-                            missing.push((key, "its file has vanished".to_owned()));
-                        }
-                    }
-                    Ok(Some((first + ROWS_AT_ONCE, count, missing)))
-                })
-                .await
-        };
-        let searched = self.shared.run("look for missing files", work).await;
-        let Some((last, count, missing)) = searched.inspect_err(|_| self.report_unrecorded_damage())? else {
-            return Ok(None);
-        };
-        self.mark_damaged(missing).await?;
-        Ok(Some((last, count)))
+        let searched = self.shared.run("look for missing files", self.search_files(after)).await;
+        let Some(searched) = searched.inspect_err(|_| self.report_unrecorded_damage())? else { return Ok(None) };
+        self.mark_damaged(searched.missing).await?;
+        Ok(Some((searched.last_id, searched.files)))
     }
+
+    async fn search_files(&self, after: i64) -> sqlx::Result<Option<Searched>> {
+        let readers = &self.shared.database.readers;
+        let next = sqlx::query_scalar("SELECT min(id) FROM blocks WHERE id > ?").bind(after);
+        let first_id: Option<i64> = next.fetch_one(readers).await?;
+        let Some(first_id) = first_id else { return Ok(None) };
+        let last_id = first_id + ROWS_AT_ONCE;
+
+        let query =
+            "SELECT hash FROM blocks WHERE id BETWEEN ? AND ? AND size IS NOT NULL AND small IS NULL AND NOT damaged";
+        let hashes: Vec<Vec<u8>> = sqlx::query_scalar(query).bind(first_id).bind(last_id).fetch_all(readers).await?;
+        let count = hashes.len() as u64;
+        let missing = self.shared.blocking(move |files| missing_files(files, hashes)).await?;
+        Ok(Some(Searched { last_id, files: count, missing }))
+    }
+}
+
+/// The result of comparing a range of rows with the files.
+struct Searched {
+    last_id: i64,
+    files: u64,
+    /// The blocks without a file, each with the reason for the log.
+    missing: Vec<(Key, String)>,
+}
+
+fn missing_files(files: &BlockFiles, hashes: Vec<Vec<u8>>) -> io::Result<Vec<(Key, String)>> {
+    let mut missing = Vec::new();
+    for key in hashes.into_iter().map(Key::from_bytes) {
+        if files.size(&key)?.is_none() {
+            missing.push((key, "its file has vanished".to_owned()));
+        }
+    }
+    Ok(missing)
 }

@@ -31,6 +31,8 @@ const IS_SET_UP: &str = "is_set_up";
 const REBUILD_HOLD: i64 = 7 * 24 * 3600;
 /// Number of blocks of a journal that are stored together.
 const GROUP_BLOCKS: usize = 256;
+/// Size of the page cache for [`INDEX`].
+const CACHE_KIB: u32 = 64;
 
 /// Brings the pins of format 1 into the database, or notices that the database has been lost. Can be repeated after a
 /// crash at any point.
@@ -45,12 +47,12 @@ pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
                 tracing::error!(
                     "the index of the embedded node is lost or damaged; rebuilding it from what is on the disk"
                 );
-                Adoption { released_at: now() + REBUILD_HOLD, is_rebuild: true, blocks: 0, bytes: 0 }
-                    .save(&mut connection)
-                    .await?;
+                let rebuild = Adoption { released_at: now() + REBUILD_HOLD, is_rebuild: true, blocks: 0, bytes: 0 };
+                rebuild.save(&mut connection).await?;
             }
             set(&mut connection, IS_SET_UP, 1).await?;
         }
+
         if format != Some(2) {
             let old = folder.clone();
             shared.blocking(move |files| tidy(&old, files)).await?;
@@ -67,7 +69,7 @@ async fn format(path: &Path) -> sqlx::Result<Option<i64>> {
         return Ok(None);
     }
     let read = async {
-        let mut connection = pinfold_sqlite::options(path, 64).connect().await?;
+        let mut connection = pinfold_sqlite::options(path, CACHE_KIB).connect().await?;
         let format =
             sqlx::query_scalar("SELECT value FROM meta WHERE key = 'schema'").fetch_optional(&mut connection).await;
         connection.close().await.and(format)
@@ -86,12 +88,14 @@ async fn import(connection: &mut SqliteConnection, path: &Path) -> sqlx::Result<
         let pins = "INSERT INTO main.pins (cid, mode, pinning, touched_at, legacy) SELECT cid, mode, pinning, touched_at, 2 FROM old.pins
             WHERE true ON CONFLICT DO NOTHING";
         sqlx::query(pins).execute(&mut *writing).await?;
+
         let totals = "SELECT max(value * (key = 'blocks')), max(value * (key = 'bytes')), max(value * (key = 'held_until')) FROM old.meta";
         let (blocks, bytes, held_until): (u64, u64, i64) = sqlx::query_as(totals).fetch_one(&mut *writing).await?;
         Adoption { released_at: now().max(held_until), is_rebuild: false, blocks, bytes }.save(&mut writing).await?;
         set(&mut writing, IS_SET_UP, 1).await?;
         writing.commit().await
     };
+
     let copied = copy.await;
     sqlx::query("DETACH old").execute(connection).await?;
     match copied {
@@ -105,25 +109,30 @@ fn tidy(folder: &Path, files: &BlockFiles) -> io::Result<()> {
     let damaged = folder.join("damaged");
     for entry in present(fs::read_dir(&damaged))?.into_iter().flatten() {
         let entry = entry?;
-        let place = entry.file_name().to_str().and_then(Key::from_name).map(|key| files.path(&key));
-        if let Some(place) = place.filter(|place| !place.exists() && entry.metadata().is_ok_and(|file| file.len() > 0))
-        {
-            place.parent().map_or(Ok(()), fs::create_dir_all)?;
-            fs::rename(entry.path(), place)?;
+        let Some(key) = entry.file_name().to_str().and_then(Key::from_name) else { continue };
+        let path = files.path(&key);
+        if !path.exists() && entry.metadata().is_ok_and(|file| file.len() > 0) {
+            if let Some(parent) = path.parent() {
+                fs::create_dir_all(parent)?;
+            }
+            fs::rename(entry.path(), path)?;
         }
     }
+
     present(fs::remove_dir_all(damaged))?;
-    present(fs::remove_file(folder.join("closed"))).map(drop)
+    present(fs::remove_file(folder.join("closed")))?;
+    Ok(())
 }
 
 async fn leave_notice(folder: &Path) -> sqlx::Result<()> {
     let new = folder.join("index.new");
     present(fs::remove_file(&new))?;
-    let options =
-        pinfold_sqlite::writer(&new, 64, Durability::AtCommit).journal_mode(sqlx::sqlite::SqliteJournalMode::Off);
+    let options = pinfold_sqlite::writer(&new, CACHE_KIB, Durability::AtCommit)
+        .journal_mode(sqlx::sqlite::SqliteJournalMode::Off);
     let mut connection = options.connect().await?;
     sqlx::raw_sql(NOTICE).execute(&mut connection).await?;
     connection.close().await?;
+
     present(fs::remove_file(folder.join(format!("{INDEX}-wal"))))?;
     fs::rename(new, folder.join(INDEX))?;
     Ok(sync_folder(folder)?)
@@ -133,10 +142,8 @@ impl Store {
     /// Stores the blocks in the journals that a crash has left. Their files may be incomplete.
     pub(super) async fn replay_journals(&self) -> Result<()> {
         let folder = self.shared.options.folder.join("journal");
-        let entries =
-            async { Ok(present(fs::read_dir(&folder))?.into_iter().flatten().collect::<io::Result<Vec<_>>>()?) };
         let origin = Origin::Adopted(self.adoption().map_or_else(now, |adoption| adoption.released_at));
-        for path in self.shared.run("list journals", entries).await?.iter().map(fs::DirEntry::path) {
+        for path in self.shared.run("list journals", async { Ok(list_journals(&folder)?) }).await? {
             let blocks = self.shared.run("read a journal", self.shared.blocking(|_| read_journal(path))).await?;
             let mut queued = Vec::new();
             for group in blocks.chunks(GROUP_BLOCKS) {
@@ -146,14 +153,27 @@ impl Store {
                 group.on_disk().await?;
             }
         }
-        self.shared.run("delete journals", async { Ok(present(fs::remove_dir_all(&folder)).map(drop)?) }).await
+
+        let delete = async {
+            present(fs::remove_dir_all(&folder))?;
+            Ok(())
+        };
+        self.shared.run("delete journals", delete).await
     }
+}
+
+fn list_journals(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let Some(entries) = present(fs::read_dir(folder))? else { return Ok(Vec::new()) };
+    entries.map(|entry| Ok(entry?.path())).collect()
 }
 
 /// A journal is a CAR file of about 128 MiB at most. If its end is incomplete, those blocks were never acknowledged.
 fn read_journal(path: PathBuf) -> io::Result<Vec<Verified>> {
     let mut reader = CarReader::default();
     reader.feed(&fs::read(path)?);
-    let blocks = std::iter::from_fn(|| reader.next_block().ok().flatten());
-    Ok(blocks.map(|block| Verified::unchanged(block.cid, block.data)).collect())
+    let mut blocks = Vec::new();
+    while let Ok(Some(block)) = reader.next_block() {
+        blocks.push(Verified::unchanged(block.cid, block.data));
+    }
+    Ok(blocks)
 }

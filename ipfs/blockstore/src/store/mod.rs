@@ -33,7 +33,7 @@ pub use self::collection::{Collected, Cutoff};
 pub use self::pins::{Contents, PinRow};
 pub use self::put::Enqueued;
 pub use self::read::{Presence, Reader};
-pub use self::scrub::ScrubState;
+pub use self::scrub::{ScrubState, ScrubStep};
 pub use self::space::Usage;
 pub use self::temp_pins::TempPin;
 use crate::database::Database;
@@ -72,7 +72,7 @@ struct Shared {
     database: Database,
     files: BlockFiles,
     totals: Mutex<space::Totals>,
-    room: space::Room,
+    reclaiming: space::Reclaiming,
     temp_pins: Arc<Mutex<temp_pins::Table>>,
     /// Limits the memory of the blocks that are queued or being written.
     queue_space: Arc<Semaphore>,
@@ -100,7 +100,7 @@ impl Store {
             database,
             files,
             totals: Mutex::default(),
-            room: space::Room::default(),
+            reclaiming: space::Reclaiming::default(),
             temp_pins: Arc::default(),
             queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
             unsettled: Notify::new(),
@@ -114,6 +114,7 @@ impl Store {
 
         // Alert rules see an increase only if the counter existed before.
         metrics::counter!("pinfold_blocks_damaged_total").increment(0);
+
         let shutdown = || shared.options.shutdown.clone();
         let (groups, queue) = mpsc::channel(QUEUED_REQUESTS);
         tokio::spawn(finite("the writer of blocks", put::write_all(shared.clone(), queue), shutdown()));
@@ -122,6 +123,7 @@ impl Store {
         let (lookups, queue) = mpsc::channel(QUEUED_REQUESTS);
         tokio::spawn(finite("the reader of pins", pins::look_up_all(shared.clone(), queue), shutdown()));
         let settling = tokio::spawn(finite("the count of links", settle_always(shared.clone()), shutdown()));
+
         let store =
             Store { shared, groups, pin_changes, lookups, _settling: Arc::new(AbortOnDropHandle::new(settling)) };
         store.replay_journals().await?;
@@ -176,13 +178,24 @@ impl Shared {
         if !is_settled {
             self.unsettled.notify_one();
         }
-        writing.commit().await.inspect_err(|_| *self.totals.lock() = before)?;
+        if let Err(error) = writing.commit().await {
+            *self.totals.lock() = before;
+            return Err(error);
+        }
         Ok(is_settled)
     }
 
     async fn settle(&self) -> Result<()> {
-        while !self.run("count links", async { self.commit(self.begin().await?).await }).await? {}
-        Ok(())
+        loop {
+            let work = async {
+                let writing = self.begin().await?;
+                self.commit(writing).await
+            };
+            let is_settled = self.run("count links", work).await?;
+            if is_settled {
+                return Ok(());
+            }
+        }
     }
 
     async fn blocking<T, F>(self: &Arc<Self>, work: F) -> sqlx::Result<T>

@@ -58,6 +58,7 @@ pub(super) struct Change {
 }
 
 pub(super) type Lookup = (Cid, oneshot::Sender<Result<Option<PinRow>>>);
+/// `id`, `cid`, `mode` and `pinning` of the table `pins`.
 type Columns = (i64, Vec<u8>, i64, i64);
 
 impl PinRow {
@@ -81,7 +82,11 @@ impl PinRow {
 }
 
 fn mode_of(number: i64) -> Option<PinMode> {
-    [PinMode::Direct, PinMode::Recursive].into_iter().find(|mode| number_of(Some(*mode)) == number)
+    match number {
+        1 => Some(PinMode::Direct),
+        2 => Some(PinMode::Recursive),
+        _ => None,
+    }
 }
 
 fn number_of(mode: Option<PinMode>) -> i64 {
@@ -98,7 +103,8 @@ fn wider(one: Option<PinMode>, other: Option<PinMode>) -> Option<PinMode> {
 
 impl Step {
     fn apply(self, cid: Cid, row: Option<PinRow>) -> Option<PinRow> {
-        let (pinned, pinning) = row.map_or((None, None), |row| (row.pinned, row.pinning));
+        let pinned = row.and_then(|row| row.pinned);
+        let pinning = row.and_then(|row| row.pinning);
         match self {
             Step::Started(mode) => Some(PinRow { cid, pinned, pinning: Some(mode) }),
             // The blocks were not held all the time, because the pin has been removed or narrowed.
@@ -114,7 +120,8 @@ impl Step {
 impl Store {
     /// Records an unfinished pin.
     pub async fn pin_started(&self, cid: &Cid, mode: PinMode) -> Result<()> {
-        self.change(cid, Step::Started(mode)).await.map(drop)
+        self.change(cid, Step::Started(mode)).await?;
+        Ok(())
     }
 
     /// Marks a pin as finished. Returns false if the pin was removed in the meantime.
@@ -124,16 +131,18 @@ impl Store {
 
     /// Records a finished pin that needs no blocks.
     pub async fn pinned(&self, cid: &Cid, mode: PinMode) -> Result<()> {
-        self.change(cid, Step::Pinned(mode)).await.map(drop)
+        self.change(cid, Step::Pinned(mode)).await?;
+        Ok(())
     }
 
     /// Removes a finished or unfinished pin. Succeeds even if the pin does not exist.
     pub async fn pin_removed(&self, cid: &Cid) -> Result<()> {
-        match self.change(cid, Step::Removed).await {
-            Err(StoreError::DiskFull(_)) if self.use_reserve() => self.change(cid, Step::Removed).await,
-            removed => removed,
+        let mut removed = self.change(cid, Step::Removed).await;
+        if matches!(removed, Err(StoreError::DiskFull(_))) && self.use_reserve() {
+            removed = self.change(cid, Step::Removed).await;
         }
-        .map(drop)
+        removed?;
+        Ok(())
     }
 
     async fn change(&self, cid: &Cid, step: Step) -> Result<bool> {
@@ -145,7 +154,8 @@ impl Store {
     /// Records that all blocks of a pin have been hashed since this Unix time.
     pub async fn pin_verified(&self, cid: &Cid, since: i64) -> Result<()> {
         let update = sqlx::query("UPDATE pins SET verified_at = ? WHERE cid = ?").bind(since).bind(cid.to_bytes());
-        self.shared.run("write a pin", update.execute(&self.shared.database.writer)).await.map(drop)
+        self.shared.run("write a pin", update.execute(&self.shared.database.writer)).await?;
+        Ok(())
     }
 
     pub async fn pin(&self, cid: &Cid) -> Result<Option<PinRow>> {
@@ -189,22 +199,25 @@ impl Store {
         let query = sqlx::query_as(query).bind(pin.to_bytes()).bind(max_rows).fetch_one(&self.shared.database.readers);
         let (rows, blocks, bytes, lacking, verified_at): (u32, _, _, _, _) =
             self.shared.run("describe a pin", query).await?;
-        Ok((rows < max_rows).then_some(Contents { blocks, bytes, lacking, verified_at }))
+        if rows >= max_rows {
+            return Ok(None);
+        }
+        Ok(Some(Contents { blocks, bytes, lacking, verified_at }))
     }
 
     /// Returns a Unix time since which every block of a finished pin has been hashed, if one is known.
     pub async fn verified_at(&self, pin: &Cid) -> Result<Option<i64>> {
         let query = sqlx::query_scalar("SELECT verified_at FROM pins WHERE cid = ? AND mode > 0").bind(pin.to_bytes());
-        let Some(whole): Option<i64> =
-            self.shared.run("read a pin", query.fetch_optional(&self.shared.database.readers)).await?
-        else {
-            return Ok(None);
-        };
+        let whole: Option<i64> =
+            self.shared.run("read a pin", query.fetch_optional(&self.shared.database.readers)).await?;
+        let Some(whole) = whole else { return Ok(None) };
+
         let oldest = match self.contents(pin, MAX_STATUS_ROWS).await? {
             Some(contents) => contents.verified_at,
             None => self.scrub_state().await?.verified_at,
         };
-        Ok(Some(whole.max(oldest)).filter(|time| *time > 0))
+        let time = whole.max(oldest);
+        Ok(if time > 0 { Some(time) } else { None })
     }
 }
 
@@ -218,11 +231,18 @@ pub(super) async fn look_up_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<L
     let mut lookups = Vec::with_capacity(AT_ONCE);
     while queue.recv_many(&mut lookups, AT_ONCE).await > 0 {
         let cids = lookups.iter().map(|(cid, _)| cid.to_bytes()).collect();
-        let found =
-            shared.run("read pins", async { read(&mut *shared.database.readers.acquire().await?, cids).await }).await;
+        let work = async {
+            let mut connection = shared.database.readers.acquire().await?;
+            read(&mut connection, cids).await
+        };
+        let found = shared.run("read pins", work).await;
         for (cid, answer) in lookups.drain(..) {
+            let result = match &found {
+                Ok(rows) => Ok(rows.get(&cid).map(|(_, row)| *row)),
+                Err(error) => Err(error.clone()),
+            };
             // The caller may be gone.
-            let _ = answer.send(found.as_ref().map(|rows| rows.get(&cid).map(|(_, row)| *row)).map_err(Clone::clone));
+            let _ = answer.send(result);
         }
     }
 }
@@ -232,8 +252,12 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Cha
     while queue.recv_many(&mut changes, AT_ONCE).await > 0 {
         let outcome = shared.run("write pins", write(&shared, &changes)).await;
         for (at, change) in changes.drain(..).enumerate() {
+            let result = match &outcome {
+                Ok(exists) => Ok(exists[at]),
+                Err(error) => Err(error.clone()),
+            };
             // The caller may be gone.
-            let _ = change.answer.send(outcome.as_ref().map(|exists| exists[at]).map_err(Clone::clone));
+            let _ = change.answer.send(result);
         }
     }
 }
@@ -241,47 +265,96 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Cha
 /// Returns for each change whether the pin covers its mode afterwards.
 async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
     let mut writing = shared.begin().await?;
-    let before = read(&mut writing, changes.iter().map(|change| change.cid.to_bytes()).collect()).await?;
+    let cids = changes.iter().map(|change| change.cid.to_bytes()).collect();
+    let before = read(&mut writing, cids).await?;
+
     let mut after = HashMap::new();
     let mut outcomes = Vec::new();
     for Change { cid, step, .. } in changes {
         let row = after.entry(*cid).or_insert_with(|| before.get(cid).map(|(_, row)| *row));
         *row = step.apply(*cid, *row);
-        outcomes.push(row.is_some_and(|row| matches!(step, Step::Done(mode) if row.state().covers(*mode))));
-    }
-    let mut last: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM pins").fetch_one(&mut *writing).await?;
-    let mut rows = vec![];
-    let mut links = vec![];
-    let mut removed = vec![];
-    let mut changed = vec![];
-    let mut ended = vec![];
-    for (cid, row) in after {
-        let old = before.get(&cid);
-        let Some(row) = row else {
-            removed.extend(old.map(|(id, _)| *id));
-            continue;
+        let is_covered = match step {
+            Step::Done(mode) => row.is_some_and(|row| row.state().covers(*mode)),
+            Step::Started(_) | Step::Pinned(_) | Step::Removed => false,
         };
-        last += i64::from(old.is_none());
-        let id = old.map_or(last, |(id, _)| *id);
-        let roots = row.roots();
-        rows.push(json!([id, hex::encode(cid.to_bytes()), number_of(row.pinned), number_of(row.pinning)]));
-        changed.extend(old.is_some_and(|(_, old)| old.roots() != roots).then_some(id));
-        ended.extend((row.pinning.is_none() && !roots.is_empty()).then_some(id));
-        links.extend(roots.into_iter().map(|root| (-id, root)));
+        outcomes.push(is_covered);
     }
-    graph::release(&mut writing, &changed, Release::Unwanted).await?;
-    graph::link(&mut writing, &links.iter().map(|(id, root)| (*id, root)).collect::<Vec<_>>()).await?;
-    shared.pass_to_collections(&mut writing, &removed).await?;
-    shared.hand_over(&mut writing, &[&ended[..], &removed].concat()).await?;
-    graph::release(&mut writing, &removed, Release::Unpinned).await?;
-    if !removed.is_empty() {
-        for_list(&mut writing, "DELETE FROM pins WHERE id IN (SELECT value FROM json_each(?))", &list(&removed))
-            .await?;
-    }
-    let upsert = "INSERT INTO pins (id, cid, mode, pinning, touched_at)
-        SELECT value ->> 0, unhex(value ->> 1), value ->> 2, value ->> 3, ?2 FROM json_each(?1) WHERE true
-        ON CONFLICT DO UPDATE SET mode = excluded.mode, pinning = excluded.pinning, touched_at = ?2";
-    sqlx::query(upsert).bind(json!(rows).to_string()).bind(now()).execute(&mut *writing).await?;
+
+    let last_id: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM pins").fetch_one(&mut *writing).await?;
+    let updates = Updates::between(&before, after, last_id);
+    updates.write(shared, &mut writing).await?;
     shared.commit(writing).await?;
     Ok(outcomes)
+}
+
+/// What a transaction writes to the tables `pins` and `links`.
+#[derive(Default)]
+struct Updates {
+    /// The ID, the CID and both modes of each pin that exists afterwards.
+    rows: Vec<serde_json::Value>,
+    /// The roots of these pins, each with the negated ID of its pin.
+    links: Vec<(i64, Node)>,
+    /// The pins that no longer exist.
+    removed: Vec<i64>,
+    /// The pins that have other roots than before.
+    changed: Vec<i64>,
+    /// The finished pins that have roots.
+    finished: Vec<i64>,
+}
+
+impl Updates {
+    /// In `after`, `None` stands for a removed pin. New pins get the IDs that follow `last_id`.
+    fn between(before: &HashMap<Cid, (i64, PinRow)>, after: HashMap<Cid, Option<PinRow>>, mut last_id: i64) -> Updates {
+        let mut updates = Updates::default();
+        for (cid, row) in after {
+            let old = before.get(&cid);
+            let Some(row) = row else {
+                if let Some((id, _)) = old {
+                    updates.removed.push(*id);
+                }
+                continue;
+            };
+
+            let id = match old {
+                Some((id, _)) => *id,
+                None => {
+                    last_id += 1;
+                    last_id
+                }
+            };
+            updates.rows.push(json!([id, hex::encode(cid.to_bytes()), number_of(row.pinned), number_of(row.pinning)]));
+
+            let roots = row.roots();
+            if old.is_some_and(|(_, old)| old.roots() != roots) {
+                updates.changed.push(id);
+            }
+            if row.pinning.is_none() && !roots.is_empty() {
+                updates.finished.push(id);
+            }
+            updates.links.extend(roots.into_iter().map(|root| (-id, root)));
+        }
+        updates
+    }
+
+    async fn write(&self, shared: &Shared, connection: &mut SqliteConnection) -> sqlx::Result<()> {
+        graph::release(connection, &self.changed, Release::Unwanted).await?;
+        let links: Vec<(i64, &Node)> = self.links.iter().map(|(parent, root)| (*parent, root)).collect();
+        graph::link(connection, &links).await?;
+
+        shared.pass_to_collections(connection, &self.removed).await?;
+        let ended = [self.finished.as_slice(), self.removed.as_slice()].concat();
+        shared.hand_over(connection, &ended).await?;
+
+        graph::release(connection, &self.removed, Release::Unpinned).await?;
+        if !self.removed.is_empty() {
+            let delete = "DELETE FROM pins WHERE id IN (SELECT value FROM json_each(?))";
+            for_list(connection, delete, &list(&self.removed)).await?;
+        }
+
+        let upsert = "INSERT INTO pins (id, cid, mode, pinning, touched_at)
+            SELECT value ->> 0, unhex(value ->> 1), value ->> 2, value ->> 3, ?2 FROM json_each(?1) WHERE true
+            ON CONFLICT DO UPDATE SET mode = excluded.mode, pinning = excluded.pinning, touched_at = ?2";
+        sqlx::query(upsert).bind(json!(self.rows).to_string()).bind(now()).execute(connection).await?;
+        Ok(())
+    }
 }

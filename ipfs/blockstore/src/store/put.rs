@@ -1,7 +1,9 @@
 //! Stores blocks. Callers prepare their blocks in parallel, and one task writes whatever has queued up in a single
 //! transaction.
 
-use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,8 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::{Shared, Store, TempPin, closed};
 use crate::clock::now;
-use crate::files::{MAX_SMALL_BYTES, StagedFile};
-use crate::graph::{self, Node, for_list, hex_list, list};
+use crate::files::{BlockFiles, LargeBlock, MAX_SMALL_BYTES, StagedFile};
+use crate::graph::{self, NODES_PER_BLOCK, Node, for_list, hex_list, list};
 use crate::key::Key;
 use crate::{Result, StoreError};
 
@@ -37,6 +39,17 @@ pub(super) enum Origin {
     Adopted(i64),
 }
 
+impl Origin {
+    /// Whether the blocks are not on this disk yet.
+    fn is_new(&self) -> bool {
+        match self {
+            Origin::Upload(_) | Origin::Fetched => true,
+            Origin::Disk | Origin::Adopted(_) => false,
+        }
+    }
+}
+
+/// A block that is ready to be written.
 struct Arrival {
     node: Node,
     function: u64,
@@ -69,7 +82,11 @@ impl Store {
     /// Queues blocks, and returns as soon as the queue has space for them. They replace damaged copies. Without a
     /// temporary pin, they are garbage unless a pin leads to them.
     pub async fn enqueue(&self, blocks: Vec<Verified>, temp_pin: Option<&Arc<TempPin>>) -> Result<Enqueued> {
-        self.enqueue_from(blocks, temp_pin.cloned().map_or(Origin::Fetched, Origin::Upload)).await
+        let origin = match temp_pin {
+            Some(temp_pin) => Origin::Upload(temp_pin.clone()),
+            None => Origin::Fetched,
+        };
+        self.enqueue_from(blocks, origin).await
     }
 
     /// Records that blocks which were just read from the store are intact, and what they link to.
@@ -81,20 +98,20 @@ impl Store {
         let bytes: usize = blocks.iter().map(|block| block.data().len() + ROW_BYTES).sum();
         let space = self.shared.queue_space.clone().acquire_many_owned(bytes.min(QUEUED_BYTES) as u32);
         let reservation = space.await.map_err(|_| closed())?;
-        let is_new = matches!(origin, Origin::Upload(_) | Origin::Fetched);
+        let is_new = origin.is_new();
         if is_new {
-            self.shared.wait_for_room().await;
+            self.shared.wait_for_space().await;
         }
+
         let store = self.clone();
         let (answer, answered) = oneshot::channel();
         // The files are written in the background, so that the caller can receive the next blocks meanwhile.
         tokio::spawn(async move {
             let prepared = store.shared.blocking(move |files| {
                 let mut arrivals: Vec<Arrival> = blocks.into_iter().map(Arrival::of).collect();
-                let mut large: Vec<_> = arrivals.iter_mut().filter(|arrival| is_new && !arrival.is_small()).collect();
-                let staged =
-                    files.stage(&large.iter().map(|block| (&block.node.key, &block.data)).collect::<Vec<_>>())?;
-                large.iter_mut().zip(staged).for_each(|(arrival, staged)| arrival.staged = staged);
+                if is_new {
+                    stage_large(files, &mut arrivals)?;
+                }
                 Ok(arrivals)
             });
             // If the store is closed or the caller is gone, nobody needs the result.
@@ -102,11 +119,13 @@ impl Store {
                 Ok(arrivals) => {
                     let links: usize = arrivals.iter().flat_map(|arrival| &arrival.children).map(Vec::len).sum();
                     let weight = bytes + links * ROW_BYTES;
-                    drop(
-                        store.groups.send(Group { arrivals, origin, answer, weight, _reservation: reservation }).await,
-                    );
+                    let group = Group { arrivals, origin, answer, weight, _reservation: reservation };
+                    let _ = store.groups.send(group).await;
                 }
-                Err(error) => drop((origin, answer.send(Err(error)))),
+                Err(error) => {
+                    let _ = answer.send(Err(error));
+                    drop(origin);
+                }
             }
         });
         Ok(Enqueued(answered))
@@ -126,6 +145,17 @@ impl Arrival {
     }
 }
 
+/// Writes the files of the large blocks under temporary names.
+fn stage_large(files: &BlockFiles, arrivals: &mut [Arrival]) -> io::Result<()> {
+    let large: Vec<&mut Arrival> = arrivals.iter_mut().filter(|arrival| !arrival.is_small()).collect();
+    let contents: Vec<(&Key, &Bytes)> = large.iter().map(|arrival| (&arrival.node.key, &arrival.data)).collect();
+    let staged = files.stage(&contents)?;
+    for (arrival, staged) in large.into_iter().zip(staged) {
+        arrival.staged = staged;
+    }
+    Ok(())
+}
+
 /// Writes queued blocks until the store is dropped.
 pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Group>) {
     while let Some(first) = queue.recv().await {
@@ -138,7 +168,9 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Gro
             batch.push(next);
         }
         let outcome = shared.run("store blocks", write(&shared, &mut batch)).await;
-        batch.into_iter().for_each(|group| group.end(outcome.clone()));
+        for group in batch {
+            group.end(outcome.clone());
+        }
     }
 }
 
@@ -155,50 +187,74 @@ type Stored = Option<(i64, Vec<u8>)>;
 
 async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()> {
     let mut writing = shared.begin().await?;
-    let query = "SELECT b.hash, s.id, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
-        LEFT JOIN small s ON s.id = b.small WHERE b.size IS NOT NULL";
-    let keys = hex_list(batch.iter().flat_map(|group| &group.arrivals).map(|arrival| arrival.node.key.as_bytes()));
-    let rows =
-        sqlx::query_as::<_, (Vec<u8>, Option<i64>, Option<Vec<u8>>)>(query).bind(keys).fetch_all(&mut *writing).await?;
-    let stored: HashMap<Key, Stored> =
-        rows.into_iter().map(|(hash, id, data)| (Key::from_bytes(hash), id.zip(data))).collect();
+    let stored = read_stored(&mut writing, batch).await?;
     refuse_excess(shared, batch, &stored);
 
-    let large = batch.iter_mut().flat_map(|group| &mut group.arrivals).filter(|arrival| !arrival.is_small());
-    let large: Vec<_> = large.map(|block| (block.node.key.clone(), block.data.clone(), block.staged.take())).collect();
+    let large = take_large(batch);
     if !large.is_empty() {
         shared.blocking(move |files| files.publish(large)).await?;
     }
+
     let arrivals: Vec<(&Arrival, &Origin)> =
         batch.iter().flat_map(|group| group.arrivals.iter().map(|arrival| (arrival, &group.origin))).collect();
     let small = write_small(&mut writing, &arrivals, &stored).await?;
-    let ids =
-        graph::node_ids(&mut writing, &arrivals.iter().map(|(arrival, _)| &arrival.node).collect::<Vec<_>>()).await?;
+    let nodes: Vec<&Node> = arrivals.iter().map(|(arrival, _)| &arrival.node).collect();
+    let ids = graph::node_ids(&mut writing, &nodes).await?;
     write_links(&mut writing, &arrivals, &ids).await?;
 
-    let rows = arrivals.iter().zip(&ids).map(|((arrival, origin), id)| {
-        let since = if let Origin::Adopted(since) = origin { *since } else { -1 };
-        json!([id / 8, arrival.data.len(), small.get(&arrival.node.key), since])
-    });
+    let mut rows = Vec::with_capacity(arrivals.len());
+    for ((arrival, origin), id) in arrivals.iter().zip(&ids) {
+        let released_at = match origin {
+            Origin::Adopted(since) => *since,
+            // No row has a lower value, so it keeps its own.
+            Origin::Upload(_) | Origin::Fetched | Origin::Disk => graph::PURGED_AT,
+        };
+        rows.push(json!([id / NODES_PER_BLOCK, arrival.data.len(), small.get(&arrival.node.key), released_at]));
+    }
     let update = "UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, damaged = 0, checked_at = ?2,
         released_at = iif(holds, released_at, max(released_at, j.value ->> 3)) FROM json_each(?1) j WHERE blocks.id = j.value ->> 0";
-    sqlx::query(update).bind(json!(rows.collect::<Vec<_>>()).to_string()).bind(now()).execute(&mut *writing).await?;
-    shared.commit(writing).await.map(drop)
+    sqlx::query(update).bind(json!(rows).to_string()).bind(now()).execute(&mut *writing).await?;
+    shared.commit(writing).await?;
+    Ok(())
+}
+
+/// Returns those blocks of a batch that the store has already.
+async fn read_stored(connection: &mut SqliteConnection, batch: &[Group]) -> sqlx::Result<HashMap<Key, Stored>> {
+    let query = "SELECT b.hash, s.id, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
+        LEFT JOIN small s ON s.id = b.small WHERE b.size IS NOT NULL";
+    let keys = hex_list(batch.iter().flat_map(|group| &group.arrivals).map(|arrival| arrival.node.key.as_bytes()));
+    let query = sqlx::query_as::<_, (Vec<u8>, Option<i64>, Option<Vec<u8>>)>(query).bind(keys);
+    let rows = query.fetch_all(connection).await?;
+    Ok(rows.into_iter().map(|(hash, id, data)| (Key::from_bytes(hash), id.zip(data))).collect())
+}
+
+/// Returns the large blocks of a batch, and moves their staged files out of it.
+fn take_large(batch: &mut [Group]) -> Vec<LargeBlock> {
+    let mut large = Vec::new();
+    for arrival in batch.iter_mut().flat_map(|group| &mut group.arrivals) {
+        if !arrival.is_small() {
+            let staged = arrival.staged.take();
+            large.push(LargeBlock { key: arrival.node.key.clone(), data: arrival.data.clone(), staged });
+        }
+    }
+    large
 }
 
 /// Ends the groups that do not fit into the storage limit.
 fn refuse_excess(shared: &Shared, batch: &mut Vec<Group>, stored: &HashMap<Key, Stored>) {
     let usage = shared.usage();
     let mut used = usage.bytes;
-    let mut counted = std::collections::HashSet::new();
+    let mut counted = HashSet::new();
     for group in std::mem::take(batch) {
-        let is_counted = matches!(group.origin, Origin::Disk | Origin::Adopted(_));
-        let new = group
-            .arrivals
-            .iter()
-            .filter(|arrival| !stored.contains_key(&arrival.node.key) && !counted.contains(&arrival.node.key));
-        let new: HashMap<Key, u64> = new.map(|arrival| (arrival.node.key.clone(), arrival.data.len() as u64)).collect();
-        let bytes: u64 = if is_counted { 0 } else { new.values().sum() };
+        let mut new = HashMap::new();
+        for arrival in &group.arrivals {
+            let key = &arrival.node.key;
+            if !stored.contains_key(key) && !counted.contains(key) {
+                new.insert(key.clone(), arrival.data.len() as u64);
+            }
+        }
+
+        let bytes: u64 = if group.origin.is_new() { new.values().sum() } else { 0 };
         if bytes == 0 || used + bytes <= usage.max_bytes {
             used += bytes;
             counted.extend(new.into_keys());
@@ -218,23 +274,32 @@ async fn write_small<'a>(
     arrivals: &[(&'a Arrival, &Origin)],
     stored: &HashMap<Key, Stored>,
 ) -> sqlx::Result<HashMap<&'a Key, i64>> {
-    let mut last: i64 =
-        sqlx::query_scalar("SELECT max(ifnull(max(id), 0), ifnull((SELECT seq FROM sqlite_sequence), 0)) FROM small")
-            .fetch_one(&mut *connection)
-            .await?;
+    let query = "SELECT max(ifnull(max(id), 0), ifnull((SELECT seq FROM sqlite_sequence), 0)) FROM small";
+    let mut last_id: i64 = sqlx::query_scalar(query).fetch_one(&mut *connection).await?;
+
     let mut ids = HashMap::new();
     let mut rows = Vec::new();
-    for (arrival, _) in arrivals.iter().filter(|(arrival, _)| arrival.is_small()) {
-        ids.entry(&arrival.node.key).or_insert_with(|| {
-            let existing = stored.get(&arrival.node.key).and_then(Option::as_ref);
-            last += i64::from(existing.is_none());
-            let id = existing.map_or(last, |(id, _)| *id);
-            if existing.is_none_or(|(_, data)| *data != arrival.data) {
-                rows.push((id, *arrival));
+    for &(arrival, _) in arrivals {
+        let key = &arrival.node.key;
+        if !arrival.is_small() {
+            continue;
+        }
+        let Entry::Vacant(entry) = ids.entry(key) else { continue };
+        match stored.get(key) {
+            Some(Some((id, data))) => {
+                entry.insert(*id);
+                if *data != arrival.data {
+                    rows.push((*id, arrival));
+                }
             }
-            id
-        });
+            Some(None) | None => {
+                last_id += 1;
+                entry.insert(last_id);
+                rows.push((last_id, arrival));
+            }
+        }
     }
+
     for (_, piece) in pieces(&rows) {
         let mut insert = QueryBuilder::<Sqlite>::new("INSERT OR REPLACE INTO small ");
         insert.push_values(piece, |mut values, (id, arrival)| {
@@ -256,23 +321,23 @@ async fn write_links(
     let mut invalid = Vec::new();
     let mut temp_pinned = HashMap::<i64, Vec<i64>>::new();
     for ((arrival, origin), id) in arrivals.iter().zip(ids) {
-        links.extend(arrival.children.iter().flatten().map(|child| (*id, child)));
-        invalid.extend(arrival.children.is_none().then_some(*id));
+        match &arrival.children {
+            Some(children) => links.extend(children.iter().map(|child| (*id, child))),
+            None => invalid.push(*id),
+        }
         if let Origin::Upload(temp_pin) = origin {
             temp_pinned.entry(temp_pin.id).or_default().push(*id);
         }
     }
+
     graph::link(connection, &links).await?;
     if !invalid.is_empty() {
-        for_list(
-            connection,
-            "UPDATE nodes SET parsed = 2 WHERE id IN (SELECT value FROM json_each(?))",
-            &list(&invalid),
-        )
-        .await?;
+        let mark = "UPDATE nodes SET parsed = 2 WHERE id IN (SELECT value FROM json_each(?))";
+        for_list(connection, mark, &list(&invalid)).await?;
     }
     let parsed = "UPDATE nodes SET parsed = 1 WHERE id IN (SELECT value FROM json_each(?)) AND parsed = 0";
     for_list(connection, parsed, &list(ids)).await?;
+
     for (temp_pin, ids) in temp_pinned {
         for statement in [
             "UPDATE nodes SET lease = ?1 WHERE id IN (SELECT value FROM json_each(?2))",

@@ -1,13 +1,15 @@
 //! Reads blocks. A block that the database does not contain is looked for among the files, even if it has no row. A
 //! store therefore serves its files before they have been adopted.
 
+use std::io;
+
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
 use serde_json::json;
 
 use super::Store;
 use crate::Result;
-use crate::files::Found;
+use crate::files::{BlockFiles, Found};
 use crate::graph::{Node, hex_list};
 use crate::key::Key;
 
@@ -36,6 +38,10 @@ pub enum Presence {
     Whole,
 }
 
+/// What the index says about a block that is to be read: whether it is stored, whether it belongs only to removed pins,
+/// and its data if it is small.
+type Row = (bool, bool, Option<Vec<u8>>);
+
 impl Store {
     /// Reads a block. A damaged or unreadable block counts as missing, and is reported.
     pub async fn get(&self, cid: &Cid) -> Result<Option<Verified>> {
@@ -49,44 +55,24 @@ impl Store {
             FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value) LEFT JOIN small s ON s.id = b.small";
         let hashes = hex_list(cids.iter().map(|cid| cid.hash().to_bytes()));
         let work = async {
-            let rows: Vec<(bool, bool, Option<Vec<u8>>)> =
-                sqlx::query_as(query).bind(hashes).fetch_all(&self.shared.database.readers).await?;
+            let rows: Vec<Row> = sqlx::query_as(query).bind(hashes).fetch_all(&self.shared.database.readers).await?;
             // All blocks are read on one blocking thread, because switching threads for each would be slower.
-            self.shared
-                .blocking(move |files| {
-                    let mut run = Vec::with_capacity(rows.len());
-                    let mut bytes = 0;
-                    for (cid, (is_stored, is_removed, data)) in cids.into_iter().zip(rows) {
-                        let found = match data {
-                            _ if is_removed && reader == Reader::Stranger => Found::Absent,
-                            Some(data) => Found::check(&cid, data.into()),
-                            None if bytes >= RUN_BYTES => break,
-                            None => match files.read(&cid, true) {
-                                Ok(Found::Absent) if is_stored => Found::Damaged("its data has vanished".to_owned()),
-                                // The next call begins with the block that has failed.
-                                Err(_) if !run.is_empty() => break,
-                                found => found?,
-                            },
-                        };
-                        bytes += if let Found::Intact(block) = &found { block.data().len() } else { 0 };
-                        run.push((cid, found));
-                    }
-                    Ok(run)
-                })
-                .await
+            self.shared.blocking(move |files| read_run(files, cids, rows, reader)).await
         };
+
         let mut blocks = Vec::new();
         let mut damaged = Vec::new();
         for (cid, found) in self.shared.run("read blocks", work).await? {
-            blocks.push(match found {
-                Found::Intact(block) => Some(block),
-                Found::Absent => None,
+            match found {
+                Found::Intact(block) => blocks.push(Some(block)),
+                Found::Absent => blocks.push(None),
                 Found::Damaged(reason) => {
                     damaged.push((Key::of(&cid), reason));
-                    None
+                    blocks.push(None);
                 }
-            });
+            }
         }
+
         // Only log an error, because the reader can get the block from another source.
         if let Err(error) = self.mark_damaged(damaged).await {
             tracing::error!(%error, "cannot record that a block is damaged");
@@ -104,14 +90,19 @@ impl Store {
             }
             self.shared.suspects.lock().remove(&key);
         }
+
         let work = async {
             let query = sqlx::query_as("SELECT damaged, small IS NOT NULL FROM blocks WHERE hash = ?")
                 .bind(key.as_bytes().to_vec());
-            match query.fetch_optional(&self.shared.database.readers).await? {
-                Some((true, _)) => Ok(false),
-                Some((false, true)) => Ok(true),
-                Some((false, false)) | None => self.shared.blocking(move |files| Ok(files.size(&key)?.is_some())).await,
+            let row: Option<(bool, bool)> = query.fetch_optional(&self.shared.database.readers).await?;
+            let (is_damaged, is_small) = row.unwrap_or((false, false));
+            if is_damaged {
+                return Ok(false);
             }
+            if is_small {
+                return Ok(true);
+            }
+            self.shared.blocking(move |files| Ok(files.size(&key)?.is_some())).await
         };
         self.shared.run("look up a block", work).await
     }
@@ -134,9 +125,47 @@ impl Store {
             LEFT JOIN nodes n ON n.id = b.id * 8 + (j.value ->> 1)";
         let query = sqlx::query_scalar(query).bind(json!(nodes.collect::<Vec<_>>()).to_string());
         let found: String = self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await?;
+
         // Files that are not adopted yet have no rows.
         let unknown = if self.adoption().is_some() { Presence::Unchecked } else { Presence::Absent };
-        let all = [unknown, Presence::Unchecked, Presence::Intact, Presence::Whole, Presence::Damaged];
-        Ok(found.bytes().filter_map(|digit| all.get(usize::from(digit.checked_sub(b'0')?)).copied()).collect())
+        // The result is a JSON array with one digit for each node.
+        let presence = |character: u8| match character {
+            b'0' => Some(unknown),
+            b'1' => Some(Presence::Unchecked),
+            b'2' => Some(Presence::Intact),
+            b'3' => Some(Presence::Whole),
+            b'4' => Some(Presence::Damaged),
+            _ => None,
+        };
+        Ok(found.bytes().filter_map(presence).collect())
     }
+}
+
+/// Reads and hashes blocks until about [`RUN_BYTES`] are reached.
+fn read_run(files: &BlockFiles, cids: Vec<Cid>, rows: Vec<Row>, reader: Reader) -> io::Result<Vec<(Cid, Found)>> {
+    let mut run = Vec::with_capacity(rows.len());
+    let mut bytes = 0;
+    for (cid, (is_stored, is_removed, data)) in cids.into_iter().zip(rows) {
+        let found = if is_removed && reader == Reader::Stranger {
+            Found::Absent
+        } else if let Some(data) = data {
+            Found::check(&cid, data.into())
+        } else if bytes >= RUN_BYTES {
+            break;
+        } else {
+            match files.read(&cid, true) {
+                Ok(Found::Absent) if is_stored => Found::Damaged("its data has vanished".to_owned()),
+                Ok(found) => found,
+                Err(error) if run.is_empty() => return Err(error),
+                // The next call begins with the block that has failed.
+                Err(_) => break,
+            }
+        };
+
+        if let Found::Intact(block) = &found {
+            bytes += block.data().len();
+        }
+        run.push((cid, found));
+    }
+    Ok(run)
 }

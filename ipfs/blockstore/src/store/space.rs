@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep};
 use super::{Shared, Store, put};
 
 /// Without a configured limit, the store may use this percentage of the space that other files leave on its disk.
-const SHARE_OF_DISK: u64 = 90;
+const DISK_SHARE_PERCENT: u64 = 90;
 /// Garbage has to go early if less than this percentage of the limit is free.
-const HEADROOM: u64 = 5;
-/// Maximum time for which new blocks wait until garbage has made room for them.
-const ROOM_DEADLINE: Duration = Duration::from_secs(20);
-const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const HEADROOM_PERCENT: u64 = 5;
+/// Maximum time for which new blocks wait until a collection has freed space for them.
+const RECLAIM_DEADLINE: Duration = Duration::from_secs(20);
+const RECLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
@@ -35,10 +35,11 @@ impl Totals {
     }
 }
 
+/// Connects the writers that lack space with the task that collects garbage.
 #[derive(Default)]
-pub(super) struct Room {
-    /// Whether somebody removes garbage when [`Store::needs_room`] asks for it.
-    is_made: AtomicBool,
+pub(super) struct Reclaiming {
+    /// Whether somebody removes garbage when [`Store::wait_for_shortage`] returns.
+    is_enabled: AtomicBool,
     is_needed: Notify,
     /// The space that waiting blocks need.
     wanted_bytes: AtomicU64,
@@ -69,14 +70,14 @@ impl Store {
         self.shared.usage()
     }
 
-    /// Says whether the caller collects garbage when [`needs_room`](Store::needs_room) returns.
-    pub fn set_makes_room(&self, makes_room: bool) {
-        self.shared.room.is_made.store(makes_room, Ordering::Relaxed);
+    /// Says whether the caller collects garbage when [`wait_for_shortage`](Store::wait_for_shortage) returns.
+    pub fn set_reclaiming(&self, is_enabled: bool) {
+        self.shared.reclaiming.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
     /// Waits until new blocks cause a [`shortage`](Store::shortage). Only one task may wait.
-    pub async fn needs_room(&self) {
-        self.shared.room.is_needed.notified().await;
+    pub async fn wait_for_shortage(&self) {
+        self.shared.reclaiming.is_needed.notified().await;
     }
 
     /// The number of bytes that should be freed, even if that ends the retention of garbage early.
@@ -90,41 +91,44 @@ impl Shared {
     pub(super) fn usage(&self) -> Usage {
         let totals = *self.totals.lock();
         let adoption = *self.adoption.lock();
-        let (known_blocks, known_bytes) = adoption.map_or((0, 0), |adoption| (adoption.blocks, adoption.bytes));
-        let blocks = totals.blocks.max(known_blocks);
-        let bytes = totals.bytes.max(known_bytes);
+        let blocks = totals.blocks.max(adoption.map_or(0, |adoption| adoption.blocks));
+        let bytes = totals.bytes.max(adoption.map_or(0, |adoption| adoption.bytes));
+
         let disk = Disk::of(&self.options.folder).ok();
         let max_bytes = self.options.storage_max_bytes.unwrap_or_else(|| {
             let used = totals.file_bytes + self.database.file_bytes() + (bytes - totals.bytes);
-            let share = used.saturating_add(disk.map_or(0, |disk| disk.free_bytes)) / 100 * SHARE_OF_DISK;
+            let share = used.saturating_add(disk.map_or(0, |disk| disk.free_bytes)) / 100 * DISK_SHARE_PERCENT;
             // The limit is in bytes of content, so the space for the index does not count.
             (share + bytes).saturating_sub(used)
         });
+
         let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes };
-        let reclaimable_bytes = if self.room.is_made.load(Ordering::Relaxed) { garbage_bytes } else { 0 };
+        let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { garbage_bytes } else { 0 };
         Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
     }
 
     fn shortage(&self, usage: &Usage) -> u64 {
         let size = usage.max_bytes.min(usage.bytes.saturating_add(usage.free_bytes()));
-        (size / 100 * HEADROOM).max(self.room.wanted_bytes.load(Ordering::Relaxed)).saturating_sub(usage.free_bytes())
+        let headroom = size / 100 * HEADROOM_PERCENT;
+        let wanted = self.reclaiming.wanted_bytes.load(Ordering::Relaxed);
+        headroom.max(wanted).saturating_sub(usage.free_bytes())
     }
 
-    /// Waits until the queued blocks fit, as long as garbage can make room for them.
-    pub(super) async fn wait_for_room(&self) {
-        let deadline = Instant::now() + ROOM_DEADLINE;
+    /// Waits until the queued blocks fit, as long as a collection can free space for them.
+    pub(super) async fn wait_for_space(&self) {
+        let deadline = Instant::now() + RECLAIM_DEADLINE;
         loop {
             let usage = self.usage();
             let queued = (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64;
             let has_to_wait = usage.reclaimable_bytes > 0 && usage.free_bytes() < queued && Instant::now() < deadline;
-            self.room.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
+            self.reclaiming.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
             if usage.reclaimable_bytes > 0 && self.shortage(&usage) > 0 {
-                self.room.is_needed.notify_one();
+                self.reclaiming.is_needed.notify_one();
             }
             if !has_to_wait {
                 return;
             }
-            sleep(ROOM_POLL_INTERVAL).await;
+            sleep(RECLAIM_POLL_INTERVAL).await;
         }
     }
 }

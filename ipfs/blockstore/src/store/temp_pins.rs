@@ -33,6 +33,28 @@ pub(super) struct Table {
     failed: Vec<i64>,
 }
 
+impl Table {
+    /// Returns some of the finished temporary pins that have run out, or that exceed [`MAX_FINISHED`].
+    fn expired(&self) -> Vec<i64> {
+        let surplus = self.finished.len().saturating_sub(MAX_FINISHED);
+        let mut expired = Vec::new();
+        for (id, ends_at) in self.finished.iter().take(ENDED_AT_ONCE) {
+            if expired.len() >= surplus && *ends_at > Instant::now() {
+                break;
+            }
+            expired.push(*id);
+        }
+        expired
+    }
+
+    fn forget(&mut self, failed: &[i64], expired: &[i64]) {
+        self.failed.retain(|id| !failed.contains(id));
+        while self.finished.front().is_some_and(|(id, _)| expired.contains(id)) {
+            self.finished.pop_front();
+        }
+    }
+}
+
 /// Holds its blocks until it is dropped. They are then garbage that nobody wants back, unless it has been finished.
 #[derive(Debug)]
 pub struct TempPin {
@@ -88,7 +110,8 @@ impl Store {
         let work = async {
             let mut writing = self.shared.begin().await?;
             graph::link(&mut writing, &links).await?;
-            self.shared.commit(writing).await.map(drop)
+            self.shared.commit(writing).await?;
+            Ok(())
         };
         self.shared.run("protect blocks", work).await
     }
@@ -103,7 +126,8 @@ impl Store {
             self.shared.pass_to_collections(&mut writing, &[temp_pin.id]).await?;
             self.shared.hand_over(&mut writing, &[temp_pin.id]).await?;
             graph::release(&mut writing, &[temp_pin.id], Release::Purged).await?;
-            self.shared.commit(writing).await.map(drop)
+            self.shared.commit(writing).await?;
+            Ok(())
         };
         self.shared.run("purge blocks", work).await
     }
@@ -113,15 +137,13 @@ impl Store {
         loop {
             let (failed, expired) = {
                 let table = self.shared.temp_pins.lock();
-                let surplus = table.finished.len().saturating_sub(MAX_FINISHED);
-                let due = table.finished.iter().enumerate().take(ENDED_AT_ONCE);
-                let due = due.take_while(|(at, (_, end))| *at < surplus || *end <= Instant::now());
                 let failed: Vec<i64> = table.failed.iter().take(ENDED_AT_ONCE).copied().collect();
-                (failed, due.map(|(_, (id, _))| *id).collect::<Vec<i64>>())
+                (failed, table.expired())
             };
             if failed.is_empty() && expired.is_empty() {
                 return Ok(());
             }
+
             let work = async {
                 let mut writing = self.shared.begin().await?;
                 graph::release(&mut writing, &failed, Release::Unwanted).await?;
@@ -130,9 +152,7 @@ impl Store {
                 self.shared.commit(writing).await
             };
             self.shared.run("end leases", work).await?;
-            let mut table = self.shared.temp_pins.lock();
-            table.failed.retain(|id| !failed.contains(id));
-            while table.finished.pop_front_if(|(id, _)| expired.contains(id)).is_some() {}
+            self.shared.temp_pins.lock().forget(&failed, &expired);
         }
     }
 }
@@ -156,19 +176,20 @@ impl Shared {
         connection: &mut SqliteConnection,
         holders: &[i64],
     ) -> sqlx::Result<()> {
-        let [collections, running] = {
+        let (collections, running) = {
             let table = self.temp_pins.lock();
             if holders.is_empty() || table.collections.is_empty() {
                 return Ok(());
             }
-            [&table.collections, &table.running].map(|ids| graph::list(&ids.iter().copied().collect::<Vec<_>>()))
+            (id_list(&table.collections), id_list(&table.running))
         };
         let insert = "INSERT OR IGNORE INTO links (parent, child) SELECT -c.value, l.child
             FROM json_each(?1) c CROSS JOIN json_each(?2) j CROSS JOIN links l ON l.parent = -j.value
             WHERE EXISTS (SELECT 1 FROM links o INDEXED BY parents
                 WHERE o.child = l.child AND o.parent < ?3 AND -o.parent NOT IN (SELECT value FROM json_each(?4)))";
         let insert = sqlx::query(insert).bind(collections).bind(graph::list(holders)).bind(-FIRST_ID).bind(running);
-        insert.execute(connection).await.map(drop)
+        insert.execute(connection).await?;
+        Ok(())
     }
 
     /// Removes the links of finished temporary pins to the roots of these holders, which now decide about them.
@@ -176,9 +197,15 @@ impl Shared {
         if holders.is_empty() {
             return Ok(());
         }
-        let running = graph::list(&self.temp_pins.lock().running.iter().copied().collect::<Vec<_>>());
+        let running = id_list(&self.temp_pins.lock().running);
         let delete = "DELETE FROM links INDEXED BY parents WHERE parent < ?1 AND -parent NOT IN (SELECT value FROM json_each(?2))
             AND child IN (SELECT l.child FROM json_each(?3) j CROSS JOIN links l ON l.parent = -j.value)";
-        sqlx::query(delete).bind(-FIRST_ID).bind(running).bind(graph::list(holders)).execute(connection).await.map(drop)
+        sqlx::query(delete).bind(-FIRST_ID).bind(running).bind(graph::list(holders)).execute(connection).await?;
+        Ok(())
     }
+}
+
+fn id_list(ids: &BTreeSet<i64>) -> String {
+    let ids: Vec<i64> = ids.iter().copied().collect();
+    graph::list(&ids)
 }

@@ -114,7 +114,7 @@ async fn survivors(harm: impl FnOnce(&Path)) -> usize {
         let mut position = 0;
         let error = loop {
             match store.scrub_after(position).await {
-                Ok(step) => position = step.expect("the damage is not noticed").0,
+                Ok(step) => position = step.expect("the damage is not noticed").position,
                 Err(error) => break error,
             }
         };

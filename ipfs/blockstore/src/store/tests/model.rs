@@ -177,8 +177,8 @@ async fn run(mut model: Model, steps: Vec<Step>) {
             Step::Read(block) => model.read(&store, block).await,
             Step::Scrub => {
                 let mut position = 0;
-                while let Some((next, ..)) = store.scrub_after(position).await.unwrap() {
-                    position = next;
+                while let Some(scrubbed) = store.scrub_after(position).await.unwrap() {
+                    position = scrubbed.position;
                 }
                 model.reported.clone_from(&model.damaged);
             }
