@@ -75,7 +75,8 @@ impl<'a> Fill<'a> {
             // The next attempt is scheduled by how far this one got.
             (self.report)(self.progress);
         }
-        outcome.map(|()| self.progress)
+        outcome?;
+        Ok(self.progress)
     }
 
     async fn fill(&mut self, roots: Vec<Cid>) -> Result<()> {
@@ -125,24 +126,31 @@ impl<'a> Fill<'a> {
 
     /// Hands blocks to the store. Returns when they will be on disk, and those that may have links.
     async fn store(&mut self, Group { blocks, before }: Group) -> Result<(BoxFuture<'a, Result<()>>, Vec<Verified>)> {
-        if let Some(rate) = self.rate.as_ref().filter(|_| before == Presence::Absent) {
+        if before == Presence::Absent
+            && let Some(rate) = &self.rate
+        {
             for block in &blocks {
                 rate.take(block.data().len() as u64).await;
             }
         }
+
         self.inner.set_busy();
         if before != Presence::Intact || !self.is_resumed {
-            blocks.iter().for_each(|block| self.progress.add_block(block.data().len() as u64));
+            for block in &blocks {
+                self.progress.add_block(block.data().len() as u64);
+            }
         }
         if Instant::now() >= self.next_report {
             self.next_report = Instant::now() + PROGRESS_INTERVAL;
             (self.report)(self.progress);
         }
+
         let has_links = |block: &&Verified| {
             self.mode == PinMode::Recursive
                 && !stored_links(block.cid(), block.data()).is_ok_and(|links| links.is_empty())
         };
         let parents = blocks.iter().filter(has_links).cloned().collect();
+
         let blocks =
             blocks.into_iter().map(|block| Verified::unchanged(as_pinned(block.cid(), self.mode), block.into_data()));
         let enqueued = match before {
@@ -186,9 +194,9 @@ async fn next_or_end(batches: &mut SelectAll<Groups<'_>>, running: usize) -> Opt
     .await
 }
 
-/// Runs a query as a task of its own. A batch is not polled while the store has no room, and must not keep a connection
-/// that the collection needs to make room.
-async fn apart<T: Send + 'static>(
+/// Runs a query as a task of its own. A batch is not polled while the store is full, and must not keep a connection
+/// that the collection needs to free space.
+async fn spawn_query<T: Send + 'static>(
     query: impl Future<Output = ipfs_blockstore::Result<T>> + Send + 'static,
 ) -> Result<T> {
     Ok(tokio::spawn(query).await.map_err(|error| NodeError::Other(error.to_string()))??)
@@ -203,15 +211,16 @@ fn as_pinned(cid: &Cid, mode: PinMode) -> Cid {
 async fn find(inner: &Inner, root: Cid, mode: PinMode, cids: Vec<Cid>) -> Groups<'_> {
     let nodes: Vec<Cid> = cids.iter().map(|cid| as_pinned(cid, mode)).collect();
     let store = inner.store.clone();
-    let presence = match apart(async move { store.presence(&nodes).await }).await {
+    let presence = match spawn_query(async move { store.presence(&nodes).await }).await {
         Ok(presence) => presence,
         Err(error) => return stream::iter([Err(error)]).boxed(),
     };
+
     let with = |wanted| {
         cids.iter().zip(&presence).filter(|(_, found)| **found == wanted).map(|(cid, _)| *cid).collect::<Vec<_>>()
     };
-    let [intact, unchecked] =
-        [Presence::Intact, Presence::Unchecked].map(|before| read(inner, root, with(before), before));
+    let intact = read(inner, root, with(Presence::Intact), Presence::Intact);
+    let unchecked = read(inner, root, with(Presence::Unchecked), Presence::Unchecked);
     // The disk may be able to read a damaged block again, and nobody else may have it.
     let damaged = read(inner, root, with(Presence::Damaged), Presence::Unchecked);
     intact.chain(unchecked).chain(damaged).chain(fetch(inner, root, with(Presence::Absent))).boxed()
@@ -226,7 +235,7 @@ fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_
         }
         let store = inner.store.clone();
         let wanted = cids.clone();
-        let run = match apart(async move { store.get_run(&wanted, Reader::Member).await }).await {
+        let run = match spawn_query(async move { store.get_run(&wanted, Reader::Member).await }).await {
             Ok(run) => run,
             Err(error) => return Some((stream::iter([Err(error)]).boxed(), None)),
         };

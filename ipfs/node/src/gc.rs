@@ -18,9 +18,11 @@ use crate::{GcEvent, NodeError, Result, Roots};
 /// on this, because the tracker names them as roots of each collection.
 const UNFINISHED_PIN_EXPIRY: i64 = 7 * 24 * 3600;
 const ROOTS_AT_ONCE: usize = 1000;
-/// Number of blocks that are removed in one transaction. A full disk has room only for small ones.
+/// Number of blocks that are removed in one transaction. A full disk has space only for small ones.
 const BLOCKS_AT_ONCE: u32 = 512;
 const BLOCKS_ON_FULL_DISK: u32 = 16;
+/// A disk with less free space counts as full.
+const MIN_FREE_BYTES: u64 = 1024 * 1024;
 const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Events = mpsc::Sender<Result<GcEvent>>;
@@ -51,10 +53,14 @@ pub async fn is_due(inner: &Inner) -> Result<bool> {
 /// Runs a garbage collection, and sends the results to `events`.
 pub async fn collect(inner: &Inner, keep: Roots, goal: Goal, events: Events) -> Result<()> {
     let busy = |_| NodeError::Refused("embedded node: another gc is running".into());
-    let _only = matches!(goal, Goal::Everything).then(|| inner.collecting.try_lock().map_err(busy)).transpose()?;
+    let _only = match goal {
+        Goal::Everything => Some(inner.collecting.try_lock().map_err(busy)?),
+        Goal::Due | Goal::Purge(_) => None,
+    };
     let mut run = inner.collection.try_begin().map_err(|error| NodeError::Refused(error.message))?;
+
     // On a full disk, even the preparation needs the reserve.
-    if inner.store.usage().disk.is_some_and(|disk| disk.free_bytes < 1 << 20) {
+    if inner.store.usage().disk.is_some_and(|disk| disk.free_bytes < MIN_FREE_BYTES) {
         inner.store.use_reserve();
     }
     let collected = remove(inner, keep, goal, &events, &mut run).await;
@@ -66,12 +72,7 @@ pub async fn collect(inner: &Inner, keep: Roots, goal: Goal, events: Events) -> 
 async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &mut Run) -> Result<()> {
     let store = &inner.store;
     wait_for_conversion(inner).await?;
-    for row in store.abandoned_pins(now() - UNFINISHED_PIN_EXPIRY).await? {
-        if !inner.is_running(&row.cid) {
-            tracing::info!(cid = %row.cid, "removing an unfinished pin after a week without an attempt");
-            store.pin_removed(&row.cid).await?;
-        }
-    }
+    remove_abandoned_pins(inner).await?;
     store.end_temp_pins().await?;
     if let Goal::Purge(roots) = &goal {
         store.purge(roots).await?;
@@ -80,15 +81,37 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
     if !store.has_garbage(Cutoff::Age(0)).await? {
         return Ok(());
     }
+
     let temp_pin = store.temp_pin_for_collection();
     let mut keep = keep.ready_chunks(ROOTS_AT_ONCE);
     while let Some(roots) = keep.next().await {
-        store.hold(&temp_pin, &roots.into_iter().collect::<Result<Vec<Cid>>>()?).await?;
+        let roots: Vec<Cid> = roots.into_iter().collect::<Result<_>>()?;
+        store.hold(&temp_pin, &roots).await?;
     }
     store.audit().await?;
+
+    sweep(inner, &goal, events, run).await?;
+    inner.recent.clear();
+    drop(temp_pin);
+    Ok(store.end_temp_pins().await?)
+}
+
+async fn remove_abandoned_pins(inner: &Inner) -> Result<()> {
+    for row in inner.store.abandoned_pins(now() - UNFINISHED_PIN_EXPIRY).await? {
+        if !inner.is_running(&row.cid) {
+            tracing::info!(cid = %row.cid, "removing an unfinished pin after a week without an attempt");
+            inner.store.pin_removed(&row.cid).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes garbage in steps until the goal is reached.
+async fn sweep(inner: &Inner, goal: &Goal, events: &Events, run: &mut Run) -> Result<()> {
+    let store = &inner.store;
     let mut limit = BLOCKS_AT_ONCE;
     loop {
-        let (cutoff, max_bytes) = match (&goal, store.shortage()) {
+        let (cutoff, max_bytes) = match (goal, store.shortage()) {
             (Goal::Everything, _) => (Cutoff::Age(0), u64::MAX),
             (Goal::Purge(_), _) => (Cutoff::Purged, u64::MAX),
             (Goal::Due, 0) => (retention(inner), u64::MAX),
@@ -102,10 +125,9 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
             collected => collected?,
         };
         if removed.is_empty() {
-            inner.recent.clear();
-            drop(temp_pin);
-            return Ok(store.end_temp_pins().await?);
+            return Ok(());
         }
+
         let removals = removed.iter().filter_map(Key::to_cid).map(GcEvent::Removed);
         for event in removals.chain(failures.into_iter().map(GcEvent::Failed)) {
             // The collection continues even if nobody reads the events.
@@ -119,9 +141,8 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
 async fn wait_for_conversion(inner: &Inner) -> Result<()> {
     while inner.store.adoption().is_some() {
         let status = inner.converting.status();
-        if status.pause().is_some()
-            || status.running.is_none() && status.last_run.is_some_and(|run| run.error.is_some())
-        {
+        let has_failed = status.running.is_none() && status.last_run.as_ref().is_some_and(|run| run.error.is_some());
+        if status.pause().is_some() || has_failed {
             let why =
                 "embedded node: gc: removed nothing, because the conversion of the store is held up; see `ctl workers`";
             return Err(NodeError::Refused(why.to_owned()));

@@ -82,6 +82,7 @@ pub async fn run(inner: Weak<Inner>, worker: Worker, found: Arc<Notify>) {
             never = report_while_held_up(&inner, &worker, &found, is_new, &mut found_more) => match never {},
         };
         let Some(replaced) = replaced else { return };
+
         // The next attempt starts after a signal, or at the end of the interval.
         let interval = backoff.pause();
         if replaced.is_err() {
@@ -105,7 +106,8 @@ async fn report_while_held_up(
 ) -> Infallible {
     loop {
         if timeout(PAUSE_CHECK_INTERVAL, found.notified()).await.is_ok() {
-            (is_new, *found_more) = (true, true);
+            is_new = true;
+            *found_more = true;
         }
         let status = worker.status();
         if is_new
@@ -139,6 +141,7 @@ async fn replace_all(inner: &Weak<Inner>, run: &mut Run, is_new: bool) -> Option
             }
         };
         drop(node);
+
         for (position, cid) in blocks {
             let node = inner.upgrade()?;
             match replace(&node, cid).await {

@@ -28,6 +28,7 @@ pub fn load_or_create(folder: &Path) -> io::Result<Keypair> {
         let expected = format!("{}: expected a JSON object with a private_key and its id", path.display());
         return parse(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, expected));
     }
+
     let key = Keypair::generate_ed25519();
     let id = key.public().to_peer_id();
     let private_key = STANDARD.encode(key.to_protobuf_encoding().map_err(io::Error::other)?);
@@ -37,6 +38,7 @@ pub fn load_or_create(folder: &Path) -> io::Result<Keypair> {
 
 fn parse(bytes: &[u8]) -> Option<Keypair> {
     let stored: Stored = serde_json::from_slice(bytes).ok()?;
-    let key = Keypair::from_protobuf_encoding(&STANDARD.decode(stored.private_key.trim()).ok()?).ok()?;
-    Some(key).filter(|key| key.public().to_peer_id().to_string() == stored.id)
+    let encoded = STANDARD.decode(stored.private_key.trim()).ok()?;
+    let key = Keypair::from_protobuf_encoding(&encoded).ok()?;
+    if key.public().to_peer_id().to_string() == stored.id { Some(key) } else { None }
 }

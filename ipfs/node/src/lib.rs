@@ -112,11 +112,12 @@ impl EmbeddedNode {
     /// Opens the node's folder, which only one process can use at a time. Missing blocks are requested from `exchanges`
     /// first, and then outside of the cluster, as far as the configuration allows it.
     pub async fn open(config: EmbeddedConfig, exchanges: Vec<Arc<dyn BlockExchange>>) -> Result<EmbeddedNode> {
-        let at = |error: &dyn std::fmt::Display| {
+        let cannot_open = |error: &dyn std::fmt::Display| {
             NodeError::Other(format!("embedded node: cannot open {}: {error}", config.folder.display()))
         };
-        let lock = lock_folder(&config.folder).map_err(|error| at(&error))?;
-        let key = identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| at(&error))?;
+        let lock = lock_folder(&config.folder).map_err(|error| cannot_open(&error))?;
+        let key =
+            identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| cannot_open(&error))?;
         let store = Store::open(Options {
             folder: config.folder.clone(),
             storage_max_bytes: config.storage_max_bytes,
@@ -124,6 +125,7 @@ impl EmbeddedNode {
             shutdown: config.shutdown.clone(),
         })
         .await?;
+
         let mut outside: Vec<Arc<dyn BlockExchange>> = Vec::new();
         let providers = config.routers.clone().map(|routers| Arc::new(Providers::new(routers)));
         if let Some(providers) = &providers {
@@ -133,17 +135,17 @@ impl EmbeddedNode {
             outside.push(Arc::new(Gateways::new(&config.gateways)?));
         }
         let network = match config.network.clone() {
-            Some(network) => Some(
-                Network::open(network, &key, &config.folder.join(NETWORK_FOLDER), providers)
-                    .await
-                    .map_err(|error| at(&error))?,
-            ),
+            Some(settings) => {
+                let opened = Network::open(settings, &key, &config.folder.join(NETWORK_FOLDER), providers).await;
+                Some(opened.map_err(|error| cannot_open(&error))?)
+            }
             None => None,
         };
         if let Some(network) = &network {
             outside = vec![Arc::new(Race::new(outside, network.exchange()))];
         }
         let all = exchanges.iter().chain(&outside).cloned().collect();
+
         let inner = Arc::new(Inner {
             config,
             peer_id: key.public().to_peer_id(),
@@ -166,15 +168,7 @@ impl EmbeddedNode {
             scrub_due_at: Arc::default(),
             _lock: lock,
         });
-
-        let replacing = heal::run(Arc::downgrade(&inner), inner.replacing.clone(), inner.store.found_damage());
-        let searching = heal::search_missing(Arc::downgrade(&inner), inner.searching.clone());
-        let converting = upkeep::convert(store.clone(), inner.converting.clone());
-        let scrubbing = upkeep::scrub(store.clone(), inner.scrubbing.clone(), inner.scrub_due_at.clone());
-        let workers =
-            futures::future::join5(replacing, searching, converting, scrubbing, upkeep::end_temp_pins(store)).map(drop);
-        let workers = tokio::spawn(finite("the upkeep of the embedded node", workers, inner.config.shutdown.clone()));
-        *inner.upkeep.lock() = Some(AbortOnDropHandle::new(workers));
+        start_upkeep(&inner, store);
         Ok(EmbeddedNode(inner))
     }
 
@@ -194,6 +188,18 @@ impl EmbeddedNode {
     }
 }
 
+/// Starts the workers, which run until the node is closed or dropped.
+fn start_upkeep(inner: &Arc<Inner>, store: Store) {
+    let replacing = heal::run(Arc::downgrade(inner), inner.replacing.clone(), inner.store.found_damage());
+    let searching = heal::search_missing(Arc::downgrade(inner), inner.searching.clone());
+    let converting = upkeep::convert(store.clone(), inner.converting.clone());
+    let scrubbing = upkeep::scrub(store.clone(), inner.scrubbing.clone(), inner.scrub_due_at.clone());
+    let workers =
+        futures::future::join5(replacing, searching, converting, scrubbing, upkeep::end_temp_pins(store)).map(drop);
+    let workers = tokio::spawn(finite("the upkeep of the embedded node", workers, inner.config.shutdown.clone()));
+    *inner.upkeep.lock() = Some(AbortOnDropHandle::new(workers));
+}
+
 fn verify(block: Block) -> Result<Verified> {
     Ok(Verified::check(block.cid, block.data)?)
 }
@@ -206,6 +212,7 @@ impl Inner {
         let mut blocks: Vec<Verified> =
             verifying.await.map_err(|error| NodeError::Other(format!("embedded node: verify blocks: {error}")))??;
         blocks.retain(|block| inline_data(block.cid()).is_none());
+
         let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
         let report = PutReport { blocks: blocks.len() as u64, bytes, may_be_collected: false };
         Ok((report, self.store.enqueue(blocks, Some(temp_pin)).await?))
@@ -227,7 +234,9 @@ impl Inner {
 
     /// Makes strangers on the IPFS network yield to the work of the cluster.
     fn set_busy(&self) {
-        self.network.iter().for_each(Network::set_busy);
+        if let Some(network) = &self.network {
+            network.set_busy();
+        }
     }
 
     /// Counts a running pin request until the returned guard is dropped.
@@ -291,13 +300,16 @@ impl EmbeddedNode {
     }
 
     pub fn workers(&self) -> Vec<Worker> {
-        let Inner { collection, replacing, searching, scrubbing, converting, is_converted, .. } = &*self.0;
-        [collection, replacing, searching, scrubbing]
-            .into_iter()
-            .chain(is_converted.then_some(converting))
-            .cloned()
-            .chain(self.network().into_iter().flat_map(Network::workers))
-            .collect()
+        let inner = &self.0;
+        let mut workers =
+            vec![inner.collection.clone(), inner.replacing.clone(), inner.searching.clone(), inner.scrubbing.clone()];
+        if inner.is_converted {
+            workers.push(inner.converting.clone());
+        }
+        if let Some(network) = self.network() {
+            workers.extend(network.workers());
+        }
+        workers
     }
 
     pub fn own_gateway(&self) -> Option<String> {
@@ -319,6 +331,7 @@ impl EmbeddedNode {
                 stored?;
             }
         }
+
         while let Some(stored) = storing.next().await {
             stored?;
         }
@@ -383,8 +396,12 @@ impl EmbeddedNode {
 
     /// The pins that need a damaged block. `None` if all pins have to be checked.
     pub async fn damaged_pins(&self) -> Option<Vec<Cid>> {
+        let pins = self.0.store.damaged_pins().await.ok().flatten()?;
         // During a conversion, the links are not known yet.
-        self.0.store.damaged_pins().await.ok().flatten().filter(|_| self.0.store.adoption().is_none())
+        if self.0.store.adoption().is_some() {
+            return None;
+        }
+        Some(pins)
     }
 
     /// Returns a Unix time since which every block of a pin has been hashed, if one is known.
@@ -394,8 +411,11 @@ impl EmbeddedNode {
 
     /// For how long a pass of scrubbing has been due without being complete.
     pub fn scrub_delay(&self) -> Duration {
-        let due_at = Some(self.0.scrub_due_at.load(Ordering::Relaxed)).filter(|time| *time > 0);
-        Duration::from_secs(due_at.and_then(|time| u64::try_from(now() - time).ok()).unwrap_or(0))
+        let due_at = self.0.scrub_due_at.load(Ordering::Relaxed);
+        if due_at <= 0 {
+            return Duration::ZERO;
+        }
+        Duration::from_secs(u64::try_from(now() - due_at).unwrap_or(0))
     }
 
     /// The size of a pinned DAG, from the index. `None` while some of its blocks have not been hashed.
@@ -457,9 +477,10 @@ impl EmbeddedNode {
     }
 
     /// Says why automatic collections are held up, or that they run. While they run, garbage counts as reclaimable, and
-    /// new blocks wait for the room that it leaves.
+    /// new blocks wait for the space that it frees.
     pub fn hold_collections(&self, why: Option<&str>) {
-        self.0.store.set_makes_room(why.is_none() && self.0.collection.status().pause().is_none());
+        let is_collecting = why.is_none() && self.0.collection.status().pause().is_none();
+        self.0.store.set_reclaiming(is_collecting);
         if let Some(why) = why {
             self.0.collection.fail(format_args!("held up, because {why}"));
         }
@@ -467,7 +488,7 @@ impl EmbeddedNode {
 
     /// Waits until new blocks need a collection. Only one task may wait.
     pub async fn needs_room(&self) {
-        self.0.store.needs_room().await;
+        self.0.store.wait_for_shortage().await;
     }
 
     pub fn usage(&self) -> RepoStat {

@@ -17,7 +17,9 @@ use crate::{Findings, NodeError, PinAdd, PinEvent, PinProgress, PinState, Result
 pub async fn add(inner: &Inner, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {
     let PinAdd { cid, mode, rate, .. } = request;
     // Skip an event if the reader is slow, because the pin does not wait for the reader.
-    let report = |progress| drop(events.try_send(Ok(PinEvent::Progress(progress))));
+    let report = |progress| {
+        let _ = events.try_send(Ok(PinEvent::Progress(progress)));
+    };
     let done = pin(inner, cid, mode, rate, &report).await.map_err(|error| error.context(format!("pin {cid}")))?;
     // Ignore the error, because the pin exists even if nobody reads the events.
     let _ = events.send(Ok(PinEvent::Done(done))).await;
@@ -37,11 +39,13 @@ async fn pin(
     if state == PinState::Recursive && mode == PinMode::Direct {
         return Err(NodeError::Refused("cannot pin directly, because it is already pinned recursively".to_owned()));
     }
+
     let roots = roots(&cid, mode)?;
     if roots.is_empty() {
         store.pinned(&cid, mode).await?;
         return Ok(PinProgress::default());
     }
+
     let _running = inner.running(cid);
     store.pin_started(&cid, mode).await?;
     let progress = if state.is(mode) {
@@ -52,12 +56,11 @@ async fn pin(
         Walk::new(&blocks, cid, purpose, &report).run(mode).await?.progress
     } else {
         // The progress includes that of earlier attempts, because it decides about the next one.
-        let earlier = match row.and_then(|row| row.pinning) {
-            Some(_) => store
-                .contents(&cid, u32::MAX)
-                .await?
-                .map(|found| PinProgress { blocks: found.blocks, bytes: found.bytes }),
-            None => None,
+        let earlier = if row.is_some_and(|row| row.pinning.is_some()) {
+            let contents = store.contents(&cid, u32::MAX).await?;
+            contents.map(|found| PinProgress { blocks: found.blocks, bytes: found.bytes })
+        } else {
+            None
         };
         let progress = Fill::new(inner, cid, mode, earlier, rate, report).run(roots).await?;
         // Damage is reported only for finished pins, and may have been found after the block had arrived.
@@ -66,10 +69,11 @@ async fn pin(
         }
         progress
     };
-    match store.pin_done(&cid, mode).await? {
-        true => Ok(progress),
-        false => Err(NodeError::Other("the CID was unpinned while it was being pinned".to_owned())),
+
+    if !store.pin_done(&cid, mode).await? {
+        return Err(NodeError::Other("the CID was unpinned while it was being pinned".to_owned()));
     }
+    Ok(progress)
 }
 
 /// The blocks with which a pin begins. There may be none if the data is part of the CID.

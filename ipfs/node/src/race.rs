@@ -23,6 +23,10 @@ const HEAD_START: Duration = Duration::from_secs(2);
 /// Number of DAGs whose faster side is remembered.
 const MAX_DAGS: u64 = 4096;
 
+// Positions in `Race::sides`.
+const BITSWAP: usize = 0;
+const HTTP: usize = 1;
+
 pub struct Race {
     /// Bitswap, and HTTP if it has sources.
     sides: Vec<Sources>,
@@ -31,26 +35,61 @@ pub struct Race {
 
 impl Race {
     pub fn new(http: Vec<Arc<dyn BlockExchange>>, bitswap: Arc<dyn BlockExchange>) -> Race {
-        let sides = [vec![bitswap], http].into_iter().filter(|side| !side.is_empty()).map(Sources::new).collect();
+        let mut sides = vec![Sources::new(vec![bitswap])];
+        if !http.is_empty() {
+            sides.push(Sources::new(http));
+        }
         Race { sides, winners: Cache::builder().max_capacity(MAX_DAGS).eviction_policy(EvictionPolicy::lru()).build() }
     }
 
     /// A busy side is asked again for as long as the other one searches.
     async fn ask(&self, side: usize, want: Want, has_ended: &AtomicBool) -> Option<Answer> {
-        let mut answer = None;
-        while let Some(sources) = self.sides.get(side) {
-            match answer.insert(sources.ask_all(want).await) {
-                Answer::Found(_) => self.winners.insert(want.root, side),
-                Answer::Busy(_) if !has_ended.load(Ordering::Relaxed) => {
-                    sleep(BUSY_PAUSE).await;
-                    continue;
-                }
-                Answer::Busy(_) | Answer::NotFound(_) | Answer::Unknown(_) => {}
-            }
-            break;
+        let Some(sources) = self.sides.get(side) else {
+            has_ended.store(true, Ordering::Relaxed);
+            return None;
+        };
+
+        let mut answer = sources.ask_all(want).await;
+        while matches!(answer, Answer::Busy(_)) && !has_ended.load(Ordering::Relaxed) {
+            sleep(BUSY_PAUSE).await;
+            answer = sources.ask_all(want).await;
+        }
+
+        if matches!(answer, Answer::Found(_)) {
+            self.winners.insert(want.root, side);
         }
         has_ended.store(true, Ordering::Relaxed);
-        answer
+        Some(answer)
+    }
+}
+
+/// Returns the block if a side has found it, and otherwise an error with the reasons of both.
+fn combine(answers: [Option<Answer>; 2]) -> Result<Verified> {
+    let mut texts = Vec::new();
+    let mut is_busy = false;
+    let mut is_unknown = false;
+    for answer in answers.into_iter().flatten() {
+        match answer {
+            Answer::Found(block) => return Ok(block),
+            Answer::NotFound(text) => texts.push(text),
+            Answer::Busy(text) => {
+                is_busy = true;
+                texts.push(text);
+            }
+            Answer::Unknown(text) => {
+                is_unknown = true;
+                texts.push(text);
+            }
+        }
+    }
+
+    let text = texts.join("; ");
+    if is_busy {
+        Err(FetchError::Busy(text))
+    } else if is_unknown {
+        Err(FetchError::Down(text))
+    } else {
+        Err(FetchError::NoProviders(text))
     }
 }
 
@@ -62,10 +101,12 @@ impl BlockExchange for Race {
 
     async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
         let winner = self.winners.get(&want.root);
-        let first = winner.unwrap_or(1);
+        let first = winner.unwrap_or(HTTP);
+        let second = if first == HTTP { BITSWAP } else { HTTP };
         let has_ended = AtomicBool::new(false);
         let mut one = Box::pin(self.ask(first, want, &has_ended));
-        let other = Box::pin(self.ask(1 - first, want, &has_ended));
+        let other = Box::pin(self.ask(second, want, &has_ended));
+
         let early = if winner.is_some() { timeout(HEAD_START, &mut one).await.ok() } else { None };
         let (answer, slower) = match early {
             Some(answer) => (answer, other),
@@ -74,34 +115,14 @@ impl BlockExchange for Race {
                 Either::Right((answer, one)) => (answer, one),
             },
         };
-        let answers = match answer {
-            Some(Answer::Found(block)) => return Ok(Some(block)),
-
-            answer => [answer, slower.await],
-        };
-        let mut texts = Vec::new();
-        let mut is_busy = false;
-        let mut is_unknown = false;
-        for answer in answers.into_iter().flatten() {
-            (is_busy, is_unknown) =
-                (is_busy || matches!(answer, Answer::Busy(_)), is_unknown || matches!(answer, Answer::Unknown(_)));
-            match answer {
-                Answer::Found(block) => return Ok(Some(block)),
-                Answer::NotFound(text) | Answer::Busy(text) | Answer::Unknown(text) => texts.push(text),
-            }
+        if let Some(Answer::Found(block)) = answer {
+            return Ok(Some(block));
         }
-        let text = texts.join("; ");
-        Err(if is_busy {
-            FetchError::Busy(text)
-        } else if is_unknown {
-            FetchError::Down(text)
-        } else {
-            FetchError::NoProviders(text)
-        })
+        combine([answer, slower.await]).map(Some)
     }
 
     fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
-        self.sides[0].fetch_many(root, cids)
+        self.sides[BITSWAP].fetch_many(root, cids)
     }
 }
 

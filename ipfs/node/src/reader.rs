@@ -66,10 +66,12 @@ impl NodeBlocks {
             Reach::Cluster => return peers.fetch(want, BLOCK_DEADLINE).await,
             Reach::Everywhere { max_outside_bytes } => max_outside_bytes,
         };
+
         // Ask the peers only once. While one of them is down, retries would delay every block from outside the cluster.
         if let Ok(block) = peers.fetch_once(want, BLOCK_DEADLINE).await {
             return Ok(block);
         }
+
         if self.outside_bytes.load(Ordering::Relaxed) >= max_outside_bytes {
             let message = format!(
                 "this content exceeds the limit of {} for data from outside the cluster",
@@ -89,14 +91,16 @@ impl BlockSource for NodeBlocks {
         if !recent.is_empty() {
             return Ok(recent.into_iter().map(|block| self.hold(block)).collect());
         }
-        let found: Vec<Verified> =
-            self.inner.read_run(&cids, self.reader).await?.into_iter().map_while(|block| block).collect();
+
+        let run = self.inner.read_run(&cids, self.reader).await?;
+        let found: Vec<Verified> = run.into_iter().map_while(|block| block).collect();
         if !found.is_empty() {
             if self.reader == Reader::Stranger {
                 self.inner.recent.add(&found);
             }
             return Ok(found.into_iter().map(|block| self.hold(block)).collect());
         }
+
         let mut fetches = stream::iter(cids).map(|cid| self.fetch(cid)).buffered(PARALLEL_FETCHES);
         let mut blocks = Vec::new();
         while let Some(block) = fetches.next().await {
@@ -127,10 +131,12 @@ pub async fn resolve_path(inner: &Arc<Inner>, path: &str) -> Result<Cid> {
             .or_else(|| rest.strip_prefix("ipld/"))
             .ok_or_else(|| NodeError::Refused(format!("resolve {shown}: not an /ipfs path")))?,
     };
+
     let mut segments = rest.split('/').filter(|segment| !segment.is_empty());
     let root = segments.next().unwrap_or_default();
     let root = parse_cid(root).map_err(|error| NodeError::Refused(format!("resolve {shown}: {error}")))?;
     let segments: Vec<String> = segments.map(str::to_owned).collect();
+
     let reach = Reach::Everywhere { max_outside_bytes: u64::MAX };
     let blocks = NodeBlocks::new(inner.clone(), root, reach, Reader::Member, ReaderMemory::default());
     let resolved = match resolve(&blocks, root, &segments).await {

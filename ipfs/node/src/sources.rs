@@ -46,20 +46,17 @@ impl Sources {
 
     /// Streams those of the blocks that the sources can send together. Each gets what the earlier ones have left out.
     pub fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
-        let start = (self.exchanges.clone().into_iter(), stream::empty().boxed(), cids, HashSet::new());
-        let blocks = stream::unfold(
-            start,
-            move |(mut exchanges, mut blocks, mut cids, mut received): (_, BoxStream<'static, Verified>, _, _)| async move {
-                loop {
-                    if let Some(block) = blocks.next().await {
-                        received.insert(*block.cid());
-                        return Some((block, (exchanges, blocks, cids, received)));
-                    }
-                    cids.retain(|cid| !received.contains(cid));
-                    blocks = exchanges.next().filter(|_| !cids.is_empty())?.fetch_many(root, cids.clone());
-                }
-            },
-        );
+        let fetch = FetchMany {
+            exchanges: self.exchanges.clone().into_iter(),
+            blocks: stream::empty().boxed(),
+            root,
+            wanted: cids,
+            received: HashSet::new(),
+        };
+        let blocks = stream::unfold(fetch, |mut fetch| async move {
+            let block = fetch.next().await?;
+            Some((block, fetch))
+        });
         blocks.boxed()
     }
 
@@ -123,11 +120,42 @@ impl Sources {
                 }
             }
         }
+
         let reason = if reason.is_empty() { "there are no other sources".to_owned() } else { reason.join("; ") };
-        match (all_answered, is_busy) {
-            (true, _) => Answer::NotFound(reason),
-            (false, true) => Answer::Busy(reason),
-            (false, false) => Answer::Unknown(reason),
+        if all_answered {
+            Answer::NotFound(reason)
+        } else if is_busy {
+            Answer::Busy(reason)
+        } else {
+            Answer::Unknown(reason)
+        }
+    }
+}
+
+/// The state of [`Sources::fetch_many`].
+struct FetchMany {
+    /// The sources that have not been asked yet.
+    exchanges: std::vec::IntoIter<Arc<dyn BlockExchange>>,
+    /// The stream of the current source.
+    blocks: BoxStream<'static, Verified>,
+    root: Cid,
+    wanted: Vec<Cid>,
+    received: HashSet<Cid>,
+}
+
+impl FetchMany {
+    async fn next(&mut self) -> Option<Verified> {
+        loop {
+            if let Some(block) = self.blocks.next().await {
+                self.received.insert(*block.cid());
+                return Some(block);
+            }
+            self.wanted.retain(|cid| !self.received.contains(cid));
+            if self.wanted.is_empty() {
+                return None;
+            }
+            let exchange = self.exchanges.next()?;
+            self.blocks = exchange.fetch_many(self.root, self.wanted.clone());
         }
     }
 }

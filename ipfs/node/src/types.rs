@@ -196,6 +196,7 @@ impl RepoStat {
             ..self
         }
     }
+
     /// Space for new blocks. Both the node's own limit and the file system can restrict it.
     pub fn free_bytes(&self) -> u64 {
         let allowed = self.storage_max_bytes.saturating_sub(self.size_bytes);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use ipfs_blockstore::store::{ScrubState, Store};
+use ipfs_blockstore::store::{ScrubState, ScrubStep, Store};
 use ipfs_blockstore::{Result, now};
 use pinfold_base::worker::{Run, Worker};
 use tokio::time::{Instant, sleep};
@@ -19,6 +19,7 @@ const SCRUB_INTERVAL: i64 = 25 * DAY;
 const REST_FACTOR: u32 = 4;
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const TEMP_PIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Converts a store of an earlier release, or rebuilds a lost index.
@@ -64,16 +65,20 @@ async fn scrub_once(store: &Store, worker: &Worker, due_at: &AtomicI64, is_reque
     // The second condition holds if the clock has been set back.
     if state.due_at == 0 || state.due_at > now() + SCRUB_INTERVAL {
         // Peers that were set up together must not be slow on the same days.
-        state.due_at = now() + DAY + (RandomState::new().hash_one(()) % (SCRUB_INTERVAL - DAY) as u64) as i64;
+        let random = RandomState::new().hash_one(());
+        let jitter = random % (SCRUB_INTERVAL - DAY) as u64;
+        state.due_at = now() + DAY + jitter as i64;
         store.save_scrub_state(state, 0).await?;
     }
     due_at.store(state.due_at, Ordering::Relaxed);
+
     let wait = if state.began_at == 0 { u64::try_from(state.due_at - now()).unwrap_or(0) } else { 0 };
     let is_requested = is_requested || worker.sleep_unless_requested(Duration::from_secs(wait)).await;
     // A pass would miss the blocks that are not in the index yet.
     while store.adoption().is_some() {
-        sleep(Duration::from_millis(200)).await;
+        sleep(CONVERSION_POLL_INTERVAL).await;
     }
+
     let mut run = worker.begin().await;
     if is_requested || state.began_at == 0 {
         state = ScrubState { began_at: now(), position: 0, ..state };
@@ -90,7 +95,7 @@ async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: 
     let mut hashed_since = now();
     loop {
         let began = Instant::now();
-        let Some((position, blocks, damaged)) = store.scrub_after(state.position).await? else { break };
+        let Some(ScrubStep { position, blocks, damaged }) = store.scrub_after(state.position).await? else { break };
         state.position = position;
         run.count_damaged(damaged);
         if !is_urgent {
@@ -100,12 +105,15 @@ async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: 
         if worker.is_requested() {
             return Ok(());
         }
+
         if saved.elapsed() >= SAVE_INTERVAL {
             store.save_scrub_state(state, hashed_since).await?;
-            (saved, hashed_since) = (Instant::now(), now());
+            saved = Instant::now();
+            hashed_since = now();
         }
     }
     store.save_scrub_state(state, hashed_since).await?;
+
     // Files whose transaction a crash has interrupted would otherwise stay for ever.
     store.adopt_files(run).await?;
     let next =

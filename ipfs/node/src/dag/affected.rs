@@ -47,6 +47,7 @@ pub async fn files(blocks: &dyn LocalBlocks, root: Cid, missing: &HashSet<Cid>, 
         if is_leaf(&cid) || paths.contains(&path) {
             continue;
         }
+
         reads_left -= 1;
         let data = match inline_data(&cid) {
             Some(data) => Some(Bytes::copy_from_slice(data)),
@@ -56,10 +57,13 @@ pub async fn files(blocks: &dyn LocalBlocks, root: Cid, missing: &HashSet<Cid>, 
             paths.insert(path);
             continue;
         };
+
         let children = children(blocks, &cid, &data, &path).await?;
-        let room = MAX_PENDING.saturating_sub(pending.len());
-        is_partial |= children.len() > room;
-        pending.extend(children.into_iter().take(room).rev());
+        let free_slots = MAX_PENDING.saturating_sub(pending.len());
+        if children.len() > free_slots {
+            is_partial = true;
+        }
+        pending.extend(children.into_iter().take(free_slots).rev());
     }
     Ok(Affected { paths: paths.iter().map(ToString::to_string).collect(), is_partial })
 }

@@ -52,7 +52,9 @@ pub async fn verify(
     events: &mpsc::Sender<Result<VerifyEvent>>,
 ) -> Result<Option<Cid>> {
     // Skip an event if the reader is slow, because the walk does not wait for the reader.
-    let report = |findings: &Findings| drop(events.try_send(Ok(VerifyEvent::Progress(findings.clone()))));
+    let report = |findings: &Findings| {
+        let _ = events.try_send(Ok(VerifyEvent::Progress(findings.clone())));
+    };
     let mut walk = Walk::new(blocks, root, Purpose::Verify(check), &report);
     let mut findings = walk.run(mode).await?;
     if check == Check::RepairAndName && findings.missing > 0 {
@@ -60,6 +62,7 @@ pub async fn verify(
         findings.more_files = affected.is_partial || findings.missing > walk.missing.len() as u64;
         findings.files = affected.paths;
     }
+
     let missing = findings.first_missing.as_ref().map(|block| block.cid);
     // Sending fails only if nobody needs the result.
     let _ = events.send(Ok(VerifyEvent::Done(findings))).await;

@@ -91,7 +91,8 @@ impl<'a> Walk<'a> {
             // The next attempt is scheduled by how far this one got.
             (self.report)(&self.findings);
         }
-        outcome.map(|()| self.findings.clone())
+        outcome?;
+        Ok(self.findings.clone())
     }
 
     async fn visit_all(&mut self, mode: PinMode) -> Result<()> {
@@ -103,6 +104,7 @@ impl<'a> Walk<'a> {
                 let Some(cid) = self.pending.pop().await? else { break };
                 running.push(visitor.visit(cid, mode, self.failed_fetches));
             }
+
             let visited = match visitor.purpose {
                 Purpose::Pin { stall_timeout } => {
                     timeout(stall_timeout, running.next()).await.map_err(|_| self.stalled(stall_timeout))?
@@ -114,6 +116,7 @@ impl<'a> Walk<'a> {
             if self.findings.missing > 0 && !visitor.fetches() {
                 return Ok(());
             }
+
             // The first link is followed next, because a depth-first walk has fewer pending links.
             for cid in links.into_iter().rev() {
                 // Include the codec, because the links of a block depend on the codec with which it is read.
@@ -172,6 +175,7 @@ impl Visitor<'_> {
         if has_links {
             self.blocks.check_supported(&cid)?;
         }
+
         let missing = |why: String| Ok((Block::Missing(MissingBlock { cid, why }), Vec::new()));
         let is_presence_enough = !has_links && self.purpose == Purpose::Verify(Check::Presence);
         let (block, data) = if let Some(data) = inline_data(&cid) {
@@ -189,6 +193,8 @@ impl Visitor<'_> {
                 (Err(error), Purpose::Verify(_)) => return missing(error.to_string()),
             }
         };
-        Ok((block, if has_links { self.blocks.links(&cid, &data).await? } else { Vec::new() }))
+
+        let links = if has_links { self.blocks.links(&cid, &data).await? } else { Vec::new() };
+        Ok((block, links))
     }
 }
