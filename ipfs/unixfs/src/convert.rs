@@ -1,5 +1,6 @@
 //! Converts documents between IPLD codecs such as DAG-JSON and DAG-CBOR.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use base64::Engine as _;
@@ -27,24 +28,33 @@ pub fn convert(data: &[u8], from: u64, to: u64) -> Result<Vec<u8>> {
 
 /// Converts DAG-JOSE to the general serialization of JOSE, which has its bytes in base64. Adds the link to the payload.
 fn readable_jose(document: Ipld) -> Ipld {
-    let readable = |(key, value): (String, Ipld)| match (key.as_str(), value) {
-        (_, Ipld::Bytes(bytes)) => (key, Ipld::String(URL_SAFE_NO_PAD.encode(bytes))),
-        ("signatures" | "recipients", Ipld::List(list)) => {
-            (key, Ipld::List(list.into_iter().map(readable_jose).collect()))
-        }
-        (_, value) => (key, value),
-    };
     let Ipld::Map(map) = document else { return document };
     let link = match map.get("payload") {
         Some(Ipld::Bytes(payload)) => Cid::try_from(payload.as_slice()).ok(),
         Some(_) | None => None,
     };
-    Ipld::Map(map.into_iter().map(readable).chain(link.map(|cid| ("link".to_owned(), Ipld::Link(cid)))).collect())
+
+    let mut readable = BTreeMap::new();
+    for (key, value) in map {
+        let converted = match (key.as_str(), value) {
+            (_, Ipld::Bytes(bytes)) => Ipld::String(URL_SAFE_NO_PAD.encode(bytes)),
+            ("signatures" | "recipients", Ipld::List(list)) => {
+                Ipld::List(list.into_iter().map(readable_jose).collect())
+            }
+            (_, other) => other,
+        };
+        readable.insert(key, converted);
+    }
+    if let Some(cid) = link {
+        readable.insert("link".to_owned(), Ipld::Link(cid));
+    }
+    Ipld::Map(readable)
 }
 
 /// Decodes a block into the values that paths can name.
 pub(crate) fn to_values(data: &[u8], codec: u64) -> Result<Ipld> {
-    decode(data, codec).map(|document| if codec == codec::DAG_JOSE { readable_jose(document) } else { document })
+    let document = decode(data, codec)?;
+    Ok(if codec == codec::DAG_JOSE { readable_jose(document) } else { document })
 }
 
 fn decode(data: &[u8], from: u64) -> Result<Ipld> {

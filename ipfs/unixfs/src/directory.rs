@@ -30,21 +30,27 @@ struct Entry {
     dag_bytes: u64,
 }
 
+/// An entry with its name and its binary CID.
+struct EntryRef<'a> {
+    name: &'a [u8],
+    cid: &'a [u8],
+    dag_bytes: u64,
+}
+
 impl DirectoryEntries {
     /// Adds an entry. Entries must be added in the order of their names, without duplicates. `cid` is binary.
     pub fn push(&mut self, name: impl AsRef<[u8]>, cid: &[u8], dag_bytes: u64) {
-        debug_assert!(self.entries.is_empty() || self.get(self.entries.len() - 1).0 < name.as_ref());
+        debug_assert!(self.entries.is_empty() || self.get(self.entries.len() - 1).name < name.as_ref());
         self.bytes.extend_from_slice(name.as_ref());
         let name_end = self.bytes.len();
         self.bytes.extend_from_slice(cid);
         self.entries.push(Entry { name_end, cid_end: self.bytes.len(), dag_bytes });
     }
 
-    /// Returns the name, the binary CID and the size of the DAG.
-    fn get(&self, at: usize) -> (&[u8], &[u8], u64) {
+    fn get(&self, at: usize) -> EntryRef<'_> {
         let start = if at == 0 { 0 } else { self.entries[at - 1].cid_end };
         let Entry { name_end, cid_end, dag_bytes } = self.entries[at];
-        (&self.bytes[start..name_end], &self.bytes[name_end..cid_end], dag_bytes)
+        EntryRef { name: &self.bytes[start..name_end], cid: &self.bytes[name_end..cid_end], dag_bytes }
     }
 
     /// Creates the blocks of the directory.
@@ -52,15 +58,17 @@ impl DirectoryEntries {
         if self.bytes.len() > SHARDING_THRESHOLD_BYTES || self.entries.len() > format.sharding.max_entries {
             return DirectoryBlocks::sharded(self, format, attributes);
         }
+
         let mut links = Links::default();
         for at in 0..self.entries.len() {
-            let (name, cid, dag_bytes) = self.get(at);
+            let EntryRef { name, cid, dag_bytes } = self.get(at);
             links.push(name, cid, dag_bytes);
         }
         let unixfs = UnixFs::new(UnixFsKind::Directory).with(attributes);
         if format.sharding.size == DirectorySize::Block && links.block_bytes(&unixfs) > SHARDING_THRESHOLD_BYTES {
             return DirectoryBlocks::sharded(self, format, attributes);
         }
+
         let only = links.close(format, &unixfs, 0);
         DirectoryBlocks {
             only: Some(only),
@@ -106,10 +114,23 @@ struct Shard {
 impl DirectoryBlocks {
     fn sharded(entries: DirectoryEntries, format: CidFormat, attributes: Attributes) -> DirectoryBlocks {
         let mut hashed: Vec<(u64, usize)> =
-            (0..entries.entries.len()).map(|at| (murmur3_x64_64(entries.get(at).0), at)).collect();
+            (0..entries.entries.len()).map(|at| (murmur3_x64_64(entries.get(at).name), at)).collect();
         hashed.sort_unstable();
         let path = vec![Shard::new(0..hashed.len(), 0, format.sharding.fanout)];
         DirectoryBlocks { only: None, entries, hashed, path, format, attributes }
+    }
+
+    /// Completes the current node, and links its parent to it.
+    fn close_shard(&mut self) -> Option<(Block, Node)> {
+        let shard = self.path.pop()?;
+        let attributes = if self.path.is_empty() { self.attributes } else { Attributes::default() };
+        let index = shard.index;
+        let (block, node) = shard.close(self.format, attributes);
+        if let Some(parent) = self.path.last_mut() {
+            let name = link_name(index, b"", self.format.sharding.fanout);
+            parent.links.push(&name, &node.cid.to_bytes(), node.dag_bytes);
+        }
+        Some((block, node))
     }
 }
 
@@ -125,25 +146,18 @@ impl Iterator for DirectoryBlocks {
             let level = self.path.len().checked_sub(1)?;
             let shard = &mut self.path[level];
             let pending = &self.hashed[shard.pending.clone()];
-            let Some((hash, first)) = pending.first() else {
-                let shard = self.path.pop()?;
-                let attributes = if level == 0 { self.attributes } else { Attributes::default() };
-                let index = shard.index;
-                let (block, node) = shard.close(self.format, attributes);
-                if let Some(parent) = self.path.last_mut() {
-                    parent.links.push(&link_name(index, b"", fanout), &node.cid.to_bytes(), node.dag_bytes);
-                }
-                return Some(Ok((block, node)));
-            };
+            let Some((hash, first)) = pending.first() else { return self.close_shard().map(Ok) };
+
             let index = index_at(*hash, level, fanout);
             let count = pending.partition_point(|(hash, _)| index_at(*hash, level, fanout) == index);
             shard.bits[fanout / 8 - 1 - index / 8] |= 1 << (index % 8);
             let same = shard.pending.start..shard.pending.start + count;
             shard.pending.start = same.end;
+
             if count == 1 {
-                let (name, cid, dag_bytes) = self.entries.get(*first);
+                let EntryRef { name, cid, dag_bytes } = self.entries.get(*first);
                 shard.links.push(&link_name(index, name, fanout), cid, dag_bytes);
-            } else if level + 1 < (u64::BITS / fanout.ilog2()) as usize {
+            } else if level + 1 < max_levels(fanout) {
                 self.path.push(Shard::new(same, index, fanout));
             } else {
                 self.path.clear();
@@ -168,6 +182,11 @@ impl Shard {
         };
         self.links.close(format, &unixfs.with(attributes), 0)
     }
+}
+
+/// Number of levels after which all bits of a hash are used.
+fn max_levels(fanout: usize) -> usize {
+    (u64::BITS / fanout.ilog2()) as usize
 }
 
 /// Returns the bits of the hash that select a child at this level. Level 0 uses the most significant bits.

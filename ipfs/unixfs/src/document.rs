@@ -34,7 +34,8 @@ fn from_json<T: DeserializeOwned>(data: &[u8]) -> serde_json::Result<T> {
     let mut json = serde_json::Deserializer::from_slice(data);
     json.disable_recursion_limit();
     let value = T::deserialize(serde_ipld_dagjson::Deserializer::new(&mut json))?;
-    json.end().map(|()| value)
+    json.end()?;
+    Ok(value)
 }
 
 fn from_cbor<T: DeserializeOwned>(data: &[u8]) -> Result<T, serde_ipld_dagcbor::DecodeError<Infallible>> {
@@ -42,7 +43,8 @@ fn from_cbor<T: DeserializeOwned>(data: &[u8]) -> Result<T, serde_ipld_dagcbor::
     let mut cbor =
         serde_ipld_dagcbor::de::Deserializer::from_reader(CborReader { data, steps_left: 2 * MAX_DEPTH + 2 });
     let value = T::deserialize(&mut cbor)?;
-    cbor.end().map(|()| value)
+    cbor.end()?;
+    Ok(value)
 }
 
 /// Like the library's reader, but with [`MAX_DEPTH`].
@@ -63,7 +65,11 @@ impl<'a> dec::Read<'a> for CborReader<'a> {
     }
 
     fn step_in(&mut self) -> bool {
-        self.steps_left.checked_sub(1).map(|left| self.steps_left = left).is_some()
+        if self.steps_left == 0 {
+            return false;
+        }
+        self.steps_left -= 1;
+        true
     }
 
     fn step_out(&mut self) {
@@ -99,14 +105,8 @@ pub fn json_tokens(mut json: &[u8]) -> impl Iterator<Item = &[u8]> {
     let is_separator = |byte: &u8| byte.is_ascii_whitespace() || b"{}[]:,\"".contains(byte);
     std::iter::from_fn(move || {
         json = json.trim_ascii_start();
-        let mut is_escaped = false;
-        let is_last_quote = |byte: &u8| {
-            let was_escaped = std::mem::take(&mut is_escaped);
-            is_escaped = !was_escaped && *byte == b'\\';
-            !was_escaped && *byte == b'"'
-        };
         let length = match json.first()? {
-            b'"' => json[1..].iter().position(is_last_quote).map(|at| at + 2),
+            b'"' => string_length(json),
             first if is_separator(first) => Some(1),
             _ => json.iter().position(is_separator),
         };
@@ -114,9 +114,25 @@ pub fn json_tokens(mut json: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
+/// Returns the length of the string at the start of `json`, with its quotes. `None` if the string does not end.
+fn string_length(json: &[u8]) -> Option<usize> {
+    let mut is_escaped = false;
+    for (at, byte) in json.iter().enumerate().skip(1) {
+        if is_escaped {
+            is_escaped = false;
+        } else if *byte == b'\\' {
+            is_escaped = true;
+        } else if *byte == b'"' {
+            return Some(at + 1);
+        }
+    }
+    None
+}
+
 fn limited<T, E: Display>(size: Result<Size, E>, decode: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
     let failed = |error: E| shorten(&error.to_string());
-    check_units(size.map_err(failed)?.0)?;
+    let Size(units) = size.map_err(failed)?;
+    check_units(units)?;
     decode().map_err(failed)
 }
 

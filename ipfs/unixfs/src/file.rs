@@ -53,7 +53,7 @@ impl FileBuilder {
             Tree::Balanced { levels } => push_balanced(self.format, levels, chunk, blocks),
             Tree::Trickle { path } => {
                 let leaf = leaf(self.format, UnixFsKind::Raw, chunk, Attributes::default(), blocks);
-                make_room_in_trickle(self.format, path, blocks);
+                ensure_trickle_capacity(self.format, path, blocks);
                 let last = path.last_mut().unwrap_or_else(|| unreachable!("a trickle tree has a root"));
                 last.node.push(leaf);
                 last.leaves += 1;
@@ -127,21 +127,21 @@ fn leaf(format: CidFormat, kind: UnixFsKind, chunk: Bytes, attributes: Attribute
 }
 
 fn push_balanced(format: CidFormat, levels: &mut Vec<OpenNode>, chunk: Bytes, blocks: &mut Vec<Block>) {
-    make_room(format, levels, 0, blocks);
+    ensure_capacity(format, levels, 0, blocks);
     let leaf = leaf(format, UnixFsKind::File, chunk, Attributes::default(), blocks);
     levels[0].push(leaf);
 }
 
 /// Makes sure that the open node at `depth` can take another child. A full node is completed and added to the level
 /// above. Call this only if another child follows. Otherwise, the full node may be the root of the file.
-fn make_room(format: CidFormat, levels: &mut Vec<OpenNode>, depth: usize, blocks: &mut Vec<Block>) {
+fn ensure_capacity(format: CidFormat, levels: &mut Vec<OpenNode>, depth: usize, blocks: &mut Vec<Block>) {
     if depth == levels.len() {
         levels.push(OpenNode::default());
     }
     if !levels[depth].is_full(format) {
         return;
     }
-    make_room(format, levels, depth + 1, blocks);
+    ensure_capacity(format, levels, depth + 1, blocks);
     let node = levels[depth].close(format, Attributes::default(), blocks);
     levels[depth + 1].push(node);
 }
@@ -155,7 +155,7 @@ fn finish_balanced(
 ) -> Node {
     let mut depth = 0;
     while depth + 1 < levels.len() {
-        make_room(format, &mut levels, depth + 1, blocks);
+        ensure_capacity(format, &mut levels, depth + 1, blocks);
         let node = levels[depth].close(format, Attributes::default(), blocks);
         levels[depth + 1].push(node);
         depth += 1;
@@ -189,8 +189,8 @@ impl TrickleNode {
     }
 }
 
-/// Completes and opens nodes until the last one in `path` has room for a leaf.
-fn make_room_in_trickle(format: CidFormat, path: &mut Vec<TrickleNode>, blocks: &mut Vec<Block>) {
+/// Completes and opens nodes until the last one in `path` can take a leaf.
+fn ensure_trickle_capacity(format: CidFormat, path: &mut Vec<TrickleNode>, blocks: &mut Vec<Block>) {
     while let Some(last) = path.last() {
         if last.leaves < format.max_file_links {
             return;

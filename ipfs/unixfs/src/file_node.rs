@@ -58,6 +58,7 @@ impl FileNode {
         let from = range.start.min(own_bytes) as usize;
         let to = range.end.min(own_bytes) as usize;
         let data = if from < to { self.data.slice(from..to) } else { Bytes::new() };
+
         let mut start = own_bytes;
         let mut pieces = Vec::new();
         for part in &self.parts {

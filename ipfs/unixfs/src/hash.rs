@@ -17,6 +17,10 @@ const DOUBLE_SHA2_256: u64 = 0x56;
 /// BLAKE2 has a code for each length: this number plus the number of bytes.
 const BLAKE2B: u64 = 0xb200;
 const BLAKE2S: u64 = 0xb240;
+const BLAKE2B_FIRST: u64 = BLAKE2B + 1;
+const BLAKE2B_LAST: u64 = BLAKE2B + 64;
+const BLAKE2S_FIRST: u64 = BLAKE2S + 1;
+const BLAKE2S_LAST: u64 = BLAKE2S + 32;
 
 /// The names, codes and default lengths of all functions except BLAKE2.
 const NAMED: [(&str, u64, usize); 15] = [
@@ -64,9 +68,12 @@ impl HashFunction {
     /// Returns the function with this multihash code, with its default length.
     pub fn of_code(code: u64) -> Option<HashFunction> {
         let bytes = match code {
-            0xb201..=0xb240 => (code - BLAKE2B) as usize,
-            0xb241..=0xb260 => (code - BLAKE2S) as usize,
-            _ => NAMED.iter().find(|(_, known, _)| *known == code)?.2,
+            BLAKE2B_FIRST..=BLAKE2B_LAST => (code - BLAKE2B) as usize,
+            BLAKE2S_FIRST..=BLAKE2S_LAST => (code - BLAKE2S) as usize,
+            _ => {
+                let (_, _, default_bytes) = NAMED.iter().find(|(_, known, _)| *known == code)?;
+                *default_bytes
+            }
         };
         Some(HashFunction { code, bytes })
     }
@@ -91,10 +98,10 @@ impl HashFunction {
             DOUBLE_SHA2_256 => copy(Code::Sha2_256.digest(Code::Sha2_256.digest(data).digest()).digest()),
             SHAKE_256 => sha3::Shake256::digest_xof(data, &mut digest),
             BLAKE3 => blake3::Hasher::new().update(data).finalize_xof().fill(&mut digest),
-            code @ 0xb201..=0xb240 => {
+            code @ BLAKE2B_FIRST..=BLAKE2B_LAST => {
                 copy(blake2b_simd::Params::new().hash_length((code - BLAKE2B) as usize).hash(data).as_bytes());
             }
-            code @ 0xb241..=0xb260 => {
+            code @ BLAKE2S_FIRST..=BLAKE2S_LAST => {
                 copy(blake2s_simd::Params::new().hash_length((code - BLAKE2S) as usize).hash(data).as_bytes());
             }
             code => match Code::try_from(code) {

@@ -89,11 +89,13 @@ impl Entity {
             codec::DAG_PB => {}
             _ => return plain(EntityKind::Other(Vec::new())),
         }
+
         let node = decode_node(cid, data)?;
         let links = convert_links(cid, node.links)?;
         let Some(unixfs) = node.data.and_then(|data| UnixFs::decode(data).ok()) else {
             return plain(EntityKind::Other(links));
         };
+
         let attributes = attributes(&unixfs);
         let kind = match UnixFsKind::from_number(unixfs.kind) {
             Some(UnixFsKind::File | UnixFsKind::Raw) => {

@@ -28,10 +28,10 @@ pub enum Continuation {
 /// Follows `path`, which must not be empty. `depth` is the number of shards above this block in the same directory.
 pub fn follow(block: &Verified, path: &[impl AsRef<[u8]>], depth: u32) -> Result<Continuation, InvalidBlock> {
     let Some(name) = path.first().map(AsRef::as_ref) else { return Ok(Continuation::Inside) };
-    match block.cid().codec() {
-        codec::DAG_CBOR | codec::DAG_JSON | codec::DAG_JOSE => return follow_value(decode_value(block)?, path),
-        _ => {}
+    if matches!(block.cid().codec(), codec::DAG_CBOR | codec::DAG_JSON | codec::DAG_JOSE) {
+        return follow_value(decode_value(block)?, path);
     }
+
     let link_to = |links: Vec<Link>| match links.iter().find(|link| link.name == name) {
         Some(link) => Continuation::Link { cid: link.cid, segments: 1 },
         None => Continuation::Missing,
@@ -88,7 +88,9 @@ pub fn encode_value(block: &Verified, path: &[String], codec: u64) -> pinfold_ba
         return convert(block.data(), block.cid().codec(), codec);
     }
     let missing = || Error::not_found(format!("no value named {:?} in {}", shorten(&path.join("/")), block.cid()));
-    encode(&value_at(decode_value(block)?, path).ok_or_else(missing)?, codec)
+    let document = decode_value(block)?;
+    let value = value_at(document, path).ok_or_else(missing)?;
+    encode(&value, codec)
 }
 
 #[cfg(test)]

@@ -136,9 +136,9 @@ impl CarReader {
 
     /// Call this at the end of the file. Returns the roots, or an error if the file is incomplete.
     pub fn finish(self) -> Result<Vec<Cid>> {
-        let cut = !self.buffer.is_empty() || (self.end.is_some() && !self.is_over());
+        let is_truncated = !self.buffer.is_empty() || (self.end.is_some() && !self.is_over());
         match self.roots {
-            Some(roots) if !cut => Ok(roots),
+            Some(roots) if !is_truncated => Ok(roots),
             Some(_) | None => self.at(Err(Error::invalid("unexpected end of file"))),
         }
     }
@@ -153,16 +153,18 @@ impl CarReader {
                 return self.at(Err(Error::invalid(format!("a section of {len} bytes, at most {max_bytes} allowed"))));
             }
         };
-        let over = self.offset + (prefix + len) as u64;
-        if self.end.is_some_and(|end| over > end) {
+
+        let frame_end = self.offset + (prefix + len) as u64;
+        if self.end.is_some_and(|end| frame_end > end) {
             return self.at(Err(Error::invalid("a section exceeds the embedded version 1 file")));
         }
         if self.buffer.len() < prefix + len {
             return Ok(None);
         }
+
         self.skip(prefix);
         let frame = self.buffer.split_to(len).freeze();
-        self.offset = over;
+        self.offset = frame_end;
         Ok(Some(frame))
     }
 

@@ -155,7 +155,7 @@ impl Splitter {
     /// Returns the last chunk at the end of the file, if there is one. Call this only after
     /// [`next_chunk`](Splitter::next_chunk) has returned `None`.
     pub fn rest(self) -> Option<Bytes> {
-        Some(self.buffer.freeze()).filter(|rest| !rest.is_empty())
+        if self.buffer.is_empty() { None } else { Some(self.buffer.freeze()) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Packs a file or directory for a download, with the options of `ipfs get`.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 
 use bytes::Bytes;
 use flate2::Compression;
@@ -14,6 +14,7 @@ use crate::EntityKind;
 pub const DEFAULT_GZIP_LEVEL: u32 = 6;
 
 type Data = BoxStream<'static, Result<Bytes, ReadError>>;
+type Encoder = GzEncoder<Vec<u8>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Archive {
@@ -52,16 +53,22 @@ pub async fn write_archive<S: BlockSource>(
 fn compress(data: Data, level: u32) -> Data {
     let encoder = GzEncoder::new(Vec::new(), Compression::new(level));
     let compressed = stream::try_unfold(Some((data, encoder)), |state| async move {
-        let Some((mut data, mut encoder)) = state else { return Ok(None) };
+        let Some((mut data, encoder)) = state else { return Ok(None) };
         let next = data.try_next().await?;
         // Compressing a block takes too long for a thread that serves other requests.
-        let compressing = tokio::task::spawn_blocking(move || match next {
-            Some(piece) => encoder.write_all(&piece).map(|()| (std::mem::take(encoder.get_mut()), Some(encoder))),
-            None => encoder.finish().map(|end| (end, None)),
-        });
+        let compressing = tokio::task::spawn_blocking(move || compress_piece(encoder, next));
         let compressed = compressing.await.unwrap_or_else(|error| Err(error.into()));
         let (piece, encoder) = compressed.map_err(|error| Error::internal(format!("compress: {error}")))?;
-        Ok::<_, ReadError>(Some((Bytes::from(piece), encoder.map(|encoder| (data, encoder)))))
+        let next_state = encoder.map(|encoder| (data, encoder));
+        Ok::<_, ReadError>(Some((Bytes::from(piece), next_state)))
     });
     compressed.try_filter(|piece| std::future::ready(!piece.is_empty())).boxed()
+}
+
+/// Returns the output so far, and the encoder unless it has finished. `None` is the end of the input.
+fn compress_piece(mut encoder: Encoder, piece: Option<Bytes>) -> io::Result<(Vec<u8>, Option<Encoder>)> {
+    let Some(piece) = piece else { return Ok((encoder.finish()?, None)) };
+    encoder.write_all(&piece)?;
+    let output = std::mem::take(encoder.get_mut());
+    Ok((output, Some(encoder)))
 }

@@ -102,8 +102,10 @@ fn write<S: BlockSource>(
         Scope::Entity(range) => Need::Entity(range),
         Scope::All => Need::All,
     };
-    let proof = resolved.proof.iter().map(|cid| visit(*cid, Need::Block));
-    walk.push(proof.chain([visit(resolved.cid, target)]).collect::<Vec<_>>().into_iter());
+    let mut first: Vec<Visit<Need>> = resolved.proof.iter().map(|cid| visit(*cid, Need::Block)).collect();
+    first.push(visit(resolved.cid, target));
+    walk.push(first.into_iter());
+
     let writer = Writer { walk, buffer: BytesMut::from(header(&resolved.cid).as_slice()), large: None, sends_inline };
     stream::try_unfold(writer, |mut writer| async move { Ok(writer.next().await?.map(|data| (data, writer))) })
 }
@@ -169,9 +171,10 @@ impl<S: BlockSource> Writer<S> {
             None => true,
         };
         self.follow(need, &block)?;
-        if !is_new || is_identity(block.cid()) && !self.sends_inline {
+        if !is_new || (is_identity(block.cid()) && !self.sends_inline) {
             return Ok(());
         }
+
         let cid = *block.cid();
         let data = block.into_data();
         let mut section = Vec::with_capacity(cid.encoded_len() + 4);
@@ -192,21 +195,30 @@ impl<S: BlockSource> Writer<S> {
         match need {
             Need::Block => {}
             Need::All if is_leaf(cid) => {}
-            Need::All => match (cid.codec() == codec::DAG_PB).then(|| dag_pb_links(cid, data)) {
+            Need::All => {
                 // The links of dag-pb nodes contain the sizes of the linked subtrees. With these sizes, small blocks can
                 // be requested together.
-                Some(Ok(sized)) => {
+                if cid.codec() == codec::DAG_PB
+                    && let Ok(sized) = dag_pb_links(cid, data)
+                {
                     let visit = |link: Link| Visit { cid: link.cid, expected_bytes: link.dag_bytes, tag: Need::All };
                     self.walk.push(sized.into_iter().map(visit));
+                } else {
+                    self.walk.push(links(cid, data)?.into_iter().map(|cid| visit(cid, Need::All)));
                 }
-                Some(Err(_)) | None => self.walk.push(links(cid, data)?.into_iter().map(|cid| visit(cid, Need::All))),
-            },
+            }
             Need::Entity(range) => match Entity::decode(cid, data)?.kind {
-                EntityKind::File(node) => self.push_parts(node.select(&range.within(node.size_bytes())).1),
+                EntityKind::File(node) => {
+                    let (_, pieces) = node.select(&range.within(node.size_bytes()));
+                    self.push_parts(pieces);
+                }
                 EntityKind::Shard(shard) => self.push_shards(shard.children(), 0),
                 EntityKind::Directory(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {}
             },
-            Need::FilePart(expected) => self.push_parts(expected.decode(block)?.select(&expected.range).1),
+            Need::FilePart(expected) => {
+                let (_, pieces) = expected.decode(block)?.select(&expected.range);
+                self.push_parts(pieces);
+            }
             Need::Shard(depth) => {
                 let shard = shard_of(cid, Entity::decode(cid, data)?.kind, depth)?;
                 self.push_shards(shard.children(), depth);

@@ -35,6 +35,7 @@ pub fn list<S: BlockSource>(source: S, kind: EntityKind) -> impl Stream<Item = R
             if let Some(entry) = entries.pop_front() {
                 return Ok(Some((entry, (Ok(entries), walk))));
             }
+
             let Some((depth, block)) = walk.next().await? else { return Ok(None) };
             // In a valid directory, every path leads to an entry after at most `MAX_DEPTH` nodes. Without this check, a
             // malicious directory could keep the reader busy forever: its nodes can link to the same nodes again and

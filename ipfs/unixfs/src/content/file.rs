@@ -34,25 +34,41 @@ pub fn read_file<S: BlockSource>(
     let mut walk = Walk::new(source);
     let (first, pieces) = node.select(&range);
     walk.push(visits(pieces));
-    let start = (Some(first).filter(|data| !data.is_empty()), walk, EXTRA_BYTES);
-    stream::try_unfold(start, |(first, mut walk, mut allowed_bytes)| async move {
-        if let Some(data) = first {
-            return Ok(Some((data, (None, walk, allowed_bytes))));
+    let reader = FileReader { first, walk, allowed_bytes: EXTRA_BYTES };
+    stream::try_unfold(reader, |mut reader| async move { Ok(reader.next().await?.map(|data| (data, reader))) })
+}
+
+struct FileReader<S> {
+    /// The data in the root node itself, until it has been returned.
+    first: Bytes,
+    walk: Walk<S, Expected>,
+    /// Number of bytes of blocks that may still be read. Content increases it.
+    allowed_bytes: u64,
+}
+
+impl<S: BlockSource> FileReader<S> {
+    async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
+        if !self.first.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.first)));
         }
-        while let Some((expected, block)) = walk.next().await? {
+        while let Some((expected, block)) = self.walk.next().await? {
             let (data, pieces) = expected.decode(&block)?.select(&expected.range);
-            allowed_bytes += data.len() as u64 * MAX_BYTES_PER_BYTE;
-            allowed_bytes = allowed_bytes.checked_sub(block.data().len() as u64).ok_or_else(|| {
+
+            self.allowed_bytes += data.len() as u64 * MAX_BYTES_PER_BYTE;
+            let block_bytes = block.data().len() as u64;
+            if block_bytes > self.allowed_bytes {
                 let reason = format!("the file needs over {MAX_BYTES_PER_BYTE} bytes of blocks per byte of content");
-                InvalidBlock::new(block.cid(), reason)
-            })?;
-            walk.push(visits(pieces));
+                return Err(InvalidBlock::new(block.cid(), reason).into());
+            }
+            self.allowed_bytes -= block_bytes;
+
+            self.walk.push(visits(pieces));
             if !data.is_empty() {
-                return Ok(Some((data, (None, walk, allowed_bytes))));
+                return Ok(Some(data));
             }
         }
         Ok(None)
-    })
+    }
 }
 
 /// A part of a file, as its parent node describes it.

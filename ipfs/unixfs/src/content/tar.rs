@@ -1,6 +1,7 @@
 //! Writes files and directories as a TAR archive.
 
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -22,6 +23,7 @@ use crate::{Attributes, EntityKind, Link, Mtime};
 const BLOCK_BYTES: u64 = 512;
 const DIRECTORY_MODE: u32 = 0o755;
 const FILE_MODE: u32 = 0o644;
+const NANOSECONDS_PER_SECOND: i128 = 1_000_000_000;
 
 /// Returns an archive with a single top-level entry called `name`.
 pub fn write_tar<S: BlockSource>(
@@ -62,11 +64,14 @@ impl<S: BlockSource> Writer<S> {
                 return Ok(Some(Bytes::from(vec![0; padding])));
             }
         }
+
         while self.next.is_none() {
             let Some(directory) = self.open.last_mut() else { return Ok(self.end()) };
             match directory.remaining.try_next().await? {
                 Some(link) => self.next = Some((join(&directory.path, &link.name)?, link.cid)),
-                None => drop(self.open.pop()),
+                None => {
+                    self.open.pop();
+                }
             }
         }
         match self.next.take() {
@@ -77,8 +82,11 @@ impl<S: BlockSource> Writer<S> {
 
     /// Returns the end of the archive, which consists of two empty blocks. `None` if it was returned before.
     fn end(&mut self) -> Option<Bytes> {
-        let is_over = std::mem::replace(&mut self.is_over, true);
-        (!is_over).then(|| Bytes::from(vec![0; 2 * BLOCK_BYTES as usize]))
+        if self.is_over {
+            return None;
+        }
+        self.is_over = true;
+        Some(Bytes::from(vec![0; 2 * BLOCK_BYTES as usize]))
     }
 
     /// Starts an entry, and returns its header.
@@ -113,13 +121,16 @@ fn join(directory: &[BString], name: &[u8]) -> Result<Vec<BString>, ReadError> {
     for segment in name.split_str("/") {
         match segment {
             b"" | b"." => {}
-            b".." => drop(path.pop()),
+            b".." => {
+                path.pop();
+            }
             segment => path.push(segment.into()),
         }
         if path.first() != directory.first() {
             return Err(ReadError::Unsupported("relative UnixFS paths outside the root are not allowed".to_owned()));
         }
     }
+
     let bytes: usize = path.iter().map(|segment| segment.len() + 1).sum();
     if path.len() > MAX_SEGMENTS || bytes > MAX_PATH_BYTES {
         return Err(ReadError::Unsupported(format!(
@@ -143,29 +154,34 @@ fn encode(
     header.set_mode(attributes.mode.unwrap_or(if kind.is_dir() { DIRECTORY_MODE } else { FILE_MODE }));
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     header.set_mtime(attributes.mtime.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or(now));
-    // The builder also writes the additional headers that long names need.
+
+    build_headers(header, name, target, attributes.mtime)
+        .map_err(|error| ReadError::Unsupported(format!("{name:?} cannot be in a tar file: {error}")))
+}
+
+/// Encodes a header together with the additional ones that long names and exact times need.
+fn build_headers(mut header: Header, name: &BStr, target: Option<&[u8]>, mtime: Option<Mtime>) -> io::Result<Bytes> {
     let mut archive = Builder::new(Vec::new());
-    let path = OsStr::from_bytes(name);
     // The header has only whole seconds since 1970.
-    let exact = attributes.mtime.filter(|time| time.nanoseconds > 0 || time.seconds < 0).map(decimal_seconds);
-    let written =
-        archive.append_pax_extensions(exact.iter().map(|time| ("mtime", time.as_bytes()))).and_then(
-            |()| match target {
-                // `append_link` would remove repeated slashes and `.` from a short target.
-                Some(target) if header.set_link_name_literal(target).is_err() => {
-                    archive.append_link(&mut header, path, OsStr::from_bytes(target))
-                }
-                Some(_) | None => archive.append_data(&mut header, path, std::io::empty()),
-            },
-        );
-    written.map_err(|error| ReadError::Unsupported(format!("{name:?} cannot be in a tar file: {error}")))?;
+    let exact = mtime.filter(|time| time.nanoseconds > 0 || time.seconds < 0).map(decimal_seconds);
+    archive.append_pax_extensions(exact.iter().map(|time| ("mtime", time.as_bytes())))?;
+
+    let path = OsStr::from_bytes(name);
+    // `append_link` would remove repeated slashes and `.` from a short target.
+    if let Some(target) = target
+        && header.set_link_name_literal(target).is_err()
+    {
+        archive.append_link(&mut header, path, OsStr::from_bytes(target))?;
+    } else {
+        archive.append_data(&mut header, path, io::empty())?;
+    }
     Ok(std::mem::take(archive.get_mut()).into())
 }
 
 fn decimal_seconds(time: Mtime) -> String {
-    let nanoseconds = i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanoseconds);
+    let nanoseconds = i128::from(time.seconds) * NANOSECONDS_PER_SECOND + i128::from(time.nanoseconds);
     let sign = if nanoseconds < 0 { "-" } else { "" };
-    format!("{sign}{}.{:09}", nanoseconds.abs() / 1_000_000_000, nanoseconds.abs() % 1_000_000_000)
+    format!("{sign}{}.{:09}", nanoseconds.abs() / NANOSECONDS_PER_SECOND, nanoseconds.abs() % NANOSECONDS_PER_SECOND)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use pinfold_base::Cid;
 use super::ReadError;
 use super::source::BlockSource;
 use super::walk::{Visit, Walk};
-use crate::{MAX_BLOCK_BYTES, Verified, codec, dag_pb_links, links};
+use crate::{Link, MAX_BLOCK_BYTES, Verified, codec, dag_pb_links, links};
 
 pub use super::visited::Visited;
 
@@ -44,21 +44,13 @@ impl<S: BlockSource> Traversal<S> {
         mut is_wanted: impl FnMut(&Cid) -> Result<bool, ReadError>,
     ) -> Result<(), ReadError> {
         let parent = block.cid();
-        let data = block.data();
-        let children: Vec<(Cid, Bytes, u64)> =
-            match (parent.codec() == codec::DAG_PB).then(|| dag_pb_links(parent, data)) {
-                Some(Ok(named)) => named.into_iter().map(|link| (link.cid, link.name, link.dag_bytes)).collect(),
-                Some(Err(_)) | None => {
-                    links(parent, data)?.into_iter().map(|cid| (cid, Bytes::new(), MAX_BLOCK_BYTES as u64)).collect()
-                }
-            };
         let mut visits = Vec::new();
-        for (cid, name, expected_bytes) in children {
+        for Link { cid, name, dag_bytes } in children(block)? {
             if is_wanted(&cid)? {
                 // The name is copied, because a reference would keep the whole block in memory.
                 let name = Bytes::copy_from_slice(&name);
                 let tag = Edge { parent: Some(Box::new(*parent)), name, depth: edge.depth + 1 };
-                visits.push(Visit { cid, expected_bytes, tag });
+                visits.push(Visit { cid, expected_bytes: dag_bytes, tag });
             }
         }
         self.0.push(visits.into_iter());
@@ -69,4 +61,15 @@ impl<S: BlockSource> Traversal<S> {
     pub fn set_caller_bytes(&mut self, bytes: usize) {
         self.0.set_caller_bytes(bytes);
     }
+}
+
+/// Returns the links of a block. Only those of dag-pb have names and sizes; the others get the maximum block size.
+fn children(block: &Verified) -> Result<Vec<Link>, ReadError> {
+    if block.cid().codec() == codec::DAG_PB
+        && let Ok(named) = dag_pb_links(block.cid(), block.data())
+    {
+        return Ok(named);
+    }
+    let unnamed = |cid| Link { name: Bytes::new(), cid, dag_bytes: MAX_BLOCK_BYTES as u64 };
+    Ok(links(block.cid(), block.data())?.into_iter().map(unnamed).collect())
 }

@@ -48,7 +48,8 @@ impl Visited {
             return Ok(());
         }
         let key = self.node_key(cid);
-        remember(&mut self.nodes, key).map(drop)
+        remember(&mut self.nodes, key)?;
+        Ok(())
     }
 
     /// Whether another visit to this block would find nothing new, neither in the block nor below it.

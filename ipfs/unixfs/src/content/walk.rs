@@ -157,6 +157,7 @@ impl<S: BlockSource, T> Walk<S, T> {
         if self.permit.is_none() {
             self.permit = self.permits.try_acquire().ok();
         }
+
         loop {
             self.skip_visited();
             let Some((visit, state)) = self.pending.pop() else { return Ok(None) };
@@ -172,21 +173,27 @@ impl<S: BlockSource, T> Walk<S, T> {
                 State::Failed(error) => return Err(ReadError::Source(*error)),
                 state @ (State::Waiting | State::Requested(_)) => self.pending.push((visit, state)),
             }
-            let (batch, answer) = match self.running.pop_front() {
-                Some(Request { batch, answer }) => {
-                    (batch, answer.await.unwrap_or_else(|error| Err(Error::internal(error.to_string()))))
-                }
-                None => {
-                    // Request the next block even if it has also been requested for a later visit.
-                    if let (Some(visited), Some((next, _))) = (&mut self.visited, self.pending.last()) {
-                        visited.end_request(&next.cid);
-                    }
-                    let (batch, cids) = self.choose_batch();
-                    (batch, self.source.blocks(cids).await)
-                }
-            };
-            self.receive(batch, answer);
+            self.receive_next_batch().await;
         }
+    }
+
+    /// Waits for the oldest running request, or for a new one if none is running.
+    async fn receive_next_batch(&mut self) {
+        if let Some(Request { batch, answer }) = self.running.pop_front() {
+            let answer = answer.await.unwrap_or_else(|error| Err(Error::internal(error.to_string())));
+            self.receive(batch, answer);
+            return;
+        }
+
+        // Request the next block even if it has also been requested for a later visit.
+        if let Some(visited) = &mut self.visited
+            && let Some((next, _)) = self.pending.last()
+        {
+            visited.end_request(&next.cid);
+        }
+        let (batch, cids) = self.choose_batch();
+        let answer = self.source.blocks(cids).await;
+        self.receive(batch, answer);
     }
 
     /// Requests the next blocks in the background, unless enough blocks are already available.
@@ -227,9 +234,12 @@ impl<S: BlockSource, T> Walk<S, T> {
             if !cids.is_empty() && (bytes + expected > BATCH_BYTES || cids.len() == max_blocks) {
                 break;
             }
-            if self.visited.as_mut().is_some_and(|visited| !visited.begin_request(&visit.cid)) {
+            if let Some(visited) = &mut self.visited
+                && !visited.begin_request(&visit.cid)
+            {
                 continue;
             }
+
             *state = State::Requested(self.last_batch);
             cids.push(visit.cid);
             bytes += expected;
@@ -245,6 +255,7 @@ impl<S: BlockSource, T> Walk<S, T> {
             Err(error) => (Vec::new(), Some(error)),
         };
         let mut blocks = blocks.into_iter();
+
         let is_requested = |state: &State| matches!(state, State::Requested(number) if *number == batch);
         let requested = self.pending.iter_mut().rev().filter(|(_, state)| is_requested(state));
         for (at, (visit, state)) in requested.enumerate() {
@@ -262,7 +273,9 @@ impl<S: BlockSource, T> Walk<S, T> {
                 (None, Some(error)) => State::Failed(Box::new(error)),
                 (None, None) => State::Waiting,
             };
-            if let (State::Waiting, Some(visited)) = (&*state, &mut self.visited) {
+            if matches!(state, State::Waiting)
+                && let Some(visited) = &mut self.visited
+            {
                 visited.end_request(&visit.cid);
             }
         }

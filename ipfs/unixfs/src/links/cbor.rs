@@ -44,12 +44,17 @@ impl<'a> Scanner<'a> {
         while needed > 0 || !outer.is_empty() {
             let head = self.head()?;
             if head == (SIMPLE, None) {
-                needed = outer.pop().filter(|_| needed == 0).ok_or("the end of a container that is not open")?;
+                match outer.pop() {
+                    Some(outer_needed) if needed == 0 => needed = outer_needed,
+                    Some(_) | None => return Err("the end of a container that is not open".to_owned()),
+                }
                 continue;
             }
             needed = needed.saturating_sub(1);
             match head {
-                (BYTES | TEXT, Some(length)) => drop(self.take(length)?),
+                (BYTES | TEXT, Some(length)) => {
+                    self.take(length)?;
+                }
                 (LIST, Some(length)) => needed = needed.saturating_add(length),
                 (MAP, Some(length)) => needed = needed.saturating_add(length.saturating_mul(2)),
                 (BYTES | TEXT | LIST | MAP, None) => outer.push(std::mem::take(&mut needed)),
@@ -71,7 +76,9 @@ impl<'a> Scanner<'a> {
         let number = match first & 0x1f {
             small @ 0..24 => Some(u64::from(small)),
             size @ 24..28 => {
-                Some(self.take(1 << (size - 24))?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+                // The number follows in 1, 2, 4 or 8 bytes.
+                let bytes = self.take(1 << (size - 24))?;
+                Some(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
             }
             31 => None,
             _ => return Err(format!("the reserved byte {first:#x}")),

@@ -14,9 +14,9 @@ const SUBMODULE: &[u8] = b"160000 ";
 
 pub fn scan(data: &[u8], add: Add<'_>) -> Result<(), String> {
     let (head, mut body) = data.split_once_str(b"\0").ok_or("no header")?;
-    let mut link = |digest: &[u8]| {
-        let hash = Multihash::wrap(SHA1, digest).ok().filter(|_| digest.len() == SHA1_BYTES);
-        add(Target::new_v1(codec::GIT_RAW, hash.ok_or("a link is not a SHA-1 hash")?))
+    let mut link = |digest: &[u8]| match Multihash::wrap(SHA1, digest) {
+        Ok(hash) if digest.len() == SHA1_BYTES => add(Target::new_v1(codec::GIT_RAW, hash)),
+        Ok(_) | Err(_) => Err("a link is not a SHA-1 hash".to_owned()),
     };
     match head.split_once_str(b" ").map(|(kind, _)| kind) {
         Some(b"blob") => {}

@@ -48,15 +48,17 @@ fn find(cid: &Cid, data: &Bytes, inline: Inline) -> Result<Vec<Cid>, InvalidBloc
 fn collect(codec: u64, data: &Bytes, inline: Inline, found: &mut Vec<Cid>) -> Result<(), String> {
     let mut add = |target: Target| {
         let is_inline = target.hash().code() == IDENTITY;
-        match target.hash().resize::<64>() {
-            Ok(hash) if !is_inline || inline == Inline::Keep => {
-                found.push(Cid::new(target.version(), target.codec(), hash).map_err(|error| error.to_string())?);
-                Ok(())
-            }
-            _ if is_inline => collect(target.codec(), &Bytes::copy_from_slice(target.hash().digest()), inline, found),
-            _ => Err("link: the digest has more than 64 bytes".to_owned()),
+        let is_replaced = is_inline && inline == Inline::Replace;
+        if !is_replaced && let Ok(hash) = target.hash().resize::<64>() {
+            found.push(Cid::new(target.version(), target.codec(), hash).map_err(|error| error.to_string())?);
+            Ok(())
+        } else if is_inline {
+            collect(target.codec(), &Bytes::copy_from_slice(target.hash().digest()), inline, found)
+        } else {
+            Err("link: the digest has more than 64 bytes".to_owned())
         }
     };
+
     let (name, scanned) = match codec {
         codec::RAW | codec::CBOR | codec::JSON => return Ok(()),
         codec::DAG_PB => ("dag-pb", dag_pb_targets(data, &mut add)),
@@ -71,9 +73,11 @@ fn collect(codec: u64, data: &Bytes, inline: Inline, found: &mut Vec<Cid>) -> Re
 
 /// Refuses codecs that [`links`] does not support. Call this before a block is fetched.
 pub fn check_codec_known(cid: &Cid) -> Result<(), InvalidBlock> {
+    if is_leaf(cid) {
+        return Ok(());
+    }
     match cid.codec() {
         codec::DAG_PB | codec::DAG_CBOR | codec::DAG_JSON | codec::DAG_JOSE | codec::GIT_RAW => Ok(()),
-        _ if is_leaf(cid) => Ok(()),
         other => Err(InvalidBlock::new(cid, unknown_codec(other))),
     }
 }
