@@ -81,7 +81,9 @@ impl Catalog {
             Some(Pack { name: name(file).strip_suffix(".car")?.to_owned(), bytes: file.size, block_bytes: 0 })
         };
         let packs: Vec<Pack> = target.list(PACKS).await?.iter().filter_map(pack).collect();
-        packs.iter().for_each(|pack| _ = indexes.remove(&pack.name));
+        for pack in &packs {
+            indexes.remove(&pack.name);
+        }
         let names: Vec<String> = packs.iter().map(|pack| pack.name.clone()).collect();
         let mut catalog =
             Catalog { connection, packs, stray_indexes: indexes.into_iter().collect(), position: 0, _file: file };
@@ -100,14 +102,15 @@ impl Catalog {
         pack.block_bytes = index.entries.iter().map(|entry| entry.length).sum();
         for (_, piece) in pieces(&index.entries) {
             let sql = format!("INSERT OR IGNORE INTO blocks VALUES {}", vec!["(?,?,?,?,?)"; piece.len()].join(","));
-            let query = piece.iter().fold(sqlx::query(AssertSqlSafe(sql)), |query, entry| {
-                query
+            let mut query = sqlx::query(AssertSqlSafe(sql));
+            for entry in piece {
+                query = query
                     .bind(entry.cid.as_slice())
                     .bind(number as i64)
                     .bind(entry.offset as i64)
                     .bind(entry.length as i64)
-                    .bind(entry.encode_to_vec())
-            });
+                    .bind(entry.encode_to_vec());
+            }
             query.execute(&mut self.connection).await.map_err(failed)?;
         }
         Ok(())
@@ -120,9 +123,14 @@ impl Catalog {
                 "INSERT OR IGNORE INTO reached (cid, deep, pin, peer) VALUES {}",
                 vec!["(?,?,?,?)"; piece.len()].join(",")
             );
-            let query = piece.iter().fold(sqlx::query(AssertSqlSafe(sql)), |query, need| {
-                query.bind(need.cid.as_slice()).bind(need.deep).bind(need.pin.as_slice()).bind(need.peer.as_slice())
-            });
+            let mut query = sqlx::query(AssertSqlSafe(sql));
+            for need in piece {
+                query = query
+                    .bind(need.cid.as_slice())
+                    .bind(need.deep)
+                    .bind(need.pin.as_slice())
+                    .bind(need.peer.as_slice());
+            }
             query.execute(&mut self.connection).await.map_err(failed)?;
         }
         Ok(())
@@ -140,10 +148,11 @@ impl Catalog {
             && let Some(row) = rows.try_next().await.map_err(failed)?
         {
             self.position = row.get(0);
-            let entry = row.get::<Option<&[u8]>, _>(5);
-            bytes += entry.map_or(0, <[u8]>::len);
+            let encoded = row.get::<Option<&[u8]>, _>(5);
+            bytes += encoded.map_or(0, <[u8]>::len);
             let need = Need { cid: row.get(1), deep: row.get(2), pin: row.get(3), peer: row.get(4) };
-            next.push((need, entry.map(Entry::decode).transpose().map_err(failed)?));
+            let entry = encoded.map(Entry::decode).transpose().map_err(failed)?;
+            next.push((need, entry));
         }
         Ok(next)
     }
@@ -151,7 +160,8 @@ impl Catalog {
     /// Begins a new walk.
     pub async fn forget_reached(&mut self) -> Result<()> {
         self.position = 0;
-        sqlx::query("DELETE FROM reached").execute(&mut self.connection).await.map(drop).map_err(failed)
+        sqlx::query("DELETE FROM reached").execute(&mut self.connection).await.map_err(failed)?;
+        Ok(())
     }
 
     /// The entries of the reached blocks, each with the number of its pack, in the order in which they are stored.
@@ -159,7 +169,9 @@ impl Catalog {
         let sql = "SELECT pack, entry FROM blocks WHERE cid IN (SELECT cid FROM reached) ORDER BY pack, start";
         let rows = sqlx::query(sql).fetch(&mut self.connection).map_err(failed);
         rows.and_then(async |row| {
-            Ok((row.get::<i64, _>(0) as usize, Entry::decode(row.get::<&[u8], _>(1)).map_err(failed)?))
+            let pack = row.get::<i64, _>(0) as usize;
+            let entry = Entry::decode(row.get::<&[u8], _>(1)).map_err(failed)?;
+            Ok((pack, entry))
         })
         .boxed()
     }
@@ -179,6 +191,7 @@ async fn read_index(target: Target, name: String, access: Access) -> Result<Inde
     if let Some(index) = target.get(&index_path(&name)).await?.and_then(|file| Index::from_file(&file)) {
         return Ok(index);
     }
+
     let index = Index::from_pack(&target.get(&pack_path(&name)).await?.unwrap_or_default());
     if access == Access::Write {
         target.put(&index_path(&name), index.to_file()).await?;

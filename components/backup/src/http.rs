@@ -39,10 +39,12 @@ impl HttpService for Service {
 
 /// The kind decides whether `object_store` tries again.
 fn classify(error: reqwest::Error) -> HttpError {
-    let kind = match &error {
-        error if error.is_connect() => HttpErrorKind::Connect,
-        error if error.is_timeout() => HttpErrorKind::Timeout,
-        _ => HttpErrorKind::Interrupted,
+    let kind = if error.is_connect() {
+        HttpErrorKind::Connect
+    } else if error.is_timeout() {
+        HttpErrorKind::Timeout
+    } else {
+        HttpErrorKind::Interrupted
     };
     HttpError::new(kind, std::io::Error::other(pinfold_common::error::root_cause(&error).to_string()))
 }

@@ -16,6 +16,9 @@ pub const INDEXES: &str = "index";
 /// A pack is closed when it has this size, or this many blocks.
 const PACK_BYTES: usize = 16 << 20;
 const PACK_BLOCKS: usize = 20_000;
+/// Extra capacity for the last block of a pack, which exceeds [`PACK_BYTES`].
+const SPARE_BYTES: usize = 4 << 20;
+const SHA256_BYTES: usize = 32;
 const PARALLEL_UPLOADS: usize = 3;
 /// The root in the header of each pack: the CID of no data, so that `ipfs dag import` finds it complete.
 const NO_ROOT: [u8; 4] = [1, 0x55, 0, 0];
@@ -71,8 +74,12 @@ impl Entry {
     /// Returns the block, unless it or this entry is damaged. `bytes` is the part of the pack that begins at `start`.
     pub fn block(&self, bytes: &Bytes, start: u64) -> Option<Verified> {
         let from = usize::try_from(self.offset.checked_sub(start)?).ok()?;
-        let to = from.checked_add(usize::try_from(self.length).ok()?).filter(|to| *to <= bytes.len())?;
-        Verified::check(Cid::try_from(self.cid.as_slice()).ok()?, bytes.slice(from..to)).ok()
+        let to = from.checked_add(usize::try_from(self.length).ok()?)?;
+        if to > bytes.len() {
+            return None;
+        }
+        let cid = Cid::try_from(self.cid.as_slice()).ok()?;
+        Verified::check(cid, bytes.slice(from..to)).ok()
     }
 
     pub fn describes(&self, block: &Verified) -> bool {
@@ -88,8 +95,9 @@ impl Index {
     }
 
     pub fn from_file(file: &[u8]) -> Option<Index> {
-        let (hash, bytes) = file.split_at_checked(32)?;
-        Index::decode(bytes).ok().filter(|_| crate::sha256(bytes) == hash)
+        let (hash, bytes) = file.split_at_checked(SHA256_BYTES)?;
+        let index = Index::decode(bytes).ok()?;
+        if crate::sha256(bytes) == hash { Some(index) } else { None }
     }
 
     /// Lists the intact blocks of a pack.
@@ -97,13 +105,15 @@ impl Index {
         let mut entries = Vec::new();
         let mut rest = &pack[..];
         // The first section is the header, which is no block.
-        while let Some((mut section, after)) =
-            prost::decode_length_delimiter(&mut rest).ok().and_then(|length| rest.split_at_checked(length))
+        while let Ok(length) = prost::decode_length_delimiter(&mut rest)
+            && let Some((mut section, after)) = rest.split_at_checked(length)
         {
             rest = after;
             let Ok(cid) = Cid::read_bytes(&mut section) else { continue };
             let offset = pack.len() - after.len() - section.len();
-            entries.extend(Verified::check(cid, pack.slice_ref(section)).map(|block| Entry::of(&block, offset)));
+            if let Ok(block) = Verified::check(cid, pack.slice_ref(section)) {
+                entries.push(Entry::of(&block, offset));
+            }
         }
         Index { entries }
     }
@@ -126,9 +136,10 @@ impl Packer<'_> {
 
     pub async fn add(&mut self, block: &Verified) -> Result<Entry> {
         if self.pack.is_empty() {
-            self.pack.reserve(PACK_BYTES + (4 << 20));
+            self.pack.reserve(PACK_BYTES + SPARE_BYTES);
             self.pack.extend(car::writer::header(&Cid::try_from(&NO_ROOT[..]).unwrap_or_default()));
         }
+
         car::writer::begin_section(block.cid(), block.data().len(), &mut self.pack);
         let entry = Entry::of(block, self.pack.len());
         self.pack.extend_from_slice(block.data());
@@ -144,6 +155,7 @@ impl Packer<'_> {
         let pack = std::mem::take(&mut self.pack);
         let index = std::mem::take(&mut self.index).to_file();
         self.written_bytes += (pack.len() + index.len()) as u64;
+
         let target = self.target.clone();
         let name = crate::random_name();
         self.uploads.push(AbortOnDropHandle::new(tokio::spawn(async move {

@@ -36,11 +36,15 @@ impl Retention {
     fn kept(&self, manifests: &[Manifest]) -> Vec<Manifest> {
         let counts = |manifest: &&Manifest| self.cluster_id.as_ref().is_none_or(|id| *id == manifest.cluster_id);
         let newest = || manifests.iter().rev().filter(counts);
-        let kept: Vec<&Manifest> = newest()
-            .take(self.keep.max(1))
-            .chain(newest().filter(|manifest| manifest.is_complete()).take(self.keep.max(1)))
-            .chain(newest().find(|manifest| manifest.with_keys && !self.thorough))
-            .collect();
+        let keep = self.keep.max(1);
+
+        let mut kept: Vec<&Manifest> = newest().take(keep).collect();
+        kept.extend(newest().filter(|manifest| manifest.is_complete()).take(keep));
+        if !self.thorough
+            && let Some(with_keys) = newest().find(|manifest| manifest.with_keys)
+        {
+            kept.push(with_keys);
+        }
         manifests.iter().filter(|manifest| !counts(manifest) || kept.contains(manifest)).cloned().collect()
     }
 }
@@ -61,9 +65,21 @@ pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Pr
     if kept.len() == manifests.len() && !retention.thorough {
         return Ok(Pruned::default());
     }
+
     let mut catalog = Catalog::load(target, Access::Write).await?;
+    mark_needed(target, &mut catalog, &kept).await?;
+    delete_others(target, &kept).await?;
+
+    let waste = if retention.thorough { 0.0 } else { WASTE };
+    let freed_bytes = compact(target, &mut catalog, waste, progress).await?;
+    Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes })
+}
+
+/// Reaches all blocks that these backups need. Fails if one of them has lost blocks.
+async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) -> Result<()> {
     for manifest in kept.iter().rev() {
-        let gaps = walk(&mut catalog, Snapshot::fetch(target, manifest.clone()).await?.pins()?).await?;
+        let mut snapshot = Snapshot::fetch(target, manifest.clone()).await?;
+        let gaps = walk(catalog, snapshot.pins()?).await?;
         // The blocks below a missing one would look unused, although a later backup may mend the gap.
         if gaps.blocks > manifest.missing_blocks + manifest.unfinished_blocks {
             let name = &manifest.name;
@@ -72,22 +88,27 @@ pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Pr
             )));
         }
     }
-    delete_others(target, &kept).await?;
+    Ok(())
+}
 
+/// Deletes the packs of which more than the share `waste` has not been reached, after copying their reached blocks to
+/// new packs. Returns the number of freed bytes.
+async fn compact(target: &Target, catalog: &mut Catalog, waste: f64, progress: &Progress) -> Result<u64> {
     let needed = catalog.reached_bytes().await?;
-    let waste = if retention.thorough { 0.0 } else { WASTE };
-    let is_wasteful = |(pack, needed): (&crate::catalog::Pack, &Option<u64>)| {
-        needed.is_none_or(|needed| (needed as f64) < pack.block_bytes as f64 * (1.0 - waste))
-    };
-    let mut doomed: Vec<bool> = catalog.packs.iter().zip(&needed).map(is_wasteful).collect();
+    let mut is_obsolete = Vec::with_capacity(needed.len());
+    for (pack, needed_bytes) in catalog.packs.iter().zip(needed) {
+        let min_bytes = pack.block_bytes as f64 * (1.0 - waste);
+        is_obsolete.push(needed_bytes.is_none_or(|bytes| (bytes as f64) < min_bytes));
+    }
+
     let mut packer = Packer::new(target);
-    let selected = doomed.clone();
-    let mut runs = read_reached(target, &mut catalog, move |pack| selected[pack]);
+    let selected = is_obsolete.clone();
+    let mut runs = read_reached(target, catalog, move |pack| selected[pack]);
     while let Some(run) = runs.try_next().await? {
         for (_, block) in run.blocks {
             // A damaged block stays where it is, for `ctl backup verify` to report.
             let Some(block) = block else {
-                doomed[run.pack] = false;
+                is_obsolete[run.pack] = false;
                 continue;
             };
             progress.add(block.data().len());
@@ -98,7 +119,10 @@ pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Pr
     let written_bytes = packer.finish().await?;
 
     let mut deleted_bytes = 0;
-    for (pack, _) in catalog.packs.iter().zip(doomed).filter(|(_, is_doomed)| *is_doomed) {
+    for (number, pack) in catalog.packs.iter().enumerate() {
+        if !is_obsolete[number] {
+            continue;
+        }
         target.delete(&pack_path(&pack.name)).await?;
         target.delete(&index_path(&pack.name)).await?;
         deleted_bytes += pack.bytes;
@@ -106,5 +130,5 @@ pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Pr
     for name in &catalog.stray_indexes {
         target.delete(&index_path(name)).await?;
     }
-    Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes: deleted_bytes.saturating_sub(written_bytes) })
+    Ok(deleted_bytes.saturating_sub(written_bytes))
 }

@@ -68,39 +68,57 @@ pub async fn push(
 ) -> Result<Pushed> {
     let work = async {
         target.remove_unfinished(PACKS);
-        let mut uploaded_bytes = 0;
-        let mut round = 1;
-        let (mut snapshot, missing, unfinished) = loop {
-            let mut catalog = Catalog::load(target, Access::Write).await?;
-            let mut snapshot = Snapshot::take(target, cluster.export().await?).await?;
-            let mut push = Push {
-                cluster,
-                progress,
-                packer: Packer::new(target),
-                missing: Gaps::default(),
-                unfinished: Gaps::default(),
-                lost: HashMap::new(),
-                is_outdated: false,
-            };
-            push.add_pins(&mut catalog, &mut snapshot).await?;
-            drop(catalog);
-            uploaded_bytes += push.packer.finish().await?;
-            if !push.is_outdated || round == ROUNDS {
-                break (snapshot, push.missing, push.unfinished);
-            }
-            round += 1;
-        };
-        (snapshot.manifest.missing_blocks, snapshot.manifest.unfinished_blocks) = (missing.blocks, unfinished.blocks);
-        let earlier = snapshots(target).await?.0;
+        let Uploaded { mut snapshot, uploaded_bytes, missing, unfinished } = upload(target, cluster, progress).await?;
+        snapshot.manifest.missing_blocks = missing.blocks;
+        snapshot.manifest.unfinished_blocks = unfinished.blocks;
+
+        let (earlier, _damaged) = snapshots(target).await?;
         let previous = earlier.iter().rfind(|manifest| manifest.cluster_id == snapshot.manifest.cluster_id);
-        let keep = keep.unwrap_or(previous.map_or(0, |manifest| manifest.keep).max(DEFAULT_KEEP));
+        let default_keep = previous.map_or(0, |manifest| manifest.keep).max(DEFAULT_KEEP);
+        let keep = keep.unwrap_or(default_keep);
         snapshot.manifest.keep = keep;
         snapshot.store(target).await?;
+
         let retention = Retention { keep, cluster_id: Some(snapshot.manifest.cluster_id.clone()), thorough: false };
         let pruned = expire(target, &retention, &Progress::default()).await;
         Ok(Pushed { manifest: snapshot.manifest, uploaded_bytes, missing, unfinished, pruned })
     };
     locked(target, work).await
+}
+
+/// A snapshot whose blocks are in the target, but which has not been stored itself.
+struct Uploaded {
+    snapshot: Snapshot,
+    uploaded_bytes: u64,
+    missing: Gaps,
+    unfinished: Gaps,
+}
+
+/// Exports the pinset and uploads its blocks, up to [`ROUNDS`] times.
+async fn upload(target: &Target, cluster: &dyn BackedUpCluster, progress: &Progress) -> Result<Uploaded> {
+    let mut uploaded_bytes = 0;
+    let mut round = 1;
+    loop {
+        let mut catalog = Catalog::load(target, Access::Write).await?;
+        let mut snapshot = Snapshot::take(target, cluster.export().await?).await?;
+        let mut push = Push {
+            cluster,
+            progress,
+            packer: Packer::new(target),
+            missing: Gaps::default(),
+            unfinished: Gaps::default(),
+            lost: HashMap::new(),
+            is_outdated: false,
+        };
+        push.add_pins(&mut catalog, &mut snapshot).await?;
+        drop(catalog);
+        uploaded_bytes += push.packer.finish().await?;
+
+        if !push.is_outdated || round == ROUNDS {
+            return Ok(Uploaded { snapshot, uploaded_bytes, missing: push.missing, unfinished: push.unfinished });
+        }
+        round += 1;
+    }
 }
 
 struct Push<'a> {
@@ -135,41 +153,63 @@ impl Push<'_> {
             if next.is_empty() {
                 return Ok(());
             }
+
             let mut new = Vec::new();
             let mut lacking = Vec::new();
             for (need, entry) in next {
-                match entry {
-                    None => new.push(need),
-                    Some(entry) if !links.follow(catalog, &need, entry.clone()).await? => lacking.push(need),
-                    Some(_) => {}
+                let Some(entry) = entry else {
+                    new.push(need);
+                    continue;
+                };
+                if !links.follow(catalog, &need, entry).await? {
+                    lacking.push(need);
                 }
             }
-            new.sort_by(|one, other| one.peer.cmp(&other.peer));
-            let groups =
-                new.chunk_by(|one, other| one.peer == other.peer).flat_map(|group| group.chunks(BLOCKS_PER_READ));
-            let reads: Vec<_> = groups.map(|group| read(self.cluster, group.to_vec())).collect();
-            let mut blocks = stream::iter(reads).flatten_unordered(PARALLEL_READS);
-            while let Some((need, block)) = blocks.next().await {
-                let is_whole = match block {
-                    Ok(block) => {
-                        self.progress.add(block.data().len());
-                        let entry = self.packer.add(&block).await?;
-                        links.follow(catalog, &need, entry).await?
-                    }
-                    Err(error) => {
-                        // This fails if the problem is the connection to the cluster, and not the block.
-                        if error.code != Code::NotFound {
-                            self.cluster.is_pinned(&need.pin).await?;
-                        }
-                        false
-                    }
-                };
-                lacking.extend((!is_whole).then_some(need));
-            }
+
+            lacking.extend(self.copy_blocks(catalog, &mut links, new).await?);
             for need in lacking {
                 self.note_lacking(&need, were_stored).await?;
             }
         }
+    }
+
+    /// Copies blocks from the cluster to the target, and follows their links. Returns the blocks whose data or links
+    /// cannot be read.
+    async fn copy_blocks(
+        &mut self,
+        catalog: &mut Catalog,
+        links: &mut Links,
+        mut needs: Vec<Need>,
+    ) -> Result<Vec<Need>> {
+        needs.sort_by(|one, other| one.peer.cmp(&other.peer));
+        let mut reads = Vec::new();
+        for of_one_peer in needs.chunk_by(|one, other| one.peer == other.peer) {
+            for group in of_one_peer.chunks(BLOCKS_PER_READ) {
+                reads.push(read(self.cluster, group.to_vec()));
+            }
+        }
+
+        let mut lacking = Vec::new();
+        let mut blocks = stream::iter(reads).flatten_unordered(PARALLEL_READS);
+        while let Some((need, block)) = blocks.next().await {
+            match block {
+                Ok(block) => {
+                    self.progress.add(block.data().len());
+                    let entry = self.packer.add(&block).await?;
+                    if !links.follow(catalog, &need, entry).await? {
+                        lacking.push(need);
+                    }
+                }
+                Err(error) => {
+                    // This fails if the problem is the connection to the cluster, and not the block.
+                    if error.code != Code::NotFound {
+                        self.cluster.is_pinned(&need.pin).await?;
+                    }
+                    lacking.push(need);
+                }
+            }
+        }
+        Ok(lacking)
     }
 
     async fn note_lacking(&mut self, need: &Need, was_stored: bool) -> Result<()> {
@@ -179,11 +219,20 @@ impl Push<'_> {
         if !self.lost.contains_key(&need.pin) {
             let is_pinned = self.cluster.is_pinned(&need.pin).await?;
             // The pinset does not know at once that a pin is stored, least of all after an upgrade.
-            let is_lost = was_stored || is_pinned && self.cluster.status(&need.pin).await?.iter().any(may_have_had_all);
-            self.is_outdated |= is_lost && !(was_stored && is_pinned);
+            let is_lost =
+                was_stored || (is_pinned && self.cluster.status(&need.pin).await?.iter().any(may_have_had_all));
+            let is_as_exported = was_stored && is_pinned;
+            if is_lost && !is_as_exported {
+                self.is_outdated = true;
+            }
             self.lost.insert(need.pin.clone(), is_lost);
         }
-        if self.lost[&need.pin] { &mut self.missing } else { &mut self.unfinished }.add(need);
+
+        if self.lost[&need.pin] {
+            self.missing.add(need);
+        } else {
+            self.unfinished.add(need);
+        }
         Ok(())
     }
 }
@@ -194,34 +243,60 @@ fn may_have_had_all(peer: &PeerStatus) -> bool {
 
 /// Returns each of these blocks, or why it cannot be read.
 fn read(cluster: &dyn BackedUpCluster, needs: Vec<Need>) -> BoxStream<'_, (Need, Result<Verified>)> {
-    type Open = Option<BoxStream<'static, Result<Verified>>>;
-    let start: (VecDeque<Need>, Open) = (needs.into(), None);
-    let blocks = stream::unfold(start, move |(mut needs, mut open)| async move {
-        let need = needs.pop_front()?;
-        let is_wanted = |block: &Verified| block.cid().to_bytes() == need.cid;
-        if let Some(blocks) = &mut open
+    let reader = BlockReader { cluster, needs: needs.into(), open: None };
+    let blocks = stream::unfold(reader, |mut reader| async move {
+        let need = reader.needs.pop_front()?;
+        let block = reader.read(&need).await;
+        Some(((need, block), reader))
+    });
+    blocks.boxed()
+}
+
+/// Reads a list of blocks from the cluster, with as few requests as possible.
+struct BlockReader<'a> {
+    cluster: &'a dyn BackedUpCluster,
+    /// The blocks that follow the current one.
+    needs: VecDeque<Need>,
+    /// The rest of the latest response.
+    open: Option<BoxStream<'static, Result<Verified>>>,
+}
+
+impl BlockReader<'_> {
+    async fn read(&mut self, need: &Need) -> Result<Verified> {
+        if let Some(blocks) = &mut self.open
             && let Some(Ok(block)) = blocks.next().await
-            && is_wanted(&block)
+            && block.cid().to_bytes() == need.cid
         {
-            return Some(((need, Ok(block)), (needs, open)));
+            return Ok(block);
         }
-        let cids =
-            || std::iter::once(&need).chain(&needs).map_while(|need| Cid::try_from(need.cid.as_slice()).ok()).collect();
+
         let mut attempt = 1;
-        let error = loop {
-            let first = async {
-                let mut blocks = cluster.blocks(cids(), &need.peer).await?;
-                let first = blocks.next().await.transpose()?.filter(is_wanted);
-                Ok::<_, Error>((first.ok_or_else(|| Error::unavailable("the peer has not sent the block"))?, blocks))
-            };
-            match first.await {
-                Ok((block, blocks)) => return Some(((need, Ok(block)), (needs, Some(blocks)))),
-                Err(error) if error.code == Code::NotFound || attempt == ATTEMPTS => break error,
+        loop {
+            match self.request(need).await {
+                Ok(block) => return Ok(block),
+                Err(error) if error.code == Code::NotFound || attempt == ATTEMPTS => {
+                    self.open = None;
+                    return Err(error);
+                }
                 Err(_) => tokio::time::sleep(PAUSE * attempt).await,
             }
             attempt += 1;
-        };
-        Some(((need, Err(error)), (needs, None)))
-    });
-    blocks.boxed()
+        }
+    }
+
+    /// Requests this block and all that follow it. Returns the first, and keeps the response open for the others.
+    async fn request(&mut self, need: &Need) -> Result<Verified> {
+        let cids: Vec<Cid> = std::iter::once(need)
+            .chain(&self.needs)
+            .map_while(|need| Cid::try_from(need.cid.as_slice()).ok())
+            .collect();
+        let mut blocks = self.cluster.blocks(cids, &need.peer).await?;
+        match blocks.next().await.transpose()? {
+            Some(block) if block.cid().to_bytes() == need.cid => {
+                self.open = Some(blocks);
+                Ok(block)
+            }
+            Some(_) | None => Err(Error::unavailable("the peer has not sent the block")),
+        }
+    }
 }

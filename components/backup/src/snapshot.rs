@@ -28,6 +28,9 @@ const MANIFEST: &str = ".json";
 const PINSET: &str = ".pinset.jsonl";
 const USERS: &str = ".users.pb";
 const NAMES: &str = ".names.pb";
+/// Number of parts of a pinset that are uploaded in parallel.
+const PARALLEL_PARTS: usize = 2;
+const COPY_BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -80,6 +83,20 @@ fn path(name: &str, suffix: &str) -> String {
     format!("{FOLDER}/{name}{suffix}")
 }
 
+fn damaged(target: &Target, file: &str) -> Error {
+    Error::internal(format!("{target}: {file} is damaged; choose another backup with --name"))
+}
+
+/// Reads a file that contains one message, and checks it against its hash in hexadecimal digits.
+async fn fetch_message<M: prost::Message + Default>(target: &Target, file: &str, sha256: &str) -> Result<M> {
+    match target.get(file).await? {
+        Some(bytes) if hex::encode(crate::sha256(&bytes)) == sha256 => {
+            M::decode(bytes).map_err(|_| damaged(target, file))
+        }
+        Some(_) | None => Err(damaged(target, file)),
+    }
+}
+
 /// Returns the manifests in a target, the oldest first, and the names of those that are damaged.
 pub async fn snapshots(target: &Target) -> Result<(Vec<Manifest>, Vec<String>)> {
     let mut manifests = Vec::<Manifest>::new();
@@ -104,6 +121,7 @@ pub async fn choose(target: &Target, name: Option<&str>) -> Result<Manifest> {
         let found = manifests.into_iter().find(|manifest| manifest.name == name);
         return found.ok_or_else(|| Error::not_found(format!("{target} has no backup {name:?}; {advice}")));
     }
+
     let newest = manifests.pop().ok_or_else(|| Error::not_found(format!("{target} has no finished backup")))?;
     // After a disaster, the newest backup may be that of a new, empty cluster.
     if !damaged.is_empty() || manifests.iter().any(|other| other.cluster_id != newest.cluster_id) {
@@ -134,42 +152,49 @@ impl Snapshot {
         let mut file = BufWriter::new(tempfile::tempfile_in(&target.scratch).map_err(failed)?);
         let mut writer = PinWriter::default();
         let mut hash = Context::new(&SHA256);
+
         let mut accounts = None;
         let mut objects = 0;
-        let mut expected = (0, 0);
+        let mut expected_pins = 0;
+        let mut expected_objects = 0;
         let mut names = ListNamesReply::default();
         while let Some(reply) = export.try_next().await? {
             let mut lines = Vec::new();
             for pin in &reply.pins {
                 writer.append(&mut lines, pin, PinSource::Export)?;
-                (manifest.pins, manifest.size) = (manifest.pins + 1, manifest.size.saturating_add(pin.size_bytes));
+                manifest.pins += 1;
+                manifest.size = manifest.size.saturating_add(pin.size_bytes);
             }
             names.names.extend(reply.names);
             objects += reply.objects.len() as u64;
-            reply.objects.into_iter().try_for_each(|object| PinObjectLine::append(&mut lines, object))?;
+            for object in reply.objects {
+                PinObjectLine::append(&mut lines, object)?;
+            }
             hash.update(&lines);
             file.write_all(&lines).map_err(failed)?;
-            (manifest.index, manifest.cluster_id) = (reply.index, hex::encode(reply.cluster_id));
-            (accounts, expected) = (reply.accounts.or(accounts), (reply.total, reply.total_objects));
+
+            manifest.index = reply.index;
+            manifest.cluster_id = hex::encode(reply.cluster_id);
+            accounts = reply.accounts.or(accounts);
+            expected_pins = reply.total;
+            expected_objects = reply.total_objects;
         }
+
         let accounts =
             accounts.ok_or_else(|| Error::rejected("the peer has not sent its users; it needs a newer release"))?;
-        if (manifest.pins, objects) != expected {
+        if manifest.pins != expected_pins || objects != expected_objects {
             return Err(Error::unavailable("the export of the pinset has ended early; try again"));
         }
+
         manifest.pinset_sha256 = hex::encode(hash.finish());
         manifest.users_sha256 = hex::encode(crate::sha256(&accounts.encode_to_vec()));
-        (manifest.names, manifest.with_keys) =
-            (names.names.len() as u64, names.names.iter().any(|name| !name.key.is_empty()));
+        manifest.names = names.names.len() as u64;
+        manifest.with_keys = names.names.iter().any(|name| !name.key.is_empty());
         if manifest.names > 0 {
             manifest.names_sha256 = hex::encode(crate::sha256(&names.encode_to_vec()));
         }
-        Ok(Snapshot {
-            manifest,
-            accounts,
-            names,
-            pinset: file.into_inner().map_err(|error| failed(error.into_error()))?,
-        })
+        let pinset = file.into_inner().map_err(|error| failed(error.into_error()))?;
+        Ok(Snapshot { manifest, accounts, names, pinset })
     }
 
     /// The manifest comes last, because it makes the snapshot exist.
@@ -177,13 +202,18 @@ impl Snapshot {
         target.create_private(FOLDER)?;
         let name = &self.manifest.name;
         let mut upload = object_store::buffered::BufWriter::new(target.store.clone(), Path::from(path(name, PINSET)))
-            .with_max_concurrency(2);
-        let mut buffer = vec![0; 1 << 20];
+            .with_max_concurrency(PARALLEL_PARTS);
+        let mut buffer = vec![0; COPY_BUFFER_BYTES];
         self.pinset.rewind().map_err(failed)?;
-        while let length @ 1.. = self.pinset.read(&mut buffer).map_err(failed)? {
+        loop {
+            let length = self.pinset.read(&mut buffer).map_err(failed)?;
+            if length == 0 {
+                break;
+            }
             upload.write_all(&buffer[..length]).await.map_err(target.failed("write the pinset"))?;
         }
         upload.shutdown().await.map_err(target.failed("write the pinset"))?;
+
         target.put(&path(name, USERS), self.accounts.encode_to_vec().into()).await?;
         if self.manifest.names > 0 {
             target.put(&path(name, NAMES), self.names.encode_to_vec().into()).await?;
@@ -194,9 +224,6 @@ impl Snapshot {
 
     pub async fn fetch(target: &Target, manifest: Manifest) -> Result<Snapshot> {
         let pinset_path = path(&manifest.name, PINSET);
-        let users_path = path(&manifest.name, USERS);
-        let damaged =
-            |file: &str| Error::internal(format!("{target}: {file} is damaged; choose another backup with --name"));
         let download = target.store.get(&Path::from(pinset_path.as_str())).await;
         let mut download = download.map_err(target.failed("read the pinset"))?.into_stream();
         let mut pinset = tempfile::tempfile_in(&target.scratch).map_err(failed)?;
@@ -206,20 +233,15 @@ impl Snapshot {
             pinset.write_all(&bytes).map_err(failed)?;
         }
         if hex::encode(hash.finish()) != manifest.pinset_sha256 {
-            return Err(damaged(&pinset_path));
+            return Err(damaged(target, &pinset_path));
         }
-        let users =
-            target.get(&users_path).await?.filter(|bytes| hex::encode(crate::sha256(bytes)) == manifest.users_sha256);
-        let accounts = users.and_then(|bytes| Accounts::decode(bytes).ok()).ok_or_else(|| damaged(&users_path))?;
-        let names_path = path(&manifest.name, NAMES);
-        let mut names = ListNamesReply::default();
-        if manifest.names > 0 {
-            let bytes = target
-                .get(&names_path)
-                .await?
-                .filter(|bytes| hex::encode(crate::sha256(bytes)) == manifest.names_sha256);
-            names = bytes.and_then(|bytes| ListNamesReply::decode(bytes).ok()).ok_or_else(|| damaged(&names_path))?;
-        }
+
+        let accounts = fetch_message(target, &path(&manifest.name, USERS), &manifest.users_sha256).await?;
+        let names = if manifest.names > 0 {
+            fetch_message(target, &path(&manifest.name, NAMES), &manifest.names_sha256).await?
+        } else {
+            ListNamesReply::default()
+        };
         Ok(Snapshot { manifest, accounts, names, pinset })
     }
 
@@ -240,6 +262,9 @@ impl Snapshot {
 
     /// The pins whose content the cluster has had, or the others.
     pub(crate) fn pins_that(&mut self, were_stored: bool) -> Result<impl Iterator<Item = Result<Pin>> + Send + '_> {
-        Ok(self.pins()?.filter(move |pin| !pin.as_ref().is_ok_and(|pin| pin.stored != were_stored)))
+        Ok(self.pins()?.filter(move |pin| match pin {
+            Ok(pin) => pin.stored == were_stored,
+            Err(_) => true,
+        }))
     }
 }

@@ -51,16 +51,19 @@ impl Target {
 
     /// Checks the form of a target's name.
     pub fn check_name(text: &str) -> Result<()> {
-        if text.contains("://") { bucket_and_prefix(text).map(drop) } else { Ok(()) }
+        if text.contains("://") {
+            bucket_and_prefix(text)?;
+        }
+        Ok(())
     }
 
     /// Opens a target that has been used before.
     pub async fn open(text: &str, scratch: &LocalPath) -> Result<Target> {
         let target = Target::connect(text, scratch)?;
-        match target.is_marked().await? {
-            true => Ok(target),
-            false => Err(Error::not_found(format!("{target} contains no backups: it has no file {MARKER}"))),
+        if !target.is_marked().await? {
+            return Err(Error::not_found(format!("{target} contains no backups: it has no file {MARKER}")));
         }
+        Ok(target)
     }
 
     /// Opens a target, or starts one in an empty place.
@@ -72,8 +75,8 @@ impl Target {
         if !target.is_marked().await? {
             // Expiry deletes files, so the target must not be shared with anything else.
             let listed = target.store.list_with_delimiter(None).await.map_err(target.failed("list"))?;
-            if !listed.objects.is_empty() || listed.common_prefixes.iter().any(|folder| folder.as_ref() != "lost+found")
-            {
+            let has_folders = listed.common_prefixes.iter().any(|folder| folder.as_ref() != "lost+found");
+            if !listed.objects.is_empty() || has_folders {
                 return Err(Error::invalid(format!("{target} contains other files; choose an empty folder or prefix")));
             }
             target.put(MARKER, format!("{{\"format\":{FORMAT}}}\n").into()).await?;
@@ -97,7 +100,8 @@ impl Target {
 
     async fn is_marked(&self) -> Result<bool> {
         let Some(bytes) = self.get(MARKER).await? else { return Ok(false) };
-        match serde_json::from_slice::<serde_json::Value>(&bytes).ok().and_then(|marker| marker["format"].as_u64()) {
+        let marker = serde_json::from_slice::<serde_json::Value>(&bytes).ok();
+        match marker.and_then(|marker| marker["format"].as_u64()) {
             Some(FORMAT) => Ok(true),
             Some(format) => Err(Error::invalid(format!("{self} has format {format}, which needs a later Pinfold"))),
             None => {
@@ -115,7 +119,8 @@ impl Target {
 
     /// Returns `None` if the file does not exist.
     pub(crate) async fn get(&self, path: &str) -> Result<Option<Bytes>> {
-        match async { self.store.get(&Path::from(path)).await?.bytes().await }.await {
+        let download = async { self.store.get(&Path::from(path)).await?.bytes().await };
+        match download.await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. })
@@ -135,7 +140,8 @@ impl Target {
 
     /// The file appears only when it is complete and durable.
     pub(crate) async fn put(&self, path: &str, bytes: Bytes) -> Result<()> {
-        self.store.put(&Path::from(path), bytes.into()).await.map(drop).map_err(self.failed(&format!("write {path}")))
+        self.store.put(&Path::from(path), bytes.into()).await.map_err(self.failed(&format!("write {path}")))?;
+        Ok(())
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
@@ -151,15 +157,21 @@ impl Target {
 
     /// Creates a folder that other users of this machine cannot read, even if they can read the target.
     pub(crate) fn create_private(&self, folder: &str) -> Result<()> {
-        self.folder.as_ref().map_or(Ok(()), |root| create_private_folder(&root.join(folder)))
+        match &self.folder {
+            Some(root) => create_private_folder(&root.join(folder)),
+            None => Ok(()),
+        }
     }
 
     /// Deletes what interrupted writes have left in a folder. These files end in `#` and a number, and are never listed.
     pub(crate) fn remove_unfinished(&self, folder: &str) {
-        let files = self.folder.iter().filter_map(|root| std::fs::read_dir(root.join(folder)).ok()).flatten().flatten();
-        for file in files.filter(|file| file.file_name().to_string_lossy().contains('#')) {
-            // The next attempt tries again.
-            let _ = std::fs::remove_file(file.path());
+        let Some(root) = &self.folder else { return };
+        let Ok(files) = std::fs::read_dir(root.join(folder)) else { return };
+        for file in files.flatten() {
+            if file.file_name().to_string_lossy().contains('#') {
+                // The next attempt tries again.
+                let _ = std::fs::remove_file(file.path());
+            }
         }
     }
 }
@@ -178,6 +190,7 @@ fn s3(text: &str) -> Result<(Arc<dyn ObjectStore>, Vec<String>)> {
     let (Some(id), Some(key)) = (variable(&["AWS_ACCESS_KEY_ID"]), variable(&["AWS_SECRET_ACCESS_KEY"])) else {
         return Err(Error::invalid(format!("{text} needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")));
     };
+
     let mut builder = AmazonS3Builder::new()
         .with_http_connector(crate::http::Connector)
         .with_retry(RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() })
@@ -191,6 +204,7 @@ fn s3(text: &str) -> Result<(Arc<dyn ObjectStore>, Vec<String>)> {
         builder = builder.with_token(&token);
         secrets.push(token);
     }
+
     if let Some(endpoint) = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]) {
         let url = reqwest::Url::parse(&endpoint)
             .ok()
@@ -200,6 +214,7 @@ fn s3(text: &str) -> Result<(Arc<dyn ObjectStore>, Vec<String>)> {
         })?;
         builder = builder.with_endpoint(url.as_str().trim_end_matches('/')).with_allow_http(true);
     }
+
     let store = builder.build().map_err(|error| Error::invalid(format!("{text}: {error}")))?;
     Ok((Arc::new(PrefixStore::new(store, Path::from(prefix))), secrets))
 }
@@ -217,5 +232,9 @@ fn bucket_and_prefix(text: &str) -> Result<(&str, &str)> {
         ))
     };
     let rest = text.strip_prefix(S3).ok_or_else(wrong)?;
-    Some(rest.split_once('/').unwrap_or((rest, ""))).filter(|(bucket, _)| !bucket.is_empty()).ok_or_else(wrong)
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    if bucket.is_empty() {
+        return Err(wrong());
+    }
+    Ok((bucket, prefix))
 }

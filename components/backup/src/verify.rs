@@ -35,7 +35,11 @@ impl Verified {
 /// With `repair`, damaged blocks are struck from the indexes, so that the next backup uploads them again.
 pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress: &Progress) -> Result<Verified> {
     let mut snapshot = Snapshot::fetch(target, manifest).await?;
-    snapshot.entries()?.try_for_each(|entry| entry.map(drop))?;
+    // Every line of the pinset must be readable.
+    for entry in snapshot.entries()? {
+        entry?;
+    }
+
     let mut catalog = Catalog::load(target, Access::Read).await?;
     let mut missing = walk(&mut catalog, snapshot.pins_that(true)?).await?;
     let mut unfinished = walk(&mut catalog, snapshot.pins_that(false)?).await?;
@@ -46,6 +50,7 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     {
         missing = std::mem::take(&mut unfinished);
     }
+
     let mut verified = Verified { missing, unfinished, ..Verified::default() };
     let names: Vec<String> = catalog.packs.iter().map(|pack| pack.name.clone()).collect();
     let mut damaged = HashSet::new();
@@ -54,13 +59,15 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
         for (entry, block) in run.blocks {
             progress.add(entry.length as usize);
             if block.is_some_and(|block| entry.describes(&block)) {
-                (verified.blocks, verified.bytes) = (verified.blocks + 1, verified.bytes + entry.length);
+                verified.blocks += 1;
+                verified.bytes += entry.length;
             } else {
                 *verified.damaged.entry(pack_path(&names[run.pack])).or_default() += 1;
                 damaged.insert(&names[run.pack]);
             }
         }
     }
+
     let reindex = async {
         for name in damaged.iter().copied() {
             let index = Index::from_pack(&target.get(&pack_path(name)).await?.unwrap_or_default());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream};
+use futures::stream::{self, BoxStream, Fuse};
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::{Verified, inline_data, stored_links};
 use pinfold_common::pin::{Pin, PinMode, PinType};
@@ -33,17 +33,21 @@ pub struct Gaps {
 impl Gaps {
     pub(crate) fn add(&mut self, need: &Need) {
         self.blocks += 1;
-        if self.pins.len() < MAX_NAMED {
-            self.pins.extend(Cid::try_from(need.pin.as_slice()));
+        if self.pins.len() < MAX_NAMED
+            && let Ok(pin) = Cid::try_from(need.pin.as_slice())
+        {
+            self.pins.insert(pin);
         }
     }
 }
 
 /// The blocks with which a pin begins.
 pub fn roots(pin: &Pin) -> Vec<Need> {
+    if pin.kind == PinType::Meta {
+        return Vec::new();
+    }
     let deep = pin.mode() == PinMode::Recursive;
     let cids = match inline_data(&pin.cid) {
-        _ if pin.kind == PinType::Meta => Vec::new(),
         None => vec![pin.cid],
         Some(data) if deep => stored_links(&pin.cid, &Bytes::copy_from_slice(data)).unwrap_or_default(),
         Some(_) => Vec::new(),
@@ -62,17 +66,18 @@ impl Links {
         if !need.deep {
             return Ok(true);
         }
-        self.add(
-            catalog,
-            entry.links.into_iter().map(|cid| Need { cid, deep: true, pin: need.pin.clone(), peer: need.peer.clone() }),
-        )
-        .await?;
+        let children =
+            entry.links.into_iter().map(|cid| Need { cid, deep: true, pin: need.pin.clone(), peer: need.peer.clone() });
+        self.add(catalog, children).await?;
         Ok(!entry.opaque)
     }
 
     pub async fn add(&mut self, catalog: &mut Catalog, needs: impl IntoIterator<Item = Need>) -> Result<()> {
         self.0.extend(needs);
-        if self.0.len() >= STEP as usize { self.flush(catalog).await } else { Ok(()) }
+        if self.0.len() >= STEP as usize {
+            self.flush(catalog).await?;
+        }
+        Ok(())
     }
 
     pub async fn flush(&mut self, catalog: &mut Catalog) -> Result<()> {
@@ -87,6 +92,7 @@ pub async fn walk(catalog: &mut Catalog, pins: impl Iterator<Item = Result<Pin>>
     for pin in pins {
         links.add(catalog, roots(&pin?)).await?;
     }
+
     loop {
         links.flush(catalog).await?;
         let next = catalog.next(STEP).await?;
@@ -119,36 +125,63 @@ pub fn read_reached<'a>(
 ) -> BoxStream<'a, Result<Run>> {
     let paths: Vec<String> = catalog.packs.iter().map(|pack| pack_path(&pack.name)).collect();
     let entries = catalog.reached().try_filter(move |(pack, _)| std::future::ready(is_wanted(*pack))).boxed().fuse();
-    let runs = stream::try_unfold((entries, None), async |(mut entries, mut next): (_, Option<(usize, Entry)>)| {
-        if next.is_none() {
-            next = entries.try_next().await?;
-        }
-        let Some((pack, first)) = next.take() else { return Ok(None) };
-        let mut end = first.offset + first.length;
-        let mut run = vec![first];
-        while let Some((other, entry)) = entries.try_next().await? {
-            if other != pack || entry.offset > end + MAX_GAP_BYTES {
-                next = Some((other, entry));
-                break;
-            }
-            end = end.max(entry.offset + entry.length);
-            run.push(entry);
-        }
-        Ok::<_, Error>(Some(((pack, run, end), (entries, next))))
+    let spans = stream::try_unfold(Spans { entries, leftover: None }, |mut spans| async move {
+        let span = spans.next().await?;
+        Ok::<_, Error>(span.map(|span| (span, spans)))
     });
-    let read = move |(pack, run, end): (usize, Vec<Entry>, u64)| {
-        let target = target.clone();
-        let path = paths[pack].clone();
-        let reading = AbortOnDropHandle::new(tokio::spawn(async move {
-            let start = run[0].offset;
-            let bytes = if start < end { target.get_range(&path, start..end).await? } else { Bytes::new() };
-            let check = |entry: Entry| {
-                let block = entry.block(&bytes, start);
-                (entry, block)
-            };
-            Ok(Run { pack, blocks: run.into_iter().map(check).collect() })
-        }));
+
+    let read = move |span: Span| {
+        let path = paths[span.pack].clone();
+        let reading = AbortOnDropHandle::new(tokio::spawn(read_span(target.clone(), path, span)));
         async { reading.await.map_err(|error| Error::internal(format!("read a pack: {error}")))? }
     };
-    runs.map_ok(read).try_buffered(PARALLEL_READS).boxed()
+    spans.map_ok(read).try_buffered(PARALLEL_READS).boxed()
+}
+
+/// The entries of one pack that are read with one request.
+struct Span {
+    pack: usize,
+    entries: Vec<Entry>,
+    start: u64,
+    end: u64,
+}
+
+/// Joins neighbouring entries into spans.
+struct Spans<'a> {
+    /// Entries with the numbers of their packs, in the order in which they are stored.
+    entries: Fuse<BoxStream<'a, Result<(usize, Entry)>>>,
+    /// The entry that did not fit into the previous span.
+    leftover: Option<(usize, Entry)>,
+}
+
+impl Spans<'_> {
+    async fn next(&mut self) -> Result<Option<Span>> {
+        let first = match self.leftover.take() {
+            Some(leftover) => Some(leftover),
+            None => self.entries.try_next().await?,
+        };
+        let Some((pack, first)) = first else { return Ok(None) };
+
+        let mut span = Span { pack, start: first.offset, end: first.offset + first.length, entries: vec![first] };
+        while let Some((pack, entry)) = self.entries.try_next().await? {
+            if pack != span.pack || entry.offset > span.end + MAX_GAP_BYTES {
+                self.leftover = Some((pack, entry));
+                break;
+            }
+            span.end = span.end.max(entry.offset + entry.length);
+            span.entries.push(entry);
+        }
+        Ok(Some(span))
+    }
+}
+
+async fn read_span(target: Target, path: String, span: Span) -> Result<Run> {
+    let Span { pack, entries, start, end } = span;
+    let bytes = if start < end { target.get_range(&path, start..end).await? } else { Bytes::new() };
+    let mut blocks = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let block = entry.block(&bytes, start);
+        blocks.push((entry, block));
+    }
+    Ok(Run { pack, blocks })
 }
