@@ -62,11 +62,11 @@ pub fn scratch(path: &Path, cache_kib: u32) -> SqliteConnectOptions {
 }
 
 /// Returns a pool that opens up to `count` connections on demand and keeps them. A query fails if no connection is free
-/// within `patience`.
-pub fn pool(options: SqliteConnectOptions, count: u32, patience: Duration) -> SqlitePool {
+/// within `timeout`.
+pub fn pool(options: SqliteConnectOptions, count: u32, timeout: Duration) -> SqlitePool {
     SqlitePoolOptions::new()
         .max_connections(count)
-        .acquire_timeout(patience)
+        .acquire_timeout(timeout)
         .idle_timeout(None::<Duration>)
         .max_lifetime(None::<Duration>)
         // Connections to a local file do not break, so they need no test.
