@@ -27,6 +27,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(15 * 60);
 /// Pause while the cluster has no leader or no pins.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
+/// Interval between updates of the worker's byte count.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 impl Schedule {
     /// Runs until `shutdown`. `scratch` is a folder for temporary files.
     pub async fn run(self, cluster: Arc<Cluster>, scratch: PathBuf, shutdown: Shutdown) {
@@ -59,9 +62,8 @@ impl Schedule {
         let recorded = self.record(cluster, 0).await?.last_good_seconds;
         // The recorded backup may be in another target. If this one cannot be read, the backup will say why.
         let last = recorded.min(self.newest_in_target(cluster, scratch).await.unwrap_or(0));
-        Ok(self
-            .interval
-            .saturating_sub(Duration::from_secs(u64::try_from(Timestamp::now().seconds - last).unwrap_or(0))))
+        let age_seconds = u64::try_from(Timestamp::now().seconds - last).unwrap_or(0);
+        Ok(self.interval.saturating_sub(Duration::from_secs(age_seconds)))
     }
 
     /// The time of the newest complete backup of this cluster in the target.
@@ -74,8 +76,8 @@ impl Schedule {
     }
 
     async fn record(&self, cluster: &Cluster, good_seconds: i64) -> Result<ContentBackups> {
-        let request =
-            RecordBackupCall { good_seconds, max_age_seconds: Some(self.interval.as_secs().saturating_mul(2).max(1)) };
+        let max_age_seconds = self.interval.as_secs().saturating_mul(2).max(1);
+        let request = RecordBackupCall { good_seconds, max_age_seconds: Some(max_age_seconds) };
         call("record the backup", WRITE_DEADLINE, cluster.space().record_backup(request)).await
     }
 
@@ -83,33 +85,14 @@ impl Schedule {
     async fn back_up(&self, cluster: &Cluster, scratch: &Path) -> Duration {
         let run = self.worker.begin().await;
         let progress = Progress::default();
-        let pushing = async {
-            let pushed = pinfold_backup::push(
-                &Target::create(&self.target, scratch).await?,
-                cluster,
-                Some(self.keep),
-                &progress,
-            )
-            .await?;
-            if let Some(pin) = pushed.missing.pins.first() {
-                return Err(Error::unavailable(format!(
-                    "the backup is incomplete: no available peer has all blocks of {pin}"
-                )));
-            }
-            tracing::info!(
-                name = pushed.manifest.name,
-                uploaded_bytes = pushed.uploaded_bytes,
-                "backed up the content"
-            );
-            self.record(cluster, pushed.manifest.created.seconds).await?;
-            pushed.pruned.map(drop)
-        };
-        let mut pushing = std::pin::pin!(pushing);
-        let mut counted = 0;
+        let mut pushing = std::pin::pin!(self.push(cluster, scratch, &progress));
+        let mut counted_bytes = 0;
         let result = loop {
-            let result = tokio::time::timeout(Duration::from_secs(1), &mut pushing).await;
-            run.count(progress.bytes() - std::mem::replace(&mut counted, progress.bytes()));
-            if let Ok(result) = result {
+            let polled = tokio::time::timeout(PROGRESS_INTERVAL, &mut pushing).await;
+            let bytes = progress.bytes();
+            run.count(bytes - counted_bytes);
+            counted_bytes = bytes;
+            if let Ok(result) = polled {
                 break result;
             }
         };
@@ -117,6 +100,22 @@ impl Schedule {
         let Err(error) = result else { return Duration::ZERO };
         tracing::error!(%error, "the backup of the content has failed");
         RETRY_PAUSE.min(self.interval)
+    }
+
+    /// Writes one backup, and records it in the cluster if it is complete.
+    async fn push(&self, cluster: &Cluster, scratch: &Path, progress: &Progress) -> Result<()> {
+        let pushed = {
+            let target = Target::create(&self.target, scratch).await?;
+            pinfold_backup::push(&target, cluster, Some(self.keep), progress).await?
+        };
+        if let Some(pin) = pushed.missing.pins.first() {
+            let message = format!("the backup is incomplete: no available peer has all blocks of {pin}");
+            return Err(Error::unavailable(message));
+        }
+        tracing::info!(name = pushed.manifest.name, uploaded_bytes = pushed.uploaded_bytes, "backed up the content");
+        self.record(cluster, pushed.manifest.created.seconds).await?;
+        pushed.pruned?;
+        Ok(())
     }
 }
 
@@ -139,9 +138,9 @@ impl BackedUpCluster for Cluster {
     }
 
     async fn status(&self, cid: &[u8]) -> Result<Vec<api::PeerStatus>> {
-        Ok(fanout::status_one(self, &cid_from_bytes(cid)?, fanout::Scope::AllPeers, fanout::Asked::Holders)
-            .await?
-            .peers)
+        let cid = cid_from_bytes(cid)?;
+        let status = fanout::status_one(self, &cid, fanout::Scope::AllPeers, fanout::Asked::Holders).await?;
+        Ok(status.peers)
     }
 
     async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {

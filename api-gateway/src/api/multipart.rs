@@ -272,12 +272,24 @@ const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 
 
 /// Converts a file mode from Go to Unix.
 pub fn unix_mode(go_mode: u32) -> u32 {
-    go_mode & 0o777 | SPECIAL_BITS.iter().filter(|(go, _)| go_mode & go != 0).map(|(_, unix)| unix).sum::<u32>()
+    let mut mode = go_mode & 0o777;
+    for (go_bit, unix_bit) in SPECIAL_BITS {
+        if go_mode & go_bit != 0 {
+            mode |= unix_bit;
+        }
+    }
+    mode
 }
 
 /// Converts a file mode from Unix to Go.
 pub fn go_mode(unix_mode: u32) -> u32 {
-    unix_mode & 0o777 | SPECIAL_BITS.iter().filter(|(_, unix)| unix_mode & unix != 0).map(|(go, _)| go).sum::<u32>()
+    let mut mode = unix_mode & 0o777;
+    for (go_bit, unix_bit) in SPECIAL_BITS {
+        if unix_mode & unix_bit != 0 {
+            mode |= go_bit;
+        }
+    }
+    mode
 }
 
 #[cfg(test)]

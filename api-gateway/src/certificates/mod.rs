@@ -46,18 +46,7 @@ pub async fn keep_all_valid(config: AcmeConfig, mut names: NamesView, shutdown: 
             let domains: Vec<&String> =
                 known.iter().flat_map(|name| &name.domains).filter(|domain| !config.domains.contains(domain)).collect();
             renewals.retain(|domain, _| domains.contains(&domain));
-            // Valid certificates stay, because a peer that catches up may not know their names yet.
-            for files in config
-                .files
-                .domains()
-                .iter()
-                .filter(|domain| !domains.contains(domain))
-                .map(|domain| config.files.of_domain(domain))
-            {
-                if files.stored().is_none_or(|stored| stored.valid_until < Timestamp::now().seconds) {
-                    let _ = std::fs::remove_dir_all(files.folder());
-                }
-            }
+            remove_unused_certificates(&config, &domains);
             for domain in domains {
                 renewals.entry(domain.clone()).or_insert_with(|| {
                     let own = AcmeConfig {
@@ -71,6 +60,20 @@ pub async fn keep_all_valid(config: AcmeConfig, mut names: NamesView, shutdown: 
         }
     };
     tokio::join!(keep_valid(config.clone(), turn.clone(), shutdown.clone()), shutdown.race(of_names));
+}
+
+/// Deletes the files of domains that no name has. Valid certificates stay, because a peer that catches up may not know
+/// their names yet.
+fn remove_unused_certificates(config: &AcmeConfig, used_domains: &[&String]) {
+    for domain in config.files.domains().iter() {
+        if used_domains.contains(&domain) {
+            continue;
+        }
+        let files = config.files.of_domain(domain);
+        if files.stored().is_none_or(|stored| stored.valid_until < Timestamp::now().seconds) {
+            let _ = std::fs::remove_dir_all(files.folder());
+        }
+    }
 }
 
 /// Obtains and renews one certificate until `shutdown`. After a failure, the previous certificate stays in use. Attempts

@@ -288,10 +288,12 @@ impl Cluster {
     pub async fn pin_all(&self, requests: Vec<PinRequest>) -> Result<()> {
         let requests = requests.into_iter().map(Into::into).collect();
         let reply = self.pin_many(consensus::PinManyCall { requests, request_key: Vec::new() }).await?;
-        reply.results.into_iter().try_for_each(|result| match result.result {
-            Some(consensus::pin_result::Result::Failure(failure)) => Err(failure.into()),
-            Some(consensus::pin_result::Result::Pin(_)) | None => Ok(()),
-        })
+        for outcome in reply.results {
+            if let Some(consensus::pin_result::Result::Failure(failure)) = outcome.result {
+                return Err(failure.into());
+            }
+        }
+        Ok(())
     }
 
     pub async fn unpin(&self, request: consensus::UnpinCall) -> Result<consensus::PinReply> {

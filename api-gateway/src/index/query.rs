@@ -60,6 +60,14 @@ impl NameMatch {
         all.into_iter().filter(|name| !name.text().is_empty()).collect()
     }
 
+    /// The name of a pin to which this condition applies.
+    fn compared_name<'a>(&self, entry: &'a IndexedPin) -> &'a str {
+        match self {
+            NameMatch::Label(_) => label_of(entry),
+            NameMatch::Whole(_) | NameMatch::Beginning(_) | NameMatch::Part(_) => name(entry),
+        }
+    }
+
     fn text(&self) -> &str {
         let (NameMatch::Whole(text) | NameMatch::Beginning(text) | NameMatch::Part(text) | NameMatch::Label(text)) =
             self;
@@ -114,9 +122,7 @@ impl Query {
         is_listed
             && self.since.is_none_or(|since| changed_at >= since)
             && self.until.is_none_or(|until| changed_at <= until)
-            && self.names.iter().all(|wanted| {
-                wanted.matches(if let NameMatch::Label(_) = wanted { label_of(entry) } else { name(entry) })
-            })
+            && self.names.iter().all(|wanted| wanted.matches(wanted.compared_name(entry)))
             && self.owner.as_ref().is_none_or(|owner| owners(entry).iter().any(|own| payer(own) == owner))
             && self.min_bytes.is_none_or(|min| size(entry).is_some_and(|size| size >= min))
             && self.max_bytes.is_none_or(|max| size(entry).is_some_and(|size| size <= max))
@@ -145,7 +151,9 @@ impl Query {
     /// Returns groups of terms. Each matching pin has at least one term of each group.
     pub fn terms(&self, unreachable: &Peers) -> Vec<Vec<i64>> {
         let mut groups: Vec<Vec<i64>> = self.metadata.iter().map(|entry| vec![metadata_term(entry)]).collect();
-        groups.extend(self.owner.iter().map(|owner| vec![owner_term(owner)]));
+        if let Some(owner) = &self.owner {
+            groups.push(vec![owner_term(owner)]);
+        }
         let wanted: Vec<TrackerStatus> = REPORTED.into_iter().filter(|status| self.statuses.matches(*status)).collect();
         match &self.peer {
             Some(peer) if unreachable.contains(peer) => groups.push(terms_of_peer(peer)),
@@ -207,20 +215,30 @@ pub fn terms_of(entry: &IndexedPin) -> BTreeSet<i64> {
         let status = status_of(replica);
         [status_term(status), peer_term(peer_of(replica), status)]
     });
-    metadata(entry)
-        .iter()
-        .map(metadata_term)
-        .chain(statuses)
-        .chain(owners(entry).iter().map(|owner| owner_term(payer(owner))))
-        .collect()
+    let owner_terms = owners(entry).iter().map(|owner| owner_term(payer(owner)));
+    metadata(entry).iter().map(metadata_term).chain(statuses).chain(owner_terms).collect()
 }
 
-/// The values by which searches can sort: the size or -1, and the first owner.
-pub fn sort_keys(entry: &IndexedPin) -> (i64, String) {
-    (
-        size(entry).map_or(-1, |size| i64::try_from(size).unwrap_or(i64::MAX)),
-        owners(entry).first().cloned().unwrap_or_default(),
-    )
+/// The sort key of a pin whose size is not known.
+pub const UNKNOWN_SIZE: i64 = -1;
+
+/// The values by which searches can sort.
+pub struct SortKeys {
+    pub size: i64,
+    /// The first owner.
+    pub owner: String,
+}
+
+pub fn sort_keys(entry: &IndexedPin) -> SortKeys {
+    SortKeys {
+        size: size(entry).map_or(UNKNOWN_SIZE, size_key),
+        owner: owners(entry).first().cloned().unwrap_or_default(),
+    }
+}
+
+/// Converts a size to the signed integer that the database sorts by.
+pub fn size_key(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 fn size(entry: &IndexedPin) -> Option<u64> {

@@ -6,7 +6,7 @@ use super::format::hash;
 const FEW_PINS: u64 = 10;
 const SHARE_DIVISOR: u64 = 4;
 
-/// The place of a pin in the order in which a mirror takes them. Each mirror has another order.
+/// The position of a pin in the order in which a mirror takes them. Each mirror has another order.
 pub fn rank(mirror: &[u8], cid: &[u8]) -> u64 {
     hash(&[mirror, cid])
 }
@@ -20,15 +20,24 @@ pub fn budget(space_bytes: u64, list_bytes: u64) -> u64 {
 pub fn choose(mut pins: Vec<(u64, u64)>, mut budget: u64) -> Vec<(u64, u64)> {
     pins.sort_unstable();
     pins.dedup_by_key(|(rank, _)| *rank);
-    pins.retain(|(_, size)| budget.checked_sub(*size).inspect(|left| budget = *left).is_some());
+    pins.retain(|(_, size)| deduct(&mut budget, *size));
     pins
 }
 
 /// Spares those of the `unwanted` pins that fit into `free_bytes`, and returns whether there are any.
 pub fn spare<T>(unwanted: &mut Vec<(T, u64)>, mut free_bytes: u64) -> bool {
     let before = unwanted.len();
-    unwanted.retain(|(_, size)| free_bytes.checked_sub(*size).inspect(|left| free_bytes = *left).is_none());
+    unwanted.retain(|(_, size)| !deduct(&mut free_bytes, *size));
     unwanted.len() < before
+}
+
+/// Subtracts `size_bytes` from `free_bytes` if it fits, and returns whether it does.
+fn deduct(free_bytes: &mut u64, size_bytes: u64) -> bool {
+    let fits = size_bytes <= *free_bytes;
+    if fits {
+        *free_bytes -= size_bytes;
+    }
+    fits
 }
 
 /// What a new list would do to the complete pins of a mirror.
@@ -47,7 +56,9 @@ impl Loss {
     pub fn needs_approval(&self) -> bool {
         let removed = self.removed_pins + self.recently_removed_pins;
         let before = self.pins + self.recently_removed_pins;
-        self.removed_pins > 0 && (removed > FEW_PINS.max(before / SHARE_DIVISOR) || self.new_bytes < self.bytes / 2)
+        let removes_many = removed > FEW_PINS.max(before / SHARE_DIVISOR);
+        let shrinks_by_half = self.new_bytes < self.bytes / 2;
+        self.removed_pins > 0 && (removes_many || shrinks_by_half)
     }
 }
 

@@ -8,7 +8,7 @@ use pinfold_common::{Cid, Error, Result};
 
 const HEADER: &str = "pinfold-list 1";
 const DIRECT: &str = "direct";
-/// A block ends after one line in so many, on average.
+/// Average number of lines in a block.
 const LINES_PER_BLOCK: u64 = 512;
 const MAX_BLOCK_BYTES: usize = 512 * 1024;
 const MAX_LINE_BYTES: usize = 1024;
@@ -23,7 +23,9 @@ pub struct Entry {
 /// A number that depends on all of its input, and is the same in every release.
 pub fn hash(parts: &[&[u8]]) -> u64 {
     let mut context = ring::digest::Context::new(&ring::digest::SHA256);
-    parts.iter().for_each(|part| context.update(part));
+    for part in parts {
+        context.update(part);
+    }
     context.finish().as_ref().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
@@ -90,11 +92,13 @@ impl Reader {
 
     /// Fails if the list ends within a line, because the rest may be missing.
     pub fn finish(self) -> Result<()> {
-        match (self.number, self.line.is_empty()) {
-            (0, _) => Err(not_a_list()),
-            (_, false) => Err(self.invalid("has no end")),
-            (_, true) => Ok(()),
+        if self.number == 0 {
+            return Err(not_a_list());
         }
+        if !self.line.is_empty() {
+            return Err(self.invalid("has no end"));
+        }
+        Ok(())
     }
 
     fn parse(&self) -> Result<Option<Entry>> {

@@ -61,33 +61,43 @@ impl Lists {
             let mut rounds: HashMap<String, Round> = HashMap::new();
             loop {
                 sleep(TICK).await;
-                let cluster = &self.operations.cluster;
-                let names = self
-                    .names
-                    .borrow()
-                    .clone()
-                    .filter(|_| cluster.view().leader == Some(cluster.own))
-                    .unwrap_or_default();
-                rounds.retain(|label, _| names.iter().any(|name| name.name == *label && !is_fresh_mirror(name)));
-                for name in names.iter() {
-                    let last = rounds.get(&name.name);
-                    if last.is_none_or(|last| last.next <= Instant::now())
-                        && let Some(input) = self.input(name).await
-                        && last.is_none_or(|last| last.input.as_ref() != Some(&input))
-                    {
-                        let round = self.round(name, &names, input, last.map_or(TICK, |last| last.pause)).await;
-                        rounds.insert(name.name.clone(), round);
-                    }
-                }
+                self.run_due_rounds(&mut rounds).await;
             }
         };
         shutdown.race(work).await;
     }
 
+    /// Runs a round for each name whose pause is over and whose input has changed. `rounds` has the last round of each.
+    async fn run_due_rounds(&self, rounds: &mut HashMap<String, Round>) {
+        let cluster = &self.operations.cluster;
+        if cluster.view().leader != Some(cluster.own) {
+            rounds.clear();
+            return;
+        }
+        let names = self.names.borrow().clone().unwrap_or_default();
+
+        rounds.retain(|label, _| names.iter().any(|name| name.name == *label && !is_fresh_mirror(name)));
+        for name in names.iter() {
+            let last = rounds.get(&name.name);
+            if last.is_some_and(|last| last.next > Instant::now()) {
+                continue;
+            }
+            let Some(input) = self.input(name).await else { continue };
+            if last.is_some_and(|last| last.input.as_ref() == Some(&input)) {
+                continue;
+            }
+            let last_pause = last.map_or(TICK, |last| last.pause);
+            let round = self.round(name, &names, input, last_pause).await;
+            rounds.insert(name.name.clone(), round);
+        }
+    }
+
     /// `None` if there is nothing to do for this name.
     async fn input(&self, name: &Name) -> Option<Input> {
         let now = Timestamp::now().seconds;
-        if let Some(mirroring) = name.mirroring.as_ref().filter(|_| !name.versions.is_empty()) {
+        if let Some(mirroring) = &name.mirroring
+            && !name.versions.is_empty()
+        {
             let list = current(name).to_vec();
             let approved = mirroring.approved.clone();
             return Some(Input::Mirror {
@@ -97,15 +107,14 @@ impl Lists {
                 period: now / MIRROR_SECONDS,
             });
         }
-        let is_waiting = name
-            .pending
-            .as_ref()
-            .and_then(|pending| pending.time)
-            .is_some_and(|since| now.abs_diff(since.seconds) < PENDING_SECONDS);
-        name.sharing.as_ref().filter(|_| !is_waiting)?;
-        Some(Input::Share {
-            log_index: self.operations.cluster.get(ANY_CID.to_vec(), Consistency::Local).await.ok()?.index,
-        })
+
+        let pending_since = name.pending.as_ref().and_then(|pending| pending.time);
+        let is_waiting = pending_since.is_some_and(|since| now.abs_diff(since.seconds) < PENDING_SECONDS);
+        if name.sharing.is_none() || is_waiting {
+            return None;
+        }
+        let reply = self.operations.cluster.get(ANY_CID.to_vec(), Consistency::Local).await.ok()?;
+        Some(Input::Share { log_index: reply.index })
     }
 
     async fn round(&self, name: &Name, all: &[Name], input: Input, last_pause: Duration) -> Round {
@@ -117,8 +126,10 @@ impl Lists {
         };
         let is_busy = is_busy.map_err(|error| error.context(format!("the list {}", name.name)));
         run.finish(&is_busy);
+
         let pause = if is_busy == Ok(false) { TICK } else { (last_pause * 2).min(MAX_PAUSE) };
-        let next = Instant::now() + pause.max((started.elapsed() * REST_FACTOR).min(MAX_REST));
+        let rest = (started.elapsed() * REST_FACTOR).min(MAX_REST);
+        let next = Instant::now() + pause.max(rest);
         let is_done = is_busy.is_ok_and(|is_busy| !is_busy || matches!(input, Input::Share { .. }));
         Round { input: is_done.then_some(input), pause, next }
     }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use ipfs_unixfs::Block;
 use ipfs_unixfs::content::inventory;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
@@ -26,52 +27,105 @@ const MAX_KNOWN_BLOCKS: usize = 1 << 20;
 
 /// Returns whether the list has changed.
 pub async fn update(operations: &Operations, name: &Name, all: &[Name], run: &Run) -> Result<bool> {
-    let filters = name.sharing.iter().flat_map(|sharing| &sharing.filters);
-    let filters: Vec<Condition> =
-        filters.map(|filter| filter.parse().map_err(Error::invalid)).collect::<Result<_>>()?;
-    // A list that listed itself would never stop changing.
-    let lists: HashSet<&str> =
-        all.iter().filter(|name| name.sharing.is_some()).map(|name| name.name.as_str()).collect();
-    let is_list =
-        |pin: &Pin| pin.owners.iter().any(|owner| holding_name(owner).is_some_and(|name| lists.contains(name)));
-    let entry = |pin: Pin| {
-        let size_bytes =
-            known_size(&pin).filter(|_| !is_list(&pin) && filters.iter().all(|filter| filter.matches(&pin)))?;
-        Some(Entry {
-            cid: cid_from_bytes(&pin.cid).ok()?,
-            size_bytes,
-            is_direct: PinMode::of_depth(pin.max_depth) == PinMode::Direct,
-        })
+    let mut encoder = Encoder {
+        selection: Selection::new(name, all)?,
+        known: known_blocks(operations, name).await?,
+        writer: Some(Writer::new()),
+        run,
     };
-    // If a version is stuck, it may lack one of these blocks.
-    let known = match cid_from_bytes(current(name)).ok().filter(|_| name.pending.is_none()) {
-        Some(root) => inventory(&operations.blocks(&User::Anyone, ReaderMemory::default())?, root, MAX_KNOWN_BLOCKS)
-            .await
-            .unwrap_or_default(),
-        None => HashSet::new(),
+    // `None` marks the end of the pinset.
+    let pins = pins(operations).await?.map_ok(Some).chain(stream::iter([Ok(None)]));
+    let encode = |pin: Option<Pin>| {
+        let pieces = match pin {
+            Some(pin) => encoder.push(&pin),
+            None => encoder.finish(),
+        };
+        stream::iter(pieces.into_iter().map(Ok))
     };
-    let mut writer = Some(Writer::new());
-    let write = |pin: Option<Pin>| {
-        let mut blocks = Vec::new();
-        let mut root = None;
-        match (pin, &mut writer) {
-            (Some(pin), Some(writer)) => {
-                entry(pin).inspect(|_| run.count(1)).into_iter().for_each(|entry| writer.push(&entry, &mut blocks))
-            }
-            (_, writer) => root = writer.take().map(|writer| Piece::Root(writer.finish(&mut blocks))),
-        }
-        blocks.retain(|block| !known.contains(&block.cid.to_bytes()));
-        stream::iter(blocks.into_iter().map(Piece::Block).chain(root).map(Ok))
-    };
-    let pieces =
-        pins(operations).await?.map_ok(Some).chain(stream::iter([Ok(None)])).map_ok(write).try_flatten().boxed();
+    let pieces = pins.map_ok(encode).try_flatten().boxed();
+
     let cluster = &operations.cluster;
-    let root = version::store(&AddContext::new(cluster.clone()), &version::params(cluster, name).await?, pieces)
-        .await?
-        .to_bytes();
+    let context = AddContext::new(cluster.clone());
+    let params = version::params(cluster, name).await?;
+    let root = version::store(&context, &params, pieces).await?.to_bytes();
     if root == current(name) && name.pending.is_none() {
         return Ok(false);
     }
     let publish = PublishName { name: name.name.clone(), cid: root, if_current: None };
-    cluster.change_name(None, Change::PublishList(publish)).await.map(|_| true)
+    cluster.change_name(None, Change::PublishList(publish)).await?;
+    Ok(true)
+}
+
+/// Returns the binary CIDs of the blocks that need not be sent again.
+async fn known_blocks(operations: &Operations, name: &Name) -> Result<HashSet<Vec<u8>>> {
+    // If a version is stuck, it may lack one of these blocks.
+    if name.pending.is_some() {
+        return Ok(HashSet::new());
+    }
+    let Ok(root) = cid_from_bytes(current(name)) else { return Ok(HashSet::new()) };
+    let blocks = operations.blocks(&User::Anyone, ReaderMemory::default())?;
+    Ok(inventory(&blocks, root, MAX_KNOWN_BLOCKS).await.unwrap_or_default())
+}
+
+/// Decides which pins a name shares.
+struct Selection<'a> {
+    filters: Vec<Condition>,
+    /// The names of all shared lists. A list that listed itself would never stop changing.
+    lists: HashSet<&'a str>,
+}
+
+impl<'a> Selection<'a> {
+    fn new(name: &Name, all: &'a [Name]) -> Result<Selection<'a>> {
+        let texts = name.sharing.iter().flat_map(|sharing| &sharing.filters);
+        let filters: Vec<Condition> = texts.map(|text| text.parse().map_err(Error::invalid)).collect::<Result<_>>()?;
+        let lists = all.iter().filter(|name| name.sharing.is_some()).map(|name| name.name.as_str()).collect();
+        Ok(Selection { filters, lists })
+    }
+
+    /// `None` if the pin is not shared.
+    fn entry(&self, pin: &Pin) -> Option<Entry> {
+        let size_bytes = known_size(pin)?;
+        let is_list = pin.owners.iter().any(|owner| holding_name(owner).is_some_and(|name| self.lists.contains(name)));
+        if is_list || !self.filters.iter().all(|filter| filter.matches(pin)) {
+            return None;
+        }
+        let cid = cid_from_bytes(&pin.cid).ok()?;
+        let is_direct = PinMode::of_depth(pin.max_depth) == PinMode::Direct;
+        Some(Entry { cid, size_bytes, is_direct })
+    }
+}
+
+/// Turns the pinset into the pieces of an upload.
+struct Encoder<'a> {
+    selection: Selection<'a>,
+    known: HashSet<Vec<u8>>,
+    /// `None` after the end of the list.
+    writer: Option<Writer>,
+    run: &'a Run,
+}
+
+impl Encoder<'_> {
+    fn push(&mut self, pin: &Pin) -> Vec<Piece> {
+        let mut blocks = Vec::new();
+        if let Some(writer) = &mut self.writer
+            && let Some(entry) = self.selection.entry(pin)
+        {
+            self.run.count(1);
+            writer.push(&entry, &mut blocks);
+        }
+        self.new_pieces(blocks)
+    }
+
+    fn finish(&mut self) -> Vec<Piece> {
+        let Some(writer) = self.writer.take() else { return Vec::new() };
+        let mut blocks = Vec::new();
+        let root = writer.finish(&mut blocks);
+        let mut pieces = self.new_pieces(blocks);
+        pieces.push(Piece::Root(root));
+        pieces
+    }
+
+    fn new_pieces(&self, blocks: Vec<Block>) -> Vec<Piece> {
+        blocks.into_iter().filter(|block| !self.known.contains(&block.cid.to_bytes())).map(Piece::Block).collect()
+    }
 }

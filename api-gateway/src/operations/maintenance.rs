@@ -102,7 +102,9 @@ impl Operations {
         let cid = pinfold_common::ids::cid_from_bytes(&request.cid)?;
         let moved = call("move the pin", WRITE_DEADLINE, self.cluster.repin().r#move(request)).await;
         audit::record(user, "move pin", &cid, &moved);
-        moved.inspect(|pin| self.cluster.note_index(pin.revision))
+        let pin = moved?;
+        self.cluster.note_index(pin.revision);
+        Ok(pin)
     }
 
     pub async fn unsatisfied(&self, user: &User, request: UnsatisfiedCall) -> Result<UnsatisfiedReply> {

@@ -41,13 +41,8 @@ impl Operations {
     pub async fn publish(&self, user: &User, request: PublishName) -> Result<Name> {
         names::check_name(&request.name)?;
         pinfold_common::ids::cid_from_bytes(&request.cid)?;
-        self.change_name(
-            user,
-            "publish",
-            format!("{} {}", request.name, text::cid(&request.cid)),
-            Change::Publish(request),
-        )
-        .await
+        let object = format!("{} {}", request.name, text::cid(&request.cid));
+        self.change_name(user, "publish", object, Change::Publish(request)).await
     }
 
     pub async fn configure_name(&self, user: &User, request: ConfigureName) -> Result<Name> {
@@ -76,15 +71,18 @@ impl Operations {
     pub async fn remove_name(&self, user: &User, name: &str) -> Result<()> {
         names::check_name(name)?;
         self.check_may_end_key(user, name).await?;
-        self.change_name(user, "remove a name", name.to_owned(), Change::Remove(name.to_owned())).await.map(drop)
+        self.change_name(user, "remove a name", name.to_owned(), Change::Remove(name.to_owned())).await?;
+        Ok(())
     }
 
     pub async fn export_key(&self, user: &User, name: &str) -> Result<Vec<u8>> {
         user.require(Permission::Pin)?;
         let name = self.cluster.name(name, true).await?;
-        let missing = || Error::not_found(format!("the name {} has no key", name.name));
-        let key = may_touch_key(user, &name)
-            .and_then(|()| Some(name.key.clone()).filter(|key| !key.is_empty()).ok_or_else(missing));
+        let key = match may_touch_key(user, &name) {
+            Err(error) => Err(error),
+            Ok(()) if name.key.is_empty() => Err(Error::not_found(format!("the name {} has no key", name.name))),
+            Ok(()) => Ok(name.key.clone()),
+        };
         audit::record(user, "export the key of a name", &name.name, &key);
         key
     }
@@ -93,7 +91,8 @@ impl Operations {
     pub async fn roll_back(&self, user: &User, name: &str, number: u64) -> Result<Name> {
         let name = self.name(user, name).await?;
         let version = match number {
-            0 => name.versions.get(usize::from(name.pending.is_none())),
+            0 if name.pending.is_some() => name.versions.first(),
+            0 => name.versions.get(1),
             _ => name.versions.iter().find(|version| version.number == number),
         };
         let label = &name.name;
@@ -106,16 +105,15 @@ impl Operations {
 
     /// Returns the options for the upload of a version. Creates the name, and fails early if the user may not publish.
     pub async fn version_params(&self, user: &User, request: &PublishName) -> Result<AddParams> {
-        let existence = if request.if_current.as_ref().is_some_and(|cid| !cid.is_empty()) {
-            Existence::MustExist
-        } else {
-            Existence::Any
-        };
+        let expects_version = request.if_current.as_ref().is_some_and(|cid| !cid.is_empty());
+        let existence = if expects_version { Existence::MustExist } else { Existence::Any };
         let name =
             ConfigureName { name: request.name.clone(), existence: existence.into(), ..ConfigureName::default() };
         let name = self.configure_name(user, name).await?;
         names::check_published(&name)?;
-        request.if_current.as_ref().map_or(Ok(()), |expected| check_current(&name, expected))?;
+        if let Some(expected) = &request.if_current {
+            check_current(&name, expected)?;
+        }
         version::params(&self.cluster, &name).await
     }
 
@@ -123,16 +121,18 @@ impl Operations {
     pub async fn publish_upload(&self, user: &User, request: PublishName, root: &Cid) -> Result<Name> {
         let label = request.name.clone();
         let published = self.publish(user, PublishName { cid: root.to_bytes(), ..request }).await;
-        if published.as_ref().is_err_and(|error| error.code == Code::Rejected)
-            && let Ok(name) = self.cluster.name(&label, false).await
-            && let Err(error) = self
-                .cluster
-                .unpin(UnpinCall { cid: root.to_bytes(), requester: Some(holder(&name)), ..UnpinCall::default() })
-                .await
-        {
-            tracing::debug!(%error, %root, "a refused version stays pinned");
+        if published.as_ref().is_err_and(|error| error.code == Code::Rejected) {
+            self.unpin_refused(&label, root).await;
         }
         published
+    }
+
+    async fn unpin_refused(&self, label: &str, root: &Cid) {
+        let Ok(name) = self.cluster.name(label, false).await else { return };
+        let request = UnpinCall { cid: root.to_bytes(), requester: Some(holder(&name)), ..UnpinCall::default() };
+        if let Err(error) = self.cluster.unpin(request).await {
+            tracing::debug!(%error, %root, "a refused version stays pinned");
+        }
     }
 
     /// Stores and publishes a version, whose blocks may be left out if the current version has them.
@@ -157,7 +157,10 @@ impl Operations {
             let request = ReadNamesCall { name: name.name.clone(), known_stamp, ..ReadNamesCall::default() };
             let Ok(reply) = timeout_at(deadline, self.cluster.read_names(request)).await else { break };
             let mut reply = reply?;
-            (known_stamp, name) = (Some(reply.stamp), reply.names.pop().unwrap_or(name));
+            known_stamp = Some(reply.stamp);
+            if let Some(changed) = reply.names.pop() {
+                name = changed;
+            }
         }
         Ok(name)
     }
@@ -170,7 +173,9 @@ impl Operations {
                 return Ok(format!("/ipfs/{}{below}", text::cid(current(name))));
             }
         }
-        Ok(call("resolve the name", RESOLVE_DEADLINE, self.cluster.node().look_up(ResolveCall { path })).await?.path)
+        let reply =
+            call("resolve the name", RESOLVE_DEADLINE, self.cluster.node().look_up(ResolveCall { path })).await?;
+        Ok(reply.path)
     }
 }
 

@@ -36,7 +36,8 @@ impl Operations {
     pub async fn dial(&self, user: &User, addresses: Vec<String>) -> Result<()> {
         user.require(Permission::Admin)?;
         audit::started(user, "connect the IPFS node", &addresses.join(" "));
-        call("connect", RESOLVE_DEADLINE, self.cluster.node().dial(DialCall { addresses })).await.map(drop)
+        call("connect", RESOLVE_DEADLINE, self.cluster.node().dial(DialCall { addresses })).await?;
+        Ok(())
     }
 
     /// Forwards a call to the RPC API of this peer's Kubo node, if the user has `permission`. ipfs-connector applies

@@ -97,10 +97,8 @@ impl Operations {
         user.require(Permission::Pin)?;
         let request_key = user.own_key(call.request_key);
         let action = if call.purge { "purge" } else { "unpin" };
-        let unpinned = self
-            .cluster
-            .unpin(UnpinCall { cid: cid.to_bytes(), request_key, requester: user.requester(), ..call })
-            .await;
+        let request = UnpinCall { cid: cid.to_bytes(), request_key, requester: user.requester(), ..call };
+        let unpinned = self.cluster.unpin(request).await;
         audit::record(user, action, cid, &unpinned);
         unpinned
     }

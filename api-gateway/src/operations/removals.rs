@@ -68,7 +68,8 @@ impl Operations {
         }
         let mut pin = removal.pin.unwrap_or_default();
         if user.require(Permission::Admin).is_err() {
-            (pin.owners, pin.owner_options) = (Vec::new(), Vec::new());
+            pin.owners.clear();
+            pin.owner_options.clear();
         }
         self.pin_again(pin, user.requester()).await
     }
@@ -86,9 +87,8 @@ impl Operations {
             ..PinRequest::new(pin.cid)
         };
         let saved = Some(Box::new(Pin { allocations: Vec::new(), ..pin }.into()));
-        self.cluster
-            .pin(PinCall { request: Some(PinRequest { saved, ..request }.into()), request_key: Vec::new() })
-            .await
+        let request = PinRequest { saved, ..request };
+        self.cluster.pin(PinCall { request: Some(request.into()), request_key: Vec::new() }).await
     }
 
     /// Unpins a CID, and has its content deleted at once. Its owners may also purge a pin that is removed already.
@@ -99,6 +99,7 @@ impl Operations {
             purged => return purged,
         };
         let Some(removal) = self.removal(user, cid).await?.filter(|removal| !removal.purged) else { return Err(error) };
+
         // Otherwise, anybody could take away the chance of others to undo their mistake.
         let pin = removal.pin.unwrap_or_default();
         // Pins of the Pinning Service API have no owners.
@@ -110,10 +111,11 @@ impl Operations {
         if !is_own {
             user.require(Permission::Admin)?;
         }
+
         // Only a pin can be purged. It exists only for a moment, so no quota applies.
         let requester = user.requester().map(|requester| types::Requester { is_admin: true, ..requester });
-        let restored =
-            self.pin_again(types::Pin { owners: Vec::new(), owner_options: Vec::new(), ..pin }, requester).await;
+        let without_owners = types::Pin { owners: Vec::new(), owner_options: Vec::new(), ..pin };
+        let restored = self.pin_again(without_owners, requester).await;
         audit::record(user, "restore", cid, &restored);
         restored?;
         self.unpin_with(user, cid, UnpinCall { purge: true, ..UnpinCall::default() }).await
@@ -123,21 +125,30 @@ impl Operations {
 /// Returns a removed pin as it comes back. What belonged to nobody goes to `heir`.
 fn revived(mut pin: Pin, heir: &str, now: Timestamp) -> Pin {
     // An old version of a name goes to the user, because the name no longer needs it.
-    let owner_of = |owner: &str| if payer(owner).is_empty() { heir } else { payer(owner) }.to_owned();
+    let owner_of = |owner: &str| match payer(owner) {
+        "" => heir.to_owned(),
+        user => user.to_owned(),
+    };
     let all: Vec<String> = pin.owners.iter().map(|owner| owner_of(owner)).collect();
     // A user with several requests gets the options of the pin, which satisfy all of them.
     let has_one_request = |user: &str| all.iter().filter(|owner| *owner == user).count() == 1;
-    pin.owner_options.iter_mut().for_each(|entry| entry.user = owner_of(&entry.user));
+    for entry in &mut pin.owner_options {
+        entry.user = owner_of(&entry.user);
+    }
     pin.owner_options.retain(|entry| !entry.for_objects && has_one_request(&entry.user));
+
     let mut seen = HashSet::new();
     pin.owners = all.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
     if pin.owners.iter().all(String::is_empty) {
-        pin.owners = Vec::from_iter((!heir.is_empty()).then(|| heir.to_owned()));
+        pin.owners = if heir.is_empty() { Vec::new() } else { vec![heir.to_owned()] };
         pin.owner_options.clear();
     }
+
     if pin.options.expire_at != Timestamp::default() && pin.options.expire_at <= now {
         pin.options.expire_at = Timestamp::default();
-        pin.owner_options.iter_mut().for_each(|entry| entry.expire_at_seconds = 0);
+        for entry in &mut pin.owner_options {
+            entry.expire_at_seconds = 0;
+        }
     }
     pin.options.pin_update = None;
     // The content may have been collected, and a pin that was stored would then count as lost.

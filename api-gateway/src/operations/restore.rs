@@ -19,6 +19,7 @@ use super::{Operations, Permission, audit};
 use crate::auth::User;
 use crate::cluster::WRITE_DEADLINE;
 
+/// Maximum number of pins or pin objects in one request.
 const MAX_ITEMS: usize = 1000;
 
 impl Operations {
@@ -62,6 +63,7 @@ impl Operations {
             saved: Arc::new(saved.collect::<Result<_>>()?),
             ..AddParams::default()
         };
+
         let groups = futures::stream::iter([Ok(first.blocks)]);
         let groups = futures::StreamExt::chain(groups, messages.map_ok(|message| message.blocks));
         let block =
@@ -71,6 +73,8 @@ impl Operations {
         if add::restore(&context, &params, blocks).await? {
             return Ok(());
         }
+
+        // There were no blocks, so nothing has been pinned yet.
         let request = |(cid, pin): (&Cid, &types::Pin)| PinRequest {
             saved: Some(Box::new(pin.clone())),
             requester: user.requester(),
@@ -81,15 +85,35 @@ impl Operations {
 
     pub async fn restore_records(&self, user: &User, request: api::RestoreRecordsRequest) -> Result<()> {
         user.require(Permission::Admin)?;
-        if request.objects.len() > MAX_ITEMS {
-            return Err(Error::invalid(format!(
-                "objects: {} given, at most {MAX_ITEMS} allowed",
-                request.objects.len()
-            )));
+        self.restore_objects(user, request.objects).await?;
+
+        for name in request.names {
+            let label = name.name.clone();
+            let restored = self.cluster.change_name(user.requester(), change_name_call::Change::Restore(name)).await;
+            audit::record(user, "restore a name", &label, &restored);
+            restored?;
         }
+
+        let Some(accounts) = request.accounts else { return Ok(()) };
+        let restored = self.change_accounts(Change::Restore(accounts)).await;
+        audit::record(user, "restore users", &audit::WHOLE, &restored);
+        restored
+    }
+
+    async fn restore_objects(&self, user: &User, objects: Vec<types::ObjectRequest>) -> Result<()> {
+        if objects.len() > MAX_ITEMS {
+            return Err(Error::invalid(format!("objects: {} given, at most {MAX_ITEMS} allowed", objects.len())));
+        }
+        let kept = types::Kept {
+            max_depth: true,
+            replication_factor_min: true,
+            replication_factor_max: true,
+            inherit: true,
+            ..types::Kept::default()
+        };
         let mut batch = Vec::new();
         let mut cids = HashSet::new();
-        for types::ObjectRequest { saved, without_owners, .. } in request.objects {
+        for types::ObjectRequest { saved, without_owners, .. } in objects {
             let saved = saved.ok_or_else(|| Error::invalid("objects: `saved` is missing"))?;
             // The same limits apply as in an import.
             let saved = types::PinObject::try_from(PinObjectLine::try_from(saved)?.pin_object)?;
@@ -99,26 +123,9 @@ impl Operations {
                 self.cluster.pin_all(std::mem::take(&mut batch)).await?;
                 cids = HashSet::from([cid]);
             }
-            let kept = types::Kept {
-                max_depth: true,
-                replication_factor_min: true,
-                replication_factor_max: true,
-                inherit: true,
-                ..types::Kept::default()
-            };
             let object = types::ObjectRequest { saved: Some(saved), without_owners, ..types::ObjectRequest::default() };
             batch.push(PinRequest { kept, object: Some(object), requester: user.requester(), ..PinRequest::new(cid) });
         }
-        self.cluster.pin_all(batch).await?;
-        for name in request.names {
-            let label = name.name.clone();
-            let restored = self.cluster.change_name(user.requester(), change_name_call::Change::Restore(name)).await;
-            audit::record(user, "restore a name", &label, &restored);
-            restored?;
-        }
-        let Some(accounts) = request.accounts else { return Ok(()) };
-        let restored = self.change_accounts(Change::Restore(accounts)).await;
-        audit::record(user, "restore users", &audit::WHOLE, &restored);
-        restored
+        self.cluster.pin_all(batch).await
     }
 }

@@ -24,12 +24,17 @@ impl Operations {
         let usage = call("read the usage", READ_DEADLINE, space.usage(UsageCall {}));
         let (usage, largest) = tokio::join!(usage, tokio::time::timeout(INDEX_DEADLINE, largest));
         let mut usage = usage?;
-        usage.largest =
-            largest.into_iter().flatten().flat_map(|found| found.pins).filter_map(|found| found.pin).collect();
+        let largest = match largest {
+            Ok(Ok(reply)) => reply.pins,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
+        usage.largest = largest.into_iter().filter_map(|found| found.pin).collect();
+
         // Every user can see the owners of pins, but only administrators can list the users.
         usage.users.retain(|other| other.pins > 0 || user.require_admin_or_self(&other.name).is_ok());
         for other in usage.users.iter_mut().filter(|other| user.require_admin_or_self(&other.name).is_err()) {
-            (other.quota_bytes, other.max_pins) = (None, None);
+            other.quota_bytes = None;
+            other.max_pins = None;
         }
         Ok(usage)
     }

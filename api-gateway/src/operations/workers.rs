@@ -36,8 +36,8 @@ impl Operations {
     pub async fn change_worker(&self, user: &User, scope: Scope, change: WorkerChange) -> Result<Vec<PeerWorkers>> {
         user.require(Permission::Admin)?;
         let peers = members(&self.cluster.view(), self.cluster.own, scope);
-        let (answers, refusals): (Vec<_>, Vec<_>) =
-            join_all(peers.iter().map(|peer| self.ask(peer, Some(&change)))).await.into_iter().unzip();
+        let replies = join_all(peers.iter().map(|peer| self.ask(peer, Some(&change)))).await;
+        let (answers, refusals): (Vec<_>, Vec<_>) = replies.into_iter().unzip();
         let refusal = refusals.into_iter().flatten().next();
         let changed = only_changed(answers, &change.name, refusal);
         audit::record(user, "change worker", &format!("{} {:?}", shorten(&change.name), change.change), &changed);
@@ -54,13 +54,15 @@ impl Operations {
         if peer.peer_id == self.cluster.own {
             lists.push(change_and_list(&self.workers, change));
         }
+
         let error = lists.iter().find_map(|list| list.as_ref().err()).cloned();
         let mut workers: Vec<_> = lists.into_iter().flatten().flatten().collect();
         workers.sort_by(|left, right| left.name.cmp(&right.name));
         let message = error.as_ref().map(ToString::to_string).unwrap_or_default();
         let answer =
             PeerWorkers { peer_id: peer.peer_id.to_bytes(), peername: peer.name.clone(), workers, error: message };
-        (answer, error.filter(|error| matches!(error.code, Code::InvalidArgument | Code::Rejected)))
+        let refusal = error.filter(|error| matches!(error.code, Code::InvalidArgument | Code::Rejected));
+        (answer, refusal)
     }
 }
 

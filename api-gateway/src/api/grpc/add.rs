@@ -217,15 +217,14 @@ fn inputs_of(part: Part, file: &mut OpenFile) -> Result<Vec<Input>> {
         }
         Part::Data(data) => Ok(vec![Input::Data(data)]),
         Part::Entry(entry) => {
-            let exact = |raw: &[u8], text: &str| if raw.is_empty() { text.as_bytes() } else { raw }.to_vec();
-            let path = clean_name(exact(&entry.raw_path, &entry.path))?;
+            let path = clean_name(exact_bytes(&entry.raw_path, &entry.path))?;
             let attributes = attributes(entry.mode, entry.mtime)?;
             let begin = match entry::Kind::try_from(entry.kind) {
                 Ok(entry::Kind::File) => Input::File { path, attributes },
                 Ok(entry::Kind::Directory) => Input::Directory { path, attributes },
                 Ok(entry::Kind::Symlink) => Input::Symlink {
                     path,
-                    target: exact(&entry.raw_symlink_target, &entry.symlink_target).into(),
+                    target: exact_bytes(&entry.raw_symlink_target, &entry.symlink_target).into(),
                     attributes,
                 },
                 Err(_) => return Err(Error::invalid(format!("kind: unknown value {}", entry.kind))),
@@ -237,6 +236,11 @@ fn inputs_of(part: Part, file: &mut OpenFile) -> Result<Vec<Input>> {
             Ok(inputs)
         }
     }
+}
+
+/// Clients send the raw bytes of a path only if its text is not exact.
+fn exact_bytes(raw: &[u8], text: &str) -> Vec<u8> {
+    if raw.is_empty() { text.as_bytes().to_vec() } else { raw.to_vec() }
 }
 
 fn attributes(mode: u32, mtime: Option<api::Mtime>) -> Result<Attributes> {

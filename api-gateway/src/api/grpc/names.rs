@@ -66,7 +66,8 @@ impl names_server::Names for NamesApi {
     }
 
     async fn export_key(&self, request: Request<api::NameRequest>) -> Reply<api::NameKey> {
-        Ok(Response::new(api::NameKey { key: self.0.export_key(&user_of(&request)?, &request.get_ref().name).await? }))
+        let key = self.0.export_key(&user_of(&request)?, &request.get_ref().name).await?;
+        Ok(Response::new(api::NameKey { key }))
     }
 }
 

@@ -54,11 +54,12 @@ impl PinsApi {
         purge: bool,
     ) -> Result<Response<api::PinnedItem>, Status> {
         check_key(&request_key)?;
-        Ok(pinned(if purge {
+        let reply = if purge {
             self.0.purge(user, &cid, request_key).await?
         } else {
             self.0.unpin(user, &cid, request_key).await?
-        }))
+        };
+        Ok(pinned(reply))
     }
 }
 

@@ -84,7 +84,6 @@ impl Call<'_> {
             only_hash: query.flag("only-hash", false)?,
             no_pin: !query.flag("pin", true)?,
             progress: query.flag("progress", false)?,
-
             pin: PinOptions { pin_update: None, name, ..options.pin },
             kept: kept(query),
             user_allocations: options.user_allocations,
@@ -105,7 +104,9 @@ impl Call<'_> {
     /// The mode and the modification time for all entries. As in Kubo, 0 means none.
     fn attributes(&self) -> Result<Attributes> {
         let mode = self.integer("mode")?.map(multipart::unix_mode).filter(|mode| *mode != 0);
-        let mtime = match (self.integer("mtime")?.unwrap_or(0), self.integer("mtime-nsecs")?.unwrap_or(0)) {
+        let seconds = self.integer("mtime")?.unwrap_or(0);
+        let nanoseconds = self.integer("mtime-nsecs")?.unwrap_or(0);
+        let mtime = match (seconds, nanoseconds) {
             (0, 0) => None,
             (0, _) => return Err(Error::invalid("parameter mtime-nsecs invalid: mtime is missing")),
             (_, nanoseconds) if nanoseconds > MAX_NANOSECONDS => {

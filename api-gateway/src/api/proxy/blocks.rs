@@ -93,7 +93,8 @@ impl Call<'_> {
         let no_pin = !self.query.flag("pin", false)?;
         let mut params = AddParams { no_pin, local: no_pin, kept: all_kept(), ..AddParams::default() };
         if let Some(name) = self.pin_name()? {
-            (params.pin.name, params.kept.name) = (name, false);
+            params.pin.name = name;
+            params.kept.name = false;
         }
         Ok(BlockStore { operations: self.operations.clone(), user: self.user.clone(), params, cids: self.cids })
     }

@@ -169,11 +169,10 @@ pub enum Refused {
 
 /// Decides which program answers a call, and which permission the call needs.
 pub fn route(name: &str, kind: NodeKind, allowed: &[String]) -> Result<(Route, Permission), Refused> {
-    if let Some(entry) =
-        CALLS.iter().find(|entry| entry.name == name && (entry.scope, kind) != (Scope::Names, NodeKind::Kubo))
-    {
-        let route =
-            if (entry.scope, kind) == (Scope::Node, NodeKind::Kubo) { Route::Kubo } else { Route::Own(entry.command) };
+    let has_kubo = kind == NodeKind::Kubo;
+    let applies = |entry: &Entry| !has_kubo || entry.scope != Scope::Names;
+    if let Some(entry) = CALLS.iter().find(|entry| entry.name == name && applies(entry)) {
+        let route = if has_kubo && entry.scope == Scope::Node { Route::Kubo } else { Route::Own(entry.command) };
         return Ok((route, entry.permission));
     }
     match kind {

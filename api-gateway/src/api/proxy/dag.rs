@@ -104,7 +104,8 @@ impl Call<'_> {
         let path = self.argument()?;
         let Resolved { cid, remainder: rest, .. } = follow(&self.blocks()?, path).await?;
         let root = path.trim_start_matches("/ipfs/");
-        let cids = CidText::like(root).filter(|_| self.query.get("cid-base").is_empty()).unwrap_or(self.cids);
+        let cids =
+            if self.query.get("cid-base").is_empty() { CidText::like(root).unwrap_or(self.cids) } else { self.cids };
         let segments = ["/ipfs".to_owned(), cids.write(&cid)].into_iter().chain(rest);
         Ok(respond::json(&PathObject { path: segments.collect::<Vec<_>>().join("/") }))
     }
@@ -138,7 +139,7 @@ impl Call<'_> {
         let mut lines = Vec::new();
         while let Some(event) = running.events.recv().await {
             // As in Kubo, only pinned roots are reported.
-            if let (Event::Added { cid, .. }, true) = (event, is_pinned) {
+            if is_pinned && let Event::Added { cid, .. } = event {
                 append_go_json(&mut lines, &Imported::Root { cid: LinkObject::new(&cid), pin_error_msg: "" });
             }
         }

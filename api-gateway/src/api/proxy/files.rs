@@ -37,9 +37,12 @@ impl Call<'_> {
 
     /// Sends a file or directory as a TAR archive. Kubo's command line unpacks the archive.
     pub(super) async fn get(&self) -> Result<Answer> {
-        let level = self.integer::<i64>("compression-level")?.unwrap_or(DEFAULT_GZIP_LEVEL.into());
-        let level = u32::try_from(level).ok().filter(|level| (1..=9).contains(level));
-        let level = || level.ok_or_else(|| Error::invalid("compression level must be between 1 and 9"));
+        let given_level = self.integer::<i64>("compression-level")?.unwrap_or(DEFAULT_GZIP_LEVEL.into());
+        // An invalid level is an error only if the response is compressed.
+        let level = || match u32::try_from(given_level) {
+            Ok(level @ 1..=9) => Ok(level),
+            Ok(_) | Err(_) => Err(Error::invalid("compression level must be between 1 and 9")),
+        };
         let (archive, media_type) = match (self.query.flag("compress", false)?, self.query.flag("archive", false)?) {
             (false, _) => (Archive::Tar, "application/x-tar"),
             (true, true) => (Archive::TarGzip { level: level()? }, "application/gzip"),

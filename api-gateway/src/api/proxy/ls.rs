@@ -71,10 +71,8 @@ enum Order {
 impl Call<'_> {
     /// Lists directories. For a file, the list is empty.
     pub(super) async fn ls(&self) -> Result<Answer> {
-        let detail = match self.query.flag("resolve-type", true)? || self.query.flag("size", true)? {
-            true => Detail::TypesAndSizes,
-            false => Detail::NamesOnly,
-        };
+        let needs_details = self.query.flag("resolve-type", true)? || self.query.flag("size", true)?;
+        let detail = if needs_details { Detail::TypesAndSizes } else { Detail::NamesOnly };
         let blocks = self.blocks()?;
         let cids = self.cids;
         let order = if self.query.flag("stream", false)? { Order::AsStored } else { Order::ByName };
@@ -86,6 +84,7 @@ impl Call<'_> {
                 Ok::<_, Error>((path, entries(blocks, cid, order, detail, cids).await?))
             }
         });
+
         if order == Order::AsStored {
             let lines = opened.map_ok(|(path, links)| {
                 links.map_ok(move |link| {
@@ -95,6 +94,7 @@ impl Call<'_> {
             });
             return respond::lines(lines.try_flatten().boxed()).await;
         }
+
         let objects = opened.enumerate().map(|(at, opened)| {
             let (path, links) = opened?;
             let path = serde_json::Value::from(path);
@@ -129,8 +129,10 @@ async fn entries(blocks: ClusterBlocks, cid: Cid, order: Order, detail: Detail, 
         memory.resize(first.capacity() * size_of::<Link>() + name_bytes);
     }
     first.sort_by(|one, other| one.name.cmp(&other.name));
+
     let described = stream::iter(first).map(Ok).chain(links).map(move |link| {
         let blocks = blocks.clone();
+        // The closure owns the reservation, so that it lasts as long as the stream.
         let _counted = &memory;
         async move { describe(&blocks, link?, detail, cids).await }.boxed()
     });

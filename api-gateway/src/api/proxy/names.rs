@@ -25,13 +25,14 @@ impl Call<'_> {
                 "parameter type: the cluster creates only ed25519 keys; import others with `ctl name key import`",
             ));
         }
-        self.id_text(&Name::default())?;
+        self.ipns_base()?;
         let request = ConfigureName {
             name: self.argument()?.to_owned(),
             existence: Existence::MustBeNew.into(),
             ..ConfigureName::default()
         };
-        Ok(respond::json(&self.key_json(&self.operations.configure_name(&self.user, request).await?)?))
+        let name = self.operations.configure_name(&self.user, request).await?;
+        Ok(respond::json(&self.key_json(&name)?))
     }
 
     pub(super) async fn key_list(&self) -> Result<Answer> {
@@ -49,23 +50,18 @@ impl Call<'_> {
                 "a name of the cluster points to content; to keep what another name points to, use `ctl pin follow`",
             ));
         }
-        self.id_text(&Name::default())?;
+        self.ipns_base()?;
         let cid = self.operations.resolve(&self.user, &path).await?;
         let label = self.name_of_key().await?;
         if !self.query.get("ttl").is_empty() {
             let ttl = parse_duration(self.query.get("ttl")).map_err(|error| error.context("parameter ttl invalid"))?;
             let ttl_seconds = Some(u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX).max(1));
-            self.operations
-                .configure_name(
-                    &self.user,
-                    ConfigureName { name: label.clone(), ttl_seconds, ..ConfigureName::default() },
-                )
-                .await?;
+            let request = ConfigureName { name: label.clone(), ttl_seconds, ..ConfigureName::default() };
+            self.operations.configure_name(&self.user, request).await?;
         }
-        let name = self
-            .operations
-            .publish(&self.user, PublishName { name: label, cid: cid.to_bytes(), if_current: None })
-            .await?;
+
+        let request = PublishName { name: label, cid: cid.to_bytes(), if_current: None };
+        let name = self.operations.publish(&self.user, request).await?;
         let name = self.operations.until_moved(name, MAX_WAIT).await?;
         if name.pending.as_ref().is_some_and(|pending| pending.cid == cid.to_bytes()) {
             return Err(Error::outcome_unknown(format!(
@@ -94,12 +90,8 @@ impl Call<'_> {
             return Ok(DEFAULT_KEY.to_owned());
         }
         let id = pinfold_common::ids::parse_peer_id(key).ok().map(|id| id.to_bytes());
-        let found = self
-            .operations
-            .names(&self.user)
-            .await?
-            .into_iter()
-            .find(|name| name.has_key && (name.name == key || Some(&name.id) == id.as_ref()));
+        let names = self.operations.names(&self.user).await?;
+        let found = names.into_iter().find(|name| name.has_key && (name.name == key || Some(&name.id) == id.as_ref()));
         found.map(|name| name.name).ok_or_else(|| Error::not_found("no key by the given name was found"))
     }
 
@@ -107,17 +99,22 @@ impl Call<'_> {
         Ok(json!({ "Name": name.name, "Id": self.id_text(name)? }))
     }
 
+    /// Parses the option `ipns-base`. `None` stands for the format of peer IDs.
+    fn ipns_base(&self) -> Result<Option<multibase::Base>> {
+        match self.query.get("ipns-base") {
+            "b58mh" | "v0" => Ok(None),
+            "" => Ok(Some(multibase::Base::Base36Lower)),
+            other => base_of_name(other).map(Some),
+        }
+    }
+
     /// Formats the ID of a name as `ipns-base` demands. That option is checked even if the name has no ID.
     fn id_text(&self, name: &Name) -> Result<String> {
-        let base = match self.query.get("ipns-base") {
-            "b58mh" | "v0" => None,
-            "" => Some(multibase::Base::Base36Lower),
-            other => Some(base_of_name(other)?),
-        };
-        Ok(match (peer_from_bytes(&name.id), base) {
-            (Err(_), _) => String::new(),
-            (Ok(id), None) => id.to_string(),
-            (Ok(id), Some(base)) => multibase::encode(base, parse_cid(&peer_id_base36(&id))?.to_bytes()),
-        })
+        let base = self.ipns_base()?;
+        let Ok(id) = peer_from_bytes(&name.id) else { return Ok(String::new()) };
+        match base {
+            None => Ok(id.to_string()),
+            Some(base) => Ok(multibase::encode(base, parse_cid(&peer_id_base36(&id))?.to_bytes())),
+        }
     }
 }

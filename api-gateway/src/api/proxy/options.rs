@@ -189,14 +189,19 @@ pub fn normalize(command: Command, query: &Query<'_>) -> Result<Query<'static>> 
             (Text | Texts, _) => text.to_owned(),
         };
         match handling {
-            Refused if !matches!((kind, value.as_str()), (Bool, "false") | (_, "")) => {
-                return Err(Error::invalid(format!("parameter {name}: not supported by the cluster")));
+            Obeyed => {
+                let earlier = options.insert(name, value.clone());
+                if earlier.is_some_and(|earlier| earlier != value) {
+                    return Err(Error::invalid(format!("parameter {name} is given with two values")));
+                }
             }
-            Refused | WithoutEffect => {}
-            Obeyed if options.insert(name, value.clone()).is_some_and(|other| other != value) => {
-                return Err(Error::invalid(format!("parameter {name} is given with two values")));
+            Refused => {
+                let is_off = value.is_empty() || (*kind == Bool && value == "false");
+                if !is_off {
+                    return Err(Error::invalid(format!("parameter {name}: not supported by the cluster")));
+                }
             }
-            Obeyed => {}
+            WithoutEffect => {}
         }
     }
     Ok(Query::of_pairs(options.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(others)))
@@ -204,12 +209,16 @@ pub fn normalize(command: Command, query: &Query<'_>) -> Result<Query<'static>> 
 
 /// Parses an integer like Go, in which `0644` is octal and `0x10` is hexadecimal.
 fn parse_integer(text: &str) -> Option<i64> {
-    let (sign, digits) = text.strip_prefix('-').map_or((1, text.strip_prefix('+').unwrap_or(text)), |rest| (-1, rest));
+    let (sign, digits) = match text.strip_prefix('-') {
+        Some(digits) => (-1, digits),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    };
     let digits = digits.to_ascii_lowercase();
     let prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)];
     let mut forms = prefixes.iter().filter_map(|(prefix, radix)| Some((digits.strip_prefix(prefix)?, *radix)));
     let (digits, radix) = forms.find(|(digits, _)| !digits.is_empty())?;
-    i64::try_from(sign * i128::from(u64::from_str_radix(digits, radix).ok()?)).ok()
+    let magnitude = u64::from_str_radix(digits, radix).ok()?;
+    i64::try_from(sign * i128::from(magnitude)).ok()
 }
 
 #[cfg(test)]

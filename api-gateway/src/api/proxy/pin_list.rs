@@ -19,6 +19,9 @@ use super::indirect::{Pins, Search};
 use super::respond::{self, Answer};
 use crate::operations::ListRequest;
 
+/// Maximum length of a path that an error message repeats in full.
+const MAX_QUOTED_PATH_BYTES: usize = 256;
+
 /// Chunks of a list.
 type Entries = BoxStream<'static, Result<Vec<Entry>>>;
 
@@ -66,7 +69,8 @@ impl Wanted {
         let mode = PinMode::of_depth(pin.max_depth);
         let name = pin.options.map(|options| options.name).unwrap_or_default();
         let entry = Entry { cid: cid_from_bytes(&pin.cid)?, kind: mode.name().to_owned(), name };
-        Ok([Wanted::All, Wanted::Explicit(mode)].contains(&self).then_some(entry))
+        let is_wanted = self == Wanted::All || self == Wanted::Explicit(mode);
+        Ok(is_wanted.then_some(entry))
     }
 
     fn includes_indirect(self) -> bool {
@@ -135,30 +139,30 @@ impl Call<'_> {
     /// Returns the pins of the content at these paths. Fails if a path is not pinned.
     async fn named(&self, paths: &[String], wanted: Wanted) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        let mut open = Vec::new();
+        let mut maybe_indirect = Vec::new();
         for path in paths {
             let cid = self.operations.resolve(&self.user, path).await?;
             let pin = self.operations.get(&self.user, &cid, Consistency::Local).await?.pin;
             let is_recursive = pin.as_ref().is_some_and(|pin| pin.max_depth != 0);
             match pin.map(|pin| wanted.entry(pin)).transpose()?.flatten() {
                 Some(entry) => entries.push(entry),
-                None if wanted.includes_indirect() && !is_recursive => open.push((cid, path)),
+                None if wanted.includes_indirect() && !is_recursive => maybe_indirect.push((cid, path)),
                 None => return Err(not_pinned(path)),
             }
         }
-        if open.is_empty() {
+        if maybe_indirect.is_empty() {
             return Ok(entries);
         }
+
         let mut found = self.search().await?.into_stream();
-        while let Some((_, path)) = open.first() {
+        while let Some((_, path)) = maybe_indirect.first() {
             let below = found.try_next().await?.ok_or_else(|| not_pinned(path))?;
             let is_below =
                 |cid: &Cid| below.blocks.iter().any(|block| (block.codec(), block.hash()) == (cid.codec(), cid.hash()));
-            entries.extend(open.extract_if(.., |(cid, _)| is_below(cid)).map(|(cid, _)| Entry {
-                cid,
-                kind: format!("indirect through {}", self.cids.write(&below.pin)),
-                name: String::new(),
-            }));
+            for (cid, _) in maybe_indirect.extract_if(.., |(cid, _)| is_below(cid)) {
+                let kind = format!("indirect through {}", self.cids.write(&below.pin));
+                entries.push(Entry { cid, kind, name: String::new() });
+            }
         }
         Ok(entries)
     }
@@ -166,7 +170,7 @@ impl Call<'_> {
 
 fn not_pinned(path: &str) -> Error {
     // Clients compare this message, so only a path that is longer than usual is shortened.
-    let path = if path.len() > 256 { shorten(path) } else { path.to_owned() };
+    let path = if path.len() > MAX_QUOTED_PATH_BYTES { shorten(path) } else { path.to_owned() };
     Error::not_found(format!("path '{path}' is not pinned"))
 }
 
@@ -178,11 +182,8 @@ struct Format {
 
 impl Format {
     fn object(self, entry: Entry, cid: Option<String>) -> Vec<u8> {
-        to_go_json(&PinObject {
-            cid,
-            r#type: entry.kind,
-            name: Some(entry.name).filter(|name| self.has_names && !name.is_empty()),
-        })
+        let shows_name = self.has_names && !entry.name.is_empty();
+        to_go_json(&PinObject { cid, r#type: entry.kind, name: shows_name.then_some(entry.name) })
     }
 
     /// Formats entries as JSON documents, one per line.

@@ -122,11 +122,16 @@ impl Call<'_> {
         let Some(pin) = self.operations.get(&self.user, cid, Consistency::Linearizable).await?.pin else {
             return Ok(None);
         };
-        let Some(caller) = self.user.requester().filter(|_| !pin.owners.is_empty()) else {
-            return Ok(Some(PinMode::of_depth(pin.max_depth)));
+        let caller = match self.user.requester() {
+            Some(caller) if !pin.owners.is_empty() => caller,
+            Some(_) | None => return Ok(Some(PinMode::of_depth(pin.max_depth))),
         };
-        let own = pin.owner_options.iter().find(|options| options.user == caller.user).map(|options| options.max_depth);
-        Ok(pin.owners.contains(&caller.user).then(|| PinMode::of_depth(own.unwrap_or(pin.max_depth))))
+        if !pin.owners.contains(&caller.user) {
+            return Ok(None);
+        }
+        let own_options = pin.owner_options.iter().find(|options| options.user == caller.user);
+        let max_depth = own_options.map_or(pin.max_depth, |options| options.max_depth);
+        Ok(Some(PinMode::of_depth(max_depth)))
     }
 
     /// With the option `offline`, fails unless the cluster has the content already.
@@ -135,9 +140,16 @@ impl Call<'_> {
             return Ok(());
         }
         match mode {
-            PinMode::Direct => Ok(read_block(&self.blocks()?, cid).await.map(drop)?),
-            PinMode::Recursive => visit_all(self.blocks()?, *cid, |_, _| Ok(())).await?.map_or(Ok(()), Err),
+            PinMode::Direct => {
+                read_block(&self.blocks()?, cid).await?;
+            }
+            PinMode::Recursive => {
+                if let Some(missing) = visit_all(self.blocks()?, *cid, |_, _| Ok(())).await? {
+                    return Err(missing);
+                }
+            }
         }
+        Ok(())
     }
 
     /// Lists the pins of which no peer has a complete copy. With `verbose`, lists all pins.
@@ -156,7 +168,9 @@ impl Call<'_> {
                 let verified = items.iter().map(|item| Verified::new(item, cids));
                 let mut verified = verified.collect::<Result<Vec<_>>>()?;
                 if is_quiet {
-                    verified.iter_mut().for_each(|pin| pin.bad_nodes.clear());
+                    for pin in &mut verified {
+                        pin.bad_nodes.clear();
+                    }
                 }
                 let shown = verified.iter().filter(|pin| is_verbose || !pin.ok);
                 Ok(Bytes::from(shown.flat_map(to_go_json).collect::<Vec<u8>>()))

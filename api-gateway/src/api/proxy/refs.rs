@@ -19,6 +19,10 @@ const DEFAULT_FORMAT: &str = "<dst>";
 /// Maximum length of the parameter `format`, whose placeholders are replaced by much longer text.
 const MAX_FORMAT_BYTES: usize = 256;
 
+/// The tags of blocks that were listed, and of those whose links were followed.
+const LISTED: u64 = 0;
+const FOLLOWED: u64 = 1;
+
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct RefObject {
@@ -32,7 +36,7 @@ struct Refs {
     format: String,
     cids: CidText,
     max_depth: Option<u64>,
-    /// The blocks that were listed, with the tag 0, and those whose links were followed. `None` if blocks may repeat.
+    /// The blocks that were listed, and those whose links were followed. `None` if blocks may repeat.
     seen: Option<Visited>,
 }
 
@@ -47,9 +51,10 @@ impl Call<'_> {
             ("", false) => DEFAULT_FORMAT,
             (format, false) => format,
         };
-        let max_depth = match self.query.flag("recursive", false)? {
-            true => self.integer::<i64>("max-depth")?.and_then(|depth| u64::try_from(depth).ok()),
-            false => Some(1),
+        let max_depth = if self.query.flag("recursive", false)? {
+            self.integer::<i64>("max-depth")?.and_then(|depth| u64::try_from(depth).ok())
+        } else {
+            Some(1)
         };
         let mut pending = VecDeque::new();
         for path in self.arguments()? {
@@ -72,9 +77,9 @@ impl Refs {
                 continue;
             };
             let mut is_new = |tag| self.seen.as_mut().map_or(Ok(true), |seen| seen.add_cid(block.cid(), tag));
-            let is_listed = edge.parent.is_some() && is_new(0)?;
+            let is_listed = edge.parent.is_some() && is_new(LISTED)?;
             // With a limit, a block that was reached at another depth can lead to further blocks.
-            let tag = 1 + self.max_depth.map_or(0, |_| edge.depth);
+            let tag = if self.max_depth.is_some() { FOLLOWED + edge.depth } else { FOLLOWED };
             if self.max_depth.is_none_or(|max_depth| edge.depth < max_depth) && is_new(tag)? {
                 traversal.descend(&edge, &block, |_| Ok(true))?;
             }

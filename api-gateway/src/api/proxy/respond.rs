@@ -169,8 +169,9 @@ pub async fn within(limit: Option<Duration>, answer: impl Future<Output = Result
     let answer = timeout_at(deadline, answer).await.map_err(too_late)??;
     Ok(answer.map(|body| {
         let data = stream::try_unfold(body.into_data_stream(), move |mut data| async move {
-            let next = timeout_at(deadline, data.next()).await.map_err(too_late)?.transpose();
-            Ok::<_, Error>(next.map_err(|error| Error::internal(error.to_string()))?.map(|piece| (piece, data)))
+            let next = timeout_at(deadline, data.next()).await.map_err(too_late)?;
+            let piece = next.transpose().map_err(|error| Error::internal(error.to_string()))?;
+            Ok::<_, Error>(piece.map(|piece| (piece, data)))
         });
         streamed(data.boxed(), None)
     }))

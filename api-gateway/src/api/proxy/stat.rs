@@ -76,13 +76,13 @@ impl Call<'_> {
             let root = end_of(&blocks, path).await?;
             let mut stat = DagStat { cid: self.cids.write(&root), size: 0, num_blocks: 0 };
             let count = |cid: &Cid, bytes: u64| {
-                (stat.size, stat.num_blocks) = (stat.size + bytes, stat.num_blocks + 1);
-                match in_any_dag.add_cid(cid, 0)? {
-                    true => {
-                        (summary.total_size, summary.unique_blocks) =
-                            (summary.total_size + bytes, summary.unique_blocks + 1)
-                    }
-                    false => summary.shared_size += bytes,
+                stat.size += bytes;
+                stat.num_blocks += 1;
+                if in_any_dag.add_cid(cid, 0)? {
+                    summary.total_size += bytes;
+                    summary.unique_blocks += 1;
+                } else {
+                    summary.shared_size += bytes;
                 }
                 Ok(())
             };
@@ -107,6 +107,7 @@ impl Call<'_> {
         let data = read_block(&blocks, &cid).await?.into_data();
         let entity = Entity::decode(&cid, &data)?;
         let links = if cid.codec() == codec::DAG_PB { dag_pb_links(&cid, &data)? } else { Vec::new() };
+
         let (kind, size, default_mode) = match &entity.kind {
             EntityKind::File(node) => ("file", node.size_bytes(), 0),
             EntityKind::Symlink { target } => ("file", target.len() as u64, GO_SYMLINK | 0o777),
@@ -125,6 +126,7 @@ impl Call<'_> {
             mode: mode.map(|mode| format!("{mode:04o}")).unwrap_or_default(),
             ..FileStat::default()
         };
+
         if self.query.flag("with-local", false)? {
             let mut size_local = 0;
             let count = |_: &Cid, bytes| {
@@ -157,7 +159,11 @@ pub(super) async fn visit_all(
                 traversal.set_caller_bytes(2 * seen.size_bytes());
             }
             Ok(None) => return Ok(missing),
-            Err(ReadError::Source(error)) if error.code == Code::NotFound => drop(missing.get_or_insert(error)),
+            Err(ReadError::Source(error)) if error.code == Code::NotFound => {
+                if missing.is_none() {
+                    missing = Some(error);
+                }
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -170,5 +176,8 @@ pub(super) fn mode_in_go(entity: &Entity) -> u32 {
         EntityKind::Symlink { .. } => GO_SYMLINK,
         EntityKind::File(_) | EntityKind::Other(_) => 0,
     };
-    entity.attributes.mode.map(go_mode).filter(|mode| *mode != 0).map_or(0, |mode| mode | kind)
+    match entity.attributes.mode.map(go_mode) {
+        None | Some(0) => 0,
+        Some(mode) => mode | kind,
+    }
 }

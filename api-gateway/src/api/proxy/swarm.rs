@@ -16,6 +16,10 @@ use super::respond::{self, Answer};
 /// The type of the event with which Kubo reports a provider.
 const PROVIDER_EVENT: u8 = 4;
 
+/// Kubo's numbers for the direction of a connection.
+const INBOUND: u8 = 1;
+const OUTBOUND: u8 = 2;
+
 const DEFAULT_PROVIDERS: usize = 20;
 
 /// Maximum number of nodes in one call of `swarm/connect`.
@@ -36,7 +40,7 @@ impl Call<'_> {
                 peer["Latency"] = json!("n/a");
             }
             if is_verbose || has_direction {
-                peer["Direction"] = json!(if connection.incoming { 1 } else { 2 });
+                peer["Direction"] = json!(if connection.incoming { INBOUND } else { OUTBOUND });
             }
             peers.push(peer);
         }
@@ -47,7 +51,8 @@ impl Call<'_> {
         let mut nodes: BTreeMap<PeerId, Vec<String>> = BTreeMap::new();
         for text in self.arguments()? {
             let missing = || Error::invalid(format!("{:?} does not end in /p2p/<peer ID>", shorten(text)));
-            nodes.entry(peer_of(&parse_multiaddr(text)?).ok_or_else(missing)?).or_default().push(text.clone());
+            let peer = peer_of(&parse_multiaddr(text)?).ok_or_else(missing)?;
+            nodes.entry(peer).or_default().push(text.clone());
         }
         if nodes.len() > MAX_DIALS {
             return Err(Error::invalid(format!("{} nodes given, at most {MAX_DIALS} allowed", nodes.len())));
@@ -80,18 +85,17 @@ impl Call<'_> {
         }
         let found = self.operations.find_providers(&self.user, &parse_cid(self.argument()?)?, false).await?;
         if found.nodes.is_empty() && found.routers.iter().all(|router| !router.error.is_empty()) {
-            let why = found.routers.first().map(|router| format!("{}: {}", router.router, router.error));
-            return Err(Error::unavailable(
-                why.unwrap_or_else(|| "this peer uses neither routers nor the DHT".to_owned()),
-            ));
+            let why = match found.routers.first() {
+                Some(router) => format!("{}: {}", router.router, router.error),
+                None => "this peer uses neither routers nor the DHT".to_owned(),
+            };
+            return Err(Error::unavailable(why));
         }
         let mut lines = Vec::new();
         for node in found.nodes.into_iter().take(wanted) {
             let provider = json!({"Addrs": node.addresses, "ID": peer_from_bytes(&node.id)?.to_string()});
-            append_go_json(
-                &mut lines,
-                &json!({"Extra": "", "ID": "", "Responses": [provider], "Type": PROVIDER_EVENT}),
-            );
+            let event = json!({"Extra": "", "ID": "", "Responses": [provider], "Type": PROVIDER_EVENT});
+            append_go_json(&mut lines, &event);
         }
         respond::lines(stream::iter([Ok(Bytes::from(lines))]).boxed()).await
     }

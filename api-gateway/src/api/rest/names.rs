@@ -37,10 +37,10 @@ impl Call<'_> {
             if_current: self.parsed("if-current", parse_condition)?,
         };
         if let Some(cid) = self.parsed("cid", to_cid)? {
-            return self
-                .moved(operations.publish(&self.user, PublishName { cid: cid.to_bytes(), ..request }).await?, wait)
-                .await;
+            let published = operations.publish(&self.user, PublishName { cid: cid.to_bytes(), ..request }).await?;
+            return self.moved(published, wait).await;
         }
+
         let boundary = multipart::boundary(&self.parts.headers)
             .map_err(|error| error.context("send files, or the parameter cid"))?;
         let params = AddParams {
@@ -53,12 +53,15 @@ impl Call<'_> {
         let mut running = operations.start_add(self.user.clone(), ready(Ok(params)), read);
         while running.events.recv().await.is_some() {}
         let root = running.finish().await?.root;
-        self.moved(operations.publish_upload(&self.user, request, &root).await?, wait).await
+        let published = operations.publish_upload(&self.user, request, &root).await?;
+        self.moved(published, wait).await
     }
 
     pub(super) async fn roll_back(&self, name: &str) -> Result<Answer> {
         let wait = self.parsed("wait", parse_duration)?;
-        self.moved(self.rest.operations.roll_back(&self.user, name, self.query.count("version")?).await?, wait).await
+        let version = self.query.count("version")?;
+        let published = self.rest.operations.roll_back(&self.user, name, version).await?;
+        self.moved(published, wait).await
     }
 
     /// Answers with status 202 while a version is pending.
@@ -98,17 +101,22 @@ impl Call<'_> {
             approve_list: self.parsed("approve", to_cid)?.map(|cid| cid.to_bytes()).unwrap_or_default(),
             ..ConfigureName::default()
         };
-        Ok(respond::json(&text::to_json(&self.rest.operations.configure_name(&self.user, request).await?)))
+        let configured = self.rest.operations.configure_name(&self.user, request).await?;
+        Ok(respond::json(&text::to_json(&configured)))
     }
 
     pub(super) async fn remove_name(&self, name: &str) -> Result<Answer> {
-        self.rest.operations.remove_name(&self.user, name).await.map(|()| respond::no_content())
+        self.rest.operations.remove_name(&self.user, name).await?;
+        Ok(respond::no_content())
     }
 
     /// `None` if the parameter is missing or empty.
     fn parsed<T>(&self, parameter: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Option<T>> {
-        let text = Some(self.query.get(parameter)).filter(|text| !text.is_empty());
-        text.map(parse).transpose().map_err(|error| error.context(format!("parameter {parameter} invalid")))
+        let text = self.query.get(parameter);
+        if text.is_empty() {
+            return Ok(None);
+        }
+        parse(text).map(Some).map_err(|error| error.context(format!("parameter {parameter} invalid")))
     }
 }
 

@@ -60,8 +60,11 @@ impl Call<'_> {
     }
 
     fn size(&self, parameter: &str) -> Result<Option<u64>> {
-        let text = Some(self.query.get(parameter)).filter(|text| !text.is_empty());
-        text.map(parse_size).transpose().map_err(|error| error.context(format!("parameter {parameter} invalid")))
+        let text = self.query.get(parameter);
+        if text.is_empty() {
+            return Ok(None);
+        }
+        parse_size(text).map(Some).map_err(|error| error.context(format!("parameter {parameter} invalid")))
     }
 
     fn time(&self, parameter: &str, of_day: OfDay) -> Result<Option<i64>> {

@@ -38,26 +38,10 @@ pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
     let markup = html! {
         h1 { "Names" }
         p.lead { "A name moves to a new version only when that version is stored safely." }
-        @if names.is_empty() { p.empty { "There are no names yet." } } @else {
-            section.card {
-                table {
-                    thead { tr { th scope="col" { "Name" } th scope="col" { "Kind" } th scope="col" { "Version" } th.wide scope="col" { "Changed" } } }
-                    tbody {
-                        @for name in &names {
-                            tr {
-                                th scope="row" { a href=(page_of(&name.name)) { (name.name) } }
-                                td { (text::kind(name)) }
-                                td {
-                                    @if let Some(current) = name.versions.first() { (current.number) " " }
-                                    @if name.pending.is_some() { (tag(Tone::Plain, "new one pending")) " " }
-                                    @if text::has_problem(name) { (tag(Tone::Warning, "needs attention")) }
-                                }
-                                td.wide { @if let Some(at) = name.versions.first().and_then(|current| current.time) { (time(at.into(), now)) } }
-                            }
-                        }
-                    }
-                }
-            }
+        @if names.is_empty() {
+            p.empty { "There are no names yet." }
+        } @else {
+            (name_table(&names, now))
         }
         @if visitor.may(Permission::Pin) {
             section.card id="new" aria-labelledby="new-heading" data-keep {
@@ -73,13 +57,51 @@ pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title: "Names".to_owned(), section: Section::Names, pace: Pace::Always, markup })
 }
 
+fn name_table(names: &[Name], now: Timestamp) -> Markup {
+    html! {
+        section.card {
+            table {
+                thead {
+                    tr {
+                        th scope="col" { "Name" }
+                        th scope="col" { "Kind" }
+                        th scope="col" { "Version" }
+                        th.wide scope="col" { "Changed" }
+                    }
+                }
+                tbody {
+                    @for name in names { (name_row(name, now)) }
+                }
+            }
+        }
+    }
+}
+
+fn name_row(name: &Name, now: Timestamp) -> Markup {
+    let newest = name.versions.first();
+    html! {
+        tr {
+            th scope="row" { a href=(page_of(&name.name)) { (name.name) } }
+            td { (text::kind(name)) }
+            td {
+                @if let Some(version) = newest { (version.number) " " }
+                @if name.pending.is_some() { (tag(Tone::Plain, "new one pending")) " " }
+                @if text::has_problem(name) { (tag(Tone::Warning, "needs attention")) }
+            }
+            td.wide {
+                @if let Some(at) = newest.and_then(|version| version.time) { (time(at.into(), now)) }
+            }
+        }
+    }
+}
+
 pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> {
     let name = web.operations.name(&visitor.user, label).await?;
     let now = Timestamp::now();
     let page = page_of(label);
     let url = web.observed.gateway(&web.operations, visitor).await.and_then(|gateway| text::url(&name, &gateway));
-    let may_change =
-        visitor.may(Permission::Admin) || visitor.may(Permission::Pin) && visitor.user.name() == name.owner;
+    let is_owner = visitor.user.name() == name.owner;
+    let may_change = visitor.may(Permission::Admin) || (visitor.may(Permission::Pin) && is_owner);
     let may_publish = may_change && pinfold_common::names::check_published(&name).is_ok();
     let mirror = match name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()) {
         Some(part) => mirror(web, visitor, &page, part).await,
@@ -88,9 +110,13 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
     let markup = html! {
         h1 { (name.name) }
         @if let Some(following) = &name.following { p.lead { (text::following(following, now)) } }
-        @if let Some(link) = text::link(&name) { p.lead { code { (link) } " " button type="button" data-copy=(link) hidden { "Copy" } } }
+        @if let Some(link) = text::link(&name) {
+            p.lead { code { (link) } " " button type="button" data-copy=(link) hidden { "Copy" } }
+        }
         @if !name.domains.is_empty() { p { "Also at " (name.domains.join(", ")) "." } }
-        @if let Some(url) = url.filter(|_| !name.versions.is_empty()) { div.actions { a.button href=(url) { "Open" } } }
+        @if !name.versions.is_empty() {
+            @if let Some(url) = url { div.actions { a.button href=(url) { "Open" } } }
+        }
         @for warning in text::warnings(&name) { p.notice.bad { (warning) } }
         (mirror)
         @if may_publish {
@@ -99,24 +125,10 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
                 (upload_form(visitor, &format!("{page}/publish"), "Publish", &html! {}))
             }
         }
-        @if name.versions.is_empty() && name.pending.is_none() { p.empty { "There is no version yet." } } @else {
-            section.card id="versions" {
-                table {
-                    thead { tr { th scope="col" { "Version" } th.wide scope="col" { "Content" } th scope="col" { "Published" } th scope="col" { "State" } } }
-                    tbody {
-                        @if let Some(pending) = &name.pending { (row(pending, now, tag(Tone::Warning, "waits for its copies"))) }
-                        @for (at, version) in name.versions.iter().enumerate() {
-                            (row(version, now, html! {
-                                @if at == 0 { (tag(Tone::Good, "current")) } @else if version.cid == current(&name) { span.soft { "as the current one" } } @else if !version.kept { span.soft { "unpinned" } }
-                                @if may_publish && version.kept && (version.cid != current(&name) || at == 0 && name.pending.is_some()) {
-                                    @let number = version.number.to_string();
-                                    " " (button_for(visitor, &format!("{page}/rollback"), "Go back", &format!("to version {number}"), "", &[("version", &number)]))
-                                }
-                            }))
-                        }
-                    }
-                }
-            }
+        @if name.versions.is_empty() && name.pending.is_none() {
+            p.empty { "There is no version yet." }
+        } @else {
+            (version_table(&name, may_publish.then_some(visitor), now))
         }
         @if may_change {
             details id="remove" data-keep {
@@ -132,13 +144,69 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
     Ok(Content { title: name.name, section: Section::Names, pace: Pace::Always, markup })
 }
 
-fn row(version: &NameVersion, now: Timestamp, state: Markup) -> Markup {
+/// `publisher` is the visitor, if the visitor may go back to an earlier version.
+fn version_table(name: &Name, publisher: Option<&Visitor>, now: Timestamp) -> Markup {
+    html! {
+        section.card id="versions" {
+            table {
+                thead {
+                    tr {
+                        th scope="col" { "Version" }
+                        th.wide scope="col" { "Content" }
+                        th scope="col" { "Published" }
+                        th scope="col" { "State" }
+                    }
+                }
+                tbody {
+                    @if let Some(pending) = &name.pending {
+                        (version_row(pending, now, tag(Tone::Warning, "waits for its copies")))
+                    }
+                    @for (at, version) in name.versions.iter().enumerate() {
+                        (version_row(version, now, version_state(name, at, publisher)))
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The state of the version at this position in the history, and the button that goes back to it.
+fn version_state(name: &Name, at: usize, publisher: Option<&Visitor>) -> Markup {
+    let version = &name.versions[at];
+    let is_current = at == 0;
+    let has_current_content = version.cid == current(name);
+    let cancels_pending = is_current && name.pending.is_some();
+    let can_go_back = version.kept && (!has_current_content || cancels_pending);
+    html! {
+        @if is_current {
+            (tag(Tone::Good, "current"))
+        } @else if has_current_content {
+            span.soft { "as the current one" }
+        } @else if !version.kept {
+            span.soft { "unpinned" }
+        }
+        @if can_go_back {
+            @if let Some(visitor) = publisher { " " (rollback_button(visitor, name, version)) }
+        }
+    }
+}
+
+fn rollback_button(visitor: &Visitor, name: &Name, version: &NameVersion) -> Markup {
+    let action = format!("{}/rollback", page_of(&name.name));
+    let number = version.number.to_string();
+    button_for(visitor, &action, "Go back", &format!("to version {number}"), "", &[("version", &number)])
+}
+
+fn version_row(version: &NameVersion, now: Timestamp, state: Markup) -> Markup {
     let cid = text::cid(&version.cid);
     html! {
         tr {
             th scope="row" { a href={ (ROOT) "pins/" (cid) } { "Version " (version.number) } }
             td.wide { code { (short(&cid)) } @if version.size_bytes > 0 { " " (size(version.size_bytes)) } }
-            td { (time(version.time.unwrap_or_default().into(), now)) @if !version.user.is_empty() { " by " (version.user) } }
+            td {
+                (time(version.time.unwrap_or_default().into(), now))
+                @if !version.user.is_empty() { " by " (version.user) }
+            }
             td { (state) }
         }
     }
@@ -156,7 +224,8 @@ async fn mirror(web: &Web, visitor: &Visitor, page: &str, part: &MirrorPart) -> 
             }
             @if let Some(ipfs) = own.ok().and_then(|own| own.ipfs) { p { (sentence(reachability(&ipfs))) } }
             @if part.held_removals > 0 && visitor.may(Permission::Admin) {
-                (button(visitor, &format!("{page}/approve"), &format!("Remove {}", count(part.held_removals, "pin")), "danger", &[("list", &text::cid(&part.list))]))
+                @let label = format!("Remove {}", count(part.held_removals, "pin"));
+                (button(visitor, &format!("{page}/approve"), &label, "danger", &[("list", &text::cid(&part.list))]))
             }
         }
     }
@@ -168,7 +237,8 @@ pub async fn create(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<An
         existence: Existence::MustBeNew.into(),
         ..ConfigureName::default()
     };
-    Ok(redirect(&page_of(&web.operations.configure_name(&visitor.user, request).await?.name)))
+    let created = web.operations.configure_name(&visitor.user, request).await?;
+    Ok(redirect(&page_of(&created.name)))
 }
 
 pub async fn upload(web: &Arc<Web>, visitor: &Visitor, name: &str, headers: &HeaderMap, body: Body) -> Result<Answer> {
@@ -189,11 +259,8 @@ pub async fn roll_back(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_
 
 async fn published(web: &Web, name: Name) -> Result<Answer> {
     let name = web.operations.until_moved(name, MOVE_DEADLINE).await?;
-    Ok(redirect(&format!(
-        "{}?done={}",
-        page_of(&name.name),
-        if name.pending.is_some() { "publishing" } else { "published" }
-    )))
+    let notice = if name.pending.is_some() { "publishing" } else { "published" };
+    Ok(redirect(&format!("{}?done={notice}", page_of(&name.name))))
 }
 
 pub async fn approve(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {

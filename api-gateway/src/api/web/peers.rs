@@ -117,7 +117,8 @@ pub async fn show_rebalance(web: &Web, visitor: &Visitor) -> Result<Content> {
                         tr {
                             th scope="row" { (peer) }
                             td { (fill(load, load.pins, load.bytes)) }
-                            td { (fill(load, if load.takes_part { load.share } else { load.pins }, load.share_bytes)) }
+                            @let pins_after = if load.takes_part { load.share } else { load.pins };
+                            td { (fill(load, pins_after, load.share_bytes)) }
                             td { (load_change(load)) }
                         }
                     }

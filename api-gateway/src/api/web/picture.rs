@@ -122,10 +122,8 @@ impl Picture {
         } else if summary.damaged > 0 {
             (Tone::Warning, pins_have(summary.damaged, "a damaged copy"))
         } else if summary.under_replicated > summary.copying + summary.unavailable {
-            (
-                Tone::Warning,
-                pins_have(summary.under_replicated - summary.copying - summary.unavailable, "too few copies"),
-            )
+            let lacking = summary.under_replicated - summary.copying - summary.unavailable;
+            (Tone::Warning, pins_have(lacking, "too few copies"))
         } else if let [peer] = silent.as_slice() {
             (Tone::Warning, format!("{peer} does not respond"))
         } else if !silent.is_empty() {

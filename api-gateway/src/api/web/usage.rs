@@ -41,7 +41,13 @@ fn chart(title: &str, measure: &str, rows: Markup) -> Markup {
     html! {
         section.card {
             table.chart {
-                thead { tr { th scope="col" { (title) } th scope="col" { (measure) } th.number.wide scope="col" { "Details" } } }
+                thead {
+                    tr {
+                        th scope="col" { (title) }
+                        th scope="col" { (measure) }
+                        th.number.wide scope="col" { "Details" }
+                    }
+                }
                 tbody { (rows) }
             }
         }

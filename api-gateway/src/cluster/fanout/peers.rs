@@ -59,7 +59,8 @@ pub fn peers(cluster: &Cluster) -> BoxStream<'static, api::PeerId> {
                 let answer = call("describe the peer", PEER_DEADLINE, tracker.describe(DescribeCall {})).await;
                 let mut record = record_of_answer(&view, &peer.peer_id, answer);
                 record.departure = departures.await.into_iter().find(|departure| departure.peer_id == record.id);
-                record.disk = sites.await.into_iter().find(|site| site.peer_id == record.id).and_then(|site| site.disk);
+                let site = sites.await.into_iter().find(|site| site.peer_id == record.id);
+                record.disk = site.and_then(|site| site.disk);
                 record.witness = peer.witness;
                 record
             }

@@ -80,10 +80,10 @@ pub async fn add_progress(cluster: &Cluster, cid: &Cid, entries: &mut [api::Peer
         let peer = view.peerset.peers.iter().find(|peer| peer.peer_id.to_bytes() == entry.peer);
         async move {
             let Some(peer) = peer else { return };
-            if let Ok(Ok(info)) =
-                timeout(PROGRESS_DEADLINE, read_status(cluster.tracker(peer), cid, 0, Asked::Everyone)).await
-            {
-                (entry.blocks, entry.bytes, entry.last_block) = (info.blocks, info.bytes, info.last_block);
+            if let Some(info) = read_details(cluster, peer, cid).await {
+                entry.blocks = info.blocks;
+                entry.bytes = info.bytes;
+                entry.last_block = info.last_block;
                 entry.verified = info.verified;
             }
         }
@@ -98,11 +98,16 @@ pub async fn announcements(cluster: &Cluster, cid: &Cid) -> Vec<(String, Timesta
     let public =
         view.peerset.peers.iter().filter(|peer| directory.get(&peer.peer_id).is_some_and(|known| known.ipfs.public));
     let asked = public.map(|peer| async move {
-        let info =
-            timeout(PROGRESS_DEADLINE, read_status(cluster.tracker(peer), cid, 0, Asked::Everyone)).await.ok()?.ok()?;
+        let info = read_details(cluster, peer, cid).await?;
         Some((peer.name.clone(), info.announced?.into()))
     });
     join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Reads the full status of a CID on one peer. `None` if the peer fails or does not answer quickly.
+async fn read_details(cluster: &Cluster, peer: &PeerInfo, cid: &Cid) -> Option<types::PinInfo> {
+    let status = read_status(cluster.tracker(peer), cid, 0, Asked::Everyone);
+    timeout(PROGRESS_DEADLINE, status).await.ok()?.ok()
 }
 
 /// Asks all peers about a CID that is not in the pinset, and merges their replies.

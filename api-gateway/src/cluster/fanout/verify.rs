@@ -28,9 +28,10 @@ fn verify_copy(cluster: &Cluster, peer: PeerInfo, pin: &Pin) -> BoxStream<'stati
     let request = VerifyCall { cid: pin.cid.clone(), min_index: pin.revision };
     let is_away = peer.state == PeerState::Away;
     let opened = async move {
-        let opened = match is_away {
-            true => Err(Error::unavailable("the peer is away")),
-            false => call(WHAT, PEER_DEADLINE, holdings.verify(request)).await,
+        let opened = if is_away {
+            Err(Error::unavailable("the peer is away"))
+        } else {
+            call(WHAT, PEER_DEADLINE, holdings.verify(request)).await
         };
         match opened {
             Ok(messages) => until_result(messages),

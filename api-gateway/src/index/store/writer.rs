@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{Failure, PinsetChange, Positions, Progress, Range, Request, Shared, Stage, Update, decode};
 use crate::index::entry;
-use crate::index::query::{indexed_name, sort_keys, terms_of, terms_of_peer};
+use crate::index::query::{SortKeys, indexed_name, sort_keys, terms_of, terms_of_peer};
 
 /// Maximum number of updates per transaction.
 const MAX_UPDATES: usize = 64;
@@ -85,8 +85,16 @@ type BoundQuery<'q> = Query<'q, Sqlite, SqliteArguments>;
 /// Rows by CID. They are boxed, because they are large, and the tree often moves its elements.
 type Rows = BTreeMap<Vec<u8>, Box<Row>>;
 
-/// The ID, the CID, the number of the change, the entry and its sort keys.
-type PinRow = (i64, Vec<u8>, i64, Vec<u8>, (i64, String));
+/// A row of the table `pins`.
+struct PinRow {
+    id: i64,
+    cid: Vec<u8>,
+    /// The number of the last change.
+    change: i64,
+    /// The encoded entry.
+    value: Vec<u8>,
+    sort_keys: SortKeys,
+}
 
 /// Rows to delete and to insert in each table because entries have changed.
 #[derive(Default)]
@@ -482,7 +490,13 @@ impl Writer {
             let added = terms.iter().copied().filter(|term| !is_kept(*term, &old_terms));
             changes.terms.extend(added.map(|term| (term, new_id)));
             match (before, now) {
-                (_, Some(now)) => changes.pins.push((new_id, cid, self.change, now.encode_to_vec(), sort_keys(&now))),
+                (_, Some(now)) => changes.pins.push(PinRow {
+                    id: new_id,
+                    cid,
+                    change: self.change,
+                    value: now.encode_to_vec(),
+                    sort_keys: sort_keys(&now),
+                }),
                 (Some(before), None) if is_told => {
                     let gone = entry::gone(&before, self.change as u64);
                     changes.removed.push((self.change, gone.encode_to_vec()));
@@ -496,7 +510,7 @@ impl Writer {
     async fn write_changes(&mut self, mut changes: Changes) -> Result<(), Failure> {
         self.removed_since_pruning += changes.removed.len();
         // Sort the rows, so that neighbouring ones share pages. The full-text index also requires this order.
-        changes.pins.sort_unstable_by_key(|(id, ..)| *id);
+        changes.pins.sort_unstable_by_key(|row| row.id);
         changes.names.sort_unstable();
         changes.terms.sort_unstable();
         self.run_each("DELETE FROM names WHERE rowid IN (", "?", ")", &changes.deleted_names, |query, id| {
@@ -510,21 +524,15 @@ impl Writer {
             .await?;
         let tail = " ON CONFLICT (id) DO UPDATE SET change = excluded.change, v = excluded.v, \
             size = excluded.size, owner = excluded.owner";
-        self.run_each(
-            "INSERT INTO pins VALUES ",
-            "(?,?,?,?,?,?)",
-            tail,
-            &changes.pins,
-            |query, (id, cid, change, value, (size, owner))| {
-                query
-                    .bind(*id)
-                    .bind(cid.as_slice())
-                    .bind(*change)
-                    .bind(value.as_slice())
-                    .bind(*size)
-                    .bind(owner.as_str())
-            },
-        )
+        self.run_each("INSERT INTO pins VALUES ", "(?,?,?,?,?,?)", tail, &changes.pins, |query, row| {
+            query
+                .bind(row.id)
+                .bind(row.cid.as_slice())
+                .bind(row.change)
+                .bind(row.value.as_slice())
+                .bind(row.sort_keys.size)
+                .bind(row.sort_keys.owner.as_str())
+        })
         .await?;
         self.run_each("INSERT INTO terms VALUES ", "(?,?)", "", &changes.terms, |query, (term, pin)| {
             query.bind(*term).bind(*pin)

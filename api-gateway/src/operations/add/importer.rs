@@ -235,7 +235,9 @@ impl Importer<'_, '_> {
                 self.finish_innermost(&mut open).await?;
             }
             open.extend(directories[still_open - 1..].iter().map(|name| OpenDirectory::new(name, attributes)));
-            open.iter_mut().take(names.len()).skip(still_open - 1).for_each(|parent| parent.had_entries = true);
+            for parent in open.iter_mut().take(names.len()).skip(still_open - 1) {
+                parent.had_entries = true;
+            }
             let innermost = open.last_mut().unwrap_or_else(|| unreachable!("the wrapping directory is still open"));
             match entry {
                 Entry::File { cid, dag_bytes } => innermost.entries.push(names[names.len() - 1], &cid, dag_bytes),
@@ -253,7 +255,8 @@ impl Importer<'_, '_> {
     async fn finish_innermost(&mut self, open: &mut Vec<OpenDirectory>) -> Result<()> {
         let Some(OpenDirectory { name, entries, attributes, had_entries }) = open.pop() else { return Ok(()) };
         // The first open directory wraps the top-level entries.
-        let is_root = open.len() == usize::from(!self.params.wrap_with_directory);
+        let root_depth = if self.params.wrap_with_directory { 0 } else { 1 };
+        let is_root = open.len() == root_depth;
         if self.params.skip_empty_directories && !had_entries && !is_root {
             return Ok(());
         }
@@ -302,5 +305,6 @@ impl OpenDirectory {
 /// The name of a file in progress events: its path within the top-level entry. A single file has an empty name.
 fn progress_name(params: &AddParams, path: &[u8]) -> String {
     let within_top = path.split_once_str("/").map(|(_, rest)| rest).unwrap_or_default();
-    if params.wrap_with_directory || params.progress_has_paths { path } else { within_top }.to_str_lossy().into_owned()
+    let name = if params.wrap_with_directory || params.progress_has_paths { path } else { within_top };
+    name.to_str_lossy().into_owned()
 }

@@ -15,6 +15,8 @@ use super::target::Target;
 const MAX_REMEMBERED: usize = 50_000;
 /// If the leader does not answer, the upload goes on for this many bytes, and then asks again.
 const UNASKED_BYTES: u64 = 64 << 20;
+/// The value of `report_at_bytes` that ends the reports.
+const NEVER: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(super) struct Size {
@@ -27,7 +29,9 @@ impl Size {
     pub fn add(&mut self, block: &Block) {
         let key = self.keys.hash_one(block.cid.hash());
         let is_new = if self.is_exact() { self.seen.insert(key) } else { !self.seen.contains(&key) };
-        self.bytes += if is_new { block.data.len() as u64 } else { 0 };
+        if is_new {
+            self.bytes += block.data.len() as u64;
+        }
     }
 
     pub fn is_exact(&self) -> bool {
@@ -39,7 +43,7 @@ impl Size {
 pub(super) struct Meter {
     target: Arc<dyn Target>,
     report: UploadedCall,
-    /// `None` before the first report, and `u64::MAX` if the user has no quota.
+    /// `None` before the first report, and [`NEVER`] if the user has no quota or the last report has been sent.
     report_at_bytes: Option<u64>,
 }
 
@@ -52,34 +56,43 @@ impl Meter {
 
     /// Fails if the upload must stop.
     pub async fn report(&mut self, bytes: u64, state: State) -> Result<()> {
-        if self.report_at_bytes.is_some_and(|limit| limit == u64::MAX || state == State::Running && bytes <= limit) {
+        let is_running = state == State::Running;
+        let is_due = match self.report_at_bytes {
+            None => true,
+            Some(NEVER) => false,
+            Some(limit) => !is_running || bytes > limit,
+        };
+        if !is_due {
             return Ok(());
         }
-        let answer =
-            self.target.report_upload(UploadedCall { bytes, state: state.into(), ..self.report.clone() }).await;
-        self.report_at_bytes = Some(match answer {
+
+        let report = UploadedCall { bytes, state: state.into(), ..self.report.clone() };
+        let next_report = match self.target.report_upload(report).await {
             Err(error) if error.code == Code::OverQuota => {
-                self.report_at_bytes = Some(u64::MAX);
+                self.report_at_bytes = Some(NEVER);
                 return Err(error);
             }
-            Ok(_) | Err(_) if state != State::Running => u64::MAX,
+            Ok(_) | Err(_) if !is_running => NEVER,
             Ok(limit) => limit,
             Err(error) => {
                 tracing::debug!(%error, "cannot check the quota of an upload");
                 bytes.saturating_add(UNASKED_BYTES)
             }
-        });
+        };
+        self.report_at_bytes = Some(next_report);
         Ok(())
     }
 }
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        if self.report_at_bytes.is_some_and(|limit| limit != u64::MAX) {
+        if self.report_at_bytes.is_some_and(|limit| limit != NEVER) {
             let target = self.target.clone();
             let report = UploadedCall { state: State::Ended.into(), ..self.report.clone() };
             // If this fails, the leader forgets the upload after a while.
-            tokio::spawn(async move { drop(target.report_upload(report).await) });
+            tokio::spawn(async move {
+                let _ = target.report_upload(report).await;
+            });
         }
     }
 }

@@ -252,7 +252,9 @@ pub async fn restore(
     if upload.allocations().is_empty() {
         return Ok(false);
     }
-    upload.finish(params.saved.keys().copied().collect(), Dag::Unknown).await.map(|_| true)
+    let roots = params.saved.keys().copied().collect();
+    upload.finish(roots, Dag::Unknown).await?;
+    Ok(true)
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ pub struct AddParams {
     pub user_allocations: Vec<PeerId>,
     /// Idempotency key of the final pin request; empty for none.
     pub request_key: Vec<u8>,
-    /// The approximate size, so that the upload goes to peers with enough room. 0 if it is unknown.
+    /// The approximate size, so that the upload goes to peers with enough space. 0 if it is unknown.
     pub expected_bytes: u64,
     /// For a restore: the pins of the roots, as they are in the backup.
     pub saved: Arc<BTreeMap<Cid, Pin>>,
@@ -154,6 +154,7 @@ impl AddParams {
             return Err(Error::invalid(message));
         }
         let raw_leaves = self.raw_leaves.unwrap_or(version == cid::Version::V1 && !keeps_attributes);
+
         let or_default = |limit: u32, default: usize| if limit == 0 { default } else { limit as usize };
         let sharding = Sharding {
             max_entries: or_default(self.link_limits.directory, defaults.sharding.max_entries),
@@ -162,15 +163,15 @@ impl AddParams {
         };
         let max_file_links = or_default(self.link_limits.file, defaults.max_file_links);
         let format = CidFormat { version, hash, raw_leaves, max_file_links, sharding };
-        format.check_shape().map(|()| format)
+        format.check_shape()?;
+        Ok(format)
     }
 
     /// The attributes that this upload stores.
     pub(super) fn stored_attributes(&self, attributes: Attributes) -> Attributes {
-        Attributes {
-            mode: if self.preserve_mode { attributes.mode } else { self.attributes.mode }.filter(|mode| *mode > 0),
-            mtime: if self.preserve_mtime { attributes.mtime } else { self.attributes.mtime },
-        }
+        let mode = if self.preserve_mode { attributes.mode } else { self.attributes.mode };
+        let mtime = if self.preserve_mtime { attributes.mtime } else { self.attributes.mtime };
+        Attributes { mode: mode.filter(|mode| *mode > 0), mtime }
     }
 }
 

@@ -40,30 +40,31 @@ pub(super) struct Outcome {
     pub failed: Vec<(PeerId, Error)>,
 }
 
+/// The combined results of the roots that have been pinned so far.
+#[derive(Default)]
+struct Results {
+    /// The highest log index of a pin.
+    index: u64,
+    /// The first failure of each peer.
+    failed: Vec<(PeerId, Error)>,
+    holders: BTreeSet<PeerId>,
+    /// Receivers that at least one pin is not allocated to.
+    left_out: BTreeSet<PeerId>,
+}
+
 impl Pinning<'_> {
     /// `others` are the roots before `last`.
     pub async fn run(&self, others: &[Cid], last: Cid) -> Result<Outcome> {
-        let mut index = 0;
-        let mut failed = Vec::<(PeerId, Error)>::new();
-        let mut holders = BTreeSet::new();
-        let mut left_out = BTreeSet::new();
-        let mut note = |(pinned, failures): (Pinned, Vec<(PeerId, Error)>)| {
-            index = index.max(pinned.index);
-            holders.extend(self.holders(&pinned.pin));
-            left_out.extend(self.receivers.iter().map(|to| to.peer).filter(|peer| pinned.pin.is_remote_for(peer)));
-            for failure in failures {
-                if failed.iter().all(|(peer, _)| *peer != failure.0) {
-                    failed.push(failure);
-                }
-            }
-            pinned.pin
-        };
+        let mut results = Results::default();
         let pins = stream::iter(others.to_vec()).map(|root| self.pin(root, Vec::new()));
         let mut pins = pins.buffer_unordered(PARALLEL_PINS);
-        while let Some(pinned) = pins.try_next().await? {
-            note(pinned);
+        while let Some((pinned, failures)) = pins.try_next().await? {
+            self.record(&mut results, &pinned, failures);
         }
-        let pin = note(self.pin(last, self.request_key.clone()).await?);
+        let (pinned, failures) = self.pin(last, self.request_key.clone()).await?;
+        self.record(&mut results, &pinned, failures);
+
+        let Results { index, failed, mut holders, left_out } = results;
         holders.extend(self.receivers.iter().map(|receiver| receiver.peer));
         let roots: Vec<Vec<u8>> = others.iter().chain([&last]).map(Cid::to_bytes).collect();
         // A leader with an older release may leave out a receiver. Its lease then protects the blocks until it expires.
@@ -72,7 +73,22 @@ impl Pinning<'_> {
             receiver.map_or(0, |receiver| receiver.lease)
         };
         join_all(holders.iter().map(|peer| self.report(*peer, &roots, index, lease(peer)))).await;
-        Ok(Outcome { pin, index, failed })
+        Ok(Outcome { pin: pinned.pin, index, failed })
+    }
+
+    fn record(&self, results: &mut Results, pinned: &Pinned, failures: Vec<(PeerId, Error)>) {
+        results.index = results.index.max(pinned.index);
+        results.holders.extend(self.holders(&pinned.pin));
+        for receiver in self.receivers {
+            if pinned.pin.is_remote_for(&receiver.peer) {
+                results.left_out.insert(receiver.peer);
+            }
+        }
+        for (peer, error) in failures {
+            if results.failed.iter().all(|(known, _)| *known != peer) {
+                results.failed.push((peer, error));
+            }
+        }
     }
 
     fn holders(&self, pin: &Pin) -> Vec<PeerId> {
@@ -90,6 +106,7 @@ impl Pinning<'_> {
         let unprotected = staying().filter(|receiver| receiver.is_unprotected && !pin.is_remote_for(&receiver.peer));
         let confirmed = join_all(unprotected.map(|receiver| confirm(receiver.peer))).await;
         let mut failed: Vec<(PeerId, Error)> = confirmed.into_iter().filter_map(Result::err).collect();
+
         let mut safe = staying().count() - failed.len();
         let mut needed = self.min_copies;
         if safe < needed && !departing.is_empty() {
@@ -101,8 +118,10 @@ impl Pinning<'_> {
             while safe < needed
                 && let Some(outcome) = fetching.next().await
             {
-                safe += usize::from(outcome.is_ok());
-                failed.extend(outcome.err());
+                match outcome {
+                    Ok(()) => safe += 1,
+                    Err(failure) => failed.push(failure),
+                }
             }
             failed.extend(departing.iter().map(|peer| (*peer, Error::unavailable("the peer is being removed"))));
         }
@@ -119,9 +138,10 @@ impl Pinning<'_> {
     /// Tells a peer that the roots are pinned. If that fails, its lease expires, and its pins wait for their next attempt.
     async fn report(&self, peer: PeerId, roots: &[Vec<u8>], index: u64, lease: u64) {
         for cids in roots.chunks(ROOTS_PER_REPORT) {
-            if let Err(error) = self.target.report_pinned(peer, PinnedCall { cids: cids.to_vec(), index, lease }).await
-            {
-                return tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
+            let report = PinnedCall { cids: cids.to_vec(), index, lease };
+            if let Err(error) = self.target.report_pinned(peer, report).await {
+                tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
+                return;
             }
         }
     }

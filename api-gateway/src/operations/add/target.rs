@@ -88,7 +88,8 @@ impl Target for Cluster {
 
     async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()> {
         let mut blocks = self.blocks(&self.member(&peer)?);
-        call("report the pins of an upload", REPORT_DEADLINE, blocks.pinned(traced(report))).await.map(drop)
+        call("report the pins of an upload", REPORT_DEADLINE, blocks.pinned(traced(report))).await?;
+        Ok(())
     }
 
     async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId], size_bytes: u64) -> Result<Allocation> {
@@ -125,7 +126,8 @@ impl Target for Cluster {
     }
 
     async fn read_blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
-        fanout::read_blocks(self, cids, self.own, None).await?.map_ok(|(_, block)| block).try_collect().await
+        let found = fanout::read_blocks(self, cids, self.own, None).await?;
+        found.map_ok(|(_, block)| block).try_collect().await
     }
 
     async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<Pinned> {

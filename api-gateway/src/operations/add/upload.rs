@@ -78,18 +78,7 @@ impl<'a> Upload<'a> {
         }
         if self.open.is_none() {
             let placement = self.allocate().await?;
-            let copies = match self.params.pin.replication_factor_max {
-                0 if placement.is_everywhere => -1,
-                0 => i32::try_from(placement.holders.len()).unwrap_or(i32::MAX),
-                asked => asked,
-            };
-            let user = self
-                .params
-                .holder
-                .as_ref()
-                .or(self.context.requester.as_ref())
-                .filter(|_| self.params.saved.is_empty());
-            self.meter = user.map(|user| Meter::new(self.context.target.clone(), payer(&user.user).to_owned(), copies));
+            self.meter = self.new_meter(&placement);
             let sink = Sink::open(self.context, &placement.destinations, placement.min_destinations());
             self.open = Some((placement, sink));
         }
@@ -101,6 +90,25 @@ impl<'a> Upload<'a> {
             Some((_, sink)) => sink.put(block).await,
             None => Ok(()),
         }
+    }
+
+    /// `None` if the upload counts towards no quota, because it has no user or restores a backup.
+    fn new_meter(&self, placement: &Placement) -> Option<Meter> {
+        if !self.params.saved.is_empty() {
+            return None;
+        }
+        let owner = self.owner()?;
+        let copies = match self.params.pin.replication_factor_max {
+            0 if placement.is_everywhere => -1,
+            0 => i32::try_from(placement.holders.len()).unwrap_or(i32::MAX),
+            asked => asked,
+        };
+        Some(Meter::new(self.context.target.clone(), payer(&owner.user).to_owned(), copies))
+    }
+
+    /// The user or the name that will own the pins.
+    fn owner(&self) -> Option<&types::Requester> {
+        self.params.holder.as_ref().or(self.context.requester.as_ref())
     }
 
     pub async fn put_all(&mut self, blocks: &mut Vec<Block>) -> Result<()> {
@@ -184,7 +192,8 @@ impl<'a> Upload<'a> {
     /// Waits until the destinations have stored the blocks on disk, and pins the roots.
     async fn store_and_pin(mut self, mut roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let options = self.options();
-        let Some(((placement, sink), root)) = self.open.zip(roots.pop()) else {
+        let requester = self.owner().cloned();
+        let (Some((placement, sink)), Some(root)) = (self.open, roots.pop()) else {
             return Err(Error::invalid("add: nothing to store"));
         };
         let mut seen = HashSet::from([root]);
@@ -194,6 +203,7 @@ impl<'a> Upload<'a> {
                 "a name points to one root, but the upload has several; put them into a folder",
             ));
         }
+
         if self.no_pin
             && let Some(meter) = &mut self.meter
         {
@@ -203,25 +213,28 @@ impl<'a> Upload<'a> {
         if self.no_pin {
             return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed), car: CarStats::default() });
         }
+
+        let complete = dag == Dag::Complete;
+        // Without a measurement, the first complete copy tells the size: several roots may share blocks, and a CAR file
+        // may have too many.
+        let measured = complete && roots.is_empty() && self.params.format == Format::Unixfs && self.size.is_exact();
         let upload = types::Upload {
             receivers: receivers.iter().map(|receiver| receiver.peer.to_bytes()).collect(),
-            complete: dag == Dag::Complete,
-            // Otherwise, the first complete copy tells the size: the roots may share blocks, and a CAR file may have too many.
-            measured: dag == Dag::Complete
-                && roots.is_empty()
-                && self.params.format == Format::Unixfs
-                && self.size.is_exact(),
+            complete,
+            measured,
             size_bytes: self.size.bytes / (roots.len() as u64 + 1),
             file_name: String::new(),
         };
         // A wrapping folder has no name, so it gets that of its only entry.
-        let only_name = self.names.values().next().filter(|_| self.names.len() == 1 && self.params.wrap_with_directory);
+        let wraps_one_entry = self.params.wrap_with_directory && self.names.len() == 1;
+        let only_name = if wraps_one_entry { self.names.values().next() } else { None };
+        let failed_peers: Vec<PeerId> = failed.iter().map(|(peer, _)| *peer).collect();
         let request = PinRequest {
             options,
             kept: self.params.kept,
             user_allocations: self.params.user_allocations.clone(),
-            allocations: placement.allocations(&failed.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
-            requester: self.params.holder.clone().or_else(|| self.context.requester.clone()),
+            allocations: placement.allocations(&failed_peers),
+            requester,
             ..PinRequest::new(root)
         };
         let request_of = |cid: Cid| PinRequest {
@@ -233,6 +246,7 @@ impl<'a> Upload<'a> {
             saved: self.params.saved.get(&cid).cloned().map(Box::new),
             ..request.clone()
         };
+
         let pinning = Pinning {
             target: self.context.target.as_ref(),
             request: &request_of,
@@ -243,7 +257,8 @@ impl<'a> Upload<'a> {
         let pinned = pinning.run(&roots, root).await;
         if let Some(meter) = &mut self.meter {
             // Without a pin, the blocks stay until their lease ends. The result of the pin is the more useful error.
-            let _ = meter.report(self.size.bytes, if pinned.is_ok() { State::Ended } else { State::Kept }).await;
+            let state = if pinned.is_ok() { State::Ended } else { State::Kept };
+            let _ = meter.report(self.size.bytes, state).await;
         }
         let pinned = pinned?;
         failed.extend(pinned.failed);

@@ -38,10 +38,13 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let entry = entry?.pin;
     let mut peers = peers?;
     peers.sort_by(|one, other| one.peername.cmp(&other.peername));
-    let other_version = match other_version(&cid).filter(|_| entry.is_none()) {
-        Some(other) => web.operations.get(&visitor.user, &other, Consistency::Local).await?.pin.map(|_| other),
-        None => None,
-    };
+    let mut pinned_as = None;
+    if entry.is_none()
+        && let Some(other) = other_version(&cid)
+        && web.operations.get(&visitor.user, &other, Consistency::Local).await?.pin.is_some()
+    {
+        pinned_as = Some(other);
+    }
     let removal = match entry {
         Some(_) => None,
         None => web.operations.removal(&visitor.user, &cid).await?,
@@ -64,7 +67,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
                 }
             }
             None => {
-                @match other_version {
+                @match pinned_as {
                     Some(other) => p.notice {
                         "This CID is not pinned, but the same content is pinned as "
                         a href={ (ROOT) "pins/" (other) } { (short(&other.to_string())) } "."
@@ -111,14 +114,9 @@ async fn peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerStatus
 /// The CID, and buttons that open the content or copy a link.
 fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Timestamp) -> Markup {
     let link = gateway.map(|gateway| format!("{gateway}/ipfs/{cid}"));
-    let owners = pin.map(|pin| {
-        pin.owners
-            .iter()
-            .filter(|owner| !owner.is_empty())
-            .map(|owner| pinfold_common::phrases::owner(owner))
-            .collect::<Vec<_>>()
-    });
-    let owners = owners.unwrap_or_default().join(", ");
+    let named_owners = pin.into_iter().flat_map(|pin| &pin.owners).filter(|owner| !owner.is_empty());
+    let owners: Vec<String> = named_owners.map(|owner| pinfold_common::phrases::owner(owner)).collect();
+    let owners = owners.join(", ");
     html! {
         p.lead {
             code { (cid.to_string()) }
@@ -198,8 +196,10 @@ fn copy(peer: &PeerStatus, now: Timestamp) -> Markup {
             strong title=(id) { @if peer.peername.is_empty() { (short(&id)) } @else { (peer.peername) } }
             " " (tag(tone, text))
             small { (time(peer.timestamp.map(Timestamp::from).unwrap_or_default(), now)) }
-            @if let Some(verified) = peer.verified.filter(|_| is_complete) {
-                p.soft { "Every block was verified " (time(verified.into(), now)) "." }
+            @if is_complete {
+                @if let Some(verified) = peer.verified {
+                    p.soft { "Every block was verified " (time(verified.into(), now)) "." }
+                }
             }
             @if !is_complete {
                 p { (explanation(status, peer.reason(), peer.next_try.is_some())) }

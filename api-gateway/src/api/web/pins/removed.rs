@@ -36,7 +36,11 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
                     tbody {
                         @for (cid, name, removal) in rows {
                             tr {
-                                th scope="row" { a href={ (ROOT) "pins/" (cid) } { @if name.is_empty() { (short(&cid.to_string())) } @else { (name) } } }
+                                th scope="row" {
+                                    a href={ (ROOT) "pins/" (cid) } {
+                                        @if name.is_empty() { (short(&cid.to_string())) } @else { (name) }
+                                    }
+                                }
                                 td { (history(removal, now)) }
                                 td { (restore_button(visitor, &cid, removal)) }
                             }
@@ -45,7 +49,9 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
                 }
             }
         }
-        @if !page.next.is_empty() { div.actions { a.button href={ (ROOT) "pins/removed?after=" (page.next) } { "Older" } } }
+        @if !page.next.is_empty() {
+            div.actions { a.button href={ (ROOT) "pins/removed?after=" (page.next) } { "Older" } }
+        }
     };
     Ok(Content { title: "Removed pins".to_owned(), section: Section::Pins, pace: Pace::WithPins, markup })
 }

@@ -66,7 +66,9 @@ impl Writer {
                 group.iter().filter(|request| is_counted(&request.update)).map(|request| request.update.pins()).sum()
             };
             let statuses = count(|update| matches!(update, Update::Statuses { .. } | Update::AllStatuses { .. }));
-            backlog.record(statuses, count(|update| matches!(update, Update::Pinset { .. })), Instant::now());
+            let changes = count(|update| matches!(update, Update::Pinset { .. }));
+            backlog.record(statuses, changes, Instant::now());
+
             let mut positions = Positions::default();
             let mut left = Vec::new();
             let mut callers = Vec::with_capacity(group.len());
@@ -89,8 +91,12 @@ impl Writer {
         let progress = *self.shared.progress.borrow();
         let members = self.members();
         let contacts = self.shared.contacts.lock();
-        let changing = backlog.exists(members.len()).then_some(Some(Contact::Incomplete));
-        time_to_wait(pins, progress, members.iter().map(|peer| contacts.get(peer).copied()).chain(changing))
+        let mut peers: Vec<Option<Contact>> = members.iter().map(|peer| contacts.get(peer).copied()).collect();
+        // A backlog counts like one more peer whose list is incomplete.
+        if backlog.exists(members.len()) {
+            peers.push(Some(Contact::Incomplete));
+        }
+        time_to_wait(pins, progress, peers.into_iter())
     }
 
     /// Writes all pins in the order of their IDs.

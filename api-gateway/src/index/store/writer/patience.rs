@@ -45,24 +45,33 @@ pub fn time_to_wait(pins: u64, progress: Progress, peers: impl Iterator<Item = O
 #[derive(Default)]
 pub struct Backlog {
     window_began: Option<Instant>,
-    /// Numbers of statuses and of changes of the pinset, in the current window and in the previous one.
-    windows: [(usize, usize); 2],
+    current: Window,
+    previous: Window,
+}
+
+/// What has arrived during one [`WINDOW`].
+#[derive(Default)]
+struct Window {
+    statuses: usize,
+    /// Number of changes of the pinset.
+    changes: usize,
 }
 
 impl Backlog {
     pub fn record(&mut self, statuses: usize, changes: usize, now: Instant) {
-        if now - *self.window_began.get_or_insert(now) >= WINDOW {
-            (self.window_began, self.windows) = (Some(now), [(0, 0), self.windows[0]]);
+        let began = *self.window_began.get_or_insert(now);
+        if now - began >= WINDOW {
+            self.window_began = Some(now);
+            self.previous = std::mem::take(&mut self.current);
         }
-        self.windows[0].0 += statuses;
-        self.windows[0].1 += changes;
+        self.current.statuses += statuses;
+        self.current.changes += changes;
     }
 
     /// Statuses that users cause do not count, because they may never end.
     pub fn exists(&self, peers: usize) -> bool {
-        self.windows
-            .iter()
-            .any(|(statuses, changes)| *statuses >= MANY_STATUSES + changes * peers * STATUSES_PER_CHANGE)
+        let is_busy = |window: &Window| window.statuses >= MANY_STATUSES + window.changes * peers * STATUSES_PER_CHANGE;
+        is_busy(&self.current) || is_busy(&self.previous)
     }
 }
 

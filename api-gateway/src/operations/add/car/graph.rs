@@ -113,7 +113,13 @@ impl Graph {
         search.pending.extend(search.missing.drain(recent..));
         while let Some(key) = search.pending.pop() {
             match self.present.get(&key) {
-                Some(links) => search.pending.extend(links.iter().filter(|link| search.seen.insert(**link))),
+                Some(links) => {
+                    for link in links {
+                        if search.seen.insert(*link) {
+                            search.pending.push(*link);
+                        }
+                    }
+                }
                 None => search.missing.push(key),
             }
         }

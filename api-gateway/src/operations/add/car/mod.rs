@@ -56,8 +56,7 @@ struct Import<'a> {
     upload: Upload<'a>,
     memory: Reservation,
     graph: Graph,
-    /// The name of each file, and the total size of its blocks.
-    files: Vec<(String, u64)>,
+    files: Vec<CarFile>,
     /// Approximate memory of `files`.
     name_bytes: usize,
     /// The roots, each with the position of the first file that names it.
@@ -67,6 +66,12 @@ struct Import<'a> {
     first_root: Option<Block>,
     stats: CarStats,
     without_roots: WithoutRoots,
+}
+
+struct CarFile {
+    name: String,
+    /// The total size of its blocks.
+    bytes: u64,
 }
 
 impl Import<'_> {
@@ -95,6 +100,7 @@ impl Import<'_> {
                 self.store(block, is_first_root).await?;
             }
         }
+
         for root in reader.finish().map_err(in_file)? {
             // Programs that cannot write a file without a root name the empty identity CID instead.
             // Kubo pins it nevertheless.
@@ -106,8 +112,8 @@ impl Import<'_> {
         if self.roots.len().max(self.files.len()) > MAX_UPLOAD_ROOTS {
             return Err(Error::invalid(format!("car: more than {MAX_UPLOAD_ROOTS} roots or files")));
         }
-        self.name_bytes += name.len() + size_of::<(String, u64)>();
-        self.files.push((name, self.stats.bytes - bytes_before));
+        self.name_bytes += name.len() + size_of::<CarFile>();
+        self.files.push(CarFile { name, bytes: self.stats.bytes - bytes_before });
         Ok(())
     }
 
@@ -132,14 +138,23 @@ impl Import<'_> {
     }
 
     async fn finish(mut self, params: &AddParams) -> Result<Done> {
-        if self.roots.is_empty() && params.without_roots == WithoutRoots::PinTop {
-            self.roots.extend(self.graph.only_top()?.map(|top| (top, 0)));
+        let pins_top = params.without_roots == WithoutRoots::PinTop;
+        if self.roots.is_empty()
+            && pins_top
+            && let Some(top) = self.graph.only_top()?
+        {
+            self.roots.push((top, 0));
         }
-        let problem = match (params.no_pin, self.roots.is_empty(), params.without_roots) {
-            (true, ..) | (false, true, WithoutRoots::PinNothing) => None,
-            (false, true, WithoutRoots::PinTop) => Some(Error::invalid("car: no root is named, so nothing was pinned")),
-            (false, false, _) => self.complete().await?,
+        let problem = if params.no_pin {
+            None
+        } else if !self.roots.is_empty() {
+            self.complete().await?
+        } else if pins_top {
+            Some(Error::invalid("car: no root is named, so nothing was pinned"))
+        } else {
+            None
         };
+
         let size = self.first_root.as_ref().map(|root| (root.cid, unixfs_size(root)));
         if let Some(root) = self.first_root.take() {
             self.upload.put(root).await?;
@@ -151,8 +166,11 @@ impl Import<'_> {
                 Err(_) => problem,
             });
         }
-        for (cid, file) in &self.roots {
-            let (name, bytes) = self.files[*file].clone();
+
+        for (cid, position) in &self.roots {
+            let file = &self.files[*position];
+            let name = file.name.clone();
+            let bytes = file.bytes;
             let size = size.filter(|(root, _)| root == cid).map_or(0, |(_, size)| size);
             let allocations = self.upload.allocations();
             self.upload.emit(Event::Added { name, cid: *cid, bytes: Some(bytes), size, allocations }).await?;
@@ -185,11 +203,10 @@ impl Import<'_> {
             let blocks = match self.upload.read_blocks(missing).await {
                 Ok(blocks) => blocks,
                 Err(error) if matches!(error.code, Code::NotFound | Code::Unavailable) => {
-                    let what = match self.known_roots.contains(&first) {
-                        true => format!("the root {first} is not in the file"),
-                        false => {
-                            format!("{} linked blocks are not in the file, for example {first}", search.missing_count())
-                        }
+                    let what = if self.known_roots.contains(&first) {
+                        format!("the root {first} is not in the file")
+                    } else {
+                        format!("{} linked blocks are not in the file, for example {first}", search.missing_count())
                     };
                     let is_certain = error.code == Code::NotFound;
                     let elsewhere = if is_certain { "no peer has it" } else { "no peer that responds has it" };
