@@ -1,7 +1,5 @@
 //! Tests that pins go where they fit, and that rebalancing evens out the fill levels.
 
-use std::time::{Duration, Instant};
-
 use pinfold_tests::cluster::{TestCluster, eventually};
 use pinfold_tests::content;
 use serde_json::{Value, json};
@@ -103,19 +101,19 @@ async fn a_pin_moves_on_request_within_a_limit_that_can_change_meanwhile() {
     let (code, _, note) = cluster.run_ctl(0, &again).await;
     assert!(code == 0 && note.contains("ctl pin move"), "{note}");
 
-    cluster.ctl_prints(0, &["repin", "rate", "--bytes", "100kB"]).await;
+    // At this limit, the move takes more than an hour.
+    cluster.ctl_prints(0, &["repin", "rate", "--bytes", "10kB"]).await;
     assert!(cluster.ctl_prints(1, &["repin", "status"]).await.contains("Bandwidth: at most"));
-    let started = Instant::now();
     cluster.ctl_prints(0, &["pin", "move", "--no-status", &cid, "--to", &second]).await;
     get_when(&cluster, &format!("/pins/{cid}"), "the copy begins", |info| {
         info["peer_map"][&second]["status"] == "pinning"
     })
     .await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // Uploads have no limit. While the same peer receives twice as much, a move without a limit would finish.
+    upload(&cluster, &format!("{ONE_COPY}&user-allocations={second}"), "control", &content::bytes(2, 80 * MB)).await;
     let status = cluster.rest(0).status(&cid).await.peer_map.remove(&second).unwrap().status;
-    assert!(status == "pinning" || started.elapsed().as_secs() > 100, "{status}");
+    assert_eq!(status, "pinning");
 
-    // At the first limit, the move would take longer than the test waits.
     cluster.ctl_prints(1, &["repin", "rate", "--bytes", "none"]).await;
     wait_until_only_on(&cluster, &cid, &second).await;
 }

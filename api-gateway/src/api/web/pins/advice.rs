@@ -60,8 +60,11 @@ mod tests {
             reason: reason.into(),
             ..PeerStatus::default()
         };
-        for reason in 1..=Reason::Refused as i32 {
-            assert!(advice(&peer(TrackerStatus::PinError, reason.try_into().unwrap())).ends_with('.'));
+        // Every number is tried, so that a new reason is included. With this status, only the reason can give advice.
+        let reasons: Vec<Reason> = (1..1000).filter_map(|number| Reason::try_from(number).ok()).collect();
+        assert!(reasons.contains(&Reason::OverQuota));
+        for reason in reasons {
+            assert!(advice(&peer(TrackerStatus::PinQueued, reason)).ends_with('.'), "{reason:?}");
         }
         assert!(!advice(&peer(TrackerStatus::ClusterError, Reason::None)).is_empty());
         assert!(advice(&peer(TrackerStatus::Pinned, Reason::None)).is_empty());
