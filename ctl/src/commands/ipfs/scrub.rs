@@ -43,7 +43,7 @@ pub async fn run(client: &Client, encoding: Encoding, IpfsScrub { wait, local }:
     if damaged > 0 {
         let blocks = output::count(damaged, "damaged block");
         output::note(format_args!(
-            "found {blocks}; the peers repair what they can, and `ctl health replication` shows what is left"
+            "found {blocks}; the peers repair what they can, and `ctl health` shows what is left"
         ));
     }
     if damaged > 0 || has_failed { Err(Failure::Exit(2)) } else { Ok(()) }
