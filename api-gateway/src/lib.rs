@@ -17,6 +17,7 @@ mod index;
 mod lists;
 mod metric_help;
 mod operations;
+mod program;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,7 @@ use self::operations::Operations;
 pub use config::Config;
 pub use lists::ListReader;
 pub use operations::add;
+pub use program::main;
 
 /// After a start, clients wait at most this long until the gateway knows the users of the cluster.
 const ACCOUNTS_DEADLINE: Duration = Duration::from_secs(3);

@@ -1,35 +1,10 @@
-//! The program `api-gateway`.
+//! The program `api-gateway`. Its code is in the library, so that it is compiled only once.
 
 use std::process::ExitCode;
 
-use api_gateway::{Config, Listeners, run};
-use clap::Parser;
 // Unlike glibc's allocator, jemalloc returns the memory of finished uploads to the system.
 use pinfold_allocator as _;
-use pinfold_common::config::Args;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{VERSION, service};
-
-/// Serves the REST and gRPC APIs of a Pinfold peer
-#[derive(Parser)]
-#[command(name = "api-gateway", version = VERSION)]
-struct Cli {
-    #[command(flatten)]
-    args: Args,
-}
 
 fn main() -> ExitCode {
-    service::main(
-        ServiceKind::Gateway,
-        &Cli::parse().args,
-        |file, identity| Config::with_identity(file, identity)?.check_files(),
-        |file| {
-            service::serve(ServiceKind::Gateway, &file.clone(), |shutdown| async move {
-                let config = Config::from_file(&file)?;
-                let listeners = Listeners::bind(&config, &file).await?;
-                tracing::info!(version = VERSION, peer = %config.tls.own(), "starting");
-                run(config, listeners, shutdown).await
-            })
-        },
-    )
+    api_gateway::main()
 }

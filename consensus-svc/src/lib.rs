@@ -28,6 +28,7 @@ mod metric_help;
 mod names;
 pub mod offline;
 pub mod pinset;
+mod program;
 pub mod raft;
 pub mod repair;
 pub mod repin;
@@ -69,6 +70,7 @@ use crate::state_folder::StateFolder;
 use crate::store::{State, Stores};
 
 pub use pinfold_common::service::Listeners;
+pub use program::main;
 
 /// Maximum time to wait for all tasks during shutdown. The servers have shorter deadlines of their own.
 const END_DEADLINE: Duration = Duration::from_secs(7);

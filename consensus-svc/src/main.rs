@@ -1,66 +1,10 @@
-//! The `consensus-svc` program: serves a peer, or runs a command on the state of a stopped one.
+//! The program `consensus-svc`. Its code is in the library, so that it is compiled only once.
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
-use consensus_svc::config::Config;
-use consensus_svc::error::Error;
-use consensus_svc::offline::{StateCommand, UserCommand};
-use consensus_svc::{Listeners, offline, run};
 // With many concurrent clients, the service handles about 10% more requests with jemalloc than with glibc's allocator.
 use pinfold_allocator as _;
-use pinfold_common::config::Args;
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{VERSION, service};
-
-/// Keeps the pinset and the membership of a Pinfold cluster. Without a command, runs the service.
-#[derive(Parser)]
-#[command(name = "consensus-svc", version)]
-struct Cli {
-    #[command(subcommand)]
-    command: Option<Offline>,
-    #[command(flatten)]
-    args: Args,
-    /// Cluster members to join: multiaddresses that end in /p2p/<peer ID>, separated by commas
-    #[arg(short = 'j', long, env = "PINFOLD_BOOTSTRAP", value_name = "ADDRESSES")]
-    bootstrap: Vec<String>,
-}
-
-#[derive(Subcommand)]
-enum Offline {
-    /// Inspect or change the state of this peer while it is stopped
-    #[command(subcommand)]
-    State(StateCommand),
-    /// Restore access to the API while this peer is stopped
-    #[command(subcommand)]
-    User(UserCommand),
-}
 
 fn main() -> ExitCode {
-    let Cli { command, args, bootstrap } = Cli::parse();
-    match command {
-        Some(Offline::State(command)) => service::command(ServiceKind::Consensus, &args, |file| {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|error| Error::Io(format!("start the runtime: {error}")))?;
-            runtime.block_on(offline::run(&file, command))
-        }),
-        Some(Offline::User(command)) => {
-            service::command(ServiceKind::Consensus, &args, |file| offline::run_user_command(&file, command))
-        }
-        None => run_service(&args, bootstrap),
-    }
-}
-
-fn run_service(args: &Args, bootstrap: Vec<String>) -> ExitCode {
-    let joined = bootstrap.clone();
-    let check = |file: &_, identity: &Identity| Config::with_identity(file, &joined, identity.clone()).map(drop);
-    service::main(ServiceKind::Consensus, args, check, |file| {
-        service::serve(ServiceKind::Consensus, &file.clone(), |shutdown| async move {
-            let config = Config::from_file(&file, &bootstrap)?;
-            let listeners = Listeners::bind(ServiceKind::Consensus, &file).await?;
-            tracing::info!(version = VERSION, peer = %config.identity.peer_id, "starting");
-            run(config, listeners, shutdown).await
-        })
-    })
+    consensus_svc::main()
 }

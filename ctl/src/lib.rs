@@ -9,5 +9,8 @@ pub mod content;
 pub mod local;
 pub mod output;
 pub mod peer_names;
+mod program;
 mod progress;
 mod tls;
+
+pub use program::main;

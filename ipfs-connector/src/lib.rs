@@ -17,6 +17,7 @@ mod metric_help;
 mod names;
 mod network;
 pub mod node;
+mod program;
 mod providers;
 mod reclaim;
 mod swarm;
@@ -53,6 +54,7 @@ use tracker::plan::item::Operation;
 use tracker::{follow, store};
 
 pub use config::{Backend, Config};
+pub use program::main;
 
 pub use pinfold_common::service::Listeners;
 

@@ -22,6 +22,7 @@ mod latest_metrics;
 mod metric_help;
 mod ping;
 mod probe;
+mod program;
 mod state;
 mod state_task;
 mod text;
@@ -39,6 +40,7 @@ use tokio::task::JoinSet;
 
 pub use config::Config;
 pub use pinfold_common::service::Listeners;
+pub use program::main;
 
 /// Name of this service's folder inside the peer's folder.
 const FOLDER: &str = "monitor";

@@ -1,33 +1,7 @@
-//! The program `monitor-svc`.
+//! The program `monitor-svc`. Its code is in the library, so that it is compiled only once.
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use monitor_svc::{Config, Listeners, run};
-use pinfold_common::config::Args;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{VERSION, service};
-
-/// Collects metrics, detects failed peers and allocates pins. One of the four services of a Pinfold peer
-#[derive(Parser)]
-#[command(name = "monitor-svc", version = VERSION)]
-struct Cli {
-    #[command(flatten)]
-    args: Args,
-}
-
 fn main() -> ExitCode {
-    service::main(
-        ServiceKind::Monitor,
-        &Cli::parse().args,
-        |file, identity| Config::with_identity(file, identity).map(drop),
-        |file| {
-            service::serve(ServiceKind::Monitor, &file.clone(), |shutdown| async move {
-                let config = Config::from_file(&file)?;
-                let listeners = Listeners::bind(ServiceKind::Monitor, &file).await?;
-                tracing::info!(version = VERSION, peer = %config.tls.own(), "starting");
-                run(config, listeners, shutdown).await
-            })
-        },
-    )
+    monitor_svc::main()
 }
