@@ -5,13 +5,18 @@
 .PHONY: bench bench-peers bench-state bench-status bench-search bench-large bench-failover
 CARGO ?= cargo
 
-# Build all programs in target/debug.
-build:
-	$(CARGO) build --workspace --bins
+# The five programs of a peer. The package `pinfold` has the same ones, for `cargo install`.
+PROGRAMS = --workspace --exclude pinfold \
+  --bin ctl --bin consensus-svc --bin monitor-svc --bin ipfs-connector --bin api-gateway
 
-# Build the programs and the tests at once. Tests turn on more features, so two commands would compile most crates twice.
+# Build the programs in target/debug. There are no examples, but asking for them gives the libraries the features that
+# the tests need, so that `make test` does not compile them again.
+build:
+	$(CARGO) build $(PROGRAMS) --examples
+
+# Build the programs and the tests.
 build-tests:
-	$(CARGO) build --workspace --all-targets
+	$(CARGO) build $(PROGRAMS) --tests
 
 # Run a local cluster of three peers with a web page, until Ctrl-C. UP="…" passes more options to `ctl up`.
 up: build
@@ -19,7 +24,7 @@ up: build
 
 # Build the optimized programs of a peer for other machines, in target/release. `make dist` builds packages instead.
 release:
-	$(CARGO) build --release --workspace --exclude 'pinfold-*' --bins
+	$(CARGO) build --release $(PROGRAMS)
 
 # Check the formatting, run Clippy and the linters for scripts, and check the licenses, sources and versions of all
 # dependencies (deny.toml). Known vulnerabilities are checked too if their database has been downloaded: `cargo deny
@@ -40,7 +45,8 @@ check:
 	  echo "The dependencies were not checked, because cargo-deny is missing: cargo install cargo-deny --locked"; \
 	fi
 
-# Run all tests. Tests that need a missing program (Kubo, Docker, Ansible, …) are skipped and listed at the end.
+# Run all tests, and list the slowest ones. Tests that need a missing program (Kubo, Docker, Ansible, …) are skipped and
+# listed at the end.
 test: build-tests
 	tests/run.sh $(CARGO)
 

@@ -4,6 +4,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v gateway-conformance >/dev/null || { echo "gateway-conformance is not on the PATH" >&2; exit 1; }
-cargo build --workspace --bins
+make build
 PINFOLD_CONFORMANCE_REPORT=$PWD/docs/reference/gateway-conformance.md \
   cargo test --workspace --test e2e -- the_gateway_passes_the_conformance_suite

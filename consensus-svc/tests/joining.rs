@@ -1,15 +1,14 @@
 //! Tests how peers become members: with `--bootstrap`, through `init_peerset`, or by invitation. Also tests the errors
 //! for peers that are refused.
 
-mod harness;
-
-use harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request, until};
 use pinfold_common::{Code, Error};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::consensus::*;
 use pinfold_proto::types::PeerSet;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
+
+use crate::harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request, until};
 
 async fn peerset(peer: &Peer) -> PeerSet {
     peer.status().await.and_then(|status| status.peerset).unwrap_or_default()

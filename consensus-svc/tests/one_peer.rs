@@ -1,12 +1,9 @@
 //! Tests a cluster of one peer: pins, lists, streams of changes, expiry and restarts.
 
-mod harness;
-
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
-use harness::{Cluster, Peer, cid, request, until};
 use pinfold_common::address::parse_multiaddr;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::follow_reply::Message;
@@ -15,6 +12,8 @@ use pinfold_proto::consensus::*;
 use pinfold_proto::types;
 use prost::Message as _;
 use tonic::Streaming;
+
+use crate::harness::{Cluster, Peer, cid, request, until};
 
 async fn pin(peer: &Peer, request: types::PinRequest) -> Result<PinReply, Error> {
     let call = PinCall { request: Some(request), request_key: Vec::new() };
@@ -31,7 +30,7 @@ async fn list(peer: &Peer, call: ListCall) -> Vec<types::Pin> {
 }
 
 async fn next(stream: &mut Streaming<FollowReply>) -> Message {
-    let message = tokio::time::timeout(harness::DEADLINE, stream.message()).await.expect("a message in time");
+    let message = tokio::time::timeout(crate::harness::DEADLINE, stream.message()).await.expect("a message in time");
     message.unwrap().expect("the stream goes on").message.unwrap()
 }
 
@@ -439,7 +438,7 @@ async fn a_joiner_that_reaches_no_member_reports_it_and_can_be_stopped() {
         })
     })
     .await;
-    tokio::time::timeout(harness::DEADLINE, peer.stop()).await.unwrap().unwrap();
+    tokio::time::timeout(crate::harness::DEADLINE, peer.stop()).await.unwrap().unwrap();
 }
 
 /// With `pin_update`, a small request can create many large pins. These must be split into several log entries and

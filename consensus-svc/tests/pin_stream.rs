@@ -1,10 +1,7 @@
 //! Tests the stream on which a gateway sends its requests for single pins.
 
-mod harness;
-
 use std::collections::BTreeMap;
 
-use harness::{Cluster, DEADLINE, Peer, cid, request, until};
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::*;
 use pinfold_proto::types;
@@ -12,6 +9,8 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+
+use crate::harness::{Cluster, DEADLINE, Peer, cid, request, until};
 
 struct Stream {
     calls: mpsc::Sender<PinStreamCall>,
@@ -65,7 +64,7 @@ async fn each_request_has_its_own_result_and_the_stream_ends_when_the_peer_stops
 async fn a_request_that_is_cancelled_while_there_is_no_leader_is_not_carried_out() {
     let wait_for_leader = ("consensus.raft.wait_for_leader_timeout", json!("60s"));
     let (_cluster, mut peers) = Cluster::started_with(2, &[wait_for_leader]).await;
-    let leader = harness::leader(&peers).await;
+    let leader = crate::harness::leader(&peers).await;
     let follower = 1 - leader;
     peers[leader].stop().await.unwrap();
     let is_unready = || async { peers[follower].status().await.is_some_and(|status| !status.ready) };

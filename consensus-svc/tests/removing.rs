@@ -1,17 +1,16 @@
 //! Tests how peers are removed, at the request of a client and with `leave_on_shutdown`.
 
-mod harness;
-
 use std::time::Duration;
 
 use consensus_svc::error::Error as Ended;
-use harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request, until};
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::*;
 use pinfold_proto::types::Departure;
 use pinfold_proto::types::departure::Phase;
 use pinfold_proto::types::peer::State;
 use serde_json::json;
+
+use crate::harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request, until};
 
 /// Requests a removal and waits for it.
 async fn remove(asked: &Peer, gone: &Peer) -> Result<Departure, Error> {

@@ -1,10 +1,9 @@
 //! Tests how a peer that was offline finds the current members, and how they find the peer.
 
-mod harness;
-
-use harness::{Cluster, Peer, leader, pin, until};
 use pinfold_proto::consensus::RemovePeerCall;
 use pinfold_proto::types::PeerSet;
+
+use crate::harness::{Cluster, Peer, leader, pin, until};
 
 async fn peerset(peer: &Peer) -> PeerSet {
     peer.status().await.and_then(|status| status.peerset).unwrap_or_default()

@@ -1,17 +1,16 @@
 //! Tests how the secret of a running cluster is changed.
 
-mod harness;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use harness::{Cluster, Peer, leader, pin, until};
 use pinfold_common::tls::ClusterSecret;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::JoinCall;
 use pinfold_proto::types::rotate_secret_reply::Phase;
 use pinfold_proto::types::{RotateSecretCall, RotateSecretReply};
 use serde_json::{Value, json};
+
+use crate::harness::{Cluster, Peer, leader, pin, until};
 
 /// Starts peers whose configuration is also on disk.
 async fn started(count: usize) -> (Cluster, Vec<Peer>) {

@@ -1,11 +1,8 @@
 //! Tests clusters of several peers: requests to any peer, and failures.
 
-mod harness;
-
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, Peer, cid, leader, pin, request, until};
 use pinfold_common::identity::Identity;
 use pinfold_common::{Code, Error};
 use pinfold_proto::WIRE_VERSION;
@@ -15,6 +12,8 @@ use pinfold_proto::consensus::*;
 use pinfold_proto::types::repin_change_call::Switch;
 use pinfold_proto::types::{PeerSet, RepinChangeCall};
 use serde_json::json;
+
+use crate::harness::{Cluster, Peer, cid, leader, pin, request, until};
 
 async fn get(peer: &Peer, call: GetCall) -> GetReply {
     peer.pins().get(call).await.unwrap().into_inner()
@@ -287,7 +286,7 @@ async fn a_stream_from_a_raft_follower_is_caught_up_only_when_it_has_the_leaders
             }
         }
     };
-    assert!(tokio::time::timeout(harness::DEADLINE, seen).await.unwrap());
+    assert!(tokio::time::timeout(crate::harness::DEADLINE, seen).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,12 +1,11 @@
 //! Tests clusters whose members run different releases.
 
-mod harness;
-
 use futures::future::join_all;
-use harness::{Cluster, Peer, cid, leader, pin, request, until};
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::{PinCall, PinManyCall, PinReply, pin_result};
 use pinfold_proto::{WIRE_VERSION, types};
+
+use crate::harness::{Cluster, Peer, cid, leader, pin, request, until};
 
 /// The first wire version. It has no pin objects.
 const OLD_VERSION: &str = "1.0";

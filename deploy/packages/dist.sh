@@ -48,7 +48,6 @@ SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
 export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$PWD=/pinfold --remap-path-prefix=$cargo_home=/cargo"
-export CARGO_PROFILE_LTO_STRIP=symbols
 
 sbom=$out/pinfold-$version.cdx.json
 deploy/packages/sbom.sh "$version" "${programs[@]}" > "$sbom"

@@ -109,6 +109,7 @@ fn crates_depend_in_one_direction() {
         ("tests/http", vec![]),
         ("tests", with(&["ctl", "tests/http"])),
         ("tests/bench", with(&["ctl", "tests/http", "tests"])),
+        ("tests/simulation", vec![]),
         ("tests/soak", with(&["ctl", "tests/http", "tests"])),
     ];
     rules.extend(FOUNDATIONS.map(|(folder, allowed)| (folder, allowed.to_vec())));

@@ -1,8 +1,6 @@
 //! Runs complete consensus services in this process, connected with mutual TLS. Each has a fake monitor, which
 //! allocates pins to the peers of the cluster in turn and counts the requests.
 
-#![allow(dead_code)] // each test binary uses only some of it
-
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;

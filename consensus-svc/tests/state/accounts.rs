@@ -7,8 +7,8 @@ use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{ChangeAccountsCall, CreateBackupCall, WatchAccountsCall};
 use pinfold_proto::types::{Accounts, Role, Token, User};
 
+use super::{IPFS_CLUSTER_EXPORT, ok, pin_some};
 use crate::harness::{Cluster, Peer, until};
-use crate::{IPFS_CLUSTER_EXPORT, ok, pin_some};
 
 pub async fn change(peer: &Peer, change: Change) {
     peer.accounts().change(ChangeAccountsCall { change: Some(change) }).await.unwrap();

@@ -8,9 +8,9 @@ use pinfold_common::size::number_text;
 use pinfold_common::{Code, Error};
 use pinfold_proto::types;
 
-use crate::damage::SmallDisk;
+use super::damage::SmallDisk;
+use super::{Running, export, files, list, ok, pin_some};
 use crate::harness::{Cluster, until};
-use crate::{Running, export, files, list, ok, pin_some};
 
 /// A backup that is created during writes contains the pinset as of one log entry. It contains secrets only if they
 /// were requested. Restoring it creates a new cluster with exactly these pins. A damaged backup is rejected and changes

@@ -10,9 +10,9 @@ use pinfold_sqlite::VFS;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions as _, Connection as _, Row as _};
 
-use crate::accounts::{accounts, change};
+use super::accounts::{accounts, change};
+use super::{Running, copy_folder, export, list, pin_some};
 use crate::harness::{Cluster, cid, request, until};
-use crate::{Running, copy_folder, export, list, pin_some};
 
 /// Whichever bit is flipped, the peer either still has all its pins, or refuses to start and names the damaged file.
 // guarantees: I12

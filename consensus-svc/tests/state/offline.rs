@@ -11,8 +11,8 @@ use pinfold_common::service::Fatal as _;
 use pinfold_proto::consensus::{PinCall, UnpinCall};
 use pinfold_proto::types;
 
+use super::{IPFS_CLUSTER_EXPORT, Running, copy_folder, export, files, list, ok, pin_some, sorted};
 use crate::harness::{Cluster, Peer, cid, request, until};
-use crate::{IPFS_CLUSTER_EXPORT, Running, copy_folder, export, files, list, ok, pin_some, sorted};
 
 /// An export after `kill -9` contains exactly the acknowledged pins, in the format of IPFS Cluster, and changes nothing
 /// on disk. While a peer is running, the commands fail and say why.

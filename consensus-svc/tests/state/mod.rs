@@ -3,16 +3,15 @@
 mod accounts;
 mod backups;
 mod damage;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod offline;
 
 use std::path::Path;
 
-use harness::{Peer, request};
 use pinfold_proto::consensus::{ListCall, PinManyCall, pin_result};
 use pinfold_proto::types;
 use prost::Message as _;
+
+use crate::harness::{Peer, request};
 
 pub const IPFS_CLUSTER_EXPORT: &str = include_str!("../../../tests/testdata/original/export.jsonl");
 

@@ -1,0 +1,12 @@
+//! Tests of consensus-svc over real connections.
+
+mod harness;
+mod joining;
+mod one_peer;
+mod pin_stream;
+mod removing;
+mod returning;
+mod secret;
+mod state;
+mod three_peers;
+mod upgrading;
