@@ -3,8 +3,7 @@
 # other.
 #
 # tests/previous-release names the previous release, and PREVIOUS=<commit> replaces it. This script builds it in
-# target/previous, which takes as long as the first build of this tree. 0.2.0 is the first release that can be upgraded
-# in this way.
+# target/previous, which takes as long as the first build of this tree. The test needs 0.3.0 or later.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo=${1:-cargo}

@@ -43,6 +43,8 @@ fn initialise(folder: &Path, ctl: &Path) {
             ("cluster.monitor_ping_interval", json!("2s")),
             ("ipfs.routers", json!([])),
             ("ipfs.embedded.gateways", json!([])),
+            ("ipfs.embedded.network", json!("off")),
+            ("ipfs.embedded.bootstrap", json!([])),
             ("logging.folder", json!("logs")),
         ]);
         let mut init = std::process::Command::new(ctl);
