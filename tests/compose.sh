@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Tests docker-compose.yml: builds the image, starts the cluster, adds a file and reads its status. Pulls nothing from a
-# registry: debootstrap creates the base image, and the Rust toolchain of this machine is copied into the build image.
-# Skips the test if Docker is missing. Removes everything it started.
+# registry: debootstrap creates the base image. Skips the test if Docker is missing. Removes everything it started.
+#
+# The image gets the programs in target/debug. With COMPILE=1, the Dockerfile compiles them, as it does for users; the
+# Rust toolchain of this machine is then copied into the build image.
 # guarantees: B2, B3
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -66,29 +68,46 @@ if ! docker image inspect "$RUNTIME_IMAGE" >/dev/null 2>&1; then
   rm -rf "$work/base"
 fi
 
-echo "compose: creating a build image with the Rust toolchain of this machine"
-sysroot=$(rustc --print sysroot)
-mkdir -p "$work/build/files/rust" "$work/build/files/cargo/registry"
-tar -C "$sysroot" -c --exclude=./share . | tar -C "$work/build/files/rust" -x
-if [ ! -x "$work/build/files/rust/bin/cargo" ]; then cp "$(command -v cargo)" "$work/build/files/rust/bin/"; fi
-# Download all dependencies now, because the build in the container runs offline.
-cargo fetch --locked >"$work/fetch.log" 2>&1 || { tail -n 3 "$work/fetch.log"; exit 1; }
-# Leave out registry/src, which is the largest part: Cargo unpacks the downloaded crates again.
-cp -r "${CARGO_HOME:-$HOME/.cargo}/registry"/{cache,index} "$work/build/files/cargo/registry/"
-# There is only one COPY, because some storage drivers of Docker duplicate the whole image in each step.
-cat > "$work/build/Dockerfile" <<'INNER'
+if [ -n "${COMPILE:-}" ]; then
+  echo "compose: creating a build image with the Rust toolchain of this machine"
+  sysroot=$(rustc --print sysroot)
+  mkdir -p "$work/build/files/rust" "$work/build/files/cargo/registry"
+  tar -C "$sysroot" -c --exclude=./share . | tar -C "$work/build/files/rust" -x
+  if [ ! -x "$work/build/files/rust/bin/cargo" ]; then cp "$(command -v cargo)" "$work/build/files/rust/bin/"; fi
+  # Download all dependencies now, because the build in the container runs offline.
+  cargo fetch --locked >"$work/fetch.log" 2>&1 || { tail -n 3 "$work/fetch.log"; exit 1; }
+  # Leave out registry/src, which is the largest part: Cargo unpacks the downloaded crates again.
+  cp -r "${CARGO_HOME:-$HOME/.cargo}/registry"/{cache,index} "$work/build/files/cargo/registry/"
+  # There is only one COPY, because some storage drivers of Docker duplicate the whole image in each step.
+  cat > "$work/build/Dockerfile" <<'INNER'
 ARG BASE
 FROM ${BASE}
 COPY files /
 ENV PATH=/rust/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin CARGO_HOME=/cargo
 INNER
-docker build -q --build-arg BASE="$RUNTIME_IMAGE" -t "$BUILD_IMAGE" "$work/build" >/dev/null
-rm -rf "$work/build"
+  docker build -q --build-arg BASE="$RUNTIME_IMAGE" -t "$BUILD_IMAGE" "$work/build" >/dev/null
+  rm -rf "$work/build"
 
-echo "compose: building the image"
-docker build -q --build-arg BUILD_IMAGE="$BUILD_IMAGE" --build-arg RUNTIME_IMAGE="$RUNTIME_IMAGE" \
-  --build-arg PROFILE="$PROFILE" --build-arg CARGO_FLAGS="$CARGO_FLAGS" -t pinfold . >"$work/build.log" 2>&1 \
-  || { tail -n 40 "$work/build.log"; exit 1; }
+  echo "compose: building the image"
+  docker build -q --build-arg BUILD_IMAGE="$BUILD_IMAGE" --build-arg RUNTIME_IMAGE="$RUNTIME_IMAGE" \
+    --build-arg PROFILE="$PROFILE" --build-arg CARGO_FLAGS="$CARGO_FLAGS" -t pinfold . >"$work/build.log" 2>&1 \
+    || { tail -n 40 "$work/build.log"; exit 1; }
+else
+  echo "compose: building the image from the programs in target/debug"
+  mkdir -p "$work/image/programs"
+  cp target/debug/{ctl,consensus-svc,monitor-svc,ipfs-connector,api-gateway} "$work/image/programs/"
+  # A stage with these programs replaces the one that compiles them.
+  {
+    printf 'ARG RUNTIME_IMAGE\nFROM scratch AS build\nLABEL pinfold.stage=build\nCOPY programs /programs\n'
+    sed -n '/^FROM ${RUNTIME_IMAGE}/,$p' Dockerfile
+  } > "$work/image/Dockerfile"
+  docker build -q --build-arg RUNTIME_IMAGE="$RUNTIME_IMAGE" -t pinfold "$work/image" >"$work/build.log" 2>&1 \
+    || { tail -n 40 "$work/build.log"; exit 1; }
+  if ! docker run --rm pinfold ctl --version >"$work/version.log" 2>&1; then
+    grep -q GLIBC "$work/version.log" || { cat "$work/version.log"; exit 1; }
+    skip "the programs need a newer glibc than the image has; use COMPILE=1"
+  fi
+fi
 
 echo "compose: starting the cluster"
 compose up -d >"$work/up.log" 2>&1 || { tail -n 40 "$work/up.log"; exit 1; }
