@@ -15,7 +15,7 @@ missing_packages() {
 mapfile -t missing < <(
   missing_packages cc=build-essential make=build-essential strace=strace nft=nftables ip=iproute2 mkfs.ext4=e2fsprogs \
     xfs_io=xfsprogs mount=mount chromium=chromium systemd-analyze=systemd promtool=prometheus \
-    ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck
+    ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck pebble=pebble
   python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv
 )
 if [ ${#missing[@]} -gt 0 ]; then
