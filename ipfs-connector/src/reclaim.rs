@@ -90,7 +90,7 @@ impl Reclaimer {
         let request = ReplicationCall { list: false };
         let counted = call("count the lost pins", READ_DEADLINE, pinset.replication(request)).await?;
         if counted.lost > 0 {
-            return held("pins are lost, and the garbage may contain their blocks; see `ctl health replication`");
+            return held("pins are lost, and the garbage may contain their blocks; see `ctl health`");
         }
         Ok(())
     }
