@@ -41,7 +41,7 @@ pub async fn convert(store: Store, worker: Worker) {
 pub async fn end_temp_pins(store: Store) {
     loop {
         if let Err(error) = store.end_temp_pins().await {
-            tracing::debug!(%error, "cannot end leases; retrying");
+            tracing::debug!(%error, "cannot end temporary pins; retrying");
         }
         sleep(TEMP_PIN_INTERVAL).await;
     }

@@ -151,7 +151,7 @@ impl Store {
                 graph::release(&mut writing, &expired, Release::Expired).await?;
                 self.shared.commit(writing).await
             };
-            self.shared.run("end leases", work).await?;
+            self.shared.run("end temporary pins", work).await?;
             self.shared.temp_pins.lock().forget(&failed, &expired);
         }
     }
