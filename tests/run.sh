@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the Rust tests, and the tests of the files in deploy/, two at a time. Then lists the skipped tests, each with the
-# missing program or permission.
+# Runs the Rust tests and, beside them, the tests of the files in deploy/. Then lists the slowest tests, and the skipped
+# ones, each with the missing program or permission.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 cargo=${1:-cargo}
@@ -15,23 +15,31 @@ run_scripts() {
     local log=$logs/${script##*/} started=$SECONDS
     if "$script" >"$log" 2>&1; then
       echo "passed in $((SECONDS - started)) s: $script"
+      echo "$((SECONDS - started)) $script" >>"$logs/durations"
     else
       mv "$log" "$log.failed"
     fi
   done
 }
 
+# Prints the seconds and the name of each test in the report of cargo-nextest.
+rust_durations() {
+  sed -nE 's/.*<testcase name="([^"]*)" classname="([^"]*)".* time="([0-9]+)[0-9.]*".*/\3 \2 \1/p' "$junit"
+}
+
 status=0
+junit=target/nextest/default/junit.xml
+rm -f "$junit"
+touch "$logs/durations"
+# These scripts wait for timers most of the time.
+run_scripts tests/deploy/{production,three-machines,public-gateway,kubernetes,monitoring,systemd}.sh \
+  tests/deploy/{packages,ansible,training,containers}.sh tests/compose.sh </dev/null &
 if command -v cargo-nextest >/dev/null; then
   "$cargo" nextest run --workspace || status=1
 else
-  echo "Without cargo-nextest, the tests take longer: cargo install cargo-nextest --locked"
+  echo "Without cargo-nextest, the tests take longer and are not timed: cargo install cargo-nextest --locked"
   "$cargo" test --workspace --no-fail-fast || status=1
 fi
-run_scripts tests/compose.sh tests/deploy/ansible.sh tests/deploy/training.sh tests/deploy/packages.sh \
-  tests/deploy/systemd.sh tests/deploy/public-gateway.sh </dev/null &
-run_scripts tests/deploy/production.sh tests/deploy/monitoring.sh tests/deploy/kubernetes.sh \
-  tests/deploy/three-machines.sh tests/deploy/containers.sh </dev/null
 wait
 for log in "$logs"/*.failed; do
   if [ -e "$log" ]; then
@@ -41,6 +49,9 @@ for log in "$logs"/*.failed; do
   fi
 done
 
+if [ -e "$junit" ]; then rust_durations >>"$logs/durations"; fi
+echo "the slowest tests:"
+sort -rn "$logs/durations" | head -n 20 | while read -r seconds name; do printf '%6d s  %s\n' "$seconds" "$name"; done
 if [ -s "$report" ]; then
   echo "fault tests, a random selection (make chaos runs all):"
   sed 's/^/  /' "$report"
