@@ -1,7 +1,8 @@
 //! Knows which blocks a target has, and which of them a walk has reached. It is a temporary database, so that memory
 //! does not grow with the number of blocks.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -11,25 +12,56 @@ use prost::Message as _;
 use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 
 use crate::pack::{Entry, INDEXES, Index, PACKS, index_path, pack_path};
+use crate::salvage;
 use crate::target::Target;
 
 const CACHE_KIB: u32 = 32 * 1024;
 const PARALLEL_READS: usize = 8;
 
 /// - `blocks`: `pack` is a position in [`Catalog::packs`], and `entry` an encoded [`Entry`].
+/// - `spares`: the other places of blocks that are stored more than once.
 /// - `reached`: each block that a walk has reached, in the order of the walk. A block that is first reached by a direct
 ///   pin and later by a recursive one has two rows.
 const TABLES: &str = "
-    CREATE TABLE blocks (cid BLOB NOT NULL UNIQUE, pack INTEGER NOT NULL, start INTEGER NOT NULL, length INTEGER NOT NULL, entry BLOB NOT NULL);
+    CREATE TABLE blocks (cid BLOB NOT NULL, pack INTEGER NOT NULL, start INTEGER NOT NULL, length INTEGER NOT NULL, damaged INTEGER NOT NULL, entry BLOB NOT NULL);
+    CREATE TABLE spares (id INTEGER PRIMARY KEY, cid BLOB NOT NULL, pack INTEGER NOT NULL, start INTEGER NOT NULL);
     CREATE TABLE reached (id INTEGER PRIMARY KEY, cid BLOB NOT NULL, deep INTEGER NOT NULL, pin BLOB NOT NULL, peer BLOB NOT NULL, UNIQUE (cid, deep));
     BEGIN;
 ";
 
+/// Leaves one row for each block, if possible one that is not known to be damaged.
+const SEPARATE_SPARES: &str = "
+    CREATE INDEX blocks_by_cid ON blocks (cid, damaged);
+    INSERT INTO spares SELECT rowid, cid, pack, start FROM blocks b
+        WHERE rowid != (SELECT rowid FROM blocks WHERE cid = b.cid ORDER BY damaged, rowid LIMIT 1);
+    DELETE FROM blocks WHERE rowid IN (SELECT id FROM spares);
+    CREATE INDEX spares_by_cid ON spares (cid);
+";
+
 pub struct Pack {
     pub name: String,
+    /// 0 if only its index exists.
     pub bytes: u64,
     /// The size of the blocks in its index.
     pub block_bytes: u64,
+    /// False if it has no usable index and cannot be read completely, so that it may have more blocks.
+    pub is_fully_known: bool,
+}
+
+/// A reached block that is in an index.
+pub struct Located {
+    /// A position in [`Catalog::packs`].
+    pub pack: usize,
+    pub entry: Entry,
+    pub spares: Vec<Spare>,
+    /// The CID of a pin that needs the block.
+    pub pin: Vec<u8>,
+}
+
+/// Another place of a block.
+pub struct Spare {
+    pub pack: usize,
+    pub offset: u64,
 }
 
 /// A block that a pin needs.
@@ -46,9 +78,7 @@ pub struct Need {
 
 pub struct Catalog {
     connection: SqliteConnection,
-    pub packs: Vec<Pack>,
-    /// Indexes whose packs do not exist.
-    pub stray_indexes: Vec<String>,
+    pub packs: Arc<[Pack]>,
     /// The last row of `reached` that [`Catalog::next`] has returned.
     position: i64,
     _file: tempfile::TempPath,
@@ -75,45 +105,24 @@ impl Catalog {
         // The open database keeps working, and leaves nothing behind if the program is killed.
         std::fs::remove_file(&file).map_err(failed)?;
 
+        // An index without its pack still has the links to the blocks in other packs.
         let name = |file: &object_store::ObjectMeta| file.location.filename().unwrap_or_default().to_owned();
-        let mut indexes: HashSet<String> = target.list(INDEXES).await?.iter().map(name).collect();
-        let pack = |file: &object_store::ObjectMeta| {
-            Some(Pack { name: name(file).strip_suffix(".car")?.to_owned(), bytes: file.size, block_bytes: 0 })
-        };
-        let packs: Vec<Pack> = target.list(PACKS).await?.iter().filter_map(pack).collect();
-        for pack in &packs {
-            indexes.remove(&pack.name);
-        }
-        let names: Vec<String> = packs.iter().map(|pack| pack.name.clone()).collect();
-        let mut catalog =
-            Catalog { connection, packs, stray_indexes: indexes.into_iter().collect(), position: 0, _file: file };
-
-        let reads = stream::iter(names).map(|name| read_index(target.clone(), name, access));
-        let mut indexes = reads.buffered(PARALLEL_READS).enumerate();
-        while let Some((number, index)) = indexes.next().await {
-            catalog.add(number, index?).await?;
-        }
-        Ok(catalog)
-    }
-
-    async fn add(&mut self, number: usize, mut index: Index) -> Result<()> {
-        let pack = &mut self.packs[number];
-        index.entries.retain(|entry| entry.offset.saturating_add(entry.length) <= pack.bytes);
-        pack.block_bytes = index.entries.iter().map(|entry| entry.length).sum();
-        for (_, piece) in pieces(&index.entries) {
-            let sql = format!("INSERT OR IGNORE INTO blocks VALUES {}", vec!["(?,?,?,?,?)"; piece.len()].join(","));
-            let mut query = sqlx::query(AssertSqlSafe(sql));
-            for entry in piece {
-                query = query
-                    .bind(entry.cid.as_slice())
-                    .bind(number as i64)
-                    .bind(entry.offset as i64)
-                    .bind(entry.length as i64)
-                    .bind(entry.encode_to_vec());
+        let mut sizes: BTreeMap<String, u64> = target.list(INDEXES).await?.iter().map(|file| (name(file), 0)).collect();
+        for file in target.list(PACKS).await? {
+            if let Some(name) = name(&file).strip_suffix(".car") {
+                sizes.insert(name.to_owned(), file.size);
             }
-            query.execute(&mut self.connection).await.map_err(failed)?;
         }
-        Ok(())
+
+        let mut packs = Vec::new();
+        let reads = stream::iter(sizes).map(|(name, bytes)| read_index(target.clone(), name, bytes, access));
+        let mut indexes = reads.buffered(PARALLEL_READS);
+        while let Some((pack, index)) = indexes.try_next().await? {
+            insert_entries(&mut connection, packs.len(), &index.entries).await?;
+            packs.push(pack);
+        }
+        sqlx::raw_sql(SEPARATE_SPARES).execute(&mut connection).await.map_err(failed)?;
+        Ok(Catalog { connection, packs: packs.into(), position: 0, _file: file })
     }
 
     /// Adds blocks to the walk, unless it has reached them before.
@@ -164,16 +173,31 @@ impl Catalog {
         Ok(())
     }
 
-    /// The entries of the reached blocks, each with the number of its pack, in the order in which they are stored.
-    pub fn reached(&mut self) -> BoxStream<'_, Result<(usize, Entry)>> {
-        let sql = "SELECT pack, entry FROM blocks WHERE cid IN (SELECT cid FROM reached) ORDER BY pack, start";
+    /// The reached blocks that are in an index, in the order in which they are stored.
+    pub fn reached(&mut self) -> BoxStream<'_, Result<Located>> {
+        // CROSS JOIN makes the work follow the number of reached blocks, and not the size of the target.
+        let sql = "
+            SELECT b.pack, b.entry, r.pin,
+                (SELECT json_group_array(json_array(pack, start)) FROM spares WHERE cid = b.cid)
+            FROM reached r CROSS JOIN blocks b ON b.cid = r.cid GROUP BY r.cid ORDER BY b.pack, b.start";
         let rows = sqlx::query(sql).fetch(&mut self.connection).map_err(failed);
         rows.and_then(async |row| {
-            let pack = row.get::<i64, _>(0) as usize;
-            let entry = Entry::decode(row.get::<&[u8], _>(1)).map_err(failed)?;
-            Ok((pack, entry))
+            let spares: Vec<(usize, u64)> = serde_json::from_str(row.get(3)).map_err(failed)?;
+            Ok(Located {
+                pack: row.get::<i64, _>(0) as usize,
+                entry: Entry::decode(row.get::<&[u8], _>(1)).map_err(failed)?,
+                spares: spares.into_iter().map(|(pack, offset)| Spare { pack, offset }).collect(),
+                pin: row.get(2),
+            })
         })
         .boxed()
+    }
+
+    /// The number of reached blocks that are known to be damaged.
+    pub async fn reached_damaged(&mut self) -> Result<u64> {
+        let sql = "SELECT count(*) FROM blocks WHERE damaged AND cid IN (SELECT cid FROM reached)";
+        let row = sqlx::query(sql).fetch_one(&mut self.connection).await.map_err(failed)?;
+        Ok(row.get::<i64, _>(0) as u64)
     }
 
     /// The size of the reached blocks in each pack. `None` if it has none.
@@ -187,14 +211,49 @@ impl Catalog {
     }
 }
 
-async fn read_index(target: Target, name: String, access: Access) -> Result<Index> {
-    if let Some(index) = target.get(&index_path(&name)).await?.and_then(|file| Index::from_file(&file)) {
-        return Ok(index);
+async fn insert_entries(connection: &mut SqliteConnection, pack: usize, entries: &[Entry]) -> Result<()> {
+    for (_, piece) in pieces(entries) {
+        let sql = format!("INSERT INTO blocks VALUES {}", vec!["(?,?,?,?,?,?)"; piece.len()].join(","));
+        let mut query = sqlx::query(AssertSqlSafe(sql));
+        for entry in piece {
+            query = query
+                .bind(entry.cid.as_slice())
+                .bind(pack as i64)
+                .bind(entry.offset as i64)
+                .bind(entry.length as i64)
+                .bind(entry.damaged)
+                .bind(entry.encode_to_vec());
+        }
+        query.execute(&mut *connection).await.map_err(failed)?;
     }
+    Ok(())
+}
 
-    let index = Index::from_pack(&target.get(&pack_path(&name)).await?.unwrap_or_default());
-    if access == Access::Write {
-        target.put(&index_path(&name), index.to_file()).await?;
+/// Reads the index of a pack of this size, or makes it again.
+async fn read_index(target: Target, name: String, bytes: u64, access: Access) -> Result<(Pack, Index)> {
+    let file = target.get(&index_path(&name)).await;
+    let stored = file.as_ref().ok().and_then(|file| Index::from_file(file.as_ref()?));
+    let mut is_fully_known = true;
+    let mut index = match stored {
+        Some(index) => index,
+        None => {
+            if file.is_err() {
+                target.check_present().await?;
+            }
+            let pack = salvage::read(&target, &pack_path(&name), 0..bytes).await?;
+            let index = salvage::scan(&pack.bytes);
+            is_fully_known = pack.error.is_none();
+            // An index that cannot be read now may know more than the scan, so it is not replaced.
+            if access == Access::Write && is_fully_known && file.is_ok() {
+                target.put(&index_path(&name), index.to_file()).await?;
+            }
+            index
+        }
+    };
+
+    for entry in &mut index.entries {
+        entry.damaged |= bytes == 0 || entry.end() > bytes;
     }
-    Ok(index)
+    let block_bytes = index.entries.iter().map(|entry| entry.length).sum();
+    Ok((Pack { name, bytes, block_bytes, is_fully_known }, index))
 }

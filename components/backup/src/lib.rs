@@ -11,7 +11,9 @@ mod lock;
 mod pack;
 mod prune;
 mod push;
+mod read;
 mod reader;
+mod salvage;
 mod snapshot;
 mod target;
 #[cfg(test)]

@@ -44,6 +44,9 @@ pub struct Entry {
     /// The links of the block cannot be read.
     #[prost(bool, tag = "5")]
     pub opaque: bool,
+    /// The block was damaged or unreadable when it was last checked. Readers still try it.
+    #[prost(bool, tag = "6")]
+    pub damaged: bool,
 }
 
 /// Both versions of a CID name the same block.
@@ -60,7 +63,7 @@ pub fn index_path(name: &str) -> String {
 }
 
 impl Entry {
-    fn of(block: &Verified, offset: usize) -> Entry {
+    pub fn of(block: &Verified, offset: usize) -> Entry {
         let links = stored_links(block.cid(), block.data());
         Entry {
             cid: key(block.cid()),
@@ -68,7 +71,12 @@ impl Entry {
             length: block.data().len() as u64,
             opaque: links.is_err(),
             links: links.iter().flatten().map(key).collect(),
+            damaged: false,
         }
+    }
+
+    pub fn end(&self) -> u64 {
+        self.offset.saturating_add(self.length)
     }
 
     /// Returns the block, unless it or this entry is damaged. `bytes` is the part of the pack that begins at `start`.
@@ -82,8 +90,9 @@ impl Entry {
         Verified::check(cid, bytes.slice(from..to)).ok()
     }
 
-    pub fn describes(&self, block: &Verified) -> bool {
-        *self == Entry::of(block, self.offset as usize)
+    pub fn has_links_of(&self, block: &Verified) -> bool {
+        let actual = Entry::of(block, 0);
+        self.links == actual.links && self.opaque == actual.opaque
     }
 }
 
@@ -98,24 +107,6 @@ impl Index {
         let (hash, bytes) = file.split_at_checked(SHA256_BYTES)?;
         let index = Index::decode(bytes).ok()?;
         if crate::sha256(bytes) == hash { Some(index) } else { None }
-    }
-
-    /// Lists the intact blocks of a pack.
-    pub fn from_pack(pack: &Bytes) -> Index {
-        let mut entries = Vec::new();
-        let mut rest = &pack[..];
-        // The first section is the header, which is no block.
-        while let Ok(length) = prost::decode_length_delimiter(&mut rest)
-            && let Some((mut section, after)) = rest.split_at_checked(length)
-        {
-            rest = after;
-            let Ok(cid) = Cid::read_bytes(&mut section) else { continue };
-            let offset = pack.len() - after.len() - section.len();
-            if let Ok(block) = Verified::check(cid, pack.slice_ref(section)) {
-                entries.push(Entry::of(&block, offset));
-            }
-        }
-        Index { entries }
     }
 }
 

@@ -1,15 +1,18 @@
 //! Removes old backups, and the blocks that only they needed.
 
+use std::collections::BTreeSet;
+
 use futures::TryStreamExt as _;
 use pinfold_common::{Error, Result};
 
-use crate::Progress;
-use crate::catalog::{Access, Catalog};
+use crate::catalog::{Access, Catalog, Located};
 use crate::lock::locked;
 use crate::pack::{Packer, index_path, pack_path};
+use crate::read::{Found, read_reached};
 use crate::snapshot::{Manifest, Snapshot, delete_others, snapshots};
 use crate::target::Target;
-use crate::walk::{read_reached, walk};
+use crate::walk::walk;
+use crate::{Progress, salvage};
 
 /// A pack that is still needed is written again when this share of it is not. A lower share would make each small change
 /// rewrite most of the packs.
@@ -81,7 +84,7 @@ async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) 
         let mut snapshot = Snapshot::fetch(target, manifest.clone()).await?;
         let gaps = walk(catalog, snapshot.pins()?).await?;
         // The blocks below a missing one would look unused, although a later backup may mend the gap.
-        if gaps.blocks > manifest.missing_blocks + manifest.unfinished_blocks {
+        if gaps.blocks + catalog.reached_damaged().await? > manifest.missing_blocks + manifest.unfinished_blocks {
             let name = &manifest.name;
             return Err(Error::rejected(format!(
                 "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify`"
@@ -91,44 +94,54 @@ async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) 
     Ok(())
 }
 
-/// Deletes the packs of which more than the share `waste` has not been reached, after copying their reached blocks to
-/// new packs. Returns the number of freed bytes.
+/// Deletes the packs of which more than the share `waste` has not been reached. Each reached block in them has then just
+/// been hashed, in another pack or on its way to a new one. Returns the number of freed bytes.
 async fn compact(target: &Target, catalog: &mut Catalog, waste: f64, progress: &Progress) -> Result<u64> {
-    let needed = catalog.reached_bytes().await?;
-    let mut is_obsolete = Vec::with_capacity(needed.len());
-    for (pack, needed_bytes) in catalog.packs.iter().zip(needed) {
+    let packs = catalog.packs.clone();
+    let mut is_obsolete = Vec::with_capacity(packs.len());
+    for (pack, needed_bytes) in packs.iter().zip(catalog.reached_bytes().await?) {
         let min_bytes = pack.block_bytes as f64 * (1.0 - waste);
-        is_obsolete.push(needed_bytes.is_none_or(|bytes| (bytes as f64) < min_bytes));
+        is_obsolete.push(pack.is_fully_known && needed_bytes.is_none_or(|bytes| (bytes as f64) < min_bytes));
     }
 
-    let mut packer = Packer::new(target);
     let selected = is_obsolete.clone();
-    let mut runs = read_reached(target, catalog, move |pack| selected[pack]);
+    let loses_a_copy = |block: &Located| selected[block.pack] || block.spares.iter().any(|spare| selected[spare.pack]);
+    let mut packer = Packer::new(target);
+    let mut damaged_packs = BTreeSet::new();
+    let mut runs = read_reached(target, catalog, loses_a_copy);
     while let Some(run) = runs.try_next().await? {
-        for (_, block) in run.blocks {
-            // A damaged block stays where it is, for `ctl backup verify` to report.
-            let Some(block) = block else {
-                is_obsolete[run.pack] = false;
-                continue;
-            };
-            progress.add(block.data().len());
-            packer.add(&block).await?;
+        for (located, found) in run.blocks {
+            if !matches!(found, Found::Intact(_)) && !located.entry.damaged {
+                damaged_packs.insert(run.pack);
+            }
+            match found {
+                Found::Intact(_) if !selected[run.pack] => {}
+                Found::Intact(block) | Found::Spare(block) => {
+                    progress.add(block.data().len());
+                    packer.add(&block).await?;
+                }
+                // What cannot be read stays where it is.
+                Found::Damaged => {
+                    is_obsolete[run.pack] = false;
+                    for spare in &located.spares {
+                        is_obsolete[spare.pack] = false;
+                    }
+                }
+            }
         }
     }
     drop(runs);
     let written_bytes = packer.finish().await?;
 
     let mut deleted_bytes = 0;
-    for (number, pack) in catalog.packs.iter().enumerate() {
-        if !is_obsolete[number] {
-            continue;
+    for (number, pack) in packs.iter().enumerate() {
+        if is_obsolete[number] {
+            target.delete(&pack_path(&pack.name)).await?;
+            target.delete(&index_path(&pack.name)).await?;
+            deleted_bytes += pack.bytes;
+        } else if damaged_packs.contains(&number) {
+            salvage::mark_damage(target, &pack.name, pack.bytes).await?;
         }
-        target.delete(&pack_path(&pack.name)).await?;
-        target.delete(&index_path(&pack.name)).await?;
-        deleted_bytes += pack.bytes;
-    }
-    for name in &catalog.stray_indexes {
-        target.delete(&index_path(name)).await?;
     }
     Ok(deleted_bytes.saturating_sub(written_bytes))
 }

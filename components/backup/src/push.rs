@@ -161,7 +161,11 @@ impl Push<'_> {
                     new.push(need);
                     continue;
                 };
-                if !links.follow(catalog, &need, entry).await? {
+                let is_damaged = entry.damaged;
+                let has_links = links.follow(catalog, &need, entry).await?;
+                if is_damaged {
+                    new.push(need);
+                } else if !has_links {
                     lacking.push(need);
                 }
             }
@@ -229,9 +233,9 @@ impl Push<'_> {
         }
 
         if self.lost[&need.pin] {
-            self.missing.add(need);
+            self.missing.add(&need.pin);
         } else {
-            self.unfinished.add(need);
+            self.unfinished.add(&need.pin);
         }
         Ok(())
     }

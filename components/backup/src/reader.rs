@@ -7,8 +7,9 @@ use pinfold_common::Result;
 use pinfold_common::pin::Pin;
 
 use crate::catalog::{Access, Catalog};
+use crate::read::read_reached;
 use crate::target::Target;
-use crate::walk::{Gaps, read_reached, walk};
+use crate::walk::{Gaps, walk};
 
 pub struct Reader {
     target: Target,
@@ -20,11 +21,12 @@ impl Reader {
         Ok(Reader { target: target.clone(), catalog: Catalog::load(target, Access::Read).await? })
     }
 
-    /// Returns what the target lacks of these pins, and their other blocks in groups. A damaged block is `None`.
+    /// Returns what the target lacks of these pins, and their other blocks in groups. A block that is damaged or
+    /// cannot be read is `None`.
     pub async fn read(&mut self, pins: &[Pin]) -> Result<(Gaps, BoxStream<'_, Result<Vec<Option<Verified>>>>)> {
         self.catalog.forget_reached().await?;
         let gaps = walk(&mut self.catalog, pins.iter().cloned().map(Ok)).await?;
         let runs = read_reached(&self.target, &mut self.catalog, |_| true);
-        Ok((gaps, runs.map_ok(|run| run.blocks.into_iter().map(|(_, block)| block).collect()).boxed()))
+        Ok((gaps, runs.map_ok(|run| run.blocks.into_iter().map(|(_, found)| found.into_block()).collect()).boxed()))
     }
 }

@@ -98,6 +98,18 @@ impl Target {
         Ok(Target { store, name, folder: Some(text.into()), secrets: Vec::new(), scratch })
     }
 
+    pub(crate) fn is_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
+    /// Tells a file that cannot be read from a server that is down, or a disk that is gone.
+    pub(crate) async fn check_present(&self) -> Result<()> {
+        match self.get(MARKER).await? {
+            Some(_) => Ok(()),
+            None => Err(Error::unavailable(format!("{self} has vanished; is its disk mounted?"))),
+        }
+    }
+
     async fn is_marked(&self) -> Result<bool> {
         let Some(bytes) = self.get(MARKER).await? else { return Ok(false) };
         let marker = serde_json::from_slice::<serde_json::Value>(&bytes).ok();

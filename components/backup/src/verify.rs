@@ -1,29 +1,32 @@
 //! Proves that a backup is complete: reads and hashes every block that its pins need.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt as _;
 use pinfold_common::Result;
 
-use crate::Progress;
 use crate::catalog::{Access, Catalog};
 use crate::lock::locked;
-use crate::pack::{Index, index_path, pack_path};
+use crate::pack::pack_path;
+use crate::read::{Found, read_reached};
 use crate::snapshot::{Manifest, Snapshot};
 use crate::target::Target;
-use crate::walk::{Gaps, read_reached, walk};
+use crate::walk::{Gaps, walk};
+use crate::{Progress, salvage};
 
 #[derive(Debug, Default)]
 pub struct Verified {
     /// The intact blocks.
     pub blocks: u64,
     pub bytes: u64,
-    /// Blocks that are not in the target.
+    /// Blocks that are not in the target, or that an earlier repair has marked as damaged.
     pub missing: Gaps,
     /// The same, for pins that the cluster had never had in full.
     pub unfinished: Gaps,
     /// The number of damaged blocks in each file that has some.
     pub damaged: BTreeMap<String, u64>,
+    /// The files that cannot be read completely, each with the error.
+    pub unreadable: BTreeMap<String, String>,
 }
 
 impl Verified {
@@ -32,7 +35,7 @@ impl Verified {
     }
 }
 
-/// With `repair`, damaged blocks are struck from the indexes, so that the next backup uploads them again.
+/// With `repair`, damaged blocks are marked in the indexes, so that the next backup uploads them again.
 pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress: &Progress) -> Result<Verified> {
     let mut snapshot = Snapshot::fetch(target, manifest).await?;
     // Every line of the pinset must be readable.
@@ -52,31 +55,44 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     }
 
     let mut verified = Verified { missing, unfinished, ..Verified::default() };
-    let names: Vec<String> = catalog.packs.iter().map(|pack| pack.name.clone()).collect();
-    let mut damaged = HashSet::new();
+    let packs = catalog.packs.clone();
+    let mut outdated_indexes = BTreeSet::new();
     let mut runs = read_reached(target, &mut catalog, |_| true);
     while let Some(run) = runs.try_next().await? {
-        for (entry, block) in run.blocks {
+        let file = pack_path(&packs[run.pack].name);
+        if let Some(error) = run.error {
+            verified.unreadable.insert(file.clone(), error.message);
+        }
+        for (located, found) in run.blocks {
+            let entry = &located.entry;
             progress.add(entry.length as usize);
-            if block.is_some_and(|block| entry.describes(&block)) {
-                verified.blocks += 1;
-                verified.bytes += entry.length;
-            } else {
-                *verified.damaged.entry(pack_path(&names[run.pack])).or_default() += 1;
-                damaged.insert(&names[run.pack]);
+            let is_index_right = match &found {
+                Found::Intact(block) => !entry.damaged && entry.has_links_of(block),
+                Found::Spare(_) | Found::Damaged => entry.damaged,
+            };
+            if !is_index_right {
+                outdated_indexes.insert(run.pack);
+            }
+
+            match found.into_block() {
+                Some(block) if entry.has_links_of(&block) => {
+                    verified.blocks += 1;
+                    verified.bytes += entry.length;
+                }
+                None if entry.damaged => verified.missing.add(&located.pin),
+                Some(_) | None => *verified.damaged.entry(file.clone()).or_default() += 1,
             }
         }
     }
 
-    let reindex = async {
-        for name in damaged.iter().copied() {
-            let index = Index::from_pack(&target.get(&pack_path(name)).await?.unwrap_or_default());
-            target.put(&index_path(name), index.to_file()).await?;
-        }
-        Ok(())
-    };
-    if repair && !verified.damaged.is_empty() {
-        locked(target, reindex).await?;
+    if repair && !outdated_indexes.is_empty() {
+        let marking = async {
+            for number in outdated_indexes {
+                salvage::mark_damage(target, &packs[number].name, packs[number].bytes).await?;
+            }
+            Ok(())
+        };
+        locked(target, marking).await?;
     }
     Ok(verified)
 }

@@ -1,25 +1,18 @@
-//! Follows the links of pins through the catalog, and reads the blocks that were reached.
+//! Follows the links of pins through the catalog.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, Fuse};
-use futures::{StreamExt as _, TryStreamExt as _};
-use ipfs_unixfs::{Verified, inline_data, stored_links};
+use ipfs_unixfs::{inline_data, stored_links};
 use pinfold_common::pin::{Pin, PinMode, PinType};
-use pinfold_common::{Cid, Error, Result};
-use tokio_util::task::AbortOnDropHandle;
+use pinfold_common::{Cid, Result};
 
 use crate::catalog::{Catalog, Need};
-use crate::pack::{Entry, key, pack_path};
-use crate::target::Target;
+use crate::pack::{Entry, key};
 
 /// Number of blocks that a walk looks at together.
 pub const STEP: u32 = 4096;
 const MAX_NAMED: usize = 20;
-/// Blocks that are further apart in a pack are read by separate requests.
-const MAX_GAP_BYTES: u64 = 512 << 10;
-const PARALLEL_READS: usize = 3;
 
 /// What pins need, but a backup lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,10 +24,11 @@ pub struct Gaps {
 }
 
 impl Gaps {
-    pub(crate) fn add(&mut self, need: &Need) {
+    /// Counts a block that this pin needs.
+    pub(crate) fn add(&mut self, pin: &[u8]) {
         self.blocks += 1;
         if self.pins.len() < MAX_NAMED
-            && let Ok(pin) = Cid::try_from(need.pin.as_slice())
+            && let Ok(pin) = Cid::try_from(pin)
         {
             self.pins.insert(pin);
         }
@@ -85,7 +79,7 @@ impl Links {
     }
 }
 
-/// Reaches everything that these pins need, as far as the target has it.
+/// Reaches everything that these pins need, as far as the indexes know it. Only reading shows what is damaged.
 pub async fn walk(catalog: &mut Catalog, pins: impl Iterator<Item = Result<Pin>>) -> Result<Gaps> {
     let mut links = Links::default();
     let mut gaps = Gaps::default();
@@ -105,83 +99,8 @@ pub async fn walk(catalog: &mut Catalog, pins: impl Iterator<Item = Result<Pin>>
                 None => false,
             };
             if !is_whole {
-                gaps.add(&need);
+                gaps.add(&need.pin);
             }
         }
     }
-}
-
-/// Neighbouring blocks of one pack. A damaged block is `None`.
-pub struct Run {
-    pub pack: usize,
-    pub blocks: Vec<(Entry, Option<Verified>)>,
-}
-
-/// Reads and hashes the reached blocks of the packs that `is_wanted` selects.
-pub fn read_reached<'a>(
-    target: &'a Target,
-    catalog: &'a mut Catalog,
-    is_wanted: impl Fn(usize) -> bool + Send + 'a,
-) -> BoxStream<'a, Result<Run>> {
-    let paths: Vec<String> = catalog.packs.iter().map(|pack| pack_path(&pack.name)).collect();
-    let entries = catalog.reached().try_filter(move |(pack, _)| std::future::ready(is_wanted(*pack))).boxed().fuse();
-    let spans = stream::try_unfold(Spans { entries, leftover: None }, |mut spans| async move {
-        let span = spans.next().await?;
-        Ok::<_, Error>(span.map(|span| (span, spans)))
-    });
-
-    let read = move |span: Span| {
-        let path = paths[span.pack].clone();
-        let reading = AbortOnDropHandle::new(tokio::spawn(read_span(target.clone(), path, span)));
-        async { reading.await.map_err(|error| Error::internal(format!("read a pack: {error}")))? }
-    };
-    spans.map_ok(read).try_buffered(PARALLEL_READS).boxed()
-}
-
-/// The entries of one pack that are read with one request.
-struct Span {
-    pack: usize,
-    entries: Vec<Entry>,
-    start: u64,
-    end: u64,
-}
-
-/// Joins neighbouring entries into spans.
-struct Spans<'a> {
-    /// Entries with the numbers of their packs, in the order in which they are stored.
-    entries: Fuse<BoxStream<'a, Result<(usize, Entry)>>>,
-    /// The entry that did not fit into the previous span.
-    leftover: Option<(usize, Entry)>,
-}
-
-impl Spans<'_> {
-    async fn next(&mut self) -> Result<Option<Span>> {
-        let first = match self.leftover.take() {
-            Some(leftover) => Some(leftover),
-            None => self.entries.try_next().await?,
-        };
-        let Some((pack, first)) = first else { return Ok(None) };
-
-        let mut span = Span { pack, start: first.offset, end: first.offset + first.length, entries: vec![first] };
-        while let Some((pack, entry)) = self.entries.try_next().await? {
-            if pack != span.pack || entry.offset > span.end + MAX_GAP_BYTES {
-                self.leftover = Some((pack, entry));
-                break;
-            }
-            span.end = span.end.max(entry.offset + entry.length);
-            span.entries.push(entry);
-        }
-        Ok(Some(span))
-    }
-}
-
-async fn read_span(target: Target, path: String, span: Span) -> Result<Run> {
-    let Span { pack, entries, start, end } = span;
-    let bytes = if start < end { target.get_range(&path, start..end).await? } else { Bytes::new() };
-    let mut blocks = Vec::with_capacity(entries.len());
-    for entry in entries {
-        let block = entry.block(&bytes, start);
-        blocks.push((entry, block));
-    }
-    Ok(Run { pack, blocks })
 }

@@ -81,6 +81,9 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     for (file, blocks) in &verified.damaged {
         output::note(format_args!("{file}: {}", count(*blocks, "damaged block")));
     }
+    for error in verified.unreadable.values() {
+        output::note(error);
+    }
 
     if verified.is_complete() {
         return Ok(());

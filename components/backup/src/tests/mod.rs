@@ -1,6 +1,9 @@
 //! Backups of a cluster in memory to a folder. `tests/e2e/backups/` uses real clusters and S3.
 
-use std::collections::HashMap;
+mod bad_disk;
+mod damage;
+
+use std::collections::{BTreeSet, HashMap};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -103,6 +106,30 @@ async fn new_target() -> (tempfile::TempDir, Target) {
     (folder, target)
 }
 
+async fn copy_of(original: &Path) -> (tempfile::TempDir, Target) {
+    let (folder, target) = new_target().await;
+    for kind in ["backups", "blocks", "index"] {
+        std::fs::create_dir(folder.path().join(kind)).unwrap();
+        for file in files(original, kind) {
+            std::fs::copy(&file, folder.path().join(kind).join(file.file_name().unwrap())).unwrap();
+        }
+    }
+    (folder, target)
+}
+
+fn keep_all() -> Retention {
+    Retention { keep: usize::MAX, cluster_id: None, thorough: true }
+}
+
+/// The blocks that a restore of this backup would send.
+async fn restorable(target: &Target, manifest: &Manifest) -> BTreeSet<Cid> {
+    let mut snapshot = Snapshot::fetch(target, manifest.clone()).await.unwrap();
+    let pins: Vec<_> = snapshot.pins().unwrap().map(Result::unwrap).collect();
+    let mut reader = Reader::open(target).await.unwrap();
+    let (_, blocks) = reader.read(&pins).await.unwrap();
+    blocks.try_concat().await.unwrap().into_iter().flatten().map(|block| *block.cid()).collect()
+}
+
 async fn pushed(target: &Target, cluster: &Cluster, keep: usize) -> Pushed {
     push(target, cluster, Some(keep), &Progress::default()).await.unwrap()
 }
@@ -112,7 +139,10 @@ async fn verified(target: &Target, manifest: &Manifest, repair: bool) -> Verifie
 }
 
 fn files(folder: &Path, name: &str) -> Vec<PathBuf> {
-    std::fs::read_dir(folder.join(name)).unwrap().map(|file| file.unwrap().path()).collect()
+    let mut files: Vec<PathBuf> =
+        std::fs::read_dir(folder.join(name)).unwrap().map(|file| file.unwrap().path()).collect();
+    files.sort();
+    files
 }
 
 fn stored_bytes(folder: &Path) -> u64 {
