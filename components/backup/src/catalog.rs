@@ -56,6 +56,8 @@ pub struct Located {
     pub spares: Vec<Spare>,
     /// The CID of a pin that needs the block.
     pub pin: Vec<u8>,
+    /// Whether the backup is incomplete without it.
+    pub is_required: bool,
 }
 
 /// Another place of a block.
@@ -81,6 +83,8 @@ pub struct Catalog {
     pub packs: Arc<[Pack]>,
     /// The last row of `reached` that [`Catalog::next`] has returned.
     position: i64,
+    /// The last row of `reached` with a block that the backup must have.
+    last_required: i64,
     _file: tempfile::TempPath,
 }
 
@@ -122,7 +126,7 @@ impl Catalog {
             packs.push(pack);
         }
         sqlx::raw_sql(SEPARATE_SPARES).execute(&mut connection).await.map_err(failed)?;
-        Ok(Catalog { connection, packs: packs.into(), position: 0, _file: file })
+        Ok(Catalog { connection, packs: packs.into(), position: 0, last_required: i64::MAX, _file: file })
     }
 
     /// Adds blocks to the walk, unless it has reached them before.
@@ -166,9 +170,15 @@ impl Catalog {
         Ok(next)
     }
 
+    /// The backup is complete without the blocks that the walk reaches from now on.
+    pub fn end_required(&mut self) {
+        self.last_required = self.position;
+    }
+
     /// Begins a new walk.
     pub async fn forget_reached(&mut self) -> Result<()> {
         self.position = 0;
+        self.last_required = i64::MAX;
         sqlx::query("DELETE FROM reached").execute(&mut self.connection).await.map_err(failed)?;
         Ok(())
     }
@@ -178,9 +188,9 @@ impl Catalog {
         // CROSS JOIN makes the work follow the number of reached blocks, and not the size of the target.
         let sql = "
             SELECT b.pack, b.entry, r.pin,
-                (SELECT json_group_array(json_array(pack, start)) FROM spares WHERE cid = b.cid)
+                (SELECT json_group_array(json_array(pack, start)) FROM spares WHERE cid = b.cid), min(r.id) <= ?
             FROM reached r CROSS JOIN blocks b ON b.cid = r.cid GROUP BY r.cid ORDER BY b.pack, b.start";
-        let rows = sqlx::query(sql).fetch(&mut self.connection).map_err(failed);
+        let rows = sqlx::query(sql).bind(self.last_required).fetch(&mut self.connection).map_err(failed);
         rows.and_then(async |row| {
             let spares: Vec<(usize, u64)> = serde_json::from_str(row.get(3)).map_err(failed)?;
             Ok(Located {
@@ -188,6 +198,7 @@ impl Catalog {
                 entry: Entry::decode(row.get::<&[u8], _>(1)).map_err(failed)?,
                 spares: spares.into_iter().map(|(pack, offset)| Spare { pack, offset }).collect(),
                 pin: row.get(2),
+                is_required: row.get(4),
             })
         })
         .boxed()

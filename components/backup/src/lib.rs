@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use prune::{Pruned, Retention, prune};
 pub use push::{BackedUpCluster, Pushed, push};
-pub use reader::Reader;
+pub use reader::{Content, Reader};
 pub use snapshot::{Manifest, Snapshot, choose, snapshots};
 pub use target::Target;
 pub use verify::{Verified, verify};

@@ -1,6 +1,6 @@
 //! Removes old backups, and the blocks that only they needed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use futures::TryStreamExt as _;
 use pinfold_common::{Error, Result};
@@ -11,7 +11,7 @@ use crate::pack::{Packer, index_path, pack_path};
 use crate::read::{Found, read_reached};
 use crate::snapshot::{Manifest, Snapshot, delete_others, snapshots};
 use crate::target::Target;
-use crate::walk::walk;
+use crate::walk::{walk, walk_on};
 use crate::{Progress, salvage};
 
 /// A pack that is still needed is written again when this share of it is not. A lower share would make each small change
@@ -32,6 +32,8 @@ pub struct Retention {
 pub struct Pruned {
     pub backups: usize,
     pub freed_bytes: u64,
+    /// A backup of 0.3.0 with gaps. No block is deleted while it is kept, because it may have lost more than it lacked.
+    pub blocks_kept_for: Option<String>,
 }
 
 impl Retention {
@@ -70,28 +72,45 @@ pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Pr
     }
 
     let mut catalog = Catalog::load(target, Access::Write).await?;
-    mark_needed(target, &mut catalog, &kept).await?;
+    let blocks_kept_for = mark_needed(target, &mut catalog, &kept).await?;
     delete_others(target, &kept).await?;
 
     let waste = if retention.thorough { 0.0 } else { WASTE };
-    let freed_bytes = compact(target, &mut catalog, waste, progress).await?;
-    Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes })
+    let freed_bytes = match blocks_kept_for {
+        Some(_) => 0,
+        None => compact(target, &mut catalog, waste, progress).await?,
+    };
+    Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes, blocks_kept_for })
 }
 
-/// Reaches all blocks that these backups need. Fails if one of them has lost blocks.
-async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) -> Result<()> {
+/// Reaches all blocks that these backups need. Fails if one of them has lost blocks, because those below them would
+/// look unused. Returns the name of a backup for which that cannot be ruled out.
+async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) -> Result<Option<String>> {
+    let mut postponed = Vec::new();
     for manifest in kept.iter().rev() {
         let mut snapshot = Snapshot::fetch(target, manifest.clone()).await?;
-        let gaps = walk(catalog, snapshot.pins()?).await?;
-        // The blocks below a missing one would look unused, although a later backup may mend the gap.
-        if gaps.blocks + catalog.reached_damaged().await? > manifest.missing_blocks + manifest.unfinished_blocks {
+        let known = snapshot.gaps.take();
+        // 0.3.0 has only counted its gaps.
+        let unlisted_gaps = if known.is_none() { manifest.missing_blocks + manifest.unfinished_blocks } else { 0 };
+        let known = known.unwrap_or_default();
+        let boundary: HashSet<Vec<u8>> = known.missing.into_iter().chain(known.unfinished).collect();
+
+        let (gaps, at_boundary) = walk(catalog, snapshot.pins()?, &boundary).await?;
+        let lacking = gaps.blocks + catalog.reached_damaged().await?;
+        if (1..=unlisted_gaps).contains(&lacking) {
+            return Ok(Some(manifest.name.clone()));
+        }
+        if lacking > 0 {
             let name = &manifest.name;
             return Err(Error::rejected(format!(
-                "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify`"
+                "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify --name {name} {target}`"
             )));
         }
+        postponed.extend(at_boundary);
     }
-    Ok(())
+    // This comes last, because a block that one backup may lack can be one that another must have.
+    walk_on(catalog, postponed).await?;
+    Ok(None)
 }
 
 /// Deletes the packs of which more than the share `waste` has not been reached. Each reached block in them has then just

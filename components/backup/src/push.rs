@@ -16,7 +16,7 @@ use crate::catalog::{Access, Catalog, Need};
 use crate::lock::locked;
 use crate::pack::{PACKS, Packer};
 use crate::prune::{Pruned, Retention, expire};
-use crate::snapshot::{Manifest, Snapshot, snapshots};
+use crate::snapshot::{KnownGaps, Manifest, Snapshot, snapshots};
 use crate::target::Target;
 use crate::walk::{Gaps, Links, STEP, roots};
 
@@ -69,8 +69,6 @@ pub async fn push(
     let work = async {
         target.remove_unfinished(PACKS);
         let Uploaded { mut snapshot, uploaded_bytes, missing, unfinished } = upload(target, cluster, progress).await?;
-        snapshot.manifest.missing_blocks = missing.blocks;
-        snapshot.manifest.unfinished_blocks = unfinished.blocks;
 
         let (earlier, _damaged) = snapshots(target).await?;
         let previous = earlier.iter().rfind(|manifest| manifest.cluster_id == snapshot.manifest.cluster_id);
@@ -107,6 +105,7 @@ async fn upload(target: &Target, cluster: &dyn BackedUpCluster, progress: &Progr
             packer: Packer::new(target),
             missing: Gaps::default(),
             unfinished: Gaps::default(),
+            gaps: KnownGaps::default(),
             lost: HashMap::new(),
             is_outdated: false,
         };
@@ -115,6 +114,7 @@ async fn upload(target: &Target, cluster: &dyn BackedUpCluster, progress: &Progr
         uploaded_bytes += push.packer.finish().await?;
 
         if !push.is_outdated || round == ROUNDS {
+            snapshot.set_gaps(push.gaps);
             return Ok(Uploaded { snapshot, uploaded_bytes, missing: push.missing, unfinished: push.unfinished });
         }
         round += 1;
@@ -127,6 +127,7 @@ struct Push<'a> {
     packer: Packer<'a>,
     missing: Gaps,
     unfinished: Gaps,
+    gaps: KnownGaps,
     /// Whether the pins that lack blocks may once have had them.
     lost: HashMap<Vec<u8>, bool>,
     /// Whether one of these pins may have been removed or completed since the export.
@@ -146,7 +147,7 @@ impl Push<'_> {
         Ok(())
     }
 
-    async fn walk(&mut self, catalog: &mut Catalog, mut links: Links, were_stored: bool) -> Result<()> {
+    async fn walk(&mut self, catalog: &mut Catalog, mut links: Links<'_>, were_stored: bool) -> Result<()> {
         loop {
             links.flush(catalog).await?;
             let next = catalog.next(STEP).await?;
@@ -182,7 +183,7 @@ impl Push<'_> {
     async fn copy_blocks(
         &mut self,
         catalog: &mut Catalog,
-        links: &mut Links,
+        links: &mut Links<'_>,
         mut needs: Vec<Need>,
     ) -> Result<Vec<Need>> {
         needs.sort_by(|one, other| one.peer.cmp(&other.peer));
@@ -234,8 +235,10 @@ impl Push<'_> {
 
         if self.lost[&need.pin] {
             self.missing.add(&need.pin);
+            self.gaps.missing.push(need.cid.clone());
         } else {
             self.unfinished.add(&need.pin);
+            self.gaps.unfinished.push(need.cid.clone());
         }
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! Reads the content of pins from a target, for a restore.
 
+use std::collections::HashSet;
+
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
@@ -8,25 +10,46 @@ use pinfold_common::pin::Pin;
 
 use crate::catalog::{Access, Catalog};
 use crate::read::read_reached;
+use crate::snapshot::Snapshot;
 use crate::target::Target;
-use crate::walk::{Gaps, walk};
+use crate::walk::{Gaps, walk, walk_on};
 
 pub struct Reader {
     target: Target,
     catalog: Catalog,
+    /// See [`Snapshot::unfinished`].
+    unfinished: HashSet<Vec<u8>>,
+    /// For a backup of 0.3.0: the number of gaps in unfinished pins. If there are more now, any of them may be new.
+    unlisted_gaps: Option<u64>,
+}
+
+/// What a target has of some pins.
+pub struct Content<'a> {
+    /// What the backup lacks, although the cluster once had it.
+    pub missing: Gaps,
+    /// What the cluster did not have either.
+    pub unfinished: Gaps,
+    /// The other blocks, in groups. A block that is damaged or cannot be read is `None`.
+    pub blocks: BoxStream<'a, Result<Vec<Option<Verified>>>>,
 }
 
 impl Reader {
-    pub async fn open(target: &Target) -> Result<Reader> {
-        Ok(Reader { target: target.clone(), catalog: Catalog::load(target, Access::Read).await? })
+    pub async fn open(target: &Target, snapshot: &mut Snapshot) -> Result<Reader> {
+        let catalog = Catalog::load(target, Access::Read).await?;
+        let unlisted_gaps = snapshot.gaps.is_none().then_some(snapshot.manifest.unfinished_blocks);
+        Ok(Reader { target: target.clone(), catalog, unfinished: snapshot.unfinished()?, unlisted_gaps })
     }
 
-    /// Returns what the target lacks of these pins, and their other blocks in groups. A block that is damaged or
-    /// cannot be read is `None`.
-    pub async fn read(&mut self, pins: &[Pin]) -> Result<(Gaps, BoxStream<'_, Result<Vec<Option<Verified>>>>)> {
+    pub async fn read(&mut self, pins: &[Pin]) -> Result<Content<'_>> {
         self.catalog.forget_reached().await?;
-        let gaps = walk(&mut self.catalog, pins.iter().cloned().map(Ok)).await?;
+        let (mut missing, postponed) = walk(&mut self.catalog, pins.iter().cloned().map(Ok), &self.unfinished).await?;
+        let mut unfinished = walk_on(&mut self.catalog, postponed).await?;
+        if self.unlisted_gaps.is_some_and(|allowed| unfinished.blocks > allowed) {
+            missing.merge(std::mem::take(&mut unfinished));
+        }
+
         let runs = read_reached(&self.target, &mut self.catalog, |_| true);
-        Ok((gaps, runs.map_ok(|run| run.blocks.into_iter().map(|(_, found)| found.into_block()).collect()).boxed()))
+        let blocks = runs.map_ok(|run| run.blocks.into_iter().map(|(_, found)| found.into_block()).collect()).boxed();
+        Ok(Content { missing, unfinished, blocks })
     }
 }

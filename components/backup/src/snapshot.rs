@@ -1,5 +1,6 @@
 //! The pinset of one moment in a target: a manifest, an export of the pins, the users and the names.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
@@ -22,12 +23,14 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::target::Target;
+use crate::walk::roots;
 
 pub const FOLDER: &str = "backups";
 const MANIFEST: &str = ".json";
 const PINSET: &str = ".pinset.jsonl";
 const USERS: &str = ".users.pb";
 const NAMES: &str = ".names.pb";
+const GAPS: &str = ".gaps.pb";
 /// Number of parts of a pinset that are uploaded in parallel.
 const PARALLEL_PARTS: usize = 2;
 const COPY_BUFFER_BYTES: usize = 1 << 20;
@@ -59,6 +62,9 @@ pub struct Manifest {
     /// The number of backups that were to be kept when this one was made.
     #[serde(default)]
     pub keep: usize,
+    /// Empty if the backup lacks no block, or if 0.3.0 has made it.
+    #[serde(default)]
+    pub gaps_sha256: String,
 }
 
 impl Manifest {
@@ -67,11 +73,24 @@ impl Manifest {
     }
 }
 
+/// The blocks that a backup has never had, each as a [`crate::pack::key`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct KnownGaps {
+    /// The cluster had lost them.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub missing: Vec<Vec<u8>>,
+    /// The cluster had never had their pins in full.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub unfinished: Vec<Vec<u8>>,
+}
+
 /// A snapshot whose pinset is in a temporary file.
 pub struct Snapshot {
     pub manifest: Manifest,
     pub accounts: Accounts,
     pub names: ListNamesReply,
+    /// `None` if the backup has gaps, but 0.3.0 has only counted them.
+    pub(crate) gaps: Option<KnownGaps>,
     pinset: File,
 }
 
@@ -194,7 +213,31 @@ impl Snapshot {
             manifest.names_sha256 = hex::encode(crate::sha256(&names.encode_to_vec()));
         }
         let pinset = file.into_inner().map_err(|error| failed(error.into_error()))?;
-        Ok(Snapshot { manifest, accounts, names, pinset })
+        Ok(Snapshot { manifest, accounts, names, gaps: None, pinset })
+    }
+
+    pub(crate) fn set_gaps(&mut self, gaps: KnownGaps) {
+        self.manifest.missing_blocks = gaps.missing.len() as u64;
+        self.manifest.unfinished_blocks = gaps.unfinished.len() as u64;
+        if gaps != KnownGaps::default() {
+            self.manifest.gaps_sha256 = hex::encode(crate::sha256(&gaps.encode_to_vec()));
+        }
+        self.gaps = Some(gaps);
+    }
+
+    /// The blocks at which this backup may end without being incomplete, because the cluster did not have them either.
+    pub(crate) fn unfinished(&mut self) -> Result<HashSet<Vec<u8>>> {
+        if let Some(gaps) = &self.gaps {
+            return Ok(gaps.unfinished.iter().cloned().collect());
+        }
+        // 0.3.0 has not listed them. They lie somewhere in the pins that the pinset did not call stored.
+        let mut cids = HashSet::new();
+        if self.manifest.unfinished_blocks > 0 {
+            for pin in self.pins_that(false)? {
+                cids.extend(roots(&pin?).into_iter().map(|root| root.cid));
+            }
+        }
+        Ok(cids)
     }
 
     /// The manifest comes last, because it makes the snapshot exist.
@@ -217,6 +260,11 @@ impl Snapshot {
         target.put(&path(name, USERS), self.accounts.encode_to_vec().into()).await?;
         if self.manifest.names > 0 {
             target.put(&path(name, NAMES), self.names.encode_to_vec().into()).await?;
+        }
+        if let Some(gaps) = &self.gaps
+            && !self.manifest.gaps_sha256.is_empty()
+        {
+            target.put(&path(name, GAPS), gaps.encode_to_vec().into()).await?;
         }
         let manifest = serde_json::to_vec_pretty(&self.manifest).map_err(|error| Error::internal(error.to_string()))?;
         target.put(&path(name, MANIFEST), manifest.into()).await
@@ -242,7 +290,14 @@ impl Snapshot {
         } else {
             ListNamesReply::default()
         };
-        Ok(Snapshot { manifest, accounts, names, pinset })
+        let gaps = if !manifest.gaps_sha256.is_empty() {
+            Some(fetch_message(target, &path(&manifest.name, GAPS), &manifest.gaps_sha256).await?)
+        } else if manifest.missing_blocks == 0 && manifest.unfinished_blocks == 0 {
+            Some(KnownGaps::default())
+        } else {
+            None
+        };
+        Ok(Snapshot { manifest, accounts, names, gaps, pinset })
     }
 
     /// The pins in CID order, and then the pin objects, the oldest first.

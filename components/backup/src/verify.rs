@@ -11,7 +11,7 @@ use crate::pack::pack_path;
 use crate::read::{Found, read_reached};
 use crate::snapshot::{Manifest, Snapshot};
 use crate::target::Target;
-use crate::walk::{Gaps, walk};
+use crate::walk::{Gaps, walk, walk_on};
 use crate::{Progress, salvage};
 
 #[derive(Debug, Default)]
@@ -44,14 +44,13 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     }
 
     let mut catalog = Catalog::load(target, Access::Read).await?;
-    let mut missing = walk(&mut catalog, snapshot.pins_that(true)?).await?;
-    let mut unfinished = walk(&mut catalog, snapshot.pins_that(false)?).await?;
-    // The manifest also knows of lost pins that the pinset had not recorded as stored.
-    if missing.blocks == 0
-        && !snapshot.manifest.is_complete()
-        && unfinished.blocks > snapshot.manifest.unfinished_blocks
-    {
-        missing = std::mem::take(&mut unfinished);
+    let boundary = snapshot.unfinished()?;
+    let (mut missing, postponed) = walk(&mut catalog, snapshot.pins()?, &boundary).await?;
+    let mut unfinished = walk_on(&mut catalog, postponed).await?;
+    // 0.3.0 has only counted its gaps. If there are more now, any of them may be new.
+    let is_list_exact = snapshot.gaps.is_some();
+    if !is_list_exact && unfinished.blocks > snapshot.manifest.unfinished_blocks {
+        missing.merge(std::mem::take(&mut unfinished));
     }
 
     let mut verified = Verified { missing, unfinished, ..Verified::default() };
@@ -79,6 +78,7 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
                     verified.blocks += 1;
                     verified.bytes += entry.length;
                 }
+                None if entry.damaged && is_list_exact && !located.is_required => verified.unfinished.add(&located.pin),
                 None if entry.damaged => verified.missing.add(&located.pin),
                 Some(_) | None => *verified.damaged.entry(file.clone()).or_default() += 1,
             }

@@ -1,6 +1,6 @@
 //! Follows the links of pins through the catalog.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use ipfs_unixfs::{inline_data, stored_links};
@@ -33,6 +33,12 @@ impl Gaps {
             self.pins.insert(pin);
         }
     }
+
+    pub fn merge(&mut self, other: Gaps) {
+        self.blocks += other.blocks;
+        let free = MAX_NAMED.saturating_sub(self.pins.len());
+        self.pins.extend(other.pins.into_iter().take(free));
+    }
 }
 
 /// The blocks with which a pin begins.
@@ -52,9 +58,14 @@ pub fn roots(pin: &Pin) -> Vec<Need> {
 
 /// Collects the links of blocks, and adds them to the walk in batches.
 #[derive(Default)]
-pub struct Links(Vec<Need>);
+pub struct Links<'a> {
+    batch: Vec<Need>,
+    /// Blocks that are not added to the walk, but to `postponed`.
+    boundary: Option<&'a HashSet<Vec<u8>>>,
+    postponed: Vec<Need>,
+}
 
-impl Links {
+impl Links<'_> {
     /// Returns false if the links are needed, but cannot be read.
     pub async fn follow(&mut self, catalog: &mut Catalog, need: &Need, entry: Entry) -> Result<bool> {
         if !need.deep {
@@ -67,26 +78,49 @@ impl Links {
     }
 
     pub async fn add(&mut self, catalog: &mut Catalog, needs: impl IntoIterator<Item = Need>) -> Result<()> {
-        self.0.extend(needs);
-        if self.0.len() >= STEP as usize {
+        for need in needs {
+            if self.boundary.is_some_and(|boundary| boundary.contains(&need.cid)) {
+                self.postponed.push(need);
+            } else {
+                self.batch.push(need);
+            }
+        }
+        if self.batch.len() >= STEP as usize {
             self.flush(catalog).await?;
         }
         Ok(())
     }
 
     pub async fn flush(&mut self, catalog: &mut Catalog) -> Result<()> {
-        catalog.reach(&std::mem::take(&mut self.0)).await
+        catalog.reach(&std::mem::take(&mut self.batch)).await
     }
 }
 
-/// Reaches everything that these pins need, as far as the indexes know it. Only reading shows what is damaged.
-pub async fn walk(catalog: &mut Catalog, pins: impl Iterator<Item = Result<Pin>>) -> Result<Gaps> {
-    let mut links = Links::default();
-    let mut gaps = Gaps::default();
+/// Reaches what these pins need, as far as the indexes know it; only reading shows what is damaged. The walk stops at
+/// the blocks in `boundary`. Returns the gaps, and the blocks at which it has stopped, for [`walk_on`].
+pub async fn walk(
+    catalog: &mut Catalog,
+    pins: impl Iterator<Item = Result<Pin>>,
+    boundary: &HashSet<Vec<u8>>,
+) -> Result<(Gaps, Vec<Need>)> {
+    let mut links = Links { boundary: Some(boundary), ..Links::default() };
     for pin in pins {
         links.add(catalog, roots(&pin?)).await?;
     }
+    let gaps = follow_all(catalog, &mut links).await?;
+    Ok((gaps, links.postponed))
+}
 
+/// Continues a walk beyond its boundary. A later backup may have added these blocks.
+pub async fn walk_on(catalog: &mut Catalog, postponed: Vec<Need>) -> Result<Gaps> {
+    catalog.end_required();
+    let mut links = Links::default();
+    links.add(catalog, postponed).await?;
+    follow_all(catalog, &mut links).await
+}
+
+async fn follow_all(catalog: &mut Catalog, links: &mut Links<'_>) -> Result<Gaps> {
+    let mut gaps = Gaps::default();
     loop {
         links.flush(catalog).await?;
         let next = catalog.next(STEP).await?;

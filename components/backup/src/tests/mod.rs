@@ -2,6 +2,7 @@
 
 mod bad_disk;
 mod damage;
+mod gaps;
 
 use std::collections::{BTreeSet, HashMap};
 use std::os::unix::fs::PermissionsExt as _;
@@ -125,8 +126,8 @@ fn keep_all() -> Retention {
 async fn restorable(target: &Target, manifest: &Manifest) -> BTreeSet<Cid> {
     let mut snapshot = Snapshot::fetch(target, manifest.clone()).await.unwrap();
     let pins: Vec<_> = snapshot.pins().unwrap().map(Result::unwrap).collect();
-    let mut reader = Reader::open(target).await.unwrap();
-    let (_, blocks) = reader.read(&pins).await.unwrap();
+    let mut reader = Reader::open(target, &mut snapshot).await.unwrap();
+    let blocks = reader.read(&pins).await.unwrap().blocks;
     blocks.try_concat().await.unwrap().into_iter().flatten().map(|block| *block.cid()).collect()
 }
 
@@ -177,7 +178,7 @@ async fn expiry_deletes_what_only_old_backups_of_the_same_cluster_need() {
     cluster.pin(1..101, 10_000);
     let small_change = pushed(&target, &cluster, 1).await;
     assert!(small_change.uploaded_bytes < 25_000, "{small_change:?}");
-    assert_eq!(small_change.pruned.unwrap(), Pruned { backups: 1, freed_bytes: 0 });
+    assert_eq!(small_change.pruned.unwrap(), Pruned { backups: 1, ..Pruned::default() });
     cluster.pins.clear();
     cluster.pin(60..101, 10_000);
     let kept = pushed(&target, &cluster, 1).await.manifest;
@@ -225,11 +226,12 @@ async fn a_backup_that_lacks_lost_content_says_so_and_does_not_replace_the_last_
     assert_eq!((&second.missing.pins, &second.unfinished.pins), (&[lost].into(), &[never_had].into()));
     assert_eq!(snapshots(&target).await.unwrap().0, [complete, second.manifest.clone()]);
 
-    let pins: Vec<_> =
-        Snapshot::fetch(&target, second.manifest).await.unwrap().pins().unwrap().map(Result::unwrap).collect();
-    let mut reader = Reader::open(&target).await.unwrap();
-    let (gaps, blocks) = reader.read(&pins).await.unwrap();
-    assert_eq!((gaps.blocks, blocks.try_concat().await.unwrap().into_iter().flatten().count()), (2, 4));
+    let mut snapshot = Snapshot::fetch(&target, second.manifest).await.unwrap();
+    let pins: Vec<_> = snapshot.pins().unwrap().map(Result::unwrap).collect();
+    let mut reader = Reader::open(&target, &mut snapshot).await.unwrap();
+    let content = reader.read(&pins).await.unwrap();
+    assert_eq!((content.missing.pins, content.unfinished.pins), ([lost].into(), [never_had].into()));
+    assert_eq!(content.blocks.try_concat().await.unwrap().into_iter().flatten().count(), 4);
 }
 
 #[tokio::test]

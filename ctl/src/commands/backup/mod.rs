@@ -7,7 +7,7 @@ mod stored;
 
 use std::time::Duration;
 
-use pinfold_backup::{Gaps, Manifest, Progress, Target};
+use pinfold_backup::{Gaps, Manifest, Progress, Pruned, Target};
 use pinfold_common::Error;
 
 use crate::cli::{self, CidArg, Encoding, Global};
@@ -165,5 +165,13 @@ fn gap_pins(gaps: &Gaps) -> Vec<String> {
 fn note_unfinished(gaps: &Gaps) {
     if gaps.blocks > 0 {
         output::note(format_args!("without content that the cluster did not have: {}", gaps_text(gaps)));
+    }
+}
+
+fn note_kept_blocks(pruned: &Pruned) {
+    if let Some(name) = &pruned.blocks_kept_for {
+        output::note(format_args!(
+            "no blocks are deleted until backup {name} has expired: it has gaps, and Pinfold 0.3.0 did not record which"
+        ));
     }
 }

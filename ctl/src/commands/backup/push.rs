@@ -11,7 +11,7 @@ use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::{api, types};
 use serde_json::json;
 
-use super::{BackupPush, failed, gap_pins, gaps_text, note_unfinished, with_bar};
+use super::{BackupPush, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, with_bar};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -103,6 +103,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
         }
     }
     note_unfinished(&pushed.unfinished);
+    if let Some(pruned) = pruned {
+        note_kept_blocks(pruned);
+    }
     if manifest.names > 0 && !arguments.with_keys {
         output::note(
             "the backup lacks the IPNS keys of the names; use --with-keys, or keep them with `ctl name key export`",

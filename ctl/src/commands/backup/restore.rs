@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures::TryStreamExt as _;
 use indicatif::ProgressBar;
-use pinfold_backup::{Gaps, Reader, Snapshot};
+use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::export::Entry;
 use pinfold_common::pin::Pin;
 use pinfold_common::time::Timestamp;
@@ -34,8 +34,6 @@ const QUEUED_MESSAGES: usize = 8;
 const WINDOW_PINS: usize = 1000;
 const OBJECTS_PER_REQUEST: usize = 100;
 const NAMES_PER_REQUEST: usize = 20;
-/// Maximum number of incomplete pins that the report names.
-const MAX_REPORTED_PINS: usize = 20;
 
 /// What the pins of one upload must have in common.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -104,7 +102,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
 
     let mut restore = Restore {
         client,
-        reader: Reader::open(&target).await.map_err(failed)?,
+        reader: Reader::open(&target, &mut snapshot).await.map_err(failed)?,
         bar: progress::bytes(encoding, Some(total)),
         is_chosen,
         existing: BTreeSet::new(),
@@ -225,13 +223,10 @@ impl Restore<'_> {
     }
 
     async fn upload(&mut self, pins: Vec<Pin>, peers: Vec<Vec<u8>>) -> Outcome {
-        let (gaps, mut runs) = self.reader.read(&pins).await.map_err(failed)?;
-        self.gaps.blocks += gaps.blocks;
-        if pins[0].stored {
-            self.lost_blocks += gaps.blocks;
-        }
-        let reportable = MAX_REPORTED_PINS.saturating_sub(self.gaps.pins.len());
-        self.gaps.pins.extend(gaps.pins.into_iter().take(reportable));
+        let Content { missing, unfinished, blocks: mut runs } = self.reader.read(&pins).await.map_err(failed)?;
+        self.lost_blocks += missing.blocks;
+        self.gaps.merge(missing);
+        self.gaps.merge(unfinished);
 
         let count = pins.len() as u64;
         let expected_bytes = pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes));

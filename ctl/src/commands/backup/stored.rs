@@ -3,7 +3,7 @@
 use pinfold_backup::{Manifest, Progress, Retention, Snapshot};
 use serde_json::json;
 
-use super::{Choice, failed, gap_pins, gaps_text, note_unfinished, open, with_bar};
+use super::{Choice, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, open, with_bar};
 use crate::cli::Encoding;
 use crate::client::{Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -101,6 +101,7 @@ pub async fn prune(encoding: Encoding, target: &str, keep: Option<u32>) -> Outco
     let retention = Retention { keep: keep.map_or(usize::MAX, |keep| keep as usize), cluster_id: None, thorough: true };
     let pruning = pinfold_backup::prune(&target, &retention, &progress);
     let pruned = with_bar(encoding, None, &progress, pruning).await.map_err(failed)?;
+    note_kept_blocks(&pruned);
     match encoding {
         Encoding::Json => output::print_json(&json!({"expired": pruned.backups, "freed": pruned.freed_bytes})),
         Encoding::Text => output::print(&format!(
