@@ -3,6 +3,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
+use parking_lot::Mutex;
 use pinfold_common::{Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -42,41 +44,91 @@ impl Holder {
     }
 }
 
-/// Runs `work` while this program holds the lock.
-pub async fn locked<T>(target: &Target, work: impl Future<Output = Result<T>>) -> Result<T> {
-    let own = Holder::own();
-    let path = format!("{FOLDER}/{}", crate::random_name());
-    let content = bytes::Bytes::from(serde_json::to_vec(&own).unwrap_or_default());
-    target.put(&path, content.clone()).await?;
-
-    let result = tokio::select! {
-        biased;
-        error = renew(target, &path, &content) => Err(error),
-        result = async {
-            check_others(target, &path, &own).await?;
-            work.await
-        } => result,
-    };
-
-    // A lock that stays behind expires.
-    let _ = target.delete(&path).await;
-    result
+/// The lock of this program.
+pub struct Lock {
+    target: Target,
+    path: String,
+    content: Bytes,
+    /// The wall clock also counts the time in which this machine was suspended.
+    renewed: Mutex<SystemTime>,
 }
 
-/// Writes the lock again and again. Returns only when that has failed for too long.
-async fn renew(target: &Target, path: &str, content: &bytes::Bytes) -> Error {
-    // The wall clock also counts the time in which this machine was suspended.
-    let mut renewed = SystemTime::now();
-    loop {
-        tokio::time::sleep(RENEWAL).await;
-        if renewed.elapsed().is_ok_and(|time| time > LIFE / 2) {
-            return Error::unavailable(format!("{target}: cannot renew the lock; try again"));
+impl Lock {
+    pub async fn acquire(target: &Target) -> Result<Lock> {
+        let own = Holder::own();
+        let lock = Lock {
+            target: target.clone(),
+            path: format!("{FOLDER}/{}", crate::random_name()),
+            content: Bytes::from(serde_json::to_vec(&own).unwrap_or_default()),
+            renewed: Mutex::new(SystemTime::now()),
+        };
+        target.put(&lock.path, lock.content.clone()).await?;
+        if let Err(error) = check_others(target, &lock.path, &own).await {
+            lock.release().await;
+            return Err(error);
         }
-        let started = SystemTime::now();
-        let written = tokio::time::timeout(RENEWAL, target.put(path, content.clone())).await;
-        if matches!(written, Ok(Ok(()))) {
-            renewed = started;
+        Ok(lock)
+    }
+
+    /// Renews the lock while `work` runs, and releases it afterwards.
+    pub async fn hold<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let result = tokio::select! {
+            biased;
+            error = self.keep_renewing() => Err(error),
+            result = work => result,
+        };
+        self.release().await;
+        result
+    }
+
+    /// Fails unless this program still has the lock. Call it before a step that relies on being alone.
+    pub async fn check(&self) -> Result<()> {
+        let exists = self.target.get(&self.path).await?.is_some();
+        if exists && self.is_fresh() { Ok(()) } else { Err(self.lost()) }
+    }
+
+    /// Deletes a file of the target, if this program still has the lock.
+    pub async fn delete(&self, path: &str) -> Result<()> {
+        self.check().await?;
+        self.target.delete(path).await
+    }
+
+    fn is_fresh(&self) -> bool {
+        !self.renewed.lock().elapsed().is_ok_and(|time| time > LIFE / 2)
+    }
+
+    fn lost(&self) -> Error {
+        Error::unavailable(format!("{}: this program has lost its lock; try again", self.target))
+    }
+
+    /// Returns only when the lock is lost.
+    async fn keep_renewing(&self) -> Error {
+        loop {
+            tokio::time::sleep(RENEWAL).await;
+            if !self.is_fresh() {
+                return self.lost();
+            }
+            let started = SystemTime::now();
+            match tokio::time::timeout(RENEWAL, self.renew()).await {
+                Ok(Ok(true)) => *self.renewed.lock() = started,
+                Ok(Ok(false)) => return self.lost(),
+                Ok(Err(_)) | Err(_) => {}
+            }
         }
+    }
+
+    /// Returns false if another program has removed the lock.
+    async fn renew(&self) -> Result<bool> {
+        if self.target.get(&self.path).await?.is_none() {
+            return Ok(false);
+        }
+        self.target.put(&self.path, self.content.clone()).await?;
+        Ok(true)
+    }
+
+    async fn release(&self) {
+        // A lock that stays behind expires.
+        let _ = self.target.delete(&self.path).await;
     }
 }
 

@@ -6,7 +6,7 @@ use futures::TryStreamExt as _;
 use pinfold_common::{Error, Result};
 
 use crate::catalog::{Access, Catalog, Located};
-use crate::lock::locked;
+use crate::lock::Lock;
 use crate::pack::{Packer, index_path, pack_path};
 use crate::read::{Found, read_reached};
 use crate::snapshot::{Manifest, Snapshot, delete_others, snapshots};
@@ -55,11 +55,11 @@ impl Retention {
 }
 
 pub async fn prune(target: &Target, retention: &Retention, progress: &Progress) -> Result<Pruned> {
-    locked(target, expire(target, retention, progress)).await
+    let lock = Lock::acquire(target).await?;
+    lock.hold(expire(target, &lock, retention, progress)).await
 }
 
-/// The caller must hold the lock.
-pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Progress) -> Result<Pruned> {
+pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, progress: &Progress) -> Result<Pruned> {
     let (manifests, damaged) = snapshots(target).await?;
     if let Some(file) = damaged.first() {
         return Err(Error::rejected(format!(
@@ -73,12 +73,12 @@ pub(crate) async fn expire(target: &Target, retention: &Retention, progress: &Pr
 
     let mut catalog = Catalog::load(target, Access::Write).await?;
     let blocks_kept_for = mark_needed(target, &mut catalog, &kept).await?;
-    delete_others(target, &kept).await?;
+    delete_others(target, lock, &kept).await?;
 
     let waste = if retention.thorough { 0.0 } else { WASTE };
     let freed_bytes = match blocks_kept_for {
         Some(_) => 0,
-        None => compact(target, &mut catalog, waste, progress).await?,
+        None => compact(target, lock, &mut catalog, waste, progress).await?,
     };
     Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes, blocks_kept_for })
 }
@@ -115,7 +115,7 @@ async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) 
 
 /// Deletes the packs of which more than the share `waste` has not been reached. Each reached block in them has then just
 /// been hashed, in another pack or on its way to a new one. Returns the number of freed bytes.
-async fn compact(target: &Target, catalog: &mut Catalog, waste: f64, progress: &Progress) -> Result<u64> {
+async fn compact(target: &Target, lock: &Lock, catalog: &mut Catalog, waste: f64, progress: &Progress) -> Result<u64> {
     let packs = catalog.packs.clone();
     let mut is_obsolete = Vec::with_capacity(packs.len());
     for (pack, needed_bytes) in packs.iter().zip(catalog.reached_bytes().await?) {
@@ -155,8 +155,8 @@ async fn compact(target: &Target, catalog: &mut Catalog, waste: f64, progress: &
     let mut deleted_bytes = 0;
     for (number, pack) in packs.iter().enumerate() {
         if is_obsolete[number] {
-            target.delete(&pack_path(&pack.name)).await?;
-            target.delete(&index_path(&pack.name)).await?;
+            lock.delete(&pack_path(&pack.name)).await?;
+            lock.delete(&index_path(&pack.name)).await?;
             deleted_bytes += pack.bytes;
         } else if damaged_packs.contains(&number) {
             salvage::mark_damage(target, &pack.name, pack.bytes).await?;

@@ -13,7 +13,7 @@ use pinfold_proto::types::{Reason, TrackerStatus};
 
 use crate::Progress;
 use crate::catalog::{Access, Catalog, Need};
-use crate::lock::locked;
+use crate::lock::Lock;
 use crate::pack::{PACKS, Packer};
 use crate::prune::{Pruned, Retention, expire};
 use crate::snapshot::{KnownGaps, Manifest, Snapshot, snapshots};
@@ -66,6 +66,7 @@ pub async fn push(
     keep: Option<usize>,
     progress: &Progress,
 ) -> Result<Pushed> {
+    let lock = Lock::acquire(target).await?;
     let work = async {
         target.remove_unfinished(PACKS);
         let Uploaded { mut snapshot, uploaded_bytes, missing, unfinished } = upload(target, cluster, progress).await?;
@@ -75,13 +76,15 @@ pub async fn push(
         let default_keep = previous.map_or(0, |manifest| manifest.keep).max(DEFAULT_KEEP);
         let keep = keep.unwrap_or(default_keep);
         snapshot.manifest.keep = keep;
+        // Another holder of the lock may have deleted blocks that this backup did not upload.
+        lock.check().await?;
         snapshot.store(target).await?;
 
         let retention = Retention { keep, cluster_id: Some(snapshot.manifest.cluster_id.clone()), thorough: false };
-        let pruned = expire(target, &retention, &Progress::default()).await;
+        let pruned = expire(target, &lock, &retention, &Progress::default()).await;
         Ok(Pushed { manifest: snapshot.manifest, uploaded_bytes, missing, unfinished, pruned })
     };
-    locked(target, work).await
+    lock.hold(work).await
 }
 
 /// A snapshot whose blocks are in the target, but which has not been stored itself.

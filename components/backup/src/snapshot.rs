@@ -22,6 +22,7 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 
+use crate::lock::Lock;
 use crate::target::Target;
 use crate::walk::roots;
 
@@ -151,13 +152,13 @@ pub async fn choose(target: &Target, name: Option<&str>) -> Result<Manifest> {
 }
 
 /// Deletes all files of snapshots other than these, including those of unfinished ones.
-pub async fn delete_others(target: &Target, kept: &[Manifest]) -> Result<()> {
+pub async fn delete_others(target: &Target, lock: &Lock, kept: &[Manifest]) -> Result<()> {
     let mut files: Vec<String> = target.list(FOLDER).await?.into_iter().map(|file| file.location.to_string()).collect();
     files.retain(|file| !kept.iter().any(|manifest| file.starts_with(&path(&manifest.name, "."))));
     // A snapshot ends with its manifest.
     files.sort_by_key(|file| !file.ends_with(MANIFEST));
     for file in files {
-        target.delete(&file).await?;
+        lock.delete(&file).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use futures::TryStreamExt as _;
 use pinfold_common::Result;
 
 use crate::catalog::{Access, Catalog};
-use crate::lock::locked;
+use crate::lock::Lock;
 use crate::pack::pack_path;
 use crate::read::{Found, read_reached};
 use crate::snapshot::{Manifest, Snapshot};
@@ -92,7 +92,7 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
             }
             Ok(())
         };
-        locked(target, marking).await?;
+        Lock::acquire(target).await?.hold(marking).await?;
     }
     Ok(verified)
 }

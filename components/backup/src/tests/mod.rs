@@ -30,6 +30,8 @@ struct Cluster {
     /// The status of every pin.
     status: types::TrackerStatus,
     names: Vec<types::Name>,
+    /// A folder that is deleted when the pinset is exported.
+    deleted_at_export: Option<PathBuf>,
 }
 
 impl Cluster {
@@ -72,6 +74,9 @@ fn varint(number: u64) -> Vec<u8> {
 #[async_trait::async_trait]
 impl BackedUpCluster for Cluster {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
+        if let Some(folder) = &self.deleted_at_export {
+            std::fs::remove_dir_all(folder).unwrap();
+        }
         let removed = std::mem::take(&mut *self.removed.lock().unwrap());
         let (pins, accounts) = ([self.pins.clone(), removed].concat(), Some(Default::default()));
         let reply = api::ExportReply {
@@ -237,9 +242,9 @@ async fn a_backup_that_lacks_lost_content_says_so_and_does_not_replace_the_last_
 #[tokio::test]
 async fn only_one_program_changes_a_target_and_only_an_empty_folder_becomes_one() {
     let (folder, target) = new_target().await;
-    let second =
-        lock::locked(&target, async { Ok(push(&target, &Cluster::default(), None, &Progress::default()).await) });
-    assert!(second.await.unwrap().unwrap_err().message.contains("is being changed by process"));
+    let lock = lock::Lock::acquire(&target).await.unwrap();
+    let second = lock.hold(push(&target, &Cluster::default(), None, &Progress::default())).await;
+    assert!(second.unwrap_err().message.contains("is being changed by process"));
     assert!(files(folder.path(), "locks").is_empty());
     std::fs::remove_file(folder.path().join("pinfold-backups.json")).unwrap();
     let refused = Target::create(folder.path().to_str().unwrap(), folder.path()).await;
@@ -311,4 +316,20 @@ async fn a_pin_of_an_earlier_release_whose_holder_is_down_makes_the_backup_incom
     let manifest = pushed(&target, &cluster, 1).await.manifest;
     assert!(!manifest.is_complete());
     assert_eq!(verified(&target, &manifest, false).await.missing.pins, [old].into());
+}
+
+/// Another program takes a lock for expired if its holder was suspended, and may then rely on any pack.
+#[tokio::test]
+async fn a_program_that_has_lost_its_lock_deletes_nothing_and_completes_no_backup() {
+    let (folder, target) = new_target().await;
+    let mut cluster = Cluster::default();
+    cluster.pin(0..3, 10);
+    let first = pushed(&target, &cluster, 1).await.manifest;
+    let packs = files(folder.path(), "blocks");
+
+    cluster.pins.clear();
+    cluster.deleted_at_export = Some(folder.path().join("locks"));
+    let refused = push(&target, &cluster, Some(1), &Progress::default()).await.unwrap_err();
+    assert!(refused.message.contains("has lost its lock"), "{refused}");
+    assert_eq!((snapshots(&target).await.unwrap().0, files(folder.path(), "blocks")), (vec![first], packs));
 }
