@@ -12,8 +12,8 @@ use prost::Message as _;
 use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 
 use crate::pack::{Entry, INDEXES, Index, PACKS, index_path, pack_path};
-use crate::salvage;
 use crate::target::Target;
+use crate::{layout, salvage};
 
 const CACHE_KIB: u32 = 32 * 1024;
 const PARALLEL_READS: usize = 8;
@@ -110,11 +110,15 @@ impl Catalog {
         std::fs::remove_file(&file).map_err(failed)?;
 
         // An index without its pack still has the links to the blocks in other packs.
-        let name = |file: &object_store::ObjectMeta| file.location.filename().unwrap_or_default().to_owned();
-        let mut sizes: BTreeMap<String, u64> = target.list(INDEXES).await?.iter().map(|file| (name(file), 0)).collect();
+        let mut sizes = BTreeMap::new();
+        for file in target.list(INDEXES).await? {
+            if layout::is_random_name(&file.name) {
+                sizes.insert(file.name, 0);
+            }
+        }
         for file in target.list(PACKS).await? {
-            if let Some(name) = name(&file).strip_suffix(".car") {
-                sizes.insert(name.to_owned(), file.size);
+            if let Some(name) = layout::pack_name(&file.name) {
+                sizes.insert(name.to_owned(), file.bytes);
             }
         }
 

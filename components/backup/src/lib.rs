@@ -7,6 +7,7 @@
 
 mod catalog;
 mod http;
+mod layout;
 mod lock;
 mod pack;
 mod prune;

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use pinfold_common::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::target::Target;
+use crate::layout;
+use crate::target::{File, Target};
 
 const FOLDER: &str = "locks";
 const RENEWAL: Duration = Duration::from_secs(30);
@@ -133,15 +134,17 @@ impl Lock {
 }
 
 async fn check_others(target: &Target, path: &str, own: &Holder) -> Result<()> {
-    let locks = target.list(FOLDER).await?;
+    let mut locks = target.list(FOLDER).await?;
+    locks.retain(|lock| layout::is_random_name(&lock.name));
+    let path_of = |lock: &File| format!("{FOLDER}/{}", lock.name);
     // Only the clock of the target is used.
-    let now = locks.iter().find(|lock| lock.location.as_ref() == path).map(|lock| lock.last_modified);
+    let now = locks.iter().find(|lock| path_of(lock) == path).map(|lock| lock.modified);
     let now = now.ok_or_else(|| Error::unavailable(format!("{target} does not list a file that was just written")))?;
 
-    for lock in locks.iter().filter(|lock| lock.location.as_ref() != path) {
-        let Some(bytes) = target.get(lock.location.as_ref()).await? else { continue };
+    for lock in locks.iter().filter(|lock| path_of(lock) != path) {
+        let Some(bytes) = target.get(&path_of(lock)).await? else { continue };
         let holder = serde_json::from_slice::<Holder>(&bytes).ok();
-        let is_old = (now - lock.last_modified).to_std().is_ok_and(|age| age > LIFE);
+        let is_old = now.duration_since(lock.modified).is_ok_and(|age| age > LIFE);
         if !is_old && !holder.as_ref().is_some_and(|holder| holder.has_ended(own)) {
             let who = match holder {
                 Some(holder) => format!("process {} on {}", holder.process, holder.host),
@@ -152,7 +155,7 @@ async fn check_others(target: &Target, path: &str, own: &Holder) -> Result<()> {
                 "{target} is being changed by {who}; if that has ended, its lock expires within {minutes} minutes"
             )));
         }
-        target.delete(lock.location.as_ref()).await?;
+        target.delete(&path_of(lock)).await?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use pinfold_proto::types::{Reason, TrackerStatus};
 use crate::Progress;
 use crate::catalog::{Access, Catalog, Need};
 use crate::lock::Lock;
-use crate::pack::{PACKS, Packer};
+use crate::pack::Packer;
 use crate::prune::{Pruned, Retention, expire};
 use crate::snapshot::{KnownGaps, Manifest, Snapshot, snapshots};
 use crate::target::Target;
@@ -68,7 +68,7 @@ pub async fn push(
 ) -> Result<Pushed> {
     let lock = Lock::acquire(target).await?;
     let work = async {
-        target.remove_unfinished(PACKS);
+        target.remove_unfinished_packs();
         let Uploaded { mut snapshot, uploaded_bytes, missing, unfinished } = upload(target, cluster, progress).await?;
 
         let (earlier, _damaged) = snapshots(target).await?;

@@ -22,6 +22,7 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 
+use crate::layout;
 use crate::lock::Lock;
 use crate::target::Target;
 use crate::walk::roots;
@@ -103,6 +104,13 @@ fn path(name: &str, suffix: &str) -> String {
     format!("{FOLDER}/{name}{suffix}")
 }
 
+/// Returns the name of the backup and the suffix, if Pinfold has written this file.
+fn split_file_name(file: &str) -> Option<(&str, &str)> {
+    let (name, suffix) = file.split_at(file.find('.')?);
+    let is_own = layout::is_backup_name(name) && [MANIFEST, PINSET, USERS, NAMES, GAPS].contains(&suffix);
+    is_own.then_some((name, suffix))
+}
+
 fn damaged(target: &Target, file: &str) -> Error {
     Error::internal(format!("{target}: {file} is damaged; choose another backup with --name"))
 }
@@ -122,11 +130,20 @@ pub async fn snapshots(target: &Target) -> Result<(Vec<Manifest>, Vec<String>)> 
     let mut manifests = Vec::<Manifest>::new();
     let mut damaged = Vec::new();
     for file in target.list(FOLDER).await? {
-        let Some(name) = file.location.filename().and_then(|name| name.strip_suffix(MANIFEST)) else { continue };
-        let Some(bytes) = target.get(file.location.as_ref()).await? else { continue };
+        let Some((name, MANIFEST)) = split_file_name(&file.name) else { continue };
+        let path = path(name, MANIFEST);
+        let bytes = match target.get(&path).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => continue,
+            Err(_) => {
+                target.check_present().await?;
+                damaged.push(path);
+                continue;
+            }
+        };
         match serde_json::from_slice::<Manifest>(&bytes) {
             Ok(manifest) if manifest.name == name => manifests.push(manifest),
-            Ok(_) | Err(_) => damaged.push(file.location.to_string()),
+            Ok(_) | Err(_) => damaged.push(path),
         }
     }
     manifests.sort_by_key(|manifest| manifest.created);
@@ -153,8 +170,14 @@ pub async fn choose(target: &Target, name: Option<&str>) -> Result<Manifest> {
 
 /// Deletes all files of snapshots other than these, including those of unfinished ones.
 pub async fn delete_others(target: &Target, lock: &Lock, kept: &[Manifest]) -> Result<()> {
-    let mut files: Vec<String> = target.list(FOLDER).await?.into_iter().map(|file| file.location.to_string()).collect();
-    files.retain(|file| !kept.iter().any(|manifest| file.starts_with(&path(&manifest.name, "."))));
+    let mut files = Vec::new();
+    for file in target.list(FOLDER).await? {
+        if let Some((name, suffix)) = split_file_name(&file.name)
+            && !kept.iter().any(|manifest| manifest.name == name)
+        {
+            files.push(path(name, suffix));
+        }
+    }
     // A snapshot ends with its manifest.
     files.sort_by_key(|file| !file.ends_with(MANIFEST));
     for file in files {

@@ -5,17 +5,19 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path as LocalPath, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
 use pinfold_common::ids::shorten;
 use pinfold_common::{Error, Result};
+
+use crate::layout;
+use crate::pack::PACKS;
 
 /// The file that marks a target, and contains the version of its format.
 const MARKER: &str = "pinfold-backups.json";
@@ -35,6 +37,20 @@ pub struct Target {
     secrets: Vec<String>,
     /// The folder in which temporary files are created.
     pub(crate) scratch: PathBuf,
+}
+
+/// What lies directly in a folder of a target.
+#[derive(Default)]
+struct Listing {
+    files: Vec<File>,
+    folders: Vec<String>,
+}
+
+pub(crate) struct File {
+    pub name: String,
+    pub bytes: u64,
+    /// By the clock of the target.
+    pub modified: SystemTime,
 }
 
 impl fmt::Display for Target {
@@ -74,10 +90,12 @@ impl Target {
         let target = Target::connect(text, scratch)?;
         if !target.is_marked().await? {
             // Expiry deletes files, so the target must not be shared with anything else.
-            let listed = target.store.list_with_delimiter(None).await.map_err(target.failed("list"))?;
-            let has_folders = listed.common_prefixes.iter().any(|folder| folder.as_ref() != "lost+found");
-            if !listed.objects.is_empty() || has_folders {
-                return Err(Error::invalid(format!("{target} contains other files; choose an empty folder or prefix")));
+            let Listing { files, folders } = target.listing("").await?;
+            let mut names = files.into_iter().map(|file| file.name).chain(folders);
+            if let Some(name) = names.find(|name| !layout::is_system_file(name)) {
+                return Err(Error::invalid(format!(
+                    "{target} contains other files, such as {name:?}; choose an empty folder or prefix"
+                )));
             }
             target.put(MARKER, format!("{{\"format\":{FORMAT}}}\n").into()).await?;
         }
@@ -163,8 +181,31 @@ impl Target {
         }
     }
 
-    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ObjectMeta>> {
-        self.store.list(Some(&Path::from(folder))).try_collect().await.map_err(self.failed(&format!("list {folder}")))
+    /// The files directly in a folder, including those of other programs.
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<File>> {
+        Ok(self.listing(folder).await?.files)
+    }
+
+    async fn listing(&self, folder: &str) -> Result<Listing> {
+        let action = format!("list {folder}/");
+        if let Some(root) = &self.folder {
+            // The listing of `object_store` fails at a name with a control character.
+            let path = root.join(folder);
+            let listed = tokio::task::spawn_blocking(move || list_folder(&path)).await;
+            return listed.map_err(self.failed(&action))?.map_err(self.failed(&action));
+        }
+
+        let listed = self.store.list_with_delimiter(Some(&Path::from(folder))).await.map_err(self.failed(&action))?;
+        let name = |path: &Path| path.filename().unwrap_or_default().to_owned();
+        let mut listing = Listing { files: Vec::new(), folders: listed.common_prefixes.iter().map(name).collect() };
+        for file in listed.objects {
+            listing.files.push(File {
+                name: name(&file.location),
+                bytes: file.size,
+                modified: file.last_modified.into(),
+            });
+        }
+        Ok(listing)
     }
 
     /// Creates a folder that other users of this machine cannot read, even if they can read the target.
@@ -175,17 +216,39 @@ impl Target {
         }
     }
 
-    /// Deletes what interrupted writes have left in a folder. These files end in `#` and a number, and are never listed.
-    pub(crate) fn remove_unfinished(&self, folder: &str) {
+    /// Deletes what interrupted writes of packs have left in a folder.
+    pub(crate) fn remove_unfinished_packs(&self) {
         let Some(root) = &self.folder else { return };
-        let Ok(files) = std::fs::read_dir(root.join(folder)) else { return };
+        let Ok(files) = std::fs::read_dir(root.join(PACKS)) else { return };
         for file in files.flatten() {
-            if file.file_name().to_string_lossy().contains('#') {
+            if layout::is_unfinished_pack(&file.file_name().to_string_lossy()) {
                 // The next attempt tries again.
                 let _ = std::fs::remove_file(file.path());
             }
         }
     }
+}
+
+/// A folder that does not exist is empty.
+fn list_folder(folder: &LocalPath) -> std::io::Result<Listing> {
+    let mut listing = Listing::default();
+    let entries = match std::fs::read_dir(folder) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(listing),
+        Err(error) => return Err(error),
+    };
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // This follows links.
+        match std::fs::metadata(entry.path()) {
+            Ok(metadata) if metadata.is_dir() => listing.folders.push(name),
+            Ok(metadata) => listing.files.push(File { name, bytes: metadata.len(), modified: metadata.modified()? }),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound || layout::is_system_file(&name) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(listing)
 }
 
 /// A folder that exists keeps its permissions.

@@ -333,3 +333,39 @@ async fn a_program_that_has_lost_its_lock_deletes_nothing_and_completes_no_backu
     assert!(refused.message.contains("has lost its lock"), "{refused}");
     assert_eq!((snapshots(&target).await.unwrap().0, files(folder.path(), "blocks")), (vec![first], packs));
 }
+
+#[tokio::test]
+async fn files_of_other_programs_disturb_nothing_and_stay() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut foreign = Vec::new();
+    let mut leave = |path: PathBuf| {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, "not of Pinfold").unwrap();
+        foreign.push(path);
+    };
+    for name in [".DS_Store", "Icon\r", "Thumbs.db", ".Trashes/501", "System Volume Information/id", "@eaDir/x"] {
+        leave(folder.path().join(name));
+    }
+    let target = Target::create(folder.path().to_str().unwrap(), &std::env::temp_dir()).await.unwrap();
+    let mut cluster = Cluster::default();
+    cluster.pin(0..3, 10);
+    let first = pushed(&target, &cluster, 1).await.manifest;
+
+    for kind in ["backups", "blocks", "index", "locks"] {
+        for file in files(folder.path(), kind) {
+            let name = file.file_name().unwrap().to_str().unwrap();
+            for companion in [format!("._{name}"), format!("@eaDir/{name}"), name.replacen('.', " (copy).", 1) + "~"] {
+                leave(file.with_file_name(companion));
+            }
+        }
+        for name in [".DS_Store", "Icon\r", "notes#1", "desktop.ini"] {
+            leave(folder.path().join(kind).join(name));
+        }
+    }
+    assert_eq!(choose(&target, None).await.unwrap(), first);
+    assert!(verified(&target, &first, false).await.is_complete());
+    cluster.pins.clear();
+    assert_eq!(pushed(&target, &cluster, 1).await.pruned.unwrap().backups, 1);
+    foreign.retain(|file| !file.exists());
+    assert_eq!(foreign, Vec::<PathBuf>::new());
+}

@@ -1,0 +1,46 @@
+//! The names of the files in a target. Pure functions. Pinfold neither reads nor deletes a file with another name,
+//! because file managers, servers and sync tools leave their own files in every folder.
+
+/// The number of hexadecimal digits in the name of a pack, an index or a lock.
+const RANDOM_DIGITS: usize = 32;
+/// The name of a backup, with `0` for a digit and `f` for a hexadecimal digit.
+const BACKUP_NAME: &str = "0000-00-00T00-00-00Z-ffff";
+/// What systems put into a folder that its user calls empty, besides hidden files.
+const SYSTEM_FILES: [&str; 9] = [
+    "lost+found",
+    "System Volume Information",
+    "$RECYCLE.BIN",
+    "Thumbs.db",
+    "desktop.ini",
+    "Icon\r",
+    "@eaDir",
+    "#recycle",
+    "#snapshot",
+];
+
+pub fn is_random_name(name: &str) -> bool {
+    name.len() == RANDOM_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// The name of the pack in this file.
+pub fn pack_name(file: &str) -> Option<&str> {
+    file.strip_suffix(".car").filter(|name| is_random_name(name))
+}
+
+pub fn is_backup_name(name: &str) -> bool {
+    let fits = |(byte, pattern): (u8, u8)| match pattern {
+        b'0' => byte.is_ascii_digit(),
+        b'f' => byte.is_ascii_hexdigit(),
+        literal => byte == literal,
+    };
+    name.len() == BACKUP_NAME.len() && name.bytes().zip(BACKUP_NAME.bytes()).all(fits)
+}
+
+/// Whether this is what an interrupted write of a pack has left in a folder: its name, `#` and a number.
+pub fn is_unfinished_pack(file: &str) -> bool {
+    file.rsplit_once('#').is_some_and(|(file, number)| pack_name(file).is_some() && number.parse::<u64>().is_ok())
+}
+
+pub fn is_system_file(name: &str) -> bool {
+    name.starts_with('.') || SYSTEM_FILES.contains(&name)
+}
