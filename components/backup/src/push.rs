@@ -76,6 +76,8 @@ pub async fn push(
         let default_keep = previous.map_or(0, |manifest| manifest.keep).max(DEFAULT_KEEP);
         let keep = keep.unwrap_or(default_keep);
         snapshot.manifest.keep = keep;
+        snapshot.manifest.sequence =
+            earlier.iter().map(|manifest| manifest.sequence).max().unwrap_or(0).saturating_add(1);
         // Another holder of the lock may have deleted blocks that this backup did not upload.
         lock.check().await?;
         snapshot.store(target).await?;

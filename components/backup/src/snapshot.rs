@@ -1,6 +1,6 @@
 //! The pinset of one moment in a target: a manifest, an export of the pins, the users and the names.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
@@ -67,6 +67,9 @@ pub struct Manifest {
     /// Empty if the backup lacks no block, or if 0.3.0 has made it.
     #[serde(default)]
     pub gaps_sha256: String,
+    /// Higher than that of every backup that the target had before. 0 if 0.3.0 has made it.
+    #[serde(default)]
+    pub sequence: u64,
 }
 
 impl Manifest {
@@ -146,8 +149,35 @@ pub async fn snapshots(target: &Target) -> Result<(Vec<Manifest>, Vec<String>)> 
             Ok(_) | Err(_) => damaged.push(path),
         }
     }
-    manifests.sort_by_key(|manifest| manifest.created);
-    Ok((manifests, damaged))
+    Ok((oldest_first(manifests), damaged))
+}
+
+/// The backups of one cluster are ordered by its log, and otherwise as they were added to the target. A clock decides
+/// only where 0.3.0 has left nothing else.
+fn oldest_first(mut manifests: Vec<Manifest>) -> Vec<Manifest> {
+    manifests.sort_by_key(|manifest| (manifest.sequence, manifest.created));
+    let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
+    for (position, manifest) in manifests.iter().enumerate() {
+        positions.entry(manifest.cluster_id.clone()).or_default().push(position);
+    }
+
+    for of_one_cluster in positions.into_values() {
+        let mut by_log = Vec::new();
+        let mut highest_index = 0;
+        for manifest in of_one_cluster.iter().map(|position| &manifests[*position]) {
+            // A log goes back when its machines are reset to a snapshot of their disks.
+            let index = manifest.index.max(highest_index);
+            if manifest.sequence > 0 {
+                highest_index = index;
+            }
+            by_log.push((index, manifest.clone()));
+        }
+        by_log.sort_by_key(|(index, _)| *index);
+        for (position, (_, manifest)) in of_one_cluster.into_iter().zip(by_log) {
+            manifests[position] = manifest;
+        }
+    }
+    manifests
 }
 
 /// Returns the backup with this name, or else the newest one.

@@ -17,9 +17,13 @@ use pinfold_proto::{api, types};
 
 use super::*;
 
+const DAY: i64 = 24 * 3600;
+
 #[derive(Default)]
 struct Cluster {
     id: u8,
+    /// The log index of the pinset.
+    index: u64,
     pins: Vec<types::Pin>,
     blocks: HashMap<Cid, Block>,
     reads: AtomicUsize,
@@ -85,6 +89,7 @@ impl BackedUpCluster for Cluster {
             accounts,
             names: self.names.clone(),
             cluster_id: vec![self.id],
+            index: self.index,
             ..Default::default()
         };
         Ok(stream::iter([Ok(reply)]).boxed())
@@ -149,6 +154,13 @@ fn files(folder: &Path, name: &str) -> Vec<PathBuf> {
         std::fs::read_dir(folder.join(name)).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
     files
+}
+
+/// Makes a backup look as if a clock that is so many seconds ahead had made it.
+fn shift_time(folder: &Path, manifest: &mut Manifest, seconds: i64) {
+    manifest.created.seconds += seconds;
+    let file = folder.join(format!("backups/{}.json", manifest.name));
+    std::fs::write(file, serde_json::to_vec(manifest).unwrap()).unwrap();
 }
 
 fn stored_bytes(folder: &Path) -> u64 {
@@ -368,4 +380,20 @@ async fn files_of_other_programs_disturb_nothing_and_stay() {
     assert_eq!(pushed(&target, &cluster, 1).await.pruned.unwrap().backups, 1);
     foreign.retain(|file| !file.exists());
     assert_eq!(foreign, Vec::<PathBuf>::new());
+}
+
+#[tokio::test]
+async fn a_backup_from_a_wrong_clock_neither_hides_nor_expires_later_ones() {
+    for later_index in [4, 5, 6] {
+        let (folder, target) = new_target().await;
+        let mut cluster = Cluster { index: 5, ..Cluster::default() };
+        let mut first = pushed(&target, &cluster, 7).await.manifest;
+        shift_time(folder.path(), &mut first, 365 * DAY);
+
+        cluster.index = later_index;
+        let second = pushed(&target, &cluster, 7).await.manifest;
+        assert_eq!(choose(&target, None).await.unwrap(), second);
+        let third = pushed(&target, &cluster, 1).await.manifest;
+        assert_eq!(snapshots(&target).await.unwrap().0, [third]);
+    }
 }
