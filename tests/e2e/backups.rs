@@ -122,8 +122,21 @@ async fn a_backup_on_s3_brings_back_every_file_after_the_loss_of_all_peers() {
         let error =
             Target(format!("s3://key:{SECRET_KEY}@{BUCKET}"), server.variables()).try_run(&cluster, "push", &[]).await;
         assert!(!error.unwrap_err().contains(SECRET_KEY));
+        check_prefixes_on_s3(&cluster, &server).await;
         check_a_schedule_on_s3(&cluster, &server).await;
     }
+}
+
+/// 0.3.0 has stored the target `ann~1` below `ann%7E1`.
+async fn check_prefixes_on_s3(cluster: &TestCluster, server: &S3Server) {
+    let with_line_ends: Vec<_> = server.variables().into_iter().map(|(name, value)| (name, value + "\r\n")).collect();
+    let target = |prefix: &str| Target(format!("s3://{BUCKET}/{prefix}"), with_line_ends.clone());
+    let old = target("ann%7E1").run(cluster, "push", &[]).await;
+    assert_eq!(target("ann~1").run(cluster, "ls", &[]).await, old["backup"]);
+
+    target("bob~1").run(cluster, "push", &[]).await;
+    let absent = target("bob%7E1").try_run(cluster, "ls", &[]).await.unwrap_err();
+    assert!(absent.contains("contains no backups"), "{absent}");
 }
 
 /// The credentials must be in no file of the peer, and in no bundle.

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt as _;
+use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
@@ -30,11 +33,30 @@ impl HttpConnector for Connector {
 
 #[async_trait::async_trait]
 impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if request.method() == http::Method::PUT {
+            add_checksum(&mut request).await?;
+        }
         let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap)).map_err(classify)?;
         let response: http::Response<reqwest::Body> = self.0.execute(request).await.map_err(classify)?.into();
         Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
     }
+}
+
+/// A bucket with Object Lock refuses an upload without a checksum. `Content-MD5` is the one that every server knows.
+async fn add_checksum(request: &mut HttpRequest) -> Result<(), HttpError> {
+    let mut body = request.body().clone();
+    let mut hash = Md5::new();
+    while let Some(frame) = body.frame().await {
+        if let Some(data) = frame?.data_ref() {
+            hash.update(data);
+        }
+    }
+    let checksum = http::HeaderValue::try_from(STANDARD.encode(hash.finalize()));
+    request
+        .headers_mut()
+        .insert("content-md5", checksum.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?);
+    Ok(())
 }
 
 /// The kind decides whether `object_store` tries again.

@@ -14,6 +14,7 @@ mod prune;
 mod push;
 mod read;
 mod reader;
+mod s3;
 mod salvage;
 mod snapshot;
 mod target;

@@ -5,26 +5,20 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path as LocalPath, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
-use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
-use pinfold_common::ids::shorten;
-use pinfold_common::{Error, Result};
+use object_store::{ObjectStore, ObjectStoreExt as _};
+use pinfold_common::{Code, Error, Result};
 
-use crate::layout;
 use crate::pack::PACKS;
+use crate::{layout, s3};
 
 /// The file that marks a target, and contains the version of its format.
 const MARKER: &str = "pinfold-backups.json";
 const FORMAT: u64 = 1;
-const S3: &str = "s3://";
-/// A request that keeps failing is given up after this time.
-const RETRY_TIME: Duration = Duration::from_secs(30);
 
 /// Clones share their connections.
 #[derive(Clone)]
@@ -67,15 +61,12 @@ impl Target {
 
     /// Checks the form of a target's name.
     pub fn check_name(text: &str) -> Result<()> {
-        if text.contains("://") {
-            bucket_and_prefix(text)?;
-        }
-        Ok(())
+        if text.contains("://") { s3::Address::parse(text).map(drop) } else { check_folder_name(text) }
     }
 
     /// Opens a target that has been used before.
     pub async fn open(text: &str, scratch: &LocalPath) -> Result<Target> {
-        let target = Target::connect(text, scratch)?;
+        let target = Target::connect(text, scratch).await?;
         if !target.is_marked().await? {
             return Err(Error::not_found(format!("{target} contains no backups: it has no file {MARKER}")));
         }
@@ -84,10 +75,11 @@ impl Target {
 
     /// Opens a target, or starts one in an empty place.
     pub async fn create(text: &str, scratch: &LocalPath) -> Result<Target> {
+        Target::check_name(text)?;
         if !text.contains("://") {
             create_private_folder(LocalPath::new(text))?;
         }
-        let target = Target::connect(text, scratch)?;
+        let target = Target::connect(text, scratch).await?;
         if !target.is_marked().await? {
             // Expiry deletes files, so the target must not be shared with anything else.
             let Listing { files, folders } = target.listing("").await?;
@@ -102,18 +94,35 @@ impl Target {
         Ok(target)
     }
 
-    fn connect(text: &str, scratch: &LocalPath) -> Result<Target> {
+    async fn connect(text: &str, scratch: &LocalPath) -> Result<Target> {
         let name = text.to_owned();
         let scratch = scratch.to_owned();
         if text.contains("://") {
-            let (store, secrets) = s3(text)?;
-            return Ok(Target { store, name, folder: None, secrets, scratch });
+            let s3::Connection { store, escaped_store, secrets } =
+                s3::Address::parse(text)?.connect(|name| std::env::var(name).ok())?;
+            let target = Target { store, name, folder: None, secrets, scratch };
+            return match escaped_store {
+                Some(store) => target.or_escaped(store).await,
+                None => Ok(target),
+            };
         }
+        check_folder_name(text)?;
         let store = LocalFileSystem::new_with_prefix(text);
         let store = store
             .map_err(|error| Error::not_found(format!("open {text}: {}", pinfold_common::error::root_cause(&error))))?;
         let store = Arc::new(store.with_fsync(true));
         Ok(Target { store, name, folder: Some(text.into()), secrets: Vec::new(), scratch })
+    }
+
+    /// Returns the target that 0.3.0 has made for the same name, if there is one.
+    async fn or_escaped(self, store: Arc<dyn ObjectStore>) -> Result<Target> {
+        let escaped = Target { store, ..self.clone() };
+        match escaped.get(MARKER).await {
+            Ok(Some(_)) => Ok(escaped),
+            // A key may have rights only for the prefix as it is typed.
+            Err(error) if error.code != Code::InvalidArgument => Err(error),
+            Ok(None) | Err(_) => Ok(self),
+        }
     }
 
     pub(crate) fn is_folder(&self) -> bool {
@@ -142,7 +151,8 @@ impl Target {
 
     pub(crate) fn failed<E: fmt::Display>(&self, action: &str) -> impl Fn(E) -> Error {
         move |error| {
-            let text = self.secrets.iter().fold(error.to_string(), |text, secret| text.replace(secret, "…"));
+            let text =
+                self.secrets.iter().fold(s3::explain(&error.to_string()), |text, secret| text.replace(secret, "…"));
             Error::unavailable(format!("{self}: {action}: {text}"))
         }
     }
@@ -153,11 +163,12 @@ impl Target {
         match download.await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. })
-                if self.folder.is_none() =>
-            {
+            Err(
+                error @ (object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }),
+            ) if self.folder.is_none() => {
+                let refusal = self.failed(&format!("read {path}"))(error).message;
                 Err(Error::invalid(format!(
-                    "{self}: the server refuses to read {path}; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the rights of this key"
+                    "{refusal}; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the rights of this key"
                 )))
             }
             Err(error) => Err(self.failed(&format!("read {path}"))(error)),
@@ -257,59 +268,15 @@ fn create_private_folder(folder: &LocalPath) -> Result<()> {
     created.map_err(|error| Error::invalid(format!("create the folder {}: {error}", folder.display())))
 }
 
-/// Returns the store and its secrets. They come only from the environment, so that they are in no file of a peer.
-fn s3(text: &str) -> Result<(Arc<dyn ObjectStore>, Vec<String>)> {
-    let (bucket, prefix) = bucket_and_prefix(text)?;
-    let variable =
-        |names: &[&str]| names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
-    let (Some(id), Some(key)) = (variable(&["AWS_ACCESS_KEY_ID"]), variable(&["AWS_SECRET_ACCESS_KEY"])) else {
-        return Err(Error::invalid(format!("{text} needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")));
-    };
-
-    let mut builder = AmazonS3Builder::new()
-        .with_http_connector(crate::http::Connector)
-        .with_retry(RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() })
-        .with_bucket_name(bucket)
-        .with_disable_bulk_delete(true)
-        .with_access_key_id(&id)
-        .with_secret_access_key(&key)
-        .with_region(variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned()));
-    let mut secrets = vec![id, key];
-    if let Some(token) = variable(&["AWS_SESSION_TOKEN"]) {
-        builder = builder.with_token(&token);
-        secrets.push(token);
+/// Refuses what restic, rsync or scp would take for another machine. A backup must not silently stay on this one.
+fn check_folder_name(text: &str) -> Result<()> {
+    let first = text.split('/').next().unwrap_or_default();
+    // 0.3.0 has made such folders.
+    if !first.contains(':') || LocalPath::new(text).join(MARKER).exists() {
+        return Ok(());
     }
-
-    if let Some(endpoint) = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]) {
-        let url = reqwest::Url::parse(&endpoint)
-            .ok()
-            .filter(|url| matches!(url.scheme(), "http" | "https") && url.username().is_empty());
-        let url = url.ok_or_else(|| {
-            Error::invalid("AWS_ENDPOINT_URL must be like https://s3.example.org, without credentials")
-        })?;
-        builder = builder.with_endpoint(url.as_str().trim_end_matches('/')).with_allow_http(true);
-    }
-
-    let store = builder.build().map_err(|error| Error::invalid(format!("{text}: {error}")))?;
-    Ok((Arc::new(PrefixStore::new(store, Path::from(prefix))), secrets))
-}
-
-fn bucket_and_prefix(text: &str) -> Result<(&str, &str)> {
-    if text.contains(['@', '?']) {
-        return Err(Error::invalid(
-            "the target must not contain credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-        ));
-    }
-    let wrong = || {
-        Error::invalid(format!(
-            "{:?} is neither a folder nor s3://<bucket>/<prefix>; AWS_ENDPOINT_URL names the server",
-            shorten(text)
-        ))
-    };
-    let rest = text.strip_prefix(S3).ok_or_else(wrong)?;
-    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    if bucket.is_empty() {
-        return Err(wrong());
-    }
-    Ok((bucket, prefix))
+    Err(Error::invalid(
+        "the target looks like another machine: write s3://<bucket>/<prefix> for S3, mount any other server as a \
+         folder, or begin a folder that has a colon in its name with ./",
+    ))
 }

@@ -397,3 +397,12 @@ async fn a_backup_from_a_wrong_clock_neither_hides_nor_expires_later_ones() {
         assert_eq!(snapshots(&target).await.unwrap().0, [third]);
     }
 }
+
+#[tokio::test]
+async fn the_name_of_another_machine_does_not_become_a_folder() {
+    for name in ["s3:s3.example.org/backups", "s3:/backups/pinfold", "ann@nas:/backups", "nas:backups"] {
+        let refused = Target::create(name, &std::env::temp_dir()).await.err().unwrap();
+        assert!(refused.message.contains("looks like another machine") && !Path::new(name).exists(), "{refused}");
+    }
+    assert!(Target::check_name("./nas:backups").is_ok() && Target::check_name("/mnt/12:00").is_ok());
+}
