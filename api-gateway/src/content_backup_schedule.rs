@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pinfold_backup::Target;
+use pinfold_backup::{Keep, Target};
 use pinfold_common::config::File;
 use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result};
@@ -11,7 +11,7 @@ use pinfold_common::{Error, Result};
 pub struct Schedule {
     pub target: String,
     pub interval: Duration,
-    pub keep: usize,
+    pub keep: Keep,
     pub worker: Worker,
 }
 
@@ -26,11 +26,22 @@ impl Schedule {
             return Err(Error::invalid("backup.target: must be an absolute path, or s3://<bucket>/<prefix>"));
         }
         Target::check_name(&target).map_err(|error| error.context("backup.target"))?;
-        let keep = usize::try_from(file.uint("backup.target_keep")?).ok().filter(|keep| *keep > 0);
+        let interval = file.positive_duration("backup.target_interval")?;
+        let number = |key: &'static str| file.uint(key).map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+        let last = number("backup.target_keep")?;
+        if last == 0 {
+            return Err(Error::invalid("backup.target_keep: must be at least 1"));
+        }
+        let keep = Keep {
+            last: Some(last),
+            weekly: Some(number("backup.target_keep_weekly")?),
+            monthly: Some(number("backup.target_keep_monthly")?),
+            interval: Some(interval),
+        };
         Ok(Some(Schedule {
             target,
-            interval: file.positive_duration("backup.target_interval")?,
-            keep: keep.ok_or_else(|| Error::invalid("backup.target_keep: must be at least 1"))?,
+            interval,
+            keep,
             worker: Worker::in_one_step("content-backups", "byte").startable(),
         }))
     }

@@ -106,7 +106,7 @@ impl Schedule {
     async fn push(&self, cluster: &Cluster, scratch: &Path, progress: &Progress) -> Result<()> {
         let pushed = {
             let target = Target::create(&self.target, scratch).await?;
-            pinfold_backup::push(&target, cluster, Some(self.keep), progress).await?
+            pinfold_backup::push(&target, cluster, self.keep, progress).await?
         };
         if let Some(pin) = pushed.missing.pins.first() {
             let message = format!("the backup is incomplete: no available peer has all blocks of {pin}");

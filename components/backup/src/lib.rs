@@ -14,6 +14,7 @@ mod prune;
 mod push;
 mod read;
 mod reader;
+mod retention;
 mod s3;
 mod salvage;
 mod snapshot;
@@ -25,9 +26,10 @@ mod walk;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use prune::{Pruned, Retention, prune};
+pub use prune::{Pruned, prune};
 pub use push::{BackedUpCluster, Pushed, push};
 pub use reader::{Content, Reader};
+pub use retention::{Keep, Retention};
 pub use snapshot::{Manifest, Snapshot, choose, snapshots};
 pub use target::Target;
 pub use verify::{Verified, verify};

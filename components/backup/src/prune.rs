@@ -9,6 +9,7 @@ use crate::catalog::{Access, Catalog, Located};
 use crate::lock::Lock;
 use crate::pack::{Packer, index_path, pack_path};
 use crate::read::{Found, read_reached};
+use crate::retention::Retention;
 use crate::snapshot::{Manifest, Snapshot, delete_others, snapshots};
 use crate::target::Target;
 use crate::walk::{walk, walk_on};
@@ -18,40 +19,12 @@ use crate::{Progress, salvage};
 /// rewrite most of the packs.
 const WASTE: f64 = 0.25;
 
-pub struct Retention {
-    /// Number of backups to keep. Incomplete ones do not displace complete ones, because a schedule repeats them often.
-    pub keep: usize,
-    /// Only backups of this cluster expire. `None`: those of all clusters count together.
-    pub cluster_id: Option<String>,
-    /// Delete every block that is not needed, even if no backup expires. Otherwise the newest backup with the keys of
-    /// the names stays too, because scheduled backups never have them.
-    pub thorough: bool,
-}
-
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Pruned {
     pub backups: usize,
     pub freed_bytes: u64,
     /// A backup of 0.3.0 with gaps. No block is deleted while it is kept, because it may have lost more than it lacked.
     pub blocks_kept_for: Option<String>,
-}
-
-impl Retention {
-    /// `manifests` are sorted by age, the oldest first.
-    fn kept(&self, manifests: &[Manifest]) -> Vec<Manifest> {
-        let counts = |manifest: &&Manifest| self.cluster_id.as_ref().is_none_or(|id| *id == manifest.cluster_id);
-        let newest = || manifests.iter().rev().filter(counts);
-        let keep = self.keep.max(1);
-
-        let mut kept: Vec<&Manifest> = newest().take(keep).collect();
-        kept.extend(newest().filter(|manifest| manifest.is_complete()).take(keep));
-        if !self.thorough
-            && let Some(with_keys) = newest().find(|manifest| manifest.with_keys)
-        {
-            kept.push(with_keys);
-        }
-        manifests.iter().filter(|manifest| !counts(manifest) || kept.contains(manifest)).cloned().collect()
-    }
 }
 
 pub async fn prune(target: &Target, retention: &Retention, progress: &Progress) -> Result<Pruned> {

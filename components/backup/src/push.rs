@@ -15,7 +15,8 @@ use crate::Progress;
 use crate::catalog::{Access, Catalog, Need};
 use crate::lock::Lock;
 use crate::pack::Packer;
-use crate::prune::{Pruned, Retention, expire};
+use crate::prune::{Pruned, expire};
+use crate::retention::{Keep, Retention};
 use crate::snapshot::{KnownGaps, Manifest, Snapshot, snapshots};
 use crate::target::Target;
 use crate::walk::{Gaps, Links, STEP, roots};
@@ -28,7 +29,6 @@ const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(200);
 /// How often a backup begins with a new export, because a pin that lacks blocks has changed. The last gaps count as lost.
 const ROUNDS: u32 = 3;
-const DEFAULT_KEEP: usize = 7;
 
 /// The cluster from which a backup is made.
 #[async_trait::async_trait]
@@ -58,14 +58,8 @@ pub struct Pushed {
     pub pruned: Result<Pruned>,
 }
 
-/// Keeps the newest `keep` backups of this cluster. The default is never lower than the number of the previous backup,
-/// so that one backup by hand does not shorten the history of a schedule.
-pub async fn push(
-    target: &Target,
-    cluster: &dyn BackedUpCluster,
-    keep: Option<usize>,
-    progress: &Progress,
-) -> Result<Pushed> {
+/// Afterwards, removes the backups of this cluster that `keep` does not keep.
+pub async fn push(target: &Target, cluster: &dyn BackedUpCluster, keep: Keep, progress: &Progress) -> Result<Pushed> {
     let lock = Lock::acquire(target).await?;
     let work = async {
         target.remove_unfinished_packs();
@@ -73,9 +67,10 @@ pub async fn push(
 
         let (earlier, _damaged) = snapshots(target).await?;
         let previous = earlier.iter().rfind(|manifest| manifest.cluster_id == snapshot.manifest.cluster_id);
-        let default_keep = previous.map_or(0, |manifest| manifest.keep).max(DEFAULT_KEEP);
-        let keep = keep.unwrap_or(default_keep);
-        snapshot.manifest.keep = keep;
+        let keep = keep.or_as(previous);
+        snapshot.manifest.keep = keep.last.unwrap_or(0);
+        snapshot.manifest.keep_weekly = keep.weekly.unwrap_or(0);
+        snapshot.manifest.keep_monthly = keep.monthly.unwrap_or(0);
         snapshot.manifest.sequence =
             earlier.iter().map(|manifest| manifest.sequence).max().unwrap_or(0).saturating_add(1);
         // Another holder of the lock may have deleted blocks that this backup did not upload.

@@ -61,9 +61,13 @@ pub struct Manifest {
     /// Empty if there are no names.
     #[serde(default)]
     pub names_sha256: String,
-    /// The number of backups that were to be kept when this one was made.
+    /// The numbers of backups that were to be kept when this one was made.
     #[serde(default)]
     pub keep: usize,
+    #[serde(default)]
+    pub keep_weekly: usize,
+    #[serde(default)]
+    pub keep_monthly: usize,
     /// Empty if the backup lacks no block, or if 0.3.0 has made it.
     #[serde(default)]
     pub gaps_sha256: String,

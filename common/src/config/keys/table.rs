@@ -207,6 +207,10 @@ pub const KEYS: &[Key] = keys! {
     "backup.target_interval", Duration, "\"24h0m0s\"", Hidden;
     /// Number of backups to keep in `backup.target`.
     "backup.target_keep", Uint, "7", Hidden;
+    /// Number of weeks of which the newest backup in `backup.target` is kept too.
+    "backup.target_keep_weekly", Uint, "0", Hidden;
+    /// Number of months of which the newest backup in `backup.target` is kept too.
+    "backup.target_keep_monthly", Uint, "0", Hidden;
 
     /// Listen address. Other peers connect to it over mutual TLS.
     "services.consensus.listen_multiaddress", Multiaddr, "\"/ip4/0.0.0.0/tcp/9096\"", Shown;

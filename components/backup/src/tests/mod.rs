@@ -128,8 +128,12 @@ async fn copy_of(original: &Path) -> (tempfile::TempDir, Target) {
     (folder, target)
 }
 
+fn last(count: usize) -> Keep {
+    Keep { last: Some(count), ..Keep::default() }
+}
+
 fn keep_all() -> Retention {
-    Retention { keep: usize::MAX, cluster_id: None, thorough: true }
+    Retention { keep: Keep::default(), cluster_id: None, thorough: true }
 }
 
 /// The blocks that a restore of this backup would send.
@@ -142,7 +146,7 @@ async fn restorable(target: &Target, manifest: &Manifest) -> BTreeSet<Cid> {
 }
 
 async fn pushed(target: &Target, cluster: &Cluster, keep: usize) -> Pushed {
-    push(target, cluster, Some(keep), &Progress::default()).await.unwrap()
+    push(target, cluster, last(keep), &Progress::default()).await.unwrap()
 }
 
 async fn verified(target: &Target, manifest: &Manifest, repair: bool) -> Verified {
@@ -175,7 +179,7 @@ async fn an_interrupted_backup_leaves_the_earlier_one_whole_and_is_continued() {
     cluster.pins.clear();
     cluster.pin(10..90, 1 << 20);
     cluster.breaks_after = Some(75);
-    assert!(push(&target, &cluster, Some(1), &Progress::default()).await.is_err());
+    assert!(push(&target, &cluster, last(1), &Progress::default()).await.is_err());
     assert_eq!(choose(&target, None).await.unwrap(), first);
     assert_eq!(verified(&target, &first, false).await.blocks, 5);
 
@@ -205,7 +209,7 @@ async fn expiry_deletes_what_only_old_backups_of_the_same_cluster_need() {
     assert_eq!(pushed(&target, &other, 1).await.pruned.unwrap().backups, 0);
     assert!(choose(&target, None).await.unwrap_err().message.contains("several clusters"));
     assert!(verified(&target, &kept, false).await.is_complete());
-    prune(&target, &Retention { keep: 1, cluster_id: None, thorough: true }, &Progress::default()).await.unwrap();
+    prune(&target, &Retention { keep: last(1), cluster_id: None, thorough: true }, &Progress::default()).await.unwrap();
     assert_eq!((stored_bytes(folder.path()), files(folder.path(), "backups").len()), (0, 3));
 }
 
@@ -224,7 +228,8 @@ async fn damage_is_found_and_the_next_backup_mends_it() {
     std::fs::write(pack, bytes).unwrap();
     assert_eq!(verified(&target, &manifest, true).await.damaged.into_values().collect::<Vec<_>>(), [1]);
     assert_eq!(verified(&target, &manifest, false).await.missing.blocks, 1);
-    let refused = prune(&target, &Retention { keep: 1, cluster_id: None, thorough: true }, &Progress::default()).await;
+    let refused =
+        prune(&target, &Retention { keep: last(1), cluster_id: None, thorough: true }, &Progress::default()).await;
     assert!(refused.unwrap_err().message.contains("has lost blocks"));
     assert!(pushed(&target, &cluster, 7).await.uploaded_bytes < 2000);
     assert!(verified(&target, &manifest, false).await.is_complete());
@@ -255,7 +260,7 @@ async fn a_backup_that_lacks_lost_content_says_so_and_does_not_replace_the_last_
 async fn only_one_program_changes_a_target_and_only_an_empty_folder_becomes_one() {
     let (folder, target) = new_target().await;
     let lock = lock::Lock::acquire(&target).await.unwrap();
-    let second = lock.hold(push(&target, &Cluster::default(), None, &Progress::default())).await;
+    let second = lock.hold(push(&target, &Cluster::default(), Keep::default(), &Progress::default())).await;
     assert!(second.unwrap_err().message.contains("is being changed by process"));
     assert!(files(folder.path(), "locks").is_empty());
     std::fs::remove_file(folder.path().join("pinfold-backups.json")).unwrap();
@@ -276,7 +281,8 @@ async fn repeated_incomplete_backups_do_not_erase_the_history() {
         pushed(&target, &cluster, 2).await.pruned.unwrap();
     }
     let left = snapshots(&target).await.unwrap().0;
-    assert!(left.len() == 4 && left.starts_with(&complete), "{left:?}");
+    // One more stays if a day has ended in between.
+    assert!(matches!(left.len(), 4 | 5) && left.starts_with(&complete), "{left:?}");
 }
 
 #[tokio::test]
@@ -286,12 +292,26 @@ async fn a_backup_without_a_number_to_keep_leaves_a_longer_history_alone() {
         pushed(&target, &cluster, 9).await;
     }
     for _ in 0..2 {
-        push(&target, &cluster, None, &Progress::default()).await.unwrap();
+        push(&target, &cluster, Keep::default(), &Progress::default()).await.unwrap();
         assert_eq!(snapshots(&target).await.unwrap().0.len(), 9);
     }
     pushed(&target, &cluster, 1).await;
-    push(&target, &cluster, None, &Progress::default()).await.unwrap();
+    push(&target, &cluster, Keep::default(), &Progress::default()).await.unwrap();
     assert_eq!(snapshots(&target).await.unwrap().0.len(), 2);
+}
+
+#[tokio::test]
+async fn a_backup_without_numbers_keeps_the_weeks_of_the_previous_one() {
+    let (folder, target) = new_target().await;
+    let cluster = Cluster::default();
+    let mut old =
+        push(&target, &cluster, Keep { weekly: Some(2), ..last(1) }, &Progress::default()).await.unwrap().manifest;
+    shift_time(folder.path(), &mut old, -30 * DAY);
+    let newest = pushed(&target, &cluster, 1).await.manifest;
+    assert_eq!(snapshots(&target).await.unwrap().0, [old, newest]);
+
+    push(&target, &cluster, Keep { weekly: Some(0), ..last(1) }, &Progress::default()).await.unwrap();
+    assert_eq!(snapshots(&target).await.unwrap().0.len(), 1);
 }
 
 #[tokio::test]
@@ -303,7 +323,7 @@ async fn the_newest_backup_with_keys_is_private_and_stays_until_it_is_pruned() {
     pushed(&target, &Cluster::default(), 1).await;
     let newest = pushed(&target, &Cluster::default(), 1).await.manifest;
     assert_eq!(snapshots(&target).await.unwrap().0, [with_keys, newest.clone()]);
-    prune(&target, &Retention { keep: 1, cluster_id: None, thorough: true }, &Progress::default()).await.unwrap();
+    prune(&target, &Retention { keep: last(1), cluster_id: None, thorough: true }, &Progress::default()).await.unwrap();
     assert_eq!(snapshots(&target).await.unwrap().0, [newest]);
 }
 
@@ -341,7 +361,7 @@ async fn a_program_that_has_lost_its_lock_deletes_nothing_and_completes_no_backu
 
     cluster.pins.clear();
     cluster.deleted_at_export = Some(folder.path().join("locks"));
-    let refused = push(&target, &cluster, Some(1), &Progress::default()).await.unwrap_err();
+    let refused = push(&target, &cluster, last(1), &Progress::default()).await.unwrap_err();
     assert!(refused.message.contains("has lost its lock"), "{refused}");
     assert_eq!((snapshots(&target).await.unwrap().0, files(folder.path(), "blocks")), (vec![first], packs));
 }

@@ -7,7 +7,7 @@ mod stored;
 
 use std::time::Duration;
 
-use pinfold_backup::{Gaps, Manifest, Progress, Pruned, Target};
+use pinfold_backup::{Gaps, Keep, Manifest, Progress, Pruned, Target};
 use pinfold_common::Error;
 
 use crate::cli::{self, CidArg, Encoding, Global};
@@ -49,6 +49,8 @@ pub enum Backup {
         /// Number of backups to keep, of all clusters together [default: all]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
+        #[command(flatten)]
+        history: History,
     },
     /// Restore pins and their content from a target into a running cluster. Or restore a backup of `ctl backup create`
     /// on the stopped local peer: this creates a new cluster, which the other peers must join again
@@ -65,11 +67,35 @@ pub struct Choice {
 }
 
 #[derive(Clone, Debug, clap::Args)]
+pub struct History {
+    /// Also keep the newest backup of each of the last N weeks that have one
+    #[arg(long, value_name = "N")]
+    pub keep_weekly: Option<u32>,
+    /// The same for months
+    #[arg(long, value_name = "N")]
+    pub keep_monthly: Option<u32>,
+}
+
+impl History {
+    fn with_last(&self, last: Option<u32>) -> Keep {
+        let number = |option: Option<u32>| option.map(|number| number as usize);
+        Keep {
+            last: number(last),
+            weekly: number(self.keep_weekly),
+            monthly: number(self.keep_monthly),
+            interval: None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, clap::Args)]
 pub struct BackupPush {
     pub target: String,
     /// Number of this cluster's backups to keep in the target [default: 7, or more if the previous backup kept more]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
+    #[command(flatten)]
+    pub history: History,
     /// Raise an alert whenever the last good backup is older than this, such as 2d; 0 for never [default: unchanged]
     #[arg(long, value_name = "DURATION", value_parser = cli::duration)]
     pub alert_after: Option<Duration>,
@@ -102,7 +128,7 @@ pub async fn run(global: &Global, command: Backup) -> Outcome {
         Backup::Ls { target: Some(target) } => stored::ls(encoding, &target).await,
         Backup::Pins(choice) => stored::pins(encoding, &choice).await,
         Backup::Verify { choice, repair } => stored::verify(encoding, &choice, repair).await,
-        Backup::Prune { target, keep } => stored::prune(encoding, &target, keep).await,
+        Backup::Prune { target, keep, history } => stored::prune(encoding, &target, history.with_last(keep)).await,
         Backup::Restore(arguments) => run_restore(global, encoding, arguments).await,
     }
 }

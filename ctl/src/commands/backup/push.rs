@@ -77,7 +77,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
     let target = Target::create(&arguments.target, &std::env::temp_dir()).await.map_err(failed)?;
     let cluster = Api { client, name_keys: arguments.with_keys };
     let progress = Progress::default();
-    let pushing = pinfold_backup::push(&target, &cluster, arguments.keep.map(|keep| keep as usize), &progress);
+    let pushing = pinfold_backup::push(&target, &cluster, arguments.history.with_last(arguments.keep), &progress);
     let pushed =
         with_bar(encoding, None, &progress, pushing).await.map_err(|error| Failure::local("backing up", error))?;
 

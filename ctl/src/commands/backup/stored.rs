@@ -1,6 +1,6 @@
 //! The commands that need only a target, and no cluster: `ctl backup ls`, `pins`, `verify` and `prune`.
 
-use pinfold_backup::{Manifest, Progress, Retention, Snapshot};
+use pinfold_backup::{Keep, Manifest, Progress, Retention, Snapshot};
 use serde_json::json;
 
 use super::{Choice, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, open, with_bar};
@@ -95,10 +95,10 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     ))
 }
 
-pub async fn prune(encoding: Encoding, target: &str, keep: Option<u32>) -> Outcome {
+pub async fn prune(encoding: Encoding, target: &str, keep: Keep) -> Outcome {
     let target = open(target).await?;
     let progress = Progress::default();
-    let retention = Retention { keep: keep.map_or(usize::MAX, |keep| keep as usize), cluster_id: None, thorough: true };
+    let retention = Retention { keep, cluster_id: None, thorough: true };
     let pruning = pinfold_backup::prune(&target, &retention, &progress);
     let pruned = with_bar(encoding, None, &progress, pruning).await.map_err(failed)?;
     note_kept_blocks(&pruned);
