@@ -1,5 +1,6 @@
 //! Lets `object_store` use the HTTP client of Pinfold, with its certificate authorities and proxy settings.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -7,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt as _;
 use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
+use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
@@ -16,18 +18,24 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of a whole request. A pack needs this long at about 30 kB/s.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(600);
 
-#[derive(Debug)]
-pub struct Connector;
+#[derive(Clone, Debug)]
+pub struct Connector {
+    pub credential: Arc<AwsCredential>,
+    pub region: String,
+}
 
 #[derive(Debug)]
-struct Service(reqwest::Client);
+struct Service {
+    client: reqwest::Client,
+    connector: Connector,
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         let builder = http_client::builder().http1_only().redirect(reqwest::redirect::Policy::none());
         let client = builder.connect_timeout(CONNECT_DEADLINE).timeout(REQUEST_DEADLINE).build();
         let client = client.map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
-        Ok(HttpClient::new(Service(client)))
+        Ok(HttpClient::new(Service { client, connector: self.clone() }))
     }
 }
 
@@ -36,10 +44,24 @@ impl HttpService for Service {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if request.method() == http::Method::PUT {
             add_checksum(&mut request).await?;
+            self.connector.sign_again(&mut request)?;
         }
         let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap)).map_err(classify)?;
-        let response: http::Response<reqwest::Body> = self.0.execute(request).await.map_err(classify)?.into();
+        let response: http::Response<reqwest::Body> = self.client.execute(request).await.map_err(classify)?.into();
         Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
+    }
+}
+
+impl Connector {
+    /// Amazon refuses a checksum that the signature does not cover.
+    fn sign_again(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
+        let body_hash = request.headers().get("x-amz-content-sha256").and_then(|hash| hex::decode(hash).ok());
+        request.headers_mut().remove(http::header::AUTHORIZATION);
+        let authorizer =
+            AwsAuthorizer::new(&self.credential, "s3", &self.region).with_sign_payload(body_hash.is_some());
+        authorizer
+            .try_authorize(request, body_hash.as_deref())
+            .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
     }
 }
 
@@ -69,4 +91,22 @@ fn classify(error: reqwest::Error) -> HttpError {
         HttpErrorKind::Interrupted
     };
     HttpError::new(kind, std::io::Error::other(pinfold_common::error::root_cause(&error).to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_upload_has_a_signed_checksum() {
+        let credential = AwsCredential { key_id: "id".to_owned(), secret_key: "key".to_owned(), token: None };
+        let connector = Connector { credential: Arc::new(credential), region: "us-east-1".to_owned() };
+        let body = object_store::PutPayload::from_iter([bytes::Bytes::from("a"), bytes::Bytes::from("bc")]);
+        let mut request = http::Request::put("http://localhost/bucket/file").body(body.into()).unwrap();
+        add_checksum(&mut request).await.unwrap();
+        connector.sign_again(&mut request).unwrap();
+        // The hash of "abc" in RFC 1321.
+        assert_eq!(request.headers()["content-md5"], "kAFQmDzST7DWlj99KOF/cg==");
+        assert!(request.headers()["authorization"].to_str().unwrap().contains("SignedHeaders=content-md5;host;"));
+    }
 }

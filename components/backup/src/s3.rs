@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, RetryConfig};
@@ -58,33 +58,33 @@ impl Address<'_> {
             ));
         };
         let region = variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])?.unwrap_or_else(|| "us-east-1".to_owned());
-        if !is_word(&region) {
+        let endpoint = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])?;
+        // At Amazon, the region is part of the host name.
+        if endpoint.is_none() && !is_word(&region) {
             return Err(Error::invalid("AWS_REGION must be like eu-central-1"));
         }
-        let is_virtual_hosted = match variable(&["AWS_VIRTUAL_HOSTED_STYLE_REQUEST"])?.as_deref() {
-            Some("true" | "1") => true,
-            Some("false" | "0") | None => false,
-            Some(_) => return Err(Error::invalid("AWS_VIRTUAL_HOSTED_STYLE_REQUEST must be true or false")),
-        };
+        let style = variable(&["AWS_VIRTUAL_HOSTED_STYLE_REQUEST"])?.unwrap_or_default().to_lowercase();
+        let is_virtual_hosted = matches!(style.as_str(), "true" | "1" | "yes" | "on");
 
+        let token = variable(&["AWS_SESSION_TOKEN"])?;
+        let secrets = [id.clone(), key.clone()].into_iter().chain(token.clone()).collect();
+        let credential = Arc::new(AwsCredential { key_id: id, secret_key: key, token });
         let mut builder = AmazonS3Builder::new()
-            .with_http_connector(crate::http::Connector)
+            .with_http_connector(crate::http::Connector { credential: credential.clone(), region: region.clone() })
             .with_retry(RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() })
             .with_bucket_name(self.bucket)
             .with_disable_bulk_delete(true)
             .with_virtual_hosted_style_request(is_virtual_hosted)
-            .with_access_key_id(&id)
-            .with_secret_access_key(&key)
+            .with_access_key_id(&credential.key_id)
+            .with_secret_access_key(&credential.secret_key)
             .with_region(region);
-        let mut secrets = vec![id, key];
-        if let Some(token) = variable(&["AWS_SESSION_TOKEN"])? {
-            builder = builder.with_token(&token);
-            secrets.push(token);
+        if let Some(token) = &credential.token {
+            builder = builder.with_token(token);
         }
         if is_virtual_hosted && !is_word(self.bucket) {
             return Err(Error::invalid(format!("the bucket {} cannot be part of a host name", self.bucket)));
         }
-        if let Some(endpoint) = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])? {
+        if let Some(endpoint) = endpoint {
             let mut url = parse_endpoint(&endpoint)?;
             if is_virtual_hosted {
                 self.put_bucket_into_host(&mut url)?;
