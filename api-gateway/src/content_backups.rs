@@ -114,7 +114,9 @@ impl Schedule {
         }
         tracing::info!(name = pushed.manifest.name, uploaded_bytes = pushed.uploaded_bytes, "backed up the content");
         self.record(cluster, pushed.manifest.created.seconds).await?;
-        pushed.pruned?;
+        if let Some(backup) = pushed.pruned?.blocks_kept_for {
+            tracing::warn!(backup, "no blocks are deleted until this backup has expired, because its gaps are unknown");
+        }
         Ok(())
     }
 }

@@ -208,13 +208,6 @@ impl Catalog {
         .boxed()
     }
 
-    /// The number of reached blocks that are known to be damaged.
-    pub async fn reached_damaged(&mut self) -> Result<u64> {
-        let sql = "SELECT count(*) FROM blocks WHERE damaged AND cid IN (SELECT cid FROM reached)";
-        let row = sqlx::query(sql).fetch_one(&mut self.connection).await.map_err(failed)?;
-        Ok(row.get::<i64, _>(0) as u64)
-    }
-
     /// The size of the reached blocks in each pack. `None` if it has none.
     pub async fn reached_bytes(&mut self) -> Result<Vec<Option<u64>>> {
         let sql = "SELECT pack, sum(length) FROM blocks WHERE cid IN (SELECT cid FROM reached) GROUP BY pack";

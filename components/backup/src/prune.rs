@@ -1,6 +1,6 @@
 //! Removes old backups, and the blocks that only they needed.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use futures::TryStreamExt as _;
 use pinfold_common::{Error, Result};
@@ -10,7 +10,7 @@ use crate::lock::Lock;
 use crate::pack::{Packer, index_path, pack_path};
 use crate::read::{Found, read_reached};
 use crate::retention::Retention;
-use crate::snapshot::{Manifest, Snapshot, delete_others, snapshots};
+use crate::snapshot::{KnownGaps, Manifest, Snapshot, delete_others, snapshots};
 use crate::target::Target;
 use crate::walk::{walk, walk_on};
 use crate::{Progress, salvage};
@@ -23,7 +23,7 @@ const WASTE: f64 = 0.25;
 pub struct Pruned {
     pub backups: usize,
     pub freed_bytes: u64,
-    /// A backup of 0.3.0 with gaps. No block is deleted while it is kept, because it may have lost more than it lacked.
+    /// A backup with gaps, but without a list of them. It may have lost more than it lacked, so no block was deleted.
     pub blocks_kept_for: Option<String>,
 }
 
@@ -59,31 +59,44 @@ pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, 
 /// Reaches all blocks that these backups need. Fails if one of them has lost blocks, because those below them would
 /// look unused. Returns the name of a backup for which that cannot be ruled out.
 async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) -> Result<Option<String>> {
-    let mut postponed = Vec::new();
+    // A walk meets each gap only once, so backups share one only if they may lack the same blocks.
+    let mut groups: BTreeMap<_, Vec<&Manifest>> = BTreeMap::new();
     for manifest in kept.iter().rev() {
-        let mut snapshot = Snapshot::fetch(target, manifest.clone()).await?;
-        let known = snapshot.gaps.take();
-        // 0.3.0 has only counted its gaps.
-        let unlisted_gaps = if known.is_none() { manifest.missing_blocks + manifest.unfinished_blocks } else { 0 };
-        let known = known.unwrap_or_default();
-        let boundary: HashSet<Vec<u8>> = known.missing.into_iter().chain(known.unfinished).collect();
-
-        let (gaps, at_boundary) = walk(catalog, snapshot.pins()?, &boundary).await?;
-        let lacking = gaps.blocks + catalog.reached_damaged().await?;
-        if (1..=unlisted_gaps).contains(&lacking) {
-            return Ok(Some(manifest.name.clone()));
-        }
-        if lacking > 0 {
-            let name = &manifest.name;
-            return Err(Error::rejected(format!(
-                "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify --name {name} {target}`"
-            )));
-        }
-        postponed.extend(at_boundary);
+        groups.entry((manifest.has_gaps(), &manifest.gaps_sha256)).or_default().push(manifest);
     }
-    // This comes last, because a block that one backup may lack can be one that another must have.
-    walk_on(catalog, postponed).await?;
-    Ok(None)
+
+    let mut postponed = Vec::new();
+    let mut uncertain = None;
+    for group in groups.values() {
+        catalog.forget_reached().await?;
+        for manifest in group {
+            let mut snapshot = Snapshot::fetch(target, (*manifest).clone()).await?;
+            let boundary = snapshot.gaps.as_ref().map(KnownGaps::all).unwrap_or_default();
+            let (gaps, at_boundary) = walk(catalog, snapshot.pins()?, &boundary).await?;
+            postponed.extend(at_boundary);
+            if gaps.blocks == 0 {
+                continue;
+            }
+            let name = &manifest.name;
+            if snapshot.gaps.is_some() {
+                return Err(Error::rejected(format!(
+                    "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify \
+                     --name {name} {target}`, or give it up by deleting backups/{name}.json"
+                )));
+            }
+            uncertain = Some(name.clone());
+        }
+    }
+
+    if groups.len() > 1 {
+        catalog.forget_reached().await?;
+        for manifest in kept {
+            walk(catalog, Snapshot::fetch(target, manifest.clone()).await?.pins()?, &HashSet::new()).await?;
+        }
+    } else {
+        walk_on(catalog, postponed).await?;
+    }
+    Ok(uncertain)
 }
 
 /// Deletes the packs of which more than the share `waste` has not been reached. Each reached block in them has then just

@@ -19,8 +19,6 @@ pub struct Reader {
     catalog: Catalog,
     /// See [`Snapshot::unfinished`].
     unfinished: HashSet<Vec<u8>>,
-    /// For a backup of 0.3.0: the number of gaps in unfinished pins. If there are more now, any of them may be new.
-    unlisted_gaps: Option<u64>,
 }
 
 /// What a target has of some pins.
@@ -34,19 +32,15 @@ pub struct Content<'a> {
 }
 
 impl Reader {
-    pub async fn open(target: &Target, snapshot: &mut Snapshot) -> Result<Reader> {
+    pub async fn open(target: &Target, snapshot: &Snapshot) -> Result<Reader> {
         let catalog = Catalog::load(target, Access::Read).await?;
-        let unlisted_gaps = snapshot.gaps.is_none().then_some(snapshot.manifest.unfinished_blocks);
-        Ok(Reader { target: target.clone(), catalog, unfinished: snapshot.unfinished()?, unlisted_gaps })
+        Ok(Reader { target: target.clone(), catalog, unfinished: snapshot.unfinished() })
     }
 
     pub async fn read(&mut self, pins: &[Pin]) -> Result<Content<'_>> {
         self.catalog.forget_reached().await?;
-        let (mut missing, postponed) = walk(&mut self.catalog, pins.iter().cloned().map(Ok), &self.unfinished).await?;
-        let mut unfinished = walk_on(&mut self.catalog, postponed).await?;
-        if self.unlisted_gaps.is_some_and(|allowed| unfinished.blocks > allowed) {
-            missing.merge(std::mem::take(&mut unfinished));
-        }
+        let (missing, postponed) = walk(&mut self.catalog, pins.iter().cloned().map(Ok), &self.unfinished).await?;
+        let unfinished = walk_on(&mut self.catalog, postponed).await?;
 
         let runs = read_reached(&self.target, &mut self.catalog, |_| true);
         let blocks = runs.map_ok(|run| run.blocks.into_iter().map(|(_, found)| found.into_block()).collect()).boxed();

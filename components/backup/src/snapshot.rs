@@ -25,7 +25,6 @@ use tokio::io::AsyncWriteExt as _;
 use crate::layout;
 use crate::lock::Lock;
 use crate::target::Target;
-use crate::walk::roots;
 
 pub const FOLDER: &str = "backups";
 const MANIFEST: &str = ".json";
@@ -80,6 +79,10 @@ impl Manifest {
     pub fn is_complete(&self) -> bool {
         self.missing_blocks == 0
     }
+
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.missing_blocks > 0 || self.unfinished_blocks > 0
+    }
 }
 
 /// The blocks that a backup has never had, each as a [`crate::pack::key`].
@@ -93,12 +96,18 @@ pub(crate) struct KnownGaps {
     pub unfinished: Vec<Vec<u8>>,
 }
 
+impl KnownGaps {
+    pub fn all(&self) -> HashSet<Vec<u8>> {
+        self.missing.iter().chain(&self.unfinished).cloned().collect()
+    }
+}
+
 /// A snapshot whose pinset is in a temporary file.
 pub struct Snapshot {
     pub manifest: Manifest,
     pub accounts: Accounts,
     pub names: ListNamesReply,
-    /// `None` if the backup has gaps, but 0.3.0 has only counted them.
+    /// `None` if their list is damaged, or if 0.3.0 has only counted them.
     pub(crate) gaps: Option<KnownGaps>,
     pinset: File,
 }
@@ -283,19 +292,19 @@ impl Snapshot {
         self.gaps = Some(gaps);
     }
 
-    /// The blocks at which this backup may end without being incomplete, because the cluster did not have them either.
-    pub(crate) fn unfinished(&mut self) -> Result<HashSet<Vec<u8>>> {
-        if let Some(gaps) = &self.gaps {
-            return Ok(gaps.unfinished.iter().cloned().collect());
+    /// The blocks that this backup may lack without being incomplete, because the cluster did not have them either.
+    pub(crate) fn unfinished(&self) -> HashSet<Vec<u8>> {
+        let Some(gaps) = &self.gaps else { return HashSet::new() };
+        let mut unfinished: HashSet<Vec<u8>> = gaps.unfinished.iter().cloned().collect();
+        for cid in &gaps.missing {
+            unfinished.remove(cid);
         }
-        // 0.3.0 has not listed them. They lie somewhere in the pins that the pinset did not call stored.
-        let mut cids = HashSet::new();
-        if self.manifest.unfinished_blocks > 0 {
-            for pin in self.pins_that(false)? {
-                cids.extend(roots(&pin?).into_iter().map(|root| root.cid));
-            }
-        }
-        Ok(cids)
+        unfinished
+    }
+
+    /// False if the backup has gaps but no usable list of them. Every gap then counts as a loss.
+    pub fn knows_its_gaps(&self) -> bool {
+        self.gaps.is_some()
     }
 
     /// The manifest comes last, because it makes the snapshot exist.
@@ -348,12 +357,12 @@ impl Snapshot {
         } else {
             ListNamesReply::default()
         };
-        let gaps = if !manifest.gaps_sha256.is_empty() {
-            Some(fetch_message(target, &path(&manifest.name, GAPS), &manifest.gaps_sha256).await?)
-        } else if manifest.missing_blocks == 0 && manifest.unfinished_blocks == 0 {
+        let gaps = if !manifest.has_gaps() {
             Some(KnownGaps::default())
-        } else {
+        } else if manifest.gaps_sha256.is_empty() {
             None
+        } else {
+            fetch_message(target, &path(&manifest.name, GAPS), &manifest.gaps_sha256).await.ok()
         };
         Ok(Snapshot { manifest, accounts, names, gaps, pinset })
     }

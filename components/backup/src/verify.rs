@@ -23,6 +23,8 @@ pub struct Verified {
     pub missing: Gaps,
     /// The same, for pins that the cluster had never had in full.
     pub unfinished: Gaps,
+    /// See [`Snapshot::knows_its_gaps`].
+    pub knows_its_gaps: bool,
     /// The number of damaged blocks in each file that has some.
     pub damaged: BTreeMap<String, u64>,
     /// The files that cannot be read completely, each with the error.
@@ -44,16 +46,12 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     }
 
     let mut catalog = Catalog::load(target, Access::Read).await?;
-    let boundary = snapshot.unfinished()?;
-    let (mut missing, postponed) = walk(&mut catalog, snapshot.pins()?, &boundary).await?;
-    let mut unfinished = walk_on(&mut catalog, postponed).await?;
-    // 0.3.0 has only counted its gaps. If there are more now, any of them may be new.
-    let is_list_exact = snapshot.gaps.is_some();
-    if !is_list_exact && unfinished.blocks > snapshot.manifest.unfinished_blocks {
-        missing.merge(std::mem::take(&mut unfinished));
-    }
+    let boundary = snapshot.unfinished();
+    let (missing, postponed) = walk(&mut catalog, snapshot.pins()?, &boundary).await?;
+    let unfinished = walk_on(&mut catalog, postponed).await?;
 
-    let mut verified = Verified { missing, unfinished, ..Verified::default() };
+    let mut verified =
+        Verified { missing, unfinished, knows_its_gaps: snapshot.knows_its_gaps(), ..Verified::default() };
     let packs = catalog.packs.clone();
     let mut outdated_indexes = BTreeSet::new();
     let mut runs = read_reached(target, &mut catalog, |_| true);
@@ -78,7 +76,7 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
                     verified.blocks += 1;
                     verified.bytes += entry.length;
                 }
-                None if entry.damaged && is_list_exact && !located.is_required => verified.unfinished.add(&located.pin),
+                None if entry.damaged && !located.is_required => verified.unfinished.add(&located.pin),
                 None if entry.damaged => verified.missing.add(&located.pin),
                 Some(_) | None => *verified.damaged.entry(file.clone()).or_default() += 1,
             }

@@ -82,7 +82,7 @@ async fn a_bad_sector_costs_only_its_blocks_and_no_repair_costs_more() {
             assert_eq!((verdict.is_complete(), verdict.blocks), (before == all, before.len() as u64), "{case}");
             assert_eq!(restorable(&target, &manifest).await, before, "{case}");
         }
-        let _may_refuse = prune(&target, &keep_all(), &Progress::default()).await;
+        prune(&target, &keep_all(), &Progress::default()).await.expect(&case);
         assert_eq!(restorable(&target, &manifest).await, before, "{case}: after pruning");
 
         pushed(&target, &cluster, 7).await;

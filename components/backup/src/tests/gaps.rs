@@ -87,10 +87,54 @@ async fn nothing_is_deleted_below_a_new_gap_although_an_old_one_has_been_filled(
         cluster.pins.remove(0);
         cluster.blocks.insert(late, late_block);
         pushed(&target, &cluster, 7).await;
-        let _may_refuse = prune(&target, &keep_all(), &Progress::default()).await;
+        match prune(&target, &keep_all(), &Progress::default()).await {
+            Ok(pruned) => assert!(is_old && pruned.blocks_kept_for == Some(kept.name.clone())),
+            Err(refused) => assert!(!is_old && refused.message.contains("has lost blocks"), "{refused}"),
+        }
         for (file, bytes) in taken {
             std::fs::write(file, bytes).unwrap();
         }
         assert_eq!(restorable(&target, &kept).await.len(), 5, "a backup of 0.3.0: {is_old}");
     }
+}
+
+#[tokio::test]
+async fn a_gap_that_a_later_backup_knows_of_is_still_a_loss_of_an_earlier_one() {
+    let (folder, target) = new_target().await;
+    let mut cluster = Cluster::default();
+    let link = |cid: Cid| format!("[{{\"/\":\"{cid}\"}}]").into_bytes();
+    // Each level gets a pack of its own.
+    let mut levels = vec![cluster.pin(0..3, 1000)];
+    let mut whole = pushed(&target, &cluster, 7).await.manifest;
+    for level in 0..2 {
+        levels.push(cluster.store(codec::DAG_JSON, link(levels[level])));
+        cluster.pins[0].cid = levels[level + 1].to_bytes();
+        whole = pushed(&target, &cluster, 1).await.manifest;
+    }
+
+    let taken = take_away(folder.path(), &levels[1]);
+    cluster.blocks.remove(&levels[1]);
+    assert!(!pushed(&target, &cluster, 7).await.manifest.is_complete());
+    let refused = prune(&target, &keep_all(), &Progress::default()).await.unwrap_err();
+    assert!(refused.message.contains(&whole.name), "{refused}");
+    for (file, bytes) in taken {
+        std::fs::write(file, bytes).unwrap();
+    }
+    assert_eq!(restorable(&target, &whole).await.len(), 6);
+}
+
+#[tokio::test]
+async fn a_backup_with_a_damaged_list_of_gaps_is_restored_but_not_called_complete() {
+    let (folder, target) = new_target().await;
+    let mut cluster = Cluster::default();
+    cluster.pin(0..3, 10);
+    let unfinished = cluster.pin(3..6, 10);
+    cluster.pins[1].stored = false;
+    cluster.blocks.remove(&unfinished);
+    let manifest = pushed(&target, &cluster, 1).await.manifest;
+    std::fs::write(folder.path().join(format!("backups/{}.gaps.pb", manifest.name)), "damaged").unwrap();
+
+    assert_eq!(restorable(&target, &manifest).await.len(), 4);
+    let verdict = verified(&target, &manifest, false).await;
+    assert!(!verdict.is_complete() && !verdict.knows_its_gaps);
 }

@@ -140,7 +140,7 @@ fn keep_all() -> Retention {
 async fn restorable(target: &Target, manifest: &Manifest) -> BTreeSet<Cid> {
     let mut snapshot = Snapshot::fetch(target, manifest.clone()).await.unwrap();
     let pins: Vec<_> = snapshot.pins().unwrap().map(Result::unwrap).collect();
-    let mut reader = Reader::open(target, &mut snapshot).await.unwrap();
+    let mut reader = Reader::open(target, &snapshot).await.unwrap();
     let blocks = reader.read(&pins).await.unwrap().blocks;
     blocks.try_concat().await.unwrap().into_iter().flatten().map(|block| *block.cid()).collect()
 }
@@ -228,9 +228,8 @@ async fn damage_is_found_and_the_next_backup_mends_it() {
     std::fs::write(pack, bytes).unwrap();
     assert_eq!(verified(&target, &manifest, true).await.damaged.into_values().collect::<Vec<_>>(), [1]);
     assert_eq!(verified(&target, &manifest, false).await.missing.blocks, 1);
-    let refused =
-        prune(&target, &Retention { keep: last(1), cluster_id: None, thorough: true }, &Progress::default()).await;
-    assert!(refused.unwrap_err().message.contains("has lost blocks"));
+    prune(&target, &keep_all(), &Progress::default()).await.unwrap();
+    assert_eq!(restorable(&target, &manifest).await.len(), 10);
     assert!(pushed(&target, &cluster, 7).await.uploaded_bytes < 2000);
     assert!(verified(&target, &manifest, false).await.is_complete());
 }
@@ -250,7 +249,7 @@ async fn a_backup_that_lacks_lost_content_says_so_and_does_not_replace_the_last_
 
     let mut snapshot = Snapshot::fetch(&target, second.manifest).await.unwrap();
     let pins: Vec<_> = snapshot.pins().unwrap().map(Result::unwrap).collect();
-    let mut reader = Reader::open(&target, &mut snapshot).await.unwrap();
+    let mut reader = Reader::open(&target, &snapshot).await.unwrap();
     let content = reader.read(&pins).await.unwrap();
     assert_eq!((content.missing.pins, content.unfinished.pins), ([lost].into(), [never_had].into()));
     assert_eq!(content.blocks.try_concat().await.unwrap().into_iter().flatten().count(), 4);

@@ -17,6 +17,9 @@ use crate::{output, progress};
 /// Interval between updates of the progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
+const UNKNOWN_GAPS: &str = "this backup lacked some blocks when it was made, but has no list of them, so every block \
+    that it lacks now counts as lost";
+
 const TARGETS: &str = "A TARGET is a folder, or s3://<bucket>/<prefix>. For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
     and AWS_ENDPOINT_URL or AWS_REGION.";
 
@@ -197,7 +200,7 @@ fn note_unfinished(gaps: &Gaps) {
 fn note_kept_blocks(pruned: &Pruned) {
     if let Some(name) = &pruned.blocks_kept_for {
         output::note(format_args!(
-            "no blocks are deleted until backup {name} has expired: it has gaps, and Pinfold 0.3.0 did not record which"
+            "no blocks are deleted until backup {name} has expired: it lacks blocks, and has no list of those that it never had"
         ));
     }
 }

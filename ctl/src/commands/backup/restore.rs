@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Choice, failed, gaps_text};
+use super::{Choice, UNKNOWN_GAPS, failed, gaps_text};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -100,9 +100,13 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         ));
     }
 
+    if !snapshot.knows_its_gaps() {
+        output::note(UNKNOWN_GAPS);
+    }
+
     let mut restore = Restore {
         client,
-        reader: Reader::open(&target, &mut snapshot).await.map_err(failed)?,
+        reader: Reader::open(&target, &snapshot).await.map_err(failed)?,
         bar: progress::bytes(encoding, Some(total)),
         is_chosen,
         existing: BTreeSet::new(),

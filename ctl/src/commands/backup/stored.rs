@@ -3,7 +3,7 @@
 use pinfold_backup::{Keep, Manifest, Progress, Retention, Snapshot};
 use serde_json::json;
 
-use super::{Choice, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, open, with_bar};
+use super::{Choice, UNKNOWN_GAPS, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, open, with_bar};
 use crate::cli::Encoding;
 use crate::client::{Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -77,6 +77,9 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     note_unfinished(&verified.unfinished);
     if verified.missing.blocks > 0 {
         output::note(format_args!("missing: {}", gaps_text(&verified.missing)));
+    }
+    if verified.missing.blocks > 0 && !verified.knows_its_gaps {
+        output::note(UNKNOWN_GAPS);
     }
     for (file, blocks) in &verified.damaged {
         output::note(format_args!("{file}: {}", count(*blocks, "damaged block")));
