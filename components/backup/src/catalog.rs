@@ -40,7 +40,7 @@ const SEPARATE_SPARES: &str = "
 
 pub struct Pack {
     pub name: String,
-    /// 0 if only its index exists.
+    /// 0 if only its index exists, or if its size cannot be read.
     pub bytes: u64,
     /// The size of the blocks in its index.
     pub block_bytes: u64,
@@ -113,7 +113,7 @@ impl Catalog {
         let mut sizes = BTreeMap::new();
         for file in target.list(INDEXES).await? {
             if layout::is_random_name(&file.name) {
-                sizes.insert(file.name, 0);
+                sizes.insert(file.name, Some(0));
             }
         }
         for file in target.list(PACKS).await? {
@@ -237,30 +237,29 @@ async fn insert_entries(connection: &mut SqliteConnection, pack: usize, entries:
     Ok(())
 }
 
-/// Reads the index of a pack of this size, or makes it again.
-async fn read_index(target: Target, name: String, bytes: u64, access: Access) -> Result<(Pack, Index)> {
+/// Reads the index of a pack, and scans the pack for what the index lacks. `size` is `None` if it cannot be read.
+async fn read_index(target: Target, name: String, size: Option<u64>, access: Access) -> Result<(Pack, Index)> {
     let file = target.get(&index_path(&name)).await;
-    let stored = file.as_ref().ok().and_then(|file| Index::from_file(file.as_ref()?));
-    let mut is_fully_known = true;
-    let mut index = match stored {
-        Some(index) => index,
-        None => {
-            if file.is_err() {
-                target.check_present().await?;
-            }
-            let pack = salvage::read(&target, &pack_path(&name), 0..bytes).await?;
-            let index = salvage::scan(&pack.bytes);
-            is_fully_known = pack.error.is_none();
-            // An index that cannot be read now may know more than the scan, so it is not replaced.
-            if access == Access::Write && is_fully_known && file.is_ok() {
-                target.put(&index_path(&name), index.to_file()).await?;
-            }
-            index
+    if file.is_err() {
+        target.check_present().await?;
+    }
+    let mut index = file.as_ref().ok().and_then(|file| Index::from_file(file.as_ref()?)).unwrap_or_default();
+    let bytes = size.unwrap_or(0);
+    let mut is_fully_known = size.is_some();
+
+    // The index is lost, or a repair by 0.3.0 has dropped all entries behind some damage.
+    if index.entries.iter().all(|entry| entry.end() < bytes) && bytes > 0 {
+        let pack = salvage::read(&target, &pack_path(&name), 0..bytes).await?;
+        is_fully_known = pack.error.is_none();
+        let has_grown = salvage::add_unlisted(&mut index, &pack.bytes);
+        // An index that cannot be read now may know more than the scan, so it is not replaced.
+        if access == Access::Write && has_grown && is_fully_known && file.is_ok() {
+            target.put(&index_path(&name), index.to_file()).await?;
         }
-    };
+    }
 
     for entry in &mut index.entries {
-        entry.damaged |= bytes == 0 || entry.end() > bytes;
+        entry.damaged |= entry.end() > bytes;
     }
     let block_bytes = index.entries.iter().map(|entry| entry.length).sum();
     Ok((Pack { name, bytes, block_bytes, is_fully_known }, index))

@@ -36,7 +36,7 @@ pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, 
     let (manifests, damaged) = snapshots(target).await?;
     if let Some(file) = damaged.first() {
         return Err(Error::rejected(format!(
-            "{target}: nothing is removed, because {file} is damaged; delete this file"
+            "{target}: nothing is removed, because {file} is damaged or cannot be read; if that lasts, delete this file"
         )));
     }
     let kept = retention.kept(&manifests);

@@ -71,19 +71,23 @@ fn aligned(range: Range<u64>, size: u64) -> impl Iterator<Item = Range<u64>> {
     numbers.map(move |number| (number * size).max(range.start)..((number + 1) * size).min(range.end))
 }
 
-/// Lists the intact blocks of a pack. After damage, it searches for the next section whose data matches its CID.
-pub fn scan(pack: &Bytes) -> Index {
-    let mut entries = Vec::new();
+/// Adds the intact blocks of a pack that its index lacks, and returns whether there are any. After damage, it searches
+/// for the next section whose data matches its CID.
+pub fn add_unlisted(index: &mut Index, pack: &Bytes) -> bool {
+    let listed: HashSet<u64> = index.entries.iter().map(|entry| entry.offset).collect();
+    let count_before = index.entries.len();
     let mut position = 0;
     while position < pack.len() {
         let Some((block, data)) = section_at(pack, position) else {
             position += 1;
             continue;
         };
-        entries.push(Entry::of(&block, data.start));
+        if !listed.contains(&(data.start as u64)) {
+            index.entries.push(Entry::of(&block, data.start));
+        }
         position = data.end;
     }
-    Index { entries }
+    index.entries.len() > count_before
 }
 
 /// Returns the block of the CAR section that begins at this position, and where its data is.
@@ -116,8 +120,7 @@ pub async fn mark_damage(target: &Target, name: &str, pack_bytes: u64) -> Result
             None => Entry { damaged: true, ..entry },
         });
     }
-    // A repair by 0.3.0 has dropped all entries behind the first damage.
-    let listed: HashSet<u64> = entries.iter().map(|entry| entry.offset).collect();
-    entries.extend(scan(&pack).entries.into_iter().filter(|entry| !listed.contains(&entry.offset)));
-    target.put(&index_path(name), Index { entries }.to_file()).await
+    let mut index = Index { entries };
+    add_unlisted(&mut index, &pack);
+    target.put(&index_path(name), index.to_file()).await
 }

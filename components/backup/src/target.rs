@@ -42,7 +42,8 @@ struct Listing {
 
 pub(crate) struct File {
     pub name: String,
-    pub bytes: u64,
+    /// `None` if the disk cannot tell.
+    pub bytes: Option<u64>,
     /// By the clock of the target.
     pub modified: SystemTime,
 }
@@ -212,7 +213,7 @@ impl Target {
         for file in listed.objects {
             listing.files.push(File {
                 name: name(&file.location),
-                bytes: file.size,
+                bytes: Some(file.size),
                 modified: file.last_modified.into(),
             });
         }
@@ -254,9 +255,11 @@ fn list_folder(folder: &LocalPath) -> std::io::Result<Listing> {
         // This follows links.
         match std::fs::metadata(entry.path()) {
             Ok(metadata) if metadata.is_dir() => listing.folders.push(name),
-            Ok(metadata) => listing.files.push(File { name, bytes: metadata.len(), modified: metadata.modified()? }),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound || layout::is_system_file(&name) => {}
-            Err(error) => return Err(error),
+            Ok(metadata) => {
+                listing.files.push(File { name, bytes: Some(metadata.len()), modified: metadata.modified()? })
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(_) => listing.files.push(File { name, bytes: None, modified: SystemTime::now() }),
         }
     }
     Ok(listing)

@@ -135,3 +135,16 @@ async fn of_two_copies_of_a_block_the_intact_one_is_read_and_kept() {
         assert_eq!(restorable(&target, &manifest).await.len(), 11);
     }
 }
+
+#[tokio::test]
+async fn the_blocks_that_a_repair_by_the_previous_release_has_dropped_come_back() {
+    let (folder, target) = new_target().await;
+    let mut cluster = Cluster::default();
+    cluster.pin(1..11, 1000);
+    let manifest = pushed(&target, &cluster, 7).await.manifest;
+    let file = &files(folder.path(), "index")[0];
+    let mut index = pack::Index::from_file(&std::fs::read(file).unwrap()).unwrap();
+    index.entries.truncate(2);
+    std::fs::write(file, index.to_file()).unwrap();
+    assert_eq!(restorable(&target, &manifest).await.len(), 11);
+}

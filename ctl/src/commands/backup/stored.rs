@@ -14,7 +14,7 @@ const SHORT_ID_CHARS: usize = 8;
 pub async fn ls(encoding: Encoding, target: &str) -> Outcome {
     let (manifests, damaged) = pinfold_backup::snapshots(&open(target).await?).await.map_err(failed)?;
     for file in &damaged {
-        output::note(format_args!("{file} is damaged"));
+        output::note(format_args!("{file} is damaged or cannot be read"));
     }
     for manifest in manifests.iter().rev() {
         match encoding {
