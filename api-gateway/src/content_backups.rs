@@ -62,7 +62,8 @@ impl Schedule {
         let recorded = self.record(cluster, 0).await?.last_good_seconds;
         // The recorded backup may be in another target. If this one cannot be read, the backup will say why.
         let last = recorded.min(self.newest_in_target(cluster, scratch).await.unwrap_or(0));
-        let age_seconds = u64::try_from(Timestamp::now().seconds - last).unwrap_or(0);
+        // A time far in the future comes from a wrong clock, and must not delay the next backup until then.
+        let age_seconds = Timestamp::now().seconds.abs_diff(last);
         Ok(self.interval.saturating_sub(Duration::from_secs(age_seconds)))
     }
 

@@ -71,8 +71,7 @@ pub async fn push(target: &Target, cluster: &dyn BackedUpCluster, keep: Keep, pr
         snapshot.manifest.keep = keep.last.unwrap_or(0);
         snapshot.manifest.keep_weekly = keep.weekly.unwrap_or(0);
         snapshot.manifest.keep_monthly = keep.monthly.unwrap_or(0);
-        snapshot.manifest.sequence =
-            earlier.iter().map(|manifest| manifest.sequence).max().unwrap_or(0).saturating_add(1);
+        snapshot.manifest.place_after(&earlier);
         // Another holder of the lock may have deleted blocks that this backup did not upload.
         lock.check().await?;
         snapshot.store(target).await?;

@@ -73,11 +73,22 @@ pub struct Manifest {
     /// Higher than that of every backup that the target had before. 0 if 0.3.0 has made it.
     #[serde(default)]
     pub sequence: u64,
+    /// The backups without a `sequence` that the target had before.
+    #[serde(default)]
+    pub follows: Vec<String>,
 }
 
 impl Manifest {
     pub fn is_complete(&self) -> bool {
         self.missing_blocks == 0
+    }
+
+    /// Records that this backup is newer than these.
+    pub(crate) fn place_after(&mut self, earlier: &[Manifest]) {
+        let highest = earlier.iter().map(|manifest| manifest.sequence).max().unwrap_or(0);
+        self.sequence = highest.saturating_add(1);
+        let unnumbered = earlier.iter().filter(|manifest| manifest.sequence == 0);
+        self.follows = unnumbered.map(|manifest| manifest.name.clone()).collect();
     }
 
     pub(crate) fn has_gaps(&self) -> bool {
@@ -165,28 +176,35 @@ pub async fn snapshots(target: &Target) -> Result<(Vec<Manifest>, Vec<String>)> 
     Ok((oldest_first(manifests), damaged))
 }
 
-/// The backups of one cluster are ordered by its log, and otherwise as they were added to the target. A clock decides
-/// only where 0.3.0 has left nothing else.
-fn oldest_first(mut manifests: Vec<Manifest>) -> Vec<Manifest> {
-    manifests.sort_by_key(|manifest| (manifest.sequence, manifest.created));
+/// Orders backups as they were added to the target. For one cluster, that is the order of its log, because a backup
+/// reads the pinset while it has the lock.
+fn oldest_first(manifests: Vec<Manifest>) -> Vec<Manifest> {
+    let (mut numbered, unnumbered): (Vec<_>, Vec<_>) =
+        manifests.into_iter().partition(|manifest| manifest.sequence > 0);
+    numbered.sort_by_key(|manifest| manifest.sequence);
+
+    let mut unplaced = by_log_and_clock(unnumbered);
+    let mut ordered = Vec::new();
+    for manifest in numbered {
+        ordered.extend(unplaced.extract_if(.., |other| manifest.follows.contains(&other.name)));
+        ordered.push(manifest);
+    }
+    ordered.extend(unplaced);
+    ordered
+}
+
+/// Orders the backups of 0.3.0: those of one cluster by its log, and otherwise by their times.
+fn by_log_and_clock(mut manifests: Vec<Manifest>) -> Vec<Manifest> {
+    manifests.sort_by_key(|manifest| manifest.created);
     let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
     for (position, manifest) in manifests.iter().enumerate() {
         positions.entry(manifest.cluster_id.clone()).or_default().push(position);
     }
 
     for of_one_cluster in positions.into_values() {
-        let mut by_log = Vec::new();
-        let mut highest_index = 0;
-        for manifest in of_one_cluster.iter().map(|position| &manifests[*position]) {
-            // A log goes back when its machines are reset to a snapshot of their disks.
-            let index = manifest.index.max(highest_index);
-            if manifest.sequence > 0 {
-                highest_index = index;
-            }
-            by_log.push((index, manifest.clone()));
-        }
-        by_log.sort_by_key(|(index, _)| *index);
-        for (position, (_, manifest)) in of_one_cluster.into_iter().zip(by_log) {
+        let mut by_log: Vec<Manifest> = of_one_cluster.iter().map(|position| manifests[*position].clone()).collect();
+        by_log.sort_by_key(|manifest| manifest.index);
+        for (position, manifest) in of_one_cluster.into_iter().zip(by_log) {
             manifests[position] = manifest;
         }
     }

@@ -425,3 +425,20 @@ async fn the_name_of_another_machine_does_not_become_a_folder() {
     }
     assert!(Target::check_name("./nas:backups").is_ok() && Target::check_name("/mnt/12:00").is_ok());
 }
+
+#[tokio::test]
+async fn backups_of_the_previous_release_are_ordered_as_they_were_added_too() {
+    let (folder, target) = new_target().await;
+    let mut made = Vec::new();
+    // The log goes back when the machines are reset to a snapshot of their disks.
+    for (is_old, index, clock_error) in [(true, 8, DAY), (true, 9, 0), (false, 3, 0), (true, 4, -DAY), (false, 5, 0)] {
+        let mut manifest = pushed(&target, &Cluster { index, ..Cluster::default() }, 7).await.manifest;
+        if is_old {
+            manifest.sequence = 0;
+            manifest.follows.clear();
+        }
+        shift_time(folder.path(), &mut manifest, clock_error);
+        made.push(manifest);
+        assert_eq!(snapshots(&target).await.unwrap().0, made);
+    }
+}
