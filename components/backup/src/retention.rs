@@ -38,7 +38,7 @@ impl Keep {
 }
 
 pub struct Retention {
-    /// Without any number, all backups stay.
+    /// Without `last`, all backups stay.
     pub keep: Keep,
     /// Only backups of this cluster expire. `None`: those of all clusters count together.
     pub cluster_id: Option<String>,
@@ -51,10 +51,8 @@ impl Retention {
     /// `manifests` are sorted by age, the oldest first.
     pub(crate) fn kept(&self, manifests: &[Manifest]) -> Vec<Manifest> {
         let Keep { last, weekly, monthly, interval } = self.keep;
-        if last.is_none() && weekly.is_none() && monthly.is_none() {
-            return manifests.to_vec();
-        }
-        let last = last.unwrap_or(0).max(1);
+        let Some(last) = last else { return manifests.to_vec() };
+        let last = last.max(1);
         let counts = |manifest: &&Manifest| self.cluster_id.as_ref().is_none_or(|id| *id == manifest.cluster_id);
         let all: Vec<&Manifest> = manifests.iter().rev().filter(counts).collect();
         let complete: Vec<&Manifest> = all.iter().copied().filter(|manifest| manifest.is_complete()).collect();

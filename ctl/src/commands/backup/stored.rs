@@ -99,6 +99,12 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
 }
 
 pub async fn prune(encoding: Encoding, target: &str, keep: Keep) -> Outcome {
+    if keep.last.is_none() && (keep.weekly.is_some() || keep.monthly.is_some()) {
+        return Err(Failure::local(
+            "pruning",
+            "--keep-weekly and --keep-monthly need --keep; without it, all backups stay",
+        ));
+    }
     let target = open(target).await?;
     let progress = Progress::default();
     let retention = Retention { keep, cluster_id: None, thorough: true };
