@@ -57,6 +57,9 @@ eventually visit "https://gateway.example.com/ipfs/$cid/"
 visit "https://gateway.example.com/ipfs/$cid/" | grep 'Hello, visitor'
 visit --head "http://gateway.example.com/ipfs/$cid/" | grep -i "^location: https://gateway.example.com/ipfs/$cid/"
 
+# The guide publishes a second version, and goes back to this one.
+ctl publish blog /tmp/site
+echo 'A mistake' > /tmp/site/index.html
 run_guide docs/guides/website.md
 eventually visit https://www.example.com/
 visit https://www.example.com/old | grep 'Hello, visitor'
