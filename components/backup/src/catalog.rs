@@ -11,9 +11,10 @@ use pinfold_sqlite::lists::pieces;
 use prost::Message as _;
 use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 
-use crate::pack::{Entry, INDEXES, Index, PACKS, index_path, pack_path};
+use crate::layout::{self, INDEXES, PACKS};
+use crate::pack::{Entry, Index, index_path, pack_path};
+use crate::salvage;
 use crate::target::Target;
-use crate::{layout, salvage};
 
 const CACHE_KIB: u32 = 32 * 1024;
 const PARALLEL_READS: usize = 8;

@@ -1,6 +1,8 @@
 //! The names of the files in a target. Pure functions. Pinfold neither reads nor deletes a file with another name,
 //! because file managers, servers and sync tools leave their own files in every folder.
 
+pub const PACKS: &str = "blocks";
+pub const INDEXES: &str = "index";
 /// The number of hexadecimal digits in the name of a pack, an index or a lock.
 const RANDOM_DIGITS: usize = 32;
 /// The name of a backup, with `0` for a digit and `f` for a hexadecimal digit.

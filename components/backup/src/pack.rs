@@ -9,10 +9,9 @@ use pinfold_common::{Cid, Error, Result};
 use prost::Message as _;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::layout::{INDEXES, PACKS};
 use crate::target::Target;
 
-pub const PACKS: &str = "blocks";
-pub const INDEXES: &str = "index";
 /// A pack is closed when it has this size, or this many blocks.
 const PACK_BYTES: usize = 16 << 20;
 const PACK_BLOCKS: usize = 20_000;

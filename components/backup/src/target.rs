@@ -13,7 +13,6 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use pinfold_common::{Code, Error, Result};
 
-use crate::pack::PACKS;
 use crate::{layout, s3};
 
 /// The file that marks a target, and contains the version of its format.
@@ -231,7 +230,7 @@ impl Target {
     /// Deletes what interrupted writes of packs have left in a folder.
     pub(crate) fn remove_unfinished_packs(&self) {
         let Some(root) = &self.folder else { return };
-        let Ok(files) = std::fs::read_dir(root.join(PACKS)) else { return };
+        let Ok(files) = std::fs::read_dir(root.join(layout::PACKS)) else { return };
         for file in files.flatten() {
             if layout::is_unfinished_pack(&file.file_name().to_string_lossy()) {
                 // The next attempt tries again.
