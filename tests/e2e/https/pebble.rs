@@ -11,7 +11,7 @@ use reqwest::{Certificate, Client};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::process::{Child, Command};
 
 /// The configuration of a Pebble server. At each start, the server creates a new certificate authority, which knows no
@@ -29,9 +29,7 @@ impl Pebble {
     pub async fn new(checked_port: u16) -> Pebble {
         let folder = tempfile::tempdir().unwrap();
         write_certificates(folder.path());
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let dns = listener.local_addr().unwrap().to_string();
-        tokio::spawn(serve_dns(listener));
+        let dns = start_dns().await;
         Pebble { folder, ports: Ports::free().unwrap(), checked_port, dns }
     }
 
@@ -54,6 +52,8 @@ impl Pebble {
             "privateKey": at("server.key"),
             "httpPort": 1,
             "tlsPort": self.checked_port,
+            // Pebble 2.4, which Debian has, knows no profiles.
+            "certificateValidityPeriod": lifetime.as_secs(),
             "profiles": {"default": {"description": "the only one", "validityPeriod": lifetime.as_secs()}},
         }});
         std::fs::write(at("config.json"), config.to_string()).unwrap();
@@ -93,8 +93,30 @@ fn write_certificates(folder: &Path) {
     std::fs::write(folder.join("server.key"), key.serialize_pem()).unwrap();
 }
 
-/// Answers Pebble's DNS requests, which use TCP.
-async fn serve_dns(listener: TcpListener) {
+/// Starts a DNS server, and returns its address. Pebble asks over UDP or TCP, depending on its version.
+async fn start_dns() -> String {
+    for _ in 0..100 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        if let Ok(socket) = UdpSocket::bind(address).await {
+            tokio::spawn(serve_dns_over_tcp(listener));
+            tokio::spawn(serve_dns_over_udp(socket));
+            return address.to_string();
+        }
+    }
+    panic!("no port is free for both TCP and UDP");
+}
+
+async fn serve_dns_over_udp(socket: UdpSocket) {
+    let mut question = [0; 512];
+    while let Ok((length, client)) = socket.recv_from(&mut question).await {
+        if let Some(answer) = answer_to(&question[..length]) {
+            let _ = socket.send_to(&answer, client).await;
+        }
+    }
+}
+
+async fn serve_dns_over_tcp(listener: TcpListener) {
     while let Ok((mut stream, _)) = listener.accept().await {
         tokio::spawn(async move {
             // Each message is preceded by its length.
