@@ -15,7 +15,8 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-const HISTORIES: u64 = 10_000;
+/// `make chaos` runs ten times as many.
+const HISTORIES: u64 = 1000;
 
 /// During a history, no working peer may be considered failed, pins may move only if necessary, and no pin may lose
 /// replicas or options. When all failures have ended, the cluster must reach the state that the users have requested.
