@@ -68,8 +68,8 @@ fn open_ports(cluster: &TestCluster) -> BTreeSet<String> {
     ports
 }
 
-/// Updates a pin through the first upgraded peer, to content that arrives only after that peer has tried to leave the
-/// waiting to the leader.
+/// Updates a pin through the first upgraded peer, to content that arrives only later. The old version must stay
+/// until then.
 async fn update_slowly(cluster: &TestCluster, at: usize, token: &str) {
     let (rest, proxy) =
         (cluster.rest(at).with_token(token), Rest::new(&cluster.port(at, "api.ipfsproxy")).with_token(token));
@@ -90,7 +90,8 @@ async fn update_slowly(cluster: &TestCluster, at: usize, token: &str) {
     };
     let (updated, ()) = tokio::join!(proxy.post(&update), arrive);
     assert_eq!(updated.status, 200, "{}", updated.text());
-    assert!(!rest.allocations().await.contains_key(&old));
+    let is_released = || async { (!rest.allocations().await.contains_key(&old)).then_some(()) };
+    eventually("the leader unpins the old version", is_released).await;
 }
 
 /// As the upgrade guide recommends, the leader is upgraded last.
