@@ -209,6 +209,13 @@ impl Catalog {
         .boxed()
     }
 
+    /// Whether a reached block is marked as damaged, or its pack is gone.
+    pub async fn has_reached_damage(&mut self) -> Result<bool> {
+        let sql = "SELECT 1 FROM reached r CROSS JOIN blocks b ON b.cid = r.cid WHERE b.damaged LIMIT 1";
+        let row = sqlx::query(sql).fetch_optional(&mut self.connection).await.map_err(failed)?;
+        Ok(row.is_some())
+    }
+
     /// The size of the reached blocks in each pack. `None` if it has none.
     pub async fn reached_bytes(&mut self) -> Result<Vec<Option<u64>>> {
         let sql = "SELECT pack, sum(length) FROM blocks WHERE cid IN (SELECT cid FROM reached) GROUP BY pack";

@@ -45,6 +45,11 @@ pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, 
     }
 
     let mut catalog = Catalog::load(target, Access::Write).await?;
+    if let Some(newest) = kept.last()
+        && kept.len() < manifests.len()
+    {
+        check_undamaged(target, &mut catalog, newest).await?;
+    }
     let blocks_kept_for = mark_needed(target, &mut catalog, &kept).await?;
     delete_others(target, lock, &kept).await?;
 
@@ -54,6 +59,24 @@ pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, 
         None => compact(target, lock, &mut catalog, waste, progress).await?,
     };
     Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes, blocks_kept_for })
+}
+
+fn has_lost_blocks(target: &Target, name: &str) -> Error {
+    Error::rejected(format!(
+        "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify --name {name} \
+         {target}`, or give it up by deleting backups/{name}.json"
+    ))
+}
+
+/// Older backups must not expire in favour of one whose packs are known to be damaged or gone.
+async fn check_undamaged(target: &Target, catalog: &mut Catalog, manifest: &Manifest) -> Result<()> {
+    let mut snapshot = Snapshot::fetch(target, manifest.clone()).await?;
+    let boundary = snapshot.gaps.as_ref().map(KnownGaps::all).unwrap_or_default();
+    walk(catalog, snapshot.pins()?, &boundary).await?;
+    if catalog.has_reached_damage().await? {
+        return Err(has_lost_blocks(target, &manifest.name));
+    }
+    Ok(())
 }
 
 /// Reaches all blocks that these backups need. Fails if one of them has lost blocks, because those below them would
@@ -79,10 +102,7 @@ async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) 
             }
             let name = &manifest.name;
             if snapshot.gaps.is_some() {
-                return Err(Error::rejected(format!(
-                    "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify \
-                     --name {name} {target}`, or give it up by deleting backups/{name}.json"
-                )));
+                return Err(has_lost_blocks(target, name));
             }
             uncertain = Some(name.clone());
         }

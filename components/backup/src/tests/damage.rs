@@ -148,3 +148,23 @@ async fn the_blocks_that_a_repair_by_the_previous_release_has_dropped_come_back(
     std::fs::write(file, index.to_file()).unwrap();
     assert_eq!(restorable(&target, &manifest).await.len(), 11);
 }
+
+#[tokio::test]
+async fn no_backup_expires_in_favour_of_one_that_is_known_to_have_lost_blocks() {
+    let (folder, target) = new_target().await;
+    let mut cluster = Cluster::default();
+    cluster.pin(1..4, 1000);
+    let intact = pushed(&target, &cluster, 7).await.manifest;
+    let first_packs = files(folder.path(), "blocks");
+    cluster.pins.clear();
+    cluster.pin(4..7, 1000);
+    pushed(&target, &cluster, 7).await;
+    let second_pack = files(folder.path(), "blocks").into_iter().find(|pack| !first_packs.contains(pack)).unwrap();
+    std::fs::remove_file(second_pack).unwrap();
+
+    let retention = Retention { keep: last(1), cluster_id: None, thorough: true };
+    let refused = prune(&target, &retention, &Progress::default()).await.unwrap_err();
+    assert!(refused.message.contains("has lost blocks"), "{refused}");
+    assert_eq!(restorable(&target, &intact).await.len(), 4);
+    assert_eq!(pushed(&target, &cluster, 1).await.pruned.unwrap().backups, 2);
+}
