@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use pinfold_base::worker::{Change, FULL_SPEED, Status};
+use pinfold_base::worker::{FULL_SPEED, Status};
 use pinfold_proto::types::{self, WorkerChange, worker_change};
 use tokio::time::Instant;
 
 use crate::phrases::{count, relative_text};
 use crate::{Error, Result};
 
-pub use pinfold_base::worker::{Run, Worker};
+pub use pinfold_base::worker::{Change, Run, Worker};
 
 /// Applies `change` if it names one of the workers, and describes all of them.
 pub fn change_and_list(workers: &[Worker], change: Option<&WorkerChange>) -> Result<Vec<types::Worker>> {

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const UNVERIFIED_DELAY: Duration = Duration::from_secs(30);
 
 pub async fn run(cluster: Arc<Cluster>, worker: Worker, shutdown: Shutdown) {
-    let work = async {
+    let work = || async {
         let mut unverified = cluster.state.unverified();
         loop {
             let pause = if *unverified.borrow_and_update() { UNVERIFIED_DELAY } else { INTERVAL };
@@ -43,5 +43,5 @@ pub async fn run(cluster: Arc<Cluster>, worker: Worker, shutdown: Shutdown) {
             }
         }
     };
-    shutdown.race(work).await;
+    shutdown.race(worker.supervise(work)).await;
 }

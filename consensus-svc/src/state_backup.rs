@@ -182,7 +182,7 @@ pub async fn run(cluster: Arc<Cluster>, worker: Worker, shutdown: Shutdown) {
     }
     // Until a backup is found, there is none. The alert must also fire if the folder cannot be read.
     metrics::gauge!("pinfold_intact_backups").set(0.0);
-    let work = async {
+    let work = || async {
         // Wait first, so that a backup does not slow down the start of the service.
         worker.sleep(CHECK_INTERVAL.min(cluster.config.backup.interval)).await;
         loop {
@@ -199,7 +199,7 @@ pub async fn run(cluster: Arc<Cluster>, worker: Worker, shutdown: Shutdown) {
             tokio::time::sleep(pause).await;
         }
     };
-    shutdown.race(work).await;
+    shutdown.race(worker.supervise(work)).await;
 }
 
 async fn create_if_due(cluster: &Cluster, worker: &Worker) -> Result<()> {

@@ -117,8 +117,9 @@ impl Index {
                 tracing::debug!(%error, "could not lower the priority of the index");
             }
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let result =
-                runtime.map(|runtime| runtime.block_on(self.keep_open(&folder.join(FILE), &services, &shutdown)));
+            let path = folder.join(FILE);
+            let keeping = self.worker.supervise(|| self.keep_open(&path, &services, &shutdown));
+            let result = runtime.map(|runtime| runtime.block_on(keeping));
             // Ignore the error: it means that the service has already ended.
             let _ = done.send(result);
         };

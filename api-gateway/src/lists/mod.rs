@@ -57,14 +57,14 @@ enum Input {
 
 impl Lists {
     pub async fn run(self, shutdown: Shutdown) {
-        let work = async {
+        let work = || async {
             let mut rounds: HashMap<String, Round> = HashMap::new();
             loop {
                 sleep(TICK).await;
                 self.run_due_rounds(&mut rounds).await;
             }
         };
-        shutdown.race(work).await;
+        shutdown.race(self.worker.supervise(work)).await;
     }
 
     /// Runs a round for each name whose pause is over and whose input has changed. `rounds` has the last round of each.

@@ -5,9 +5,11 @@
 //! hold nothing there that requests wait for. Pauses and throttles end with the process.
 
 use std::fmt::Display;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -19,6 +21,8 @@ pub const MAX_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
 pub const FULL_SPEED: u32 = 100;
 /// Shorter rests are added up, because timers are not precise enough for them.
 const MIN_REST: Duration = Duration::from_millis(10);
+/// Pause before a task that has panicked begins again.
+const RESTART_PAUSE: Duration = Duration::from_secs(60);
 
 /// One kind of maintenance. All clones refer to the same worker.
 #[derive(Clone, Debug)]
@@ -182,6 +186,19 @@ impl Worker {
         self.start().finish(&Err::<(), _>(error));
     }
 
+    /// Runs the task of this worker, and begins it again after a panic. A service is useful without its maintenance, so
+    /// a defect there must not end it.
+    pub async fn supervise<F: Future>(&self, task: impl Fn() -> F) -> F::Output {
+        loop {
+            // Unwind safety does not matter: the task keeps its progress on disk or begins anew.
+            if let Ok(outcome) = AssertUnwindSafe(task()).catch_unwind().await {
+                return outcome;
+            }
+            self.fail("a defect has ended the run; see the log, and please report it");
+            self.sleep_unless_requested(RESTART_PAUSE).await;
+        }
+    }
+
     fn start(&self) -> Run {
         self.0.send_modify(|status| {
             status.running = Some(0);
@@ -333,6 +350,13 @@ mod tests {
         };
         tokio::join!(run.step(1), resume);
         assert_eq!((started.elapsed(), run.worked()), (65 * SECOND, Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_panics_shows_as_failed_and_begins_again() {
+        let worker = Worker::in_steps("test", "block");
+        let task = || async { worker.status().last_run.expect("a defect").error };
+        assert!(worker.supervise(task).await.unwrap().contains("defect"));
     }
 
     #[test]

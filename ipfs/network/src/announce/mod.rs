@@ -113,10 +113,10 @@ impl Announcer {
         let inner = &self.0;
         let content = &content;
         tokio::join!(
-            repeat(&inner.listing, || inner.list_roots(&**content)),
-            repeat(&inner.listing, || inner.list_contents(&**content)),
-            repeat(&inner.sending, || inner.sweep()),
-            inner.send_when_due(content),
+            inner.listing.supervise(|| repeat(&inner.listing, || inner.list_roots(&**content))),
+            inner.listing.supervise(|| repeat(&inner.listing, || inner.list_contents(&**content))),
+            inner.sending.supervise(|| repeat(&inner.sending, || inner.sweep())),
+            inner.sending.supervise(|| inner.send_when_due(content)),
         );
     }
 }
