@@ -6,7 +6,7 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -27,6 +27,9 @@ pub use crate::trace::traced;
 pub const MAX_MESSAGE_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum time to establish a connection, including the TLS handshake.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
+/// Age at which an attempt to connect begins again. A channel suspends the attempt when its call is cancelled, and the
+/// next call would get a timeout, or a connection that the server has given up.
+const OUTDATED_AFTER: Duration = CONNECT_DEADLINE.saturating_add(Duration::from_secs(1));
 /// Maximum time to wait until the server closes its side of a connection.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(1);
 /// Idle time after which an HTTP/2 ping is sent.
@@ -198,11 +201,17 @@ impl Target {
     }
 
     async fn connect_at(&self, host_port: &str, tls: &Tls) -> Result<TlsStream<TcpStream>> {
-        match tokio::time::timeout(CONNECT_DEADLINE, self.connect_and_verify(host_port, tls)).await {
-            Ok(connected) => connected,
-            Err(_) => Err(self.unavailable(format!(
-                "no connection within {CONNECT_DEADLINE:?}; is the machine running, and is this port open?"
-            ))),
+        loop {
+            let began = Instant::now();
+            let connected = tokio::time::timeout(CONNECT_DEADLINE, self.connect_and_verify(host_port, tls)).await;
+            if began.elapsed() > OUTDATED_AFTER {
+                continue;
+            }
+            return connected.unwrap_or_else(|_| {
+                Err(self.unavailable(format!(
+                    "no connection within {CONNECT_DEADLINE:?}; is the machine running, and is this port open?"
+                )))
+            });
         }
     }
 

@@ -515,3 +515,21 @@ async fn the_peerset_is_followed_and_saved_to_disk() {
     again.replies.send_replace(WatchReply { peerset: Some(peerset), ..WatchReply::default() });
     tokio::time::timeout(TEST_DEADLINE, ends.triggered()).await.unwrap();
 }
+
+/// The server is frozen while the first call connects, and gives up on that connection later.
+#[tokio::test]
+async fn a_connection_attempt_of_a_cancelled_call_does_not_fail_the_next_call() {
+    let secret = ClusterSecret::generate();
+    let caller = Identity::generate();
+    let identity = Identity::generate();
+    let listener = bind("services.test", &"/ip4/127.0.0.1/tcp/0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let mut client =
+        GossipClient::new(channels(&secret, &caller).to(ServiceKind::Monitor, &identity.peer_id, &address));
+    assert!(call("pull", Duration::from_millis(200), client.pull(PullCall::default())).await.is_err());
+
+    let members = vec![(caller.peer_id, MemberStatus::Member)];
+    let _server = TestServer::start_on(listener, &secret, identity, ServiceKind::Monitor, members);
+    tokio::time::sleep(HANDSHAKE_DEADLINE + Duration::from_secs(1)).await;
+    call("pull", TEST_DEADLINE, client.pull(PullCall::default())).await.unwrap();
+}
