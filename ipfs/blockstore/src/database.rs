@@ -2,7 +2,7 @@
 //! files of blocks appear and disappear.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,8 +13,10 @@ use pinfold_sqlite::{Durability, SchemaError};
 use sqlx::sqlite::SqliteAutoVacuum;
 use sqlx::{SqliteConnection, SqlitePool};
 
-use crate::files::present;
-use crate::schema::SCHEMA;
+use crate::clock::{now, unix_seconds};
+use crate::files::{is_unreadable, present};
+use crate::salvage::PAGE_BYTES;
+use crate::schema::{self, SCHEMA};
 use crate::{Result, StoreError};
 
 const FILE: &str = "store.db";
@@ -25,8 +27,10 @@ pub const DAMAGED_PREFIX: &str = "damaged-";
 /// A file that only takes up space. It is deleted when the disk is full, because removing blocks needs space too.
 const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
-/// Pages are large, because the end of each one stays unused if the next small block does not fit.
-const PAGE_BYTES: u32 = 16 * 1024;
+/// How every database of the store begins: the name of the format, and the size of a page.
+const HEADER_START: &[u8] = b"SQLite format 3\0\x40\x00";
+/// A higher format in the header comes from damage, and not from a later release.
+const MAX_PLAUSIBLE_FORMAT: i64 = 99;
 const WRITER_CACHE_KIB: u32 = 32 * 1024;
 const READERS: u32 = 4;
 /// Maximum time to wait for a connection.
@@ -43,10 +47,10 @@ impl Database {
     /// Opens the database, or replaces it with an empty one if it is damaged. Writes nothing to an intact one, so that
     /// this succeeds on a full disk.
     pub async fn open(folder: &Path, shutdown: &Shutdown) -> Result<Database> {
-        if !folder.join(IS_DAMAGED).exists() {
+        if !folder.join(IS_DAMAGED).exists() && !has_damaged_header(&folder.join(FILE)) {
             let database = Database::new(folder, shutdown);
             match database.prepare().await {
-                Err(SchemaError::Sqlite(error)) if is_damage(&error) => database.close().await,
+                Err(error) if shows_damage(&error) => database.close().await,
                 prepared => return database.opened(prepared),
             }
         }
@@ -63,7 +67,7 @@ impl Database {
             .pragma("temp_store", "memory");
         // Setting these options writes to the file.
         if !path.metadata().is_ok_and(|file| file.len() > 0) {
-            writing = writing.page_size(PAGE_BYTES).auto_vacuum(SqliteAutoVacuum::Full);
+            writing = writing.page_size(PAGE_BYTES as u32).auto_vacuum(SqliteAutoVacuum::Full);
         }
         Database {
             folder: folder.to_owned(),
@@ -76,7 +80,9 @@ impl Database {
     async fn prepare(&self) -> Result<(), SchemaError> {
         let mut connection = self.writer.acquire().await?;
         SCHEMA.prepare(&mut connection).await?;
-        sqlx::query("SELECT * FROM totals, meta").fetch_optional(&mut *connection).await?;
+        if !schema::is_intact(&mut connection).await? {
+            return Err(contradiction("the definitions of the tables have changed").into());
+        }
         Ok(())
     }
 
@@ -118,6 +124,11 @@ impl Database {
         }
     }
 
+    /// Whether [`report_damage`](Database::report_damage) has been called.
+    pub fn is_damaged(&self) -> bool {
+        self.folder.join(IS_DAMAGED).exists()
+    }
+
     /// Stops the process, whose next start builds a new index.
     pub fn report_damage(&self, what: &str) -> StoreError {
         let message = format!("{what}; ipfs/{FILE} is damaged, and is rebuilt when the connector starts again");
@@ -154,26 +165,67 @@ impl Database {
     }
 }
 
+fn extended_code(error: &sqlx::Error) -> Option<i32> {
+    error.as_database_error()?.code()?.parse().ok()
+}
+
 /// The primary result code of SQLite, which is the lowest byte of the extended one.
 fn code(error: &sqlx::Error) -> Option<i32> {
-    let extended: i32 = error.as_database_error()?.code()?.parse().ok()?;
-    Some(extended & 0xff)
+    Some(extended_code(error)? & 0xff)
+}
+
+/// The error for rows that cannot all be right.
+pub fn contradiction(what: &str) -> sqlx::Error {
+    sqlx::Error::Decode(what.into())
 }
 
 pub fn is_damage(error: &sqlx::Error) -> bool {
-    matches!(code(error), Some(libsqlite3_sys::SQLITE_CORRUPT | libsqlite3_sys::SQLITE_NOTADB))
+    /// The disk cannot read a page.
+    const UNREADABLE: i32 = libsqlite3_sys::SQLITE_IOERR | (33 << 8);
+
+    matches!(error, sqlx::Error::Decode(_) | sqlx::Error::ColumnDecode { .. } | sqlx::Error::RowNotFound)
+        || matches!(code(error), Some(libsqlite3_sys::SQLITE_CORRUPT | libsqlite3_sys::SQLITE_NOTADB))
+        || extended_code(error) == Some(UNREADABLE)
+}
+
+/// Whether the file is to blame that it cannot be opened.
+fn shows_damage(error: &SchemaError) -> bool {
+    match error {
+        // A wrong byte in the header or in the schema can cause any complaint about the statements.
+        SchemaError::Sqlite(error) => is_damage(error) || code(error) == Some(libsqlite3_sys::SQLITE_ERROR),
+        SchemaError::Newer { found, .. } => *found > MAX_PLAUSIBLE_FORMAT,
+        SchemaError::Unknown(_) => true,
+    }
+}
+
+/// With other values in these fields, SQLite would misread the file, or refuse to write it.
+fn has_damaged_header(path: &Path) -> bool {
+    let mut header = [0; HEADER_START.len() + 3];
+    match File::open(path).and_then(|mut file| file.read_exact(&mut header)) {
+        // The start is followed by the journal mode for writing and for reading, and the unused bytes of a page.
+        Ok(()) => !matches!(header.strip_prefix(HEADER_START), Some([1, 1, 0] | [2, 2, 0])),
+        Err(error) => is_unreadable(&error),
+    }
 }
 
 /// Renames a damaged database, so that its small blocks can be saved.
 fn set_aside(folder: &Path) -> io::Result<()> {
     let mut names = (0..).map(|number| format!("{DAMAGED_PREFIX}{number}.db"));
     let name = names.find(|name| !folder.join(name).exists()).unwrap_or_default();
+    // The new database needs some space.
+    present(fs::remove_file(folder.join(RESERVE)))?;
     for suffix in ["-wal", ""] {
         present(fs::rename(folder.join(format!("{FILE}{suffix}")), folder.join(format!("{name}{suffix}"))))?;
     }
     sync_folder(folder)?;
     present(fs::remove_file(folder.join(IS_DAMAGED)))?;
     sync_folder(folder)
+}
+
+/// The Unix time of the last change to the database in a folder. The current time if there is none.
+pub fn written_at(folder: &Path) -> i64 {
+    let modified = folder.join(FILE).metadata().and_then(|file| file.modified());
+    modified.map_or_else(|_| now(), unix_seconds)
 }
 
 /// Reads a value of the table `meta`. 0 if there is none.

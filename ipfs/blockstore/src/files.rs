@@ -27,7 +27,7 @@ pub const MAX_SMALL_BYTES: usize = 64 * 1024;
 pub const BLOCKS: &str = "blocks";
 const INCOMING: &str = "incoming";
 /// Number of folders that can contain blocks.
-pub const FOLDERS: usize = LETTERS.len() * LETTERS.len();
+const FOLDERS: usize = LETTERS.len() * LETTERS.len();
 /// Number of files or folders that are flushed or removed in parallel.
 const PARALLEL_WORK: usize = 8;
 /// The letters of base32, which are the folder names on both levels.
@@ -206,6 +206,11 @@ impl BlockFiles {
         self.blocks.join(letter(number / LETTERS.len())).join(letter(number))
     }
 
+    /// Returns the numbers of the folders that may exist.
+    pub fn folders(&self) -> Vec<usize> {
+        (0..FOLDERS).filter(|number| self.folder(*number).try_exists().unwrap_or(true)).collect()
+    }
+
     /// Returns the keys of all blocks in the folder with this number.
     pub fn keys_in(&self, number: usize) -> io::Result<Vec<Key>> {
         let Some(entries) = present(fs::read_dir(self.folder(number)))? else { return Ok(Vec::new()) };
@@ -226,8 +231,14 @@ impl BlockFiles {
 }
 
 /// Whether the disk cannot read a file. Other errors, such as too many open files, say nothing about the file.
-fn is_unreadable(error: &io::Error) -> bool {
+pub fn is_unreadable(error: &io::Error) -> bool {
     let codes = [Errno::IO, Errno::UCLEAN, Errno::BADMSG];
+    codes.iter().any(|code| error.raw_os_error() == Some(code.raw_os_error()))
+}
+
+/// Whether the process lacks memory or file descriptors, which says nothing about a file.
+pub fn is_shortage(error: &io::Error) -> bool {
+    let codes = [Errno::MFILE, Errno::NFILE, Errno::NOMEM];
     codes.iter().any(|code| error.raw_os_error() == Some(code.raw_os_error()))
 }
 

@@ -8,7 +8,7 @@ use pinfold_base::{Cid, PinMode};
 use serde_json::json;
 use sqlx::SqliteConnection;
 
-use crate::clock::now;
+use crate::clock::RunningClock;
 use crate::key::Key;
 
 /// The codecs by their numbers in the IDs of nodes. `RAW` stands for all codecs without links, and the last one for all
@@ -24,6 +24,8 @@ const LEAF_CODEC: i64 = 0;
 const UNKNOWN_CODEC: i64 = NODES_PER_BLOCK - 1;
 /// The value of `released_at` for purged blocks.
 pub const PURGED_AT: i64 = -1;
+/// The value of `released_at` for blocks that a rebuild has found, until a pin has needed and released them.
+pub const RESCUED_AT: i64 = 1;
 /// Approximate number of nodes that one transaction settles.
 const SETTLED_AT_ONCE: u64 = 32 * 1024;
 
@@ -127,7 +129,12 @@ pub async fn link(connection: &mut SqliteConnection, links: &[(i64, &Node)]) -> 
 }
 
 /// Removes all links of pins or temporary pins, which are given by their positive IDs.
-pub async fn release(connection: &mut SqliteConnection, holders: &[i64], why: Release) -> sqlx::Result<()> {
+pub async fn release(
+    connection: &mut SqliteConnection,
+    holders: &[i64],
+    why: Release,
+    clock: &RunningClock,
+) -> sqlx::Result<()> {
     if holders.is_empty() {
         return Ok(());
     }
@@ -135,7 +142,7 @@ pub async fn release(connection: &mut SqliteConnection, holders: &[i64], why: Re
     if why != Release::Unwanted {
         let mark = "UPDATE blocks SET released_at = ?2, removed = max(removed, ?3)
             WHERE id IN (SELECT child / 8 FROM json_each(?1) j CROSS JOIN links ON links.parent = -j.value)";
-        let time = if why == Release::Purged { PURGED_AT } else { now() };
+        let time = if why == Release::Purged { PURGED_AT } else { clock.stamp(connection).await? };
         let is_removed = why != Release::Expired;
         sqlx::query(mark).bind(&holders).bind(time).bind(is_removed).execute(&mut *connection).await?;
     }

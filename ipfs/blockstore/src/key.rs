@@ -2,7 +2,7 @@
 //! therefore share one file and one index entry.
 
 use cid::multibase::Base;
-use ipfs_unixfs::codec;
+use ipfs_unixfs::{HashFunction, codec};
 use pinfold_base::Cid;
 
 /// A multihash in binary form.
@@ -11,6 +11,8 @@ pub struct Key(Box<[u8]>);
 
 /// Maximum length of a file name that can be a key. A multihash of 64 bytes needs 108 characters.
 const MAX_NAME_CHARACTERS: usize = 160;
+/// Number of bits for the code of a hash function in [`function_number`].
+const LENGTH_SHIFT: u32 = 32;
 
 impl Key {
     pub fn of(cid: &Cid) -> Key {
@@ -44,6 +46,25 @@ impl Key {
     /// The key as a CIDv1 with the codec `raw`. Kubo's garbage collection reports blocks in the same way.
     pub fn to_cid(&self) -> Option<Cid> {
         multihash::Multihash::from_bytes(&self.0).ok().map(|hash| Cid::new_v1(codec::RAW, hash))
+    }
+}
+
+/// The value of the column `small.function`: the code of the hash function, and above it the length of the digest if
+/// that is not the usual one.
+pub(crate) fn function_number(cid: &Cid) -> i64 {
+    let hash = cid.hash();
+    let is_usual = HashFunction::of_hash(hash) == HashFunction::of_code(hash.code());
+    let length = if is_usual { 0 } else { u64::from(hash.size()) };
+    (hash.code() | (length << LENGTH_SHIFT)).cast_signed()
+}
+
+/// The reverse of [`function_number`].
+pub(crate) fn hash_function(number: i64) -> Option<HashFunction> {
+    let number = number.cast_unsigned();
+    let function = HashFunction::of_code(number % (1 << LENGTH_SHIFT))?;
+    match number >> LENGTH_SHIFT {
+        0 => Some(function),
+        length => function.with_length(length as usize),
     }
 }
 

@@ -1,12 +1,40 @@
 //! The tables of the store. Triggers keep every count right within the statement that changes it, but pass a change on
 //! by only one link. The rows that have to pass it further are found through partial indexes: see `graph::settle`.
 
+use std::collections::HashSet;
+
 use pinfold_sqlite::{IN_HEADER, Schema};
+use sqlx::{Connection as _, SqliteConnection};
 
 /// The version also describes the files of the blocks. Format 1 had its index in another file: see `store::legacy`.
 pub const SCHEMA: Schema = Schema { version: 2, version_query: IN_HEADER, tables: TABLES, steps: &[] };
 
-/// In these tables, "lease" means a temporary pin.
+/// Whether a database has all tables, indexes and triggers as [`SCHEMA`] defines them, each in its own place. They are
+/// stored as text, in which a wrong byte can have a meaning too.
+pub async fn is_intact(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
+    let mut fresh = SqliteConnection::connect("sqlite::memory:").await?;
+    sqlx::raw_sql(TABLES).execute(&mut fresh).await?;
+    let expected = definitions(&mut fresh).await?;
+    fresh.close().await?;
+
+    let query = "SELECT count(*) = count(DISTINCT rootpage) FROM sqlite_schema WHERE rootpage > 0";
+    let has_own_pages: bool = sqlx::query_scalar(query).fetch_one(&mut *connection).await?;
+    Ok(has_own_pages && expected.is_subset(&definitions(connection).await?))
+}
+
+/// The words of each definition, without comments.
+async fn definitions(connection: &mut SqliteConnection) -> sqlx::Result<HashSet<Vec<String>>> {
+    let query = sqlx::query_scalar("SELECT CAST(concat_ws(' ', type, name, tbl_name, sql) AS BLOB) FROM sqlite_schema");
+    let texts: Vec<Vec<u8>> = query.fetch_all(connection).await?;
+    let words = |text: &Vec<u8>| {
+        let text = String::from_utf8_lossy(text);
+        let code = text.lines().filter_map(|line| line.split("--").next());
+        code.flat_map(str::split_whitespace).map(str::to_owned).collect()
+    };
+    Ok(texts.iter().map(words).collect())
+}
+
+/// In these tables, "lease" means a temporary pin. `released_at` and `touched_at` are times of the running clock.
 const TABLES: &str = "
 CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 

@@ -1,18 +1,21 @@
 //! Garbage collection. The store knows which blocks no pin and no temporary pin needs, so a collection only adds the
-//! roots that its caller wants to keep, and removes the rest in small steps. Pins and uploads continue meanwhile.
+//! roots that its caller wants to keep, and removes the rest in small steps. Pins and uploads continue meanwhile, so
+//! it asks its caller again from time to time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use ipfs_blockstore::StoreError;
 use ipfs_blockstore::key::Key;
-use ipfs_blockstore::store::{Collected, Cutoff};
-use ipfs_blockstore::{StoreError, now};
+use ipfs_blockstore::store::{Collected, Cutoff, Rescued, TempPin};
 use pinfold_base::Cid;
 use pinfold_base::worker::Run;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::Inner;
-use crate::{GcEvent, NodeError, Result, Roots};
+use crate::{GcEvent, Keeps, NodeError, Result};
 
 /// Seconds after the last attempt for which an unfinished pin protects its blocks. The pins of the cluster do not depend
 /// on this, because the tracker names them as roots of each collection.
@@ -24,6 +27,10 @@ const BLOCKS_ON_FULL_DISK: u32 = 16;
 /// A disk with less free space counts as full.
 const MIN_FREE_BYTES: u64 = 1024 * 1024;
 const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum time for which a collection works before it asks again what to keep.
+const MIN_ASK_INTERVAL: Duration = Duration::from_secs(1);
+/// It works at least this many times as long as asking took.
+const ASK_INTERVAL_FACTOR: u32 = 4;
 
 type Events = mpsc::Sender<Result<GcEvent>>;
 
@@ -38,20 +45,21 @@ pub enum Goal {
     Purge(Vec<Cid>),
 }
 
-fn retention(inner: &Inner) -> Cutoff {
-    Cutoff::Age(inner.config.retention.map_or(u64::MAX, |time| time.as_secs()))
+/// `extra` is added to the configured time.
+fn retention(inner: &Inner, extra: Duration) -> Cutoff {
+    Cutoff::Age(inner.config.retention.map_or(u64::MAX, |time| time.saturating_add(extra).as_secs()))
 }
 
 /// Whether [`Goal::Due`] would remove something.
 pub async fn is_due(inner: &Inner) -> Result<bool> {
     let store = &inner.store;
     store.end_temp_pins().await?;
-    let cutoff = if store.shortage() > 0 { Cutoff::Age(0) } else { retention(inner) };
-    Ok(store.adoption().is_none() && store.has_garbage(cutoff).await?)
+    let cutoff = if store.shortage() > 0 { Cutoff::Age(0) } else { retention(inner, Duration::ZERO) };
+    Ok(store.adoption().is_none() && store.has_garbage(cutoff, Rescued::Expire).await?)
 }
 
 /// Runs a garbage collection, and sends the results to `events`.
-pub async fn collect(inner: &Inner, keep: Roots, goal: Goal, events: Events) -> Result<()> {
+pub async fn collect(inner: &Inner, keeps: Keeps, goal: Goal, events: Events) -> Result<()> {
     let busy = |_| NodeError::Refused("embedded node: another gc is running".into());
     let _only = match goal {
         Goal::Everything => Some(inner.collecting.try_lock().map_err(busy)?),
@@ -63,13 +71,13 @@ pub async fn collect(inner: &Inner, keep: Roots, goal: Goal, events: Events) -> 
     if inner.store.usage().disk.is_some_and(|disk| disk.free_bytes < MIN_FREE_BYTES) {
         inner.store.use_reserve();
     }
-    let collected = remove(inner, keep, goal, &events, &mut run).await;
+    let collected = remove(inner, keeps, goal, &events, &mut run).await;
     inner.store.renew_reserve();
     run.finish(&collected);
     collected
 }
 
-async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &mut Run) -> Result<()> {
+async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &mut Run) -> Result<()> {
     let store = &inner.store;
     wait_for_conversion(inner).await?;
     remove_abandoned_pins(inner).await?;
@@ -78,26 +86,55 @@ async fn remove(inner: &Inner, keep: Roots, goal: Goal, events: &Events, run: &m
         store.purge(roots).await?;
     }
     store.settle().await?;
-    if !store.has_garbage(Cutoff::Age(0)).await? {
+    if !store.has_garbage(Cutoff::Age(0), Rescued::Expire).await? {
         return Ok(());
     }
 
-    let temp_pin = store.temp_pin_for_collection();
-    let mut keep = keep.ready_chunks(ROOTS_AT_ONCE);
-    while let Some(roots) = keep.next().await {
-        let roots: Vec<Cid> = roots.into_iter().collect::<Result<_>>()?;
-        store.hold(&temp_pin, &roots).await?;
-    }
+    let mut protection = Protection {
+        keeps: keeps.fuse().boxed(),
+        temp_pin: store.temp_pin_for_collection(),
+        rescued: Rescued::Keep,
+        asked_at: Instant::now(),
+        valid_until: Instant::now(),
+    };
+    protection.renew(inner).await?;
     store.audit().await?;
 
-    sweep(inner, &goal, events, run).await?;
+    let swept = sweep(inner, &goal, &mut protection, events, run).await;
     inner.recent.clear();
-    drop(temp_pin);
+    drop(protection);
+    swept?;
     Ok(store.end_temp_pins().await?)
 }
 
+/// Holds what the caller of a collection wants to keep.
+struct Protection {
+    keeps: Keeps,
+    temp_pin: Arc<TempPin>,
+    rescued: Rescued,
+    /// When the caller was last asked. It has not decided about garbage that has become due since.
+    asked_at: Instant,
+    valid_until: Instant,
+}
+
+impl Protection {
+    async fn renew(&mut self, inner: &Inner) -> Result<()> {
+        self.asked_at = Instant::now();
+        if let Some(keep) = self.keeps.next().await.transpose()? {
+            self.rescued = if keep.has_damaged_copies { Rescued::Keep } else { Rescued::Expire };
+            let mut roots = keep.roots.ready_chunks(ROOTS_AT_ONCE);
+            while let Some(some) = roots.next().await {
+                let some: Vec<Cid> = some.into_iter().collect::<Result<_>>()?;
+                inner.store.hold(&self.temp_pin, &some).await?;
+            }
+        }
+        self.valid_until = Instant::now() + MIN_ASK_INTERVAL.max(self.asked_at.elapsed() * ASK_INTERVAL_FACTOR);
+        Ok(())
+    }
+}
+
 async fn remove_abandoned_pins(inner: &Inner) -> Result<()> {
-    for row in inner.store.abandoned_pins(now() - UNFINISHED_PIN_EXPIRY).await? {
+    for row in inner.store.abandoned_pins(inner.store.running_time() - UNFINISHED_PIN_EXPIRY).await? {
         if !inner.is_running(&row.cid) {
             tracing::info!(cid = %row.cid, "removing an unfinished pin after a week without an attempt");
             inner.store.pin_removed(&row.cid).await?;
@@ -107,17 +144,20 @@ async fn remove_abandoned_pins(inner: &Inner) -> Result<()> {
 }
 
 /// Removes garbage in steps until the goal is reached.
-async fn sweep(inner: &Inner, goal: &Goal, events: &Events, run: &mut Run) -> Result<()> {
+async fn sweep(inner: &Inner, goal: &Goal, protection: &mut Protection, events: &Events, run: &mut Run) -> Result<()> {
     let store = &inner.store;
     let mut limit = BLOCKS_AT_ONCE;
     loop {
+        if protection.valid_until <= Instant::now() {
+            protection.renew(inner).await?;
+        }
         let (cutoff, max_bytes) = match (goal, store.shortage()) {
             (Goal::Everything, _) => (Cutoff::Age(0), u64::MAX),
             (Goal::Purge(_), _) => (Cutoff::Purged, u64::MAX),
-            (Goal::Due, 0) => (retention(inner), u64::MAX),
+            (Goal::Due, 0) => (retention(inner, protection.asked_at.elapsed()), u64::MAX),
             (Goal::Due, shortage) => (Cutoff::Age(0), shortage),
         };
-        let Collected { removed, failures } = match store.collect(cutoff, limit, max_bytes).await {
+        let Collected { removed, failures } = match store.collect(cutoff, protection.rescued, limit, max_bytes).await {
             Err(StoreError::DiskFull(_)) if store.use_reserve() || limit > BLOCKS_ON_FULL_DISK => {
                 limit = BLOCKS_ON_FULL_DISK;
                 continue;

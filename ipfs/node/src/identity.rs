@@ -25,7 +25,11 @@ pub fn load_or_create(folder: &Path) -> io::Result<Keypair> {
     let path = folder.join(FILE);
     if let Some(bytes) = read_small(&path, MAX_FILE_BYTES)? {
         // The errors of the libraries are dropped, because they can quote the private key.
-        let expected = format!("{}: expected a JSON object with a private_key and its id", path.display());
+        let expected = format!(
+            "{}: expected a JSON object with a private_key and its id; bring back a copy of this file, or delete it to give \
+             the node a new ID, which keeps all blocks",
+            path.display()
+        );
         return parse(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, expected));
     }
 

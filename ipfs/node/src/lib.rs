@@ -19,6 +19,7 @@ mod upkeep;
 
 use std::collections::HashMap;
 use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -53,19 +54,22 @@ pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
 pub use ipfs_blockstore::PinState;
-pub use ipfs_blockstore::store::Reader;
+pub use ipfs_blockstore::store::{Reader, Remainder};
 pub use reader::{NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
 pub use types::{
-    Audience, Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, MAX_ORIGINS_DIALED, MissingBlock,
-    NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent, VerifyEvents,
+    Audience, Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, Keep, Keeps, MAX_ORIGINS_DIALED,
+    MissingBlock, NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent,
+    VerifyEvents,
 };
 
 /// Maximum number of blocks that an upload verifies and stores together.
 const GROUP_BLOCKS: usize = 256;
 /// Number of rows that a listing reads at a time.
 const PINS_AT_ONCE: u32 = 1000;
+/// Maximum number of rows that are read to tell whether a removed pin is still complete.
+const MAX_REMAINDER_ROWS: u32 = 250_000;
 
 const IDENTITY_FOLDER: &str = "identity";
 const NETWORK_FOLDER: &str = "network";
@@ -172,6 +176,11 @@ impl EmbeddedNode {
         Ok(EmbeddedNode(inner))
     }
 
+    /// Whether a folder contains a store, or what is left of one.
+    pub fn has_store(folder: &Path) -> std::io::Result<bool> {
+        Store::exists_in(folder)
+    }
+
     /// Returns the blocks of the DAG below `root` that strangers may read. Blocks in use count towards the limit of
     /// `memory`.
     pub fn blocks(&self, root: Cid, reach: Reach, memory: ReaderMemory) -> NodeBlocks {
@@ -190,12 +199,21 @@ impl EmbeddedNode {
 
 /// Starts the workers, which run until the node is closed or dropped.
 fn start_upkeep(inner: &Arc<Inner>, store: Store) {
-    let replacing = heal::run(Arc::downgrade(inner), inner.replacing.clone(), inner.store.found_damage());
-    let searching = heal::search_missing(Arc::downgrade(inner), inner.searching.clone());
-    let converting = upkeep::convert(store.clone(), inner.converting.clone());
-    let scrubbing = upkeep::scrub(store.clone(), inner.scrubbing.clone(), inner.scrub_due_at.clone());
-    let workers =
-        futures::future::join5(replacing, searching, converting, scrubbing, upkeep::end_temp_pins(store)).map(drop);
+    let node = Arc::downgrade(inner);
+    let replacing = inner.replacing.clone();
+    let searching = inner.searching.clone();
+    let converting = inner.converting.clone();
+    let scrubbing = inner.scrubbing.clone();
+    let scrub_due_at = inner.scrub_due_at.clone();
+    let workers = async move {
+        tokio::join!(
+            replacing.supervise(|| heal::run(node.clone(), replacing.clone(), store.found_damage())),
+            searching.supervise(|| heal::search_missing(node.clone(), searching.clone())),
+            converting.supervise(|| upkeep::convert(store.clone(), converting.clone())),
+            scrubbing.supervise(|| upkeep::scrub(store.clone(), scrubbing.clone(), scrub_due_at.clone())),
+            upkeep::keep_time(store.clone()),
+        );
+    };
     let workers = tokio::spawn(finite("the upkeep of the embedded node", workers, inner.config.shutdown.clone()));
     *inner.upkeep.lock() = Some(AbortOnDropHandle::new(workers));
 }
@@ -312,6 +330,10 @@ impl EmbeddedNode {
         workers
     }
 
+    pub fn collection_worker(&self) -> &Worker {
+        &self.0.collection
+    }
+
     pub fn own_gateway(&self) -> Option<String> {
         self.0.config.own_gateway.clone()
     }
@@ -378,10 +400,14 @@ impl EmbeddedNode {
         task_stream(move |events| async move {
             let began = now();
             let missing = dag::verify(&local::DiskBlocks::new(&inner), cid, mode, check, &events).await?;
-            if missing.is_none()
-                && check != Check::Presence
-                && inner.store.pin(&cid).await?.is_some_and(|row| row.state().is(mode))
-            {
+            let is_repaired = missing.is_none() && matches!(check, Check::Repair | Check::RepairAndName);
+            if is_repaired && inner.store.has_damage() {
+                // A block that counts as damaged may have been readable now, and only healing records that.
+                inner.store.found_damage().notify_one();
+            }
+            if let Some(missing) = missing {
+                inner.store.check_absence(&cid, &missing).await?;
+            } else if check != Check::Presence && inner.store.pin(&cid).await?.is_some_and(|row| row.state().is(mode)) {
                 // The result has been sent, and this only improves what `verified_at` knows.
                 let inner = inner.clone();
                 tokio::spawn(async move { inner.store.pin_verified(&cid, began).await });
@@ -402,6 +428,34 @@ impl EmbeddedNode {
             return None;
         }
         Some(pins)
+    }
+
+    /// Like [`damaged_pins`](EmbeddedNode::damaged_pins), but returns those that the index can name in any case.
+    pub async fn recorded_damaged_pins(&self) -> Result<Vec<Cid>> {
+        if !self.0.store.has_damage() {
+            return Ok(Vec::new());
+        }
+        Ok(self.0.store.recorded_damaged_pins().await?)
+    }
+
+    /// Says whether a pin would find all of its blocks on the disk, even if they are garbage.
+    pub async fn remainder(&self, root: &Cid, mode: PinMode) -> Result<Remainder> {
+        Ok(self.0.store.remainder(root, mode, MAX_REMAINDER_ROWS).await?)
+    }
+
+    /// See [`Store::remains`].
+    pub fn remains(&self) -> Vec<PathBuf> {
+        self.0.store.remains()
+    }
+
+    /// See [`Store::running_time`].
+    pub fn running_time(&self) -> i64 {
+        self.0.store.running_time()
+    }
+
+    /// See [`Store::save_running_time`].
+    pub async fn save_running_time(&self) -> Result<i64> {
+        Ok(self.0.store.save_running_time().await?)
     }
 
     /// Returns a Unix time since which every block of a pin has been hashed, if one is known.
@@ -453,14 +507,15 @@ impl EmbeddedNode {
         })
     }
 
-    pub fn gc(&self, keep: Roots) -> GcEvents {
-        self.collect(keep, Goal::Everything)
+    /// Removes all garbage, except the DAGs below `roots`.
+    pub fn gc(&self, roots: Roots) -> GcEvents {
+        let keep = Keep { roots, has_damaged_copies: false };
+        self.collect(futures::stream::iter([Ok(keep)]).boxed(), Goal::Everything)
     }
 
-    /// Removes garbage, except the DAGs below `keep`.
-    pub fn collect(&self, keep: Roots, goal: Goal) -> GcEvents {
+    pub fn collect(&self, keeps: Keeps, goal: Goal) -> GcEvents {
         let inner = self.0.clone();
-        task_stream(move |events| async move { gc::collect(&inner, keep, goal, events).await })
+        task_stream(move |events| async move { gc::collect(&inner, keeps, goal, events).await })
     }
 
     /// The time after which garbage should be collected. `None` if that is done only on request.

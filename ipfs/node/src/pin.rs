@@ -1,17 +1,22 @@
 //! Pins a DAG. The pin is recorded as unfinished first, so garbage collection keeps the blocks of an interrupted pin, and
 //! the next attempt does not fetch them again.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ipfs_unixfs::{check_codec_known, inline_data, stored_links};
 use pinfold_base::byte_rate::ByteRate;
 use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 
 use super::Inner;
 use super::fill::Fill;
 use super::local::DiskBlocks;
 use crate::dag::{Purpose, Walk};
 use crate::{Findings, NodeError, PinAdd, PinEvent, PinProgress, PinState, Result};
+
+const REBUILD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pins a CID, and sends progress and the result to `events`.
 pub async fn add(inner: &Inner, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {
@@ -34,6 +39,7 @@ async fn pin(
     report: &(dyn Fn(PinProgress) + Sync),
 ) -> Result<PinProgress> {
     let store = &inner.store;
+    wait_for_moved_blocks(inner).await?;
     let row = store.pin(&cid).await?;
     let state = row.map_or(PinState::NotPinned, |row| row.state());
     if state == PinState::Recursive && mode == PinMode::Direct {
@@ -74,6 +80,18 @@ async fn pin(
         return Err(NodeError::Other("the CID was unpinned while it was being pinned".to_owned()));
     }
     Ok(progress)
+}
+
+/// Until a rebuild has moved the small blocks, a pin would store them a second time.
+async fn wait_for_moved_blocks(inner: &Inner) -> Result<()> {
+    let deadline = Instant::now() + inner.config.pin_timeout;
+    while inner.store.is_moving_blocks() {
+        if Instant::now() >= deadline {
+            return Err(NodeError::Timeout("the index of the blocks is being rebuilt; see `ctl workers`".to_owned()));
+        }
+        sleep(REBUILD_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// The blocks with which a pin begins. There may be none if the data is part of the CID.

@@ -36,6 +36,16 @@ pub type VerifyEvents = BoxStream<'static, Result<VerifyEvent>>;
 /// collection before it removes anything.
 pub type Roots = BoxStream<'static, Result<Cid>>;
 
+/// What a collection of the embedded node must keep.
+pub struct Keep {
+    pub roots: Roots,
+    /// Whether a copy has lost blocks. If the index was lost too, nobody knows which blocks lie below them.
+    pub has_damaged_copies: bool,
+}
+
+/// A collection takes one item before it removes anything, and another one from time to time. An error ends it.
+pub type Keeps = BoxStream<'static, Result<Keep>>;
+
 /// The node's pins, in no particular order. If the stream ends with an error, the list is incomplete.
 pub type PinList = BoxStream<'static, Result<(Cid, PinMode)>>;
 

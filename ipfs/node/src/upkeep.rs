@@ -21,6 +21,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const TEMP_PIN_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the running time is saved while there is garbage. A crash prolongs the retention by up to this.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Converts a store of an earlier release, or rebuilds a lost index.
 pub async fn convert(store: Store, worker: Worker) {
@@ -38,10 +40,18 @@ pub async fn convert(store: Store, worker: Worker) {
     }
 }
 
-pub async fn end_temp_pins(store: Store) {
+/// Ends temporary pins, and lets garbage grow old.
+pub async fn keep_time(store: Store) {
+    let mut saved = Instant::now();
     loop {
         if let Err(error) = store.end_temp_pins().await {
             tracing::debug!(%error, "cannot end temporary pins; retrying");
+        }
+        if store.usage().garbage_bytes > 0 && saved.elapsed() >= CLOCK_INTERVAL {
+            saved = Instant::now();
+            if let Err(error) = store.save_running_time().await {
+                tracing::debug!(%error, "cannot save the running time; retrying");
+            }
         }
         sleep(TEMP_PIN_INTERVAL).await;
     }
@@ -51,8 +61,12 @@ pub async fn end_temp_pins(store: Store) {
 pub async fn scrub(store: Store, worker: Worker, due_at: Arc<AtomicI64>) {
     let mut is_requested = false;
     loop {
+        let began = Instant::now();
         if let Err(error) = scrub_once(&store, &worker, &due_at, is_requested).await {
             tracing::error!(%error, "cannot scrub the blocks; retrying");
+            if worker.is_requested() && worker.status().last_run.is_none_or(|run| run.ended < began) {
+                worker.fail(error);
+            }
             is_requested = worker.sleep_unless_requested(RETRY_INTERVAL).await;
         } else {
             is_requested = false;
@@ -68,7 +82,7 @@ async fn scrub_once(store: &Store, worker: &Worker, due_at: &AtomicI64, is_reque
         let random = RandomState::new().hash_one(());
         let jitter = random % (SCRUB_INTERVAL - DAY) as u64;
         state.due_at = now() + DAY + jitter as i64;
-        store.save_scrub_state(state, 0).await?;
+        save(store, state, 0).await;
     }
     due_at.store(state.due_at, Ordering::Relaxed);
 
@@ -90,7 +104,7 @@ async fn scrub_once(store: &Store, worker: &Worker, due_at: &AtomicI64, is_reque
 
 /// Ends early if an operator asks for a new pass.
 async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: bool, run: &mut Run) -> Result<()> {
-    store.save_scrub_state(state, 0).await?;
+    save(store, state, 0).await;
     let mut saved = Instant::now();
     let mut hashed_since = now();
     loop {
@@ -107,16 +121,25 @@ async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: 
         }
 
         if saved.elapsed() >= SAVE_INTERVAL {
-            store.save_scrub_state(state, hashed_since).await?;
+            if save(store, state, hashed_since).await {
+                hashed_since = now();
+            }
             saved = Instant::now();
-            hashed_since = now();
         }
     }
-    store.save_scrub_state(state, hashed_since).await?;
+    save(store, state, hashed_since).await;
 
     // Files whose transaction a crash has interrupted would otherwise stay for ever.
-    store.adopt_files(run).await?;
+    let adopted = store.adopt_files(run).await;
+    let searched = store.search_remains(run).await;
     let next =
         ScrubState { due_at: state.began_at + SCRUB_INTERVAL, began_at: 0, position: 0, verified_at: state.began_at };
-    store.save_scrub_state(next, 0).await
+    store.save_scrub_state(next, 0).await?;
+    adopted.and(searched)
+}
+
+/// Returns whether the state is saved. A pass goes on without that, because a full or read-only disk needs it most.
+async fn save(store: &Store, state: ScrubState, hashed_since: i64) -> bool {
+    let saved = store.save_scrub_state(state, hashed_since).await;
+    saved.inspect_err(|error| tracing::debug!(%error, "cannot save the state of scrubbing")).is_ok()
 }

@@ -4,33 +4,26 @@
 //! Every step can be repeated, and deletes a file only after its block is in the database. Large files stay as they are.
 
 use std::collections::HashSet;
-use std::fs;
 use std::io;
-use std::path::Path;
 
-use futures::StreamExt as _;
-use ipfs_unixfs::{HashFunction, Verified, codec};
+use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
 use pinfold_base::worker::Run;
 use serde_json::json;
-use sqlx::{ConnectOptions as _, Connection as _, SqliteConnection};
+use sqlx::SqliteConnection;
 
 use super::put::Origin;
 use super::{PinRow, Reader, Shared, Store, to_the_end};
-use crate::Result;
-use crate::clock::now;
-use crate::database::{DAMAGED_PREFIX, set, setting};
-use crate::files::{BlockFiles, FOLDERS, MAX_SMALL_BYTES, present};
+use crate::database::{set, setting};
+use crate::files::{BlockFiles, MAX_SMALL_BYTES};
 use crate::graph::{self, Node, for_list, hex_list, list};
 use crate::key::Key;
+use crate::{Result, StoreError};
 
 /// Number of blocks or pins in one step.
 const AT_ONCE: usize = 256;
 /// Approximate maximum size of the blocks that one call of [`Store::trace`] reads.
 const TRACE_BYTES: u64 = 16 * 1024 * 1024;
-const SALVAGE_CACHE_KIB: u32 = 512;
-/// Number of IDs skipped in one step at which the search for readable rows in a damaged database ends.
-const MAX_SKIPPED_IDS: i64 = 1 << 40;
 
 // The keys of an adoption in the table `meta`. `RELEASED_AT` is 0 if there is no adoption.
 const RELEASED_AT: &str = "adopting";
@@ -41,7 +34,7 @@ const KNOWN_BYTES: &str = "known_bytes";
 /// A conversion or a rebuild that is not finished. Until then, nothing is collected.
 #[derive(Clone, Copy, Debug)]
 pub struct Adoption {
-    /// The time since which the blocks count as garbage if no pin needs them. It may be in the future.
+    /// The time since which the blocks count as garbage if no pin needs them.
     pub(super) released_at: i64,
     /// Whether the index has been lost.
     pub is_rebuild: bool,
@@ -80,16 +73,15 @@ impl Store {
 
     /// Carries out the [`adoption`](Store::adoption).
     pub async fn adopt(&self, run: &mut Run) -> Result<()> {
-        let Some(Adoption { released_at, .. }) = self.adoption() else { return Ok(()) };
-        let folder = &self.shared.options.folder;
-        let listing = async { Ok(fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?) };
-        for entry in self.shared.run("list files", listing).await? {
-            if entry.file_name().to_str().is_some_and(is_damaged_database) {
-                self.salvage(&entry.path(), released_at, run).await?;
-            }
+        if self.adoption().is_none() {
+            return Ok(());
         }
-
-        self.adopt_files(run).await?;
+        self.move_old_blocks(run).await?;
+        match self.adopt_files(run).await {
+            // A file without a row is never deleted, and each scrub tries it again.
+            Err(StoreError::Other(error)) => tracing::error!(error, "some files of blocks stay outside of the index"),
+            adopted => adopted?,
+        }
         while self.link_legacy_pins().await? {
             run.step(0).await;
         }
@@ -107,18 +99,33 @@ impl Store {
         Ok(())
     }
 
-    /// Adopts all files that the index does not know as files.
+    /// The time since which a block that is found now counts as garbage.
+    pub(super) fn adopted_at(&self) -> i64 {
+        self.adoption().map_or_else(|| self.running_time(), |adoption| adoption.released_at)
+    }
+
+    /// Adopts all files that the index does not know as files. If a folder cannot be read, this goes on with the others,
+    /// and fails at the end.
     pub async fn adopt_files(&self, run: &mut Run) -> Result<()> {
-        let released_at = self.adoption().map_or_else(now, |adoption| adoption.released_at);
-        for folder in 0..FOLDERS {
-            let keys = self.shared.run("list blocks", self.shared.blocking(move |files| files.keys_in(folder))).await?;
-            for keys in keys.chunks(AT_ONCE) {
-                let adopted = self.adopt_some(keys, released_at).await?;
-                run.step(adopted).await;
+        let folders = self.shared.run("list blocks", self.shared.blocking(|files| Ok(files.folders()))).await?;
+        let mut outcome = Ok(());
+        for folder in folders {
+            match self.adopt_folder(folder, run).await {
+                Err(error @ StoreError::Other(_)) => outcome = Err(error),
+                adopted => adopted?,
             }
-            if self.adoption().is_some() {
-                self.prune_folder(folder).await?;
-            }
+        }
+        outcome
+    }
+
+    async fn adopt_folder(&self, folder: usize, run: &mut Run) -> Result<()> {
+        let keys = self.shared.run("list blocks", self.shared.blocking(move |files| files.keys_in(folder))).await?;
+        for keys in keys.chunks(AT_ONCE) {
+            let adopted = self.adopt_some(keys, self.adopted_at()).await?;
+            run.step(adopted).await;
+        }
+        if self.adoption().is_some() {
+            self.prune_folder(folder).await?;
         }
         Ok(())
     }
@@ -211,77 +218,6 @@ impl Store {
         Ok(blocks)
     }
 
-    /// Saves the small blocks that can still be read from a damaged database. Deletes it only if it could be read to
-    /// its end, because it may hold the only copies, and other tools may get them out.
-    async fn salvage(&self, path: &Path, released_at: i64, run: &mut Run) -> Result<()> {
-        let mut is_read = false;
-        // With this setting, SQLite uses as much of the file as it can.
-        let options = pinfold_sqlite::options(path, SALVAGE_CACHE_KIB).pragma("writable_schema", "on");
-        if let Ok(mut old) = options.connect().await {
-            is_read = self.copy_small_blocks(&mut old, released_at, run).await?;
-            let _ = old.close().await;
-        }
-
-        let name = path.file_name().unwrap_or_default();
-        let kept = path.with_file_name(format!("unreadable-{}-{}", now(), name.display()));
-        let put_away = async {
-            for extension in ["db-wal", "db"] {
-                let file = path.with_extension(extension);
-                if is_read {
-                    present(fs::remove_file(file))?;
-                } else {
-                    present(fs::rename(file, kept.with_extension(extension)))?;
-                }
-            }
-            Ok(())
-        };
-        self.shared.run("put away the damaged index", put_away).await?;
-        if !is_read {
-            tracing::error!(file = %kept.display(), "cannot read all small blocks of the damaged index; delete it when `ctl health` shows no lost pins");
-        }
-        Ok(())
-    }
-
-    /// Stores the readable small blocks of a damaged database. Returns whether it has reached the end of the table.
-    async fn copy_small_blocks(&self, old: &mut SqliteConnection, released_at: i64, run: &mut Run) -> Result<bool> {
-        let mut after = 0_i64;
-        let mut skip = 1_i64;
-        while skip < MAX_SKIPPED_IDS {
-            let query = "SELECT id, function, data FROM small WHERE id > ? ORDER BY id LIMIT +?";
-            let rows = sqlx::query_as(query).bind(after).bind(AT_ONCE as i64).fetch(&mut *old).take(AT_ONCE);
-            let rows: Vec<sqlx::Result<(i64, i64, Vec<u8>)>> = rows.collect().await;
-            if rows.is_empty() {
-                return Ok(true);
-            }
-
-            let before = after;
-            let mut blocks = Vec::new();
-            for (id, code, data) in rows.into_iter().map_while(sqlx::Result::ok) {
-                after = after.max(id);
-                if let Some(function) = HashFunction::of_code(code.cast_unsigned()) {
-                    // Wrong data gets another hash, so no pin will ever ask for it.
-                    let cid = Cid::new_v1(codec::RAW, function.digest(&data));
-                    blocks.push(Verified::unchanged(cid, data.into()));
-                }
-            }
-
-            if after > before {
-                skip = 1;
-            } else {
-                // Step over damaged pages, a little faster each time.
-                after = after.saturating_add(skip);
-                skip += skip / 8 + 1;
-            }
-
-            if !blocks.is_empty() {
-                let count = blocks.len() as u64;
-                self.enqueue_from(blocks, Origin::Adopted(released_at)).await?.on_disk().await?;
-                run.step(count).await;
-            }
-        }
-        Ok(false)
-    }
-
     /// Gives some pins of format 1 their links. Returns false if there are no more.
     async fn link_legacy_pins(&self) -> Result<bool> {
         let work = async {
@@ -365,10 +301,6 @@ impl Store {
         }
         Ok(())
     }
-}
-
-fn is_damaged_database(name: &str) -> bool {
-    name.starts_with(DAMAGED_PREFIX) && name.ends_with(".db")
 }
 
 /// Adds the size of its file to each key, or `None` if there is no file.

@@ -6,27 +6,60 @@ use std::sync::Arc;
 use pinfold_base::Cid;
 use sqlx::SqliteConnection;
 
-use super::{Shared, Store, to_the_end};
-use crate::clock::now;
-use crate::graph::{self, Node, for_list, list};
+use super::{Shared, Store, consistency, to_the_end};
+use crate::database::{contradiction, set, setting};
+use crate::graph::{self, Node, PURGED_AT, for_list, list};
 use crate::key::Key;
 use crate::{Result, StoreError};
+
+/// After the loss of the index, nothing that is found may be removed for this many seconds. The pins are lost too, and
+/// their owner has to bring them back first.
+const RESCUE_HOLD: i64 = 7 * 24 * 3600;
+/// The key in the table `meta` of the running time at which that ends.
+const HELD_UNTIL: &str = "rescued_until";
+
+/// The garbage up to the time `?1`, the oldest first. Rescued blocks, whose time is 1, are included if `?2` is true. The
+/// two ranges let the index skip them.
+macro_rules! garbage {
+    ($columns:literal) => {
+        concat!(
+            "SELECT released_at, ",
+            $columns,
+            " FROM blocks b INDEXED BY garbage
+                WHERE holds = 0 AND size IS NOT NULL AND released_at <= min(?1, ?2)
+            UNION ALL SELECT released_at, ",
+            $columns,
+            " FROM blocks b INDEXED BY garbage
+                WHERE holds = 0 AND size IS NOT NULL AND released_at > 1 AND released_at <= ?1
+            ORDER BY released_at LIMIT +?3"
+        )
+    };
+}
 
 /// Which garbage is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cutoff {
     Purged,
-    /// What has been garbage for at least this many seconds, and what nobody wants back.
+    /// What has been garbage for at least this many seconds of running time, and what nobody wants back.
     Age(u64),
 }
 
 impl Cutoff {
-    fn time(self) -> i64 {
+    fn time(self, now: i64) -> i64 {
         match self {
-            Cutoff::Purged => graph::PURGED_AT,
-            Cutoff::Age(seconds) => now().saturating_sub_unsigned(seconds).max(0),
+            Cutoff::Purged => PURGED_AT,
+            Cutoff::Age(seconds) => now.saturating_sub_unsigned(seconds).max(0),
         }
     }
+}
+
+/// What becomes of the blocks that a rebuild has found, and that no pin has needed since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rescued {
+    /// They go after a week.
+    Expire,
+    /// They stay, because they may lie below a block that a pin has lost.
+    Keep,
 }
 
 #[derive(Debug, Default)]
@@ -42,21 +75,29 @@ enum Step {
     Unsettled,
     /// The links of this needed block are lost, so the blocks below it look like garbage.
     Blocked(Option<Cid>),
-    /// The counts contradict the links.
-    Inconsistent,
 }
 
 impl Store {
     /// Whether a collection would find something. This writes nothing.
-    pub async fn has_garbage(&self, cutoff: Cutoff) -> Result<bool> {
-        let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at <= ?)";
-        let query = sqlx::query_scalar(query).bind(cutoff.time());
-        self.shared.run("look for garbage", query.fetch_one(&self.shared.database.readers)).await
+    pub async fn has_garbage(&self, cutoff: Cutoff, rescued: Rescued) -> Result<bool> {
+        let work = async {
+            let mut connection = self.shared.database.readers.acquire().await?;
+            let has_expired = self.shared.have_rescued_expired(&mut connection, rescued).await?;
+            let query = sqlx::query(garbage!("id")).bind(cutoff.time(self.running_time())).bind(has_expired).bind(1);
+            Ok(query.fetch_optional(&mut *connection).await?.is_some())
+        };
+        self.shared.run("look for garbage", work).await
+    }
+
+    /// Lets the week begin again for which rescued blocks stay.
+    pub(super) async fn hold_rescued(&self) -> Result<()> {
+        let work = async { self.shared.hold_rescued(&mut *self.shared.database.writer.acquire().await?).await };
+        self.shared.run("protect blocks", work).await
     }
 
     /// Removes up to `limit` blocks, and none after the first one with which `max_bytes` are reached. Removes nothing
     /// only if there is no such garbage.
-    pub async fn collect(&self, cutoff: Cutoff, limit: u32, max_bytes: u64) -> Result<Collected> {
+    pub async fn collect(&self, cutoff: Cutoff, rescued: Rescued, limit: u32, max_bytes: u64) -> Result<Collected> {
         let refused =
             |why: String| Err(StoreError::Refused(format!("embedded node: gc: removed nothing, because {why}")));
         if self.adoption().is_some() {
@@ -64,7 +105,8 @@ impl Store {
         }
         loop {
             let shared = self.shared.clone();
-            let step = async move { shared.run("remove blocks", step(&shared, cutoff, limit, max_bytes)).await };
+            let step =
+                async move { shared.run("remove blocks", step(&shared, cutoff, rescued, limit, max_bytes)).await };
             match to_the_end(step).await? {
                 Step::Done(collected) => return Ok(collected),
                 Step::Unsettled => while self.trace().await? > 0 {},
@@ -73,9 +115,6 @@ impl Store {
                     return refused(format!(
                         "a pin is incomplete: block {cid} is not on disk, and its links are unknown"
                     ));
-                }
-                Step::Inconsistent => {
-                    return Err(self.shared.database.report_damage("a needed block counts as garbage"));
                 }
             }
         }
@@ -91,7 +130,24 @@ impl Store {
     }
 }
 
-async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) -> sqlx::Result<Step> {
+impl Shared {
+    pub(super) async fn hold_rescued(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
+        let now = self.clock.stamp(connection).await?;
+        set(connection, HELD_UNTIL, now + RESCUE_HOLD).await
+    }
+
+    async fn have_rescued_expired(&self, connection: &mut SqliteConnection, rescued: Rescued) -> sqlx::Result<bool> {
+        Ok(rescued == Rescued::Expire && setting(connection, HELD_UNTIL).await? <= self.clock.time())
+    }
+}
+
+async fn step(
+    shared: &Arc<Shared>,
+    cutoff: Cutoff,
+    rescued: Rescued,
+    limit: u32,
+    max_bytes: u64,
+) -> sqlx::Result<Step> {
     let mut writing = shared.begin().await?;
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
     let is_settled = graph::settle(&mut writing).await?;
@@ -107,19 +163,21 @@ async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) 
     }
 
     // SQLite has no checksums, so the counts alone must not decide.
-    let garbage = "SELECT id, hash, size, small IS NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
-            WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed))
-        FROM blocks b INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at <= ? ORDER BY released_at LIMIT +?";
-    let rows: Vec<(i64, Vec<u8>, u64, bool, bool)> =
-        sqlx::query_as(garbage).bind(cutoff.time()).bind(limit).fetch_all(&mut *writing).await?;
+    let garbage = garbage!(
+        "id, hash, size, small IS NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
+            WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed))"
+    );
+    let has_expired = shared.have_rescued_expired(&mut writing, rescued).await?;
+    let query = sqlx::query_as(garbage).bind(cutoff.time(shared.clock.time())).bind(has_expired).bind(limit);
+    let rows: Vec<(i64, i64, Vec<u8>, u64, bool, bool)> = query.fetch_all(&mut *writing).await?;
 
     let mut ids = Vec::new();
     let mut removed = Vec::new();
     let mut files = Vec::new();
     let mut bytes = 0;
-    for (id, hash, size, is_file, is_linked) in rows {
+    for (_, id, hash, size, is_file, is_linked) in rows {
         if is_linked {
-            return Ok(Step::Inconsistent);
+            return Err(contradiction("a needed block counts as garbage"));
         }
         let key = Key::from_bytes(hash);
         if is_file {
@@ -132,6 +190,8 @@ async fn step(shared: &Arc<Shared>, cutoff: Cutoff, limit: u32, max_bytes: u64) 
             break;
         }
     }
+
+    consistency::check_places(&mut writing, &removed).await?;
 
     // The files go first, because that frees space for the transaction. After a crash, their rows are garbage without
     // data, which does no harm.

@@ -9,7 +9,7 @@ use pinfold_base::Cid;
 use pinfold_base::ids::cid_from_bytes;
 use tokio::sync::Notify;
 
-use super::Store;
+use super::{Store, consistency};
 use crate::Result;
 use crate::files::BlockFiles;
 use crate::graph::{Node, hex_list};
@@ -24,19 +24,24 @@ const MAX_SUSPECTS: usize = 100_000;
 const ROWS_AT_ONCE: i64 = 2000;
 
 impl Store {
-    /// `blocks` contains the reason for each block.
-    pub(super) async fn mark_damaged(&self, blocks: Vec<(Key, String)>) -> Result<()> {
-        let Some((first, reason)) = blocks.first() else { return Ok(()) };
+    /// `blocks` contains the reason for each block. Returns how many of them the store still has.
+    pub(super) async fn mark_damaged(&self, blocks: Vec<(Key, String)>) -> Result<u64> {
+        let Some((first, reason)) = blocks.first() else { return Ok(0) };
+        let keys: Vec<Key> = blocks.iter().map(|(key, _)| key.clone()).collect();
         let work = async {
             let mut writing = self.shared.begin().await?;
+            consistency::check_places(&mut writing, &keys).await?;
+            let hashes = hex_list(keys.iter().map(Key::as_bytes));
+            let count = "SELECT count(size) FROM blocks WHERE hash IN (SELECT unhex(value) FROM json_each(?))";
+            let stored: u64 = sqlx::query_scalar(count).bind(&hashes).fetch_one(&mut *writing).await?;
             let update = "UPDATE blocks SET damaged = 1
                 WHERE hash IN (SELECT unhex(value) FROM json_each(?)) AND size IS NOT NULL AND NOT damaged RETURNING holds";
-            let hashes = hex_list(blocks.iter().map(|(key, _)| key.as_bytes()));
             let holds: Vec<i64> = sqlx::query_scalar(update).bind(hashes).fetch_all(&mut *writing).await?;
             self.shared.commit(writing).await?;
-            Ok(holds.into_iter().filter(|holds| *holds > 0).count() as u64)
+            Ok((stored, holds.into_iter().filter(|holds| *holds > 0).count() as u64))
         };
-        let needed = self.shared.run("record damage", work).await.inspect_err(|_| self.remember_suspects(&blocks))?;
+        let (stored, needed) =
+            self.shared.run("record damage", work).await.inspect_err(|_| self.remember_suspects(&blocks))?;
         if needed > 0 {
             tracing::error!(
                 blocks = needed,
@@ -46,7 +51,7 @@ impl Store {
             );
             self.report_damage(needed);
         }
-        Ok(())
+        Ok(stored)
     }
 
     /// Keeps blocks in memory whose damage could not be recorded.
@@ -118,16 +123,19 @@ impl Store {
         if self.shared.has_unrecorded_damage.swap(false, Ordering::Relaxed) {
             return Ok(None);
         }
+        let pins = self.recorded_damaged_pins().await?;
+        Ok(if pins.len() < MAX_LISTED_PINS { Some(pins) } else { None })
+    }
+
+    /// Like [`damaged_pins`](Store::damaged_pins), but returns those that it can name in any case.
+    pub async fn recorded_damaged_pins(&self) -> Result<Vec<Cid>> {
         let query = "WITH RECURSIVE above (id) AS (
                 SELECT n.id FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7 WHERE damaged AND needed
                 UNION SELECT parent FROM above CROSS JOIN links ON child = above.id)
             SELECT cid FROM above CROSS JOIN pins ON pins.id = -above.id WHERE mode > 0 LIMIT +?";
         let query = sqlx::query_scalar(query).bind(MAX_LISTED_PINS as i64).fetch_all(&self.shared.database.readers);
         let cids: Vec<Vec<u8>> = self.shared.run("list damaged pins", query).await?;
-        if cids.len() >= MAX_LISTED_PINS {
-            return Ok(None);
-        }
-        Ok(Some(cids.iter().filter_map(|cid| cid_from_bytes(cid).ok()).collect()))
+        Ok(cids.iter().filter_map(|cid| cid_from_bytes(cid).ok()).collect())
     }
 
     /// Looks for vanished files among some of the blocks that follow the position `after`. Returns the position to

@@ -15,9 +15,9 @@ use sqlx::{ConnectOptions as _, Connection as _, SqliteConnection};
 use super::put::Origin;
 use super::{Adoption, Shared, Store};
 use crate::Result;
-use crate::clock::now;
 use crate::database::{is_damage, set, setting};
 use crate::files::{BLOCKS, BlockFiles, present};
+use crate::graph::RESCUED_AT;
 use crate::key::Key;
 
 /// The file stays, with nothing but a format that makes older releases refuse the folder.
@@ -26,9 +26,6 @@ const NOTICE: &str =
     "CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL); INSERT INTO meta VALUES ('schema', 2)";
 /// Set in `meta` as soon as it has been decided whether the folder has blocks that the database does not know.
 const IS_SET_UP: &str = "is_set_up";
-/// After the loss of the index, nothing that is found may be removed for this many seconds. The pins are lost too, and
-/// their owner has to bring them back first.
-const REBUILD_HOLD: i64 = 7 * 24 * 3600;
 /// Number of blocks of a journal that are stored together.
 const GROUP_BLOCKS: usize = 256;
 /// Size of the page cache for [`INDEX`].
@@ -41,13 +38,15 @@ pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
         let folder = shared.options.folder.clone();
         let mut connection = shared.database.writer.acquire().await?;
         let format = format(&folder.join(INDEX)).await?;
-        let is_imported = format == Some(1) && import(&mut connection, &folder.join(INDEX)).await?;
+        let is_imported = format == Some(1) && import(shared, &mut connection, &folder.join(INDEX)).await?;
         if !is_imported && (format == Some(1) || setting(&mut connection, IS_SET_UP).await? == 0) {
-            if format.is_some() || fs::read_dir(folder.join(BLOCKS))?.next().is_some() {
+            let has_old_database = !shared.old_databases.lock().is_empty();
+            if format.is_some() || has_old_database || fs::read_dir(folder.join(BLOCKS))?.next().is_some() {
                 tracing::error!(
                     "the index of the embedded node is lost or damaged; rebuilding it from what is on the disk"
                 );
-                let rebuild = Adoption { released_at: now() + REBUILD_HOLD, is_rebuild: true, blocks: 0, bytes: 0 };
+                shared.hold_rescued(&mut connection).await?;
+                let rebuild = Adoption { released_at: RESCUED_AT, is_rebuild: true, blocks: 0, bytes: 0 };
                 rebuild.save(&mut connection).await?;
             }
             set(&mut connection, IS_SET_UP, 1).await?;
@@ -81,7 +80,7 @@ async fn format(path: &Path) -> sqlx::Result<Option<i64>> {
 }
 
 /// Returns false if the old index is damaged.
-async fn import(connection: &mut SqliteConnection, path: &Path) -> sqlx::Result<bool> {
+async fn import(shared: &Shared, connection: &mut SqliteConnection, path: &Path) -> sqlx::Result<bool> {
     sqlx::query("ATTACH ? AS old").bind(path.to_string_lossy().into_owned()).execute(&mut *connection).await?;
     let copy = async {
         let mut writing = connection.begin().await?;
@@ -91,7 +90,8 @@ async fn import(connection: &mut SqliteConnection, path: &Path) -> sqlx::Result<
 
         let totals = "SELECT max(value * (key = 'blocks')), max(value * (key = 'bytes')), max(value * (key = 'held_until')) FROM old.meta";
         let (blocks, bytes, held_until): (u64, u64, i64) = sqlx::query_as(totals).fetch_one(&mut *writing).await?;
-        Adoption { released_at: now().max(held_until), is_rebuild: false, blocks, bytes }.save(&mut writing).await?;
+        let released_at = shared.clock.stamp(&mut writing).await?.max(held_until);
+        Adoption { released_at, is_rebuild: false, blocks, bytes }.save(&mut writing).await?;
         set(&mut writing, IS_SET_UP, 1).await?;
         writing.commit().await
     };
@@ -142,7 +142,7 @@ impl Store {
     /// Stores the blocks in the journals that a crash has left. Their files may be incomplete.
     pub(super) async fn replay_journals(&self) -> Result<()> {
         let folder = self.shared.options.folder.join("journal");
-        let origin = Origin::Adopted(self.adoption().map_or_else(now, |adoption| adoption.released_at));
+        let origin = Origin::Adopted(self.adopted_at());
         for path in self.shared.run("list journals", async { Ok(list_journals(&folder)?) }).await? {
             let blocks = self.shared.run("read a journal", self.shared.blocking(|_| read_journal(path))).await?;
             let mut queued = Vec::new();

@@ -2,11 +2,13 @@
 
 mod adoption;
 mod collection;
+mod consistency;
 mod damage;
 mod legacy;
 mod pins;
 mod put;
 mod read;
+mod rebuild;
 mod scrub;
 mod space;
 mod temp_pins;
@@ -29,15 +31,16 @@ use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::adoption::Adoption;
-pub use self::collection::{Collected, Cutoff};
+pub use self::collection::{Collected, Cutoff, Rescued};
 pub use self::pins::{Contents, PinRow};
 pub use self::put::Enqueued;
-pub use self::read::{Presence, Reader};
+pub use self::read::{Presence, Reader, Remainder};
 pub use self::scrub::{ScrubState, ScrubStep};
 pub use self::space::Usage;
 pub use self::temp_pins::TempPin;
-use crate::database::Database;
-use crate::files::BlockFiles;
+use crate::clock::RunningClock;
+use crate::database::{self, Database};
+use crate::files::{BLOCKS, BlockFiles, present};
 use crate::key::Key;
 use crate::{Result, StoreError, graph};
 
@@ -70,7 +73,10 @@ pub struct Store {
 struct Shared {
     options: Options,
     database: Database,
+    /// The damaged databases that `database` has replaced.
+    old_databases: Mutex<Vec<rebuild::OldDatabase>>,
     files: BlockFiles,
+    clock: RunningClock,
     totals: Mutex<space::Totals>,
     reclaiming: space::Reclaiming,
     temp_pins: Arc<Mutex<temp_pins::Table>>,
@@ -91,26 +97,7 @@ impl Store {
     /// Opens the store. The time that this takes does not depend on the number of blocks, even after a crash. If there
     /// is an [`adoption`](Store::adoption), the caller must carry it out.
     pub async fn open(options: Options) -> Result<Store> {
-        let folder = options.folder.clone();
-        let files = spawn_blocking(move || BlockFiles::open(&folder)).await.unwrap_or_else(|error| Err(error.into()));
-        let files = files.map_err(|error| StoreError::of_disk("embedded node: cannot open the block store", &error))?;
-        let database = Database::open(&options.folder, &options.shutdown).await?;
-        let shared = Arc::new(Shared {
-            options,
-            database,
-            files,
-            totals: Mutex::default(),
-            reclaiming: space::Reclaiming::default(),
-            temp_pins: Arc::default(),
-            queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
-            unsettled: Notify::new(),
-            found_damage: Arc::default(),
-            has_unrecorded_damage: AtomicBool::new(false),
-            suspects: Mutex::default(),
-            adoption: Mutex::new(None),
-        });
-        legacy::take_over(&shared).await?;
-        shared.run("read the index", shared.load()).await?;
+        let shared = Shared::open(options).await?;
 
         // Alert rules see an increase only if the counter existed before.
         metrics::counter!("pinfold_blocks_damaged_total").increment(0);
@@ -130,6 +117,19 @@ impl Store {
         Ok(store)
     }
 
+    /// Whether a folder contains a store of any format, or what is left of one.
+    pub fn exists_in(folder: &Path) -> io::Result<bool> {
+        let Some(entries) = present(std::fs::read_dir(folder))? else { return Ok(false) };
+        for entry in entries {
+            let entry = entry?;
+            let is_database = entry.path().extension().is_some_and(|extension| extension == "db");
+            if is_database || (entry.file_name() == BLOCKS && std::fs::read_dir(entry.path())?.next().is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// A folder for temporary files.
     pub fn scratch(&self) -> &Path {
         self.shared.files.scratch()
@@ -140,14 +140,66 @@ impl Store {
         self.shared.settle().await
     }
 
+    /// The seconds of a clock that runs only while the store is open, and never jumps.
+    pub fn running_time(&self) -> i64 {
+        self.shared.clock.time()
+    }
+
+    /// Returns the running time. After a restart, the clock continues from there.
+    pub async fn save_running_time(&self) -> Result<i64> {
+        let work = async { self.shared.clock.stamp(&mut *self.shared.database.writer.acquire().await?).await };
+        self.shared.run("save the time", work).await
+    }
+
+    /// Whether the index has turned out to be damaged. The next [`open`](Store::open) begins to rebuild it.
+    pub fn is_index_damaged(&self) -> bool {
+        self.shared.database.is_damaged()
+    }
+
     /// Waits for the running transaction, and closes the database. Later calls fail.
     pub async fn close(&self) {
         self.shared.queue_space.close();
+        if !self.is_index_damaged() {
+            // If this fails, garbage stays a little longer.
+            let _ = self.save_running_time().await;
+        }
         self.shared.database.close().await;
     }
 }
 
 impl Shared {
+    async fn open(options: Options) -> Result<Arc<Shared>> {
+        let cannot_open = |error| StoreError::of_disk("embedded node: cannot open the block store", &error);
+        let folder = options.folder.clone();
+        let files = spawn_blocking(move || BlockFiles::open(&folder)).await.unwrap_or_else(|error| Err(error.into()));
+        let files = files.map_err(cannot_open)?;
+
+        let written_at = database::written_at(&options.folder);
+        let database = Database::open(&options.folder, &options.shutdown).await?;
+        let loading = async { RunningClock::load(&mut *database.writer.acquire().await?, written_at).await };
+        let clock = database.run("read the index", loading).await?;
+        let old_databases = rebuild::find_old_databases(&options.folder).map_err(cannot_open)?;
+        let shared = Arc::new(Shared {
+            options,
+            database,
+            old_databases: Mutex::new(old_databases),
+            files,
+            clock,
+            totals: Mutex::default(),
+            reclaiming: space::Reclaiming::default(),
+            temp_pins: Arc::default(),
+            queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
+            unsettled: Notify::new(),
+            found_damage: Arc::default(),
+            has_unrecorded_damage: AtomicBool::new(false),
+            suspects: Mutex::default(),
+            adoption: Mutex::new(None),
+        });
+        legacy::take_over(&shared).await?;
+        shared.run("read the index", shared.load()).await?;
+        Ok(shared)
+    }
+
     async fn load(&self) -> sqlx::Result<()> {
         let mut connection = self.database.writer.acquire().await?;
         self.load_temp_pins(&mut connection).await?;

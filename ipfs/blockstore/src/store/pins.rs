@@ -11,7 +11,6 @@ use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Shared, Store, closed};
-use crate::clock::now;
 use crate::graph::{self, Node, Release, for_list, hex_list, list};
 use crate::{PinState, Result, StoreError};
 
@@ -170,7 +169,7 @@ impl Store {
         self.list_pins(query.bind(after.map(Cid::to_bytes).unwrap_or_default()).bind(limit)).await
     }
 
-    /// Returns some pins that were never finished, and whose last attempt began before this Unix time.
+    /// Returns some pins that were never finished, and whose last attempt began before this running time.
     pub async fn abandoned_pins(&self, before: i64) -> Result<Vec<PinRow>> {
         let query = "SELECT id, cid, mode, pinning FROM pins INDEXED BY unfinished WHERE mode = 0 AND touched_at < ? LIMIT 10000";
         self.list_pins(sqlx::query_as(query).bind(before)).await
@@ -337,7 +336,7 @@ impl Updates {
     }
 
     async fn write(&self, shared: &Shared, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        graph::release(connection, &self.changed, Release::Unwanted).await?;
+        graph::release(connection, &self.changed, Release::Unwanted, &shared.clock).await?;
         let links: Vec<(i64, &Node)> = self.links.iter().map(|(parent, root)| (*parent, root)).collect();
         graph::link(connection, &links).await?;
 
@@ -345,7 +344,7 @@ impl Updates {
         let ended = [self.finished.as_slice(), self.removed.as_slice()].concat();
         shared.hand_over(connection, &ended).await?;
 
-        graph::release(connection, &self.removed, Release::Unpinned).await?;
+        graph::release(connection, &self.removed, Release::Unpinned, &shared.clock).await?;
         if !self.removed.is_empty() {
             let delete = "DELETE FROM pins WHERE id IN (SELECT value FROM json_each(?))";
             for_list(connection, delete, &list(&self.removed)).await?;
@@ -354,7 +353,8 @@ impl Updates {
         let upsert = "INSERT INTO pins (id, cid, mode, pinning, touched_at)
             SELECT value ->> 0, unhex(value ->> 1), value ->> 2, value ->> 3, ?2 FROM json_each(?1) WHERE true
             ON CONFLICT DO UPDATE SET mode = excluded.mode, pinning = excluded.pinning, touched_at = ?2";
-        sqlx::query(upsert).bind(json!(self.rows).to_string()).bind(now()).execute(connection).await?;
+        let time = shared.clock.stamp(connection).await?;
+        sqlx::query(upsert).bind(json!(self.rows).to_string()).bind(time).execute(connection).await?;
         Ok(())
     }
 }

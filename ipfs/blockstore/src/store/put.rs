@@ -13,11 +13,11 @@ use serde_json::json;
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::{Shared, Store, TempPin, closed};
+use super::{Shared, Store, TempPin, closed, consistency};
 use crate::clock::now;
 use crate::files::{BlockFiles, LargeBlock, MAX_SMALL_BYTES, StagedFile};
 use crate::graph::{self, NODES_PER_BLOCK, Node, for_list, hex_list, list};
-use crate::key::Key;
+use crate::key::{Key, function_number};
 use crate::{Result, StoreError};
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
@@ -52,7 +52,7 @@ impl Origin {
 /// A block that is ready to be written.
 struct Arrival {
     node: Node,
-    function: u64,
+    function: i64,
     data: Bytes,
     /// `None` if the links cannot be read.
     children: Option<Vec<Node>>,
@@ -123,8 +123,8 @@ impl Store {
                     let _ = store.groups.send(group).await;
                 }
                 Err(error) => {
-                    let _ = answer.send(Err(error));
                     drop(origin);
+                    let _ = answer.send(Err(error));
                 }
             }
         });
@@ -137,7 +137,7 @@ impl Arrival {
         let cid = *block.cid();
         let data = block.into_data();
         let children = Node::children(&cid, &data);
-        Arrival { node: Node::of(&cid), function: cid.hash().code(), data, children, staged: None }
+        Arrival { node: Node::of(&cid), function: function_number(&cid), data, children, staged: None }
     }
 
     fn is_small(&self) -> bool {
@@ -182,8 +182,8 @@ impl Group {
     }
 }
 
-/// The row of a small block that the store has, with its data. `None` for a file.
-type Stored = Option<(i64, Vec<u8>)>;
+/// The row of a small block that the store has, with its function and its data. `None` for a file.
+type Stored = Option<(i64, (i64, Vec<u8>))>;
 
 async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()> {
     let mut writing = shared.begin().await?;
@@ -220,12 +220,13 @@ async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()>
 
 /// Returns those blocks of a batch that the store has already.
 async fn read_stored(connection: &mut SqliteConnection, batch: &[Group]) -> sqlx::Result<HashMap<Key, Stored>> {
-    let query = "SELECT b.hash, s.id, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
+    let query =
+        "SELECT b.hash, s.id, s.function, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
         LEFT JOIN small s ON s.id = b.small WHERE b.size IS NOT NULL";
     let keys = hex_list(batch.iter().flat_map(|group| &group.arrivals).map(|arrival| arrival.node.key.as_bytes()));
-    let query = sqlx::query_as::<_, (Vec<u8>, Option<i64>, Option<Vec<u8>>)>(query).bind(keys);
+    let query = sqlx::query_as::<_, (Vec<u8>, Option<i64>, Option<i64>, Option<Vec<u8>>)>(query).bind(keys);
     let rows = query.fetch_all(connection).await?;
-    Ok(rows.into_iter().map(|(hash, id, data)| (Key::from_bytes(hash), id.zip(data))).collect())
+    Ok(rows.into_iter().map(|(hash, id, function, data)| (Key::from_bytes(hash), id.zip(function.zip(data)))).collect())
 }
 
 /// Returns the large blocks of a batch, and moves their staged files out of it.
@@ -286,9 +287,10 @@ async fn write_small<'a>(
         }
         let Entry::Vacant(entry) = ids.entry(key) else { continue };
         match stored.get(key) {
-            Some(Some((id, data))) => {
+            Some(Some((id, (function, data)))) => {
                 entry.insert(*id);
-                if *data != arrival.data {
+                if *data != arrival.data || *function != arrival.function {
+                    consistency::check_places(connection, std::slice::from_ref(key)).await?;
                     rows.push((*id, arrival));
                 }
             }
@@ -303,7 +305,7 @@ async fn write_small<'a>(
     for (_, piece) in pieces(&rows) {
         let mut insert = QueryBuilder::<Sqlite>::new("INSERT OR REPLACE INTO small ");
         insert.push_values(piece, |mut values, (id, arrival)| {
-            values.push_bind(id).push_bind(arrival.function.cast_signed()).push_bind(&arrival.data[..]);
+            values.push_bind(id).push_bind(arrival.function).push_bind(&arrival.data[..]);
         });
         insert.build().execute(&mut *connection).await?;
     }

@@ -4,7 +4,7 @@
 use std::io;
 
 use ipfs_unixfs::Verified;
-use pinfold_base::Cid;
+use pinfold_base::{Cid, PinMode};
 use serde_json::json;
 
 use super::Store;
@@ -38,6 +38,16 @@ pub enum Presence {
     Whole,
 }
 
+/// How much of a DAG the store has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remainder {
+    All,
+    /// A block is absent or known to be damaged.
+    Incomplete,
+    /// The DAG is too large for a quick answer, or the index does not know all of its links.
+    Unknown,
+}
+
 /// What the index says about a block that is to be read: whether it is stored, whether it belongs only to removed pins,
 /// and its data if it is small.
 type Row = (bool, bool, Option<Vec<u8>>);
@@ -55,7 +65,14 @@ impl Store {
             FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value) LEFT JOIN small s ON s.id = b.small";
         let hashes = hex_list(cids.iter().map(|cid| cid.hash().to_bytes()));
         let work = async {
-            let rows: Vec<Row> = sqlx::query_as(query).bind(hashes).fetch_all(&self.shared.database.readers).await?;
+            let old = self.shared.read_old(&cids).await;
+            let mut rows: Vec<Row> =
+                sqlx::query_as(query).bind(hashes).fetch_all(&self.shared.database.readers).await?;
+            for ((_, _, data), old) in rows.iter_mut().zip(old) {
+                if data.is_none() {
+                    *data = old.map(|block| block.into_data().into());
+                }
+            }
             // All blocks are read on one blocking thread, because switching threads for each would be slower.
             self.shared.blocking(move |files| read_run(files, cids, rows, reader)).await
         };
@@ -83,6 +100,9 @@ impl Store {
     /// Whether the data of a block exists, and is not known to be damaged. This hashes it only after damage that could
     /// not be recorded.
     pub async fn contains(&self, cid: &Cid) -> Result<bool> {
+        if self.is_moving_blocks() {
+            return Ok(self.get(cid).await?.is_some());
+        }
         let key = Key::of(cid);
         if self.shared.suspects.lock().contains(&key) {
             if self.get(cid).await?.is_none() {
@@ -114,6 +134,29 @@ impl Store {
             LEFT JOIN blocks b ON b.hash = unhex(j.value) AND b.holds > 0";
         let query = sqlx::query_as(query).bind(hex_list(cids.iter().map(|cid| cid.hash().to_bytes())));
         self.shared.run("look up blocks", query.fetch_all(&self.shared.database.readers)).await
+    }
+
+    /// Says whether a pin of this CID would find all of its blocks, even if they are garbage. This reads no content, and
+    /// at most `max_rows` rows.
+    pub async fn remainder(&self, root: &Cid, mode: PinMode, max_rows: u32) -> Result<Remainder> {
+        if self.adoption().is_some() {
+            return Ok(Remainder::Unknown);
+        }
+        let roots = Node::roots(root, mode);
+        let roots: Vec<_> = roots.iter().map(|node| json!([hex::encode(node.key.as_bytes()), node.codec])).collect();
+        // A root without a row gets the ID 0, which no node has.
+        let query = "WITH RECURSIVE below (id) AS (
+                SELECT ifnull(b.id * 8 + (j.value ->> 1), 0) FROM json_each(?1) j LEFT JOIN blocks b ON b.hash = unhex(j.value ->> 0)
+                UNION SELECT child FROM below CROSS JOIN links ON parent = below.id LIMIT +?2)
+            SELECT count(*), ifnull(max(b.size IS NULL OR b.damaged), 0), ifnull(max(below.id % 8 > 0 AND n.parsed IS NOT 1), 0)
+            FROM below LEFT JOIN blocks b ON b.id = below.id / 8 LEFT JOIN nodes n ON n.id = below.id";
+        let query = sqlx::query_as(query).bind(json!(roots).to_string()).bind(max_rows);
+        let (rows, is_lacking, has_unknown_links): (u32, bool, bool) =
+            self.shared.run("look up a DAG", query.fetch_one(&self.shared.database.readers)).await?;
+        if is_lacking {
+            return Ok(Remainder::Incomplete);
+        }
+        Ok(if has_unknown_links || rows >= max_rows { Remainder::Unknown } else { Remainder::All })
     }
 
     /// Looks up nodes in the index, without reading them.

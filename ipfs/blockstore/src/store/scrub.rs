@@ -1,14 +1,17 @@
-//! Hashes all blocks in the order of their rows, and remembers how far it has got.
+//! Reads all blocks the way in which readers find them, hashes them, and checks their rows. It follows the order of the
+//! rows, and remembers how far it has got.
 
 use std::io;
 
-use ipfs_unixfs::MAX_BLOCK_BYTES;
+use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified};
+use pinfold_base::Cid;
+use sqlx::FromRow as _;
 
-use super::Store;
+use super::{Store, consistency};
 use crate::Result;
-use crate::database::{set, setting};
-use crate::files::{BlockFiles, Found, in_parallel};
-use crate::key::Key;
+use crate::database::{contradiction, set, setting};
+use crate::files::{BlockFiles, Found, in_parallel, is_shortage};
+use crate::key::{Key, function_number};
 
 /// Limits of one step. The size is approximate.
 const STEP_BLOCKS: u32 = 256;
@@ -19,9 +22,6 @@ const DUE_AT: &str = "scrub_due";
 const BEGAN_AT: &str = "scrub_began";
 const POSITION: &str = "scrub_position";
 const VERIFIED_AT: &str = "scrub_verified";
-
-/// The ID, the hash and the size of a block, and its data if it is small.
-type Row = (i64, Vec<u8>, u64, Option<Vec<u8>>);
 
 /// The progress of scrubbing. Times are Unix seconds, and 0 if there is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +44,17 @@ pub struct ScrubStep {
     pub blocks: u64,
     /// How many of these blocks are damaged.
     pub damaged: u64,
+}
+
+/// A block, as a look-up by its hash finds it.
+struct Row {
+    id: i64,
+    cid: Cid,
+    /// `None` if only links to the block are known.
+    size: Option<u64>,
+    is_marked: bool,
+    /// The function and the data of a small block.
+    small: Option<(i64, Vec<u8>)>,
 }
 
 impl Store {
@@ -79,61 +90,108 @@ impl Store {
 
     /// Hashes some blocks that follow `position`, and marks those that are damaged. Returns `None` at the end.
     pub async fn scrub_after(&self, position: i64) -> Result<Option<ScrubStep>> {
-        let query = "SELECT b.id, hash, size, data FROM blocks b LEFT JOIN small s ON s.id = b.small
-            WHERE b.id > ? AND size IS NOT NULL ORDER BY b.id LIMIT +?";
-        let work = async {
-            let query = sqlx::query_as(query).bind(position).bind(STEP_BLOCKS);
-            let rows: Vec<Row> = query.fetch_all(&self.shared.database.readers).await?;
-            self.shared.blocking(move |files| hash_rows(files, rows)).await
-        };
-        let Some(hashed) = self.shared.run("hash blocks", work).await? else { return Ok(None) };
+        let rows = self.shared.run("check the index", self.checked_rows(position)).await?;
+        let Some(last_id) = rows.last().map(|row| row.id) else { return Ok(None) };
+        let hashed = self.shared.run("hash blocks", self.shared.blocking(move |files| hash_rows(files, rows))).await?;
 
-        let step = ScrubStep { position: hashed.last_id, blocks: hashed.blocks, damaged: hashed.damaged.len() as u64 };
-        self.mark_damaged(hashed.damaged).await?;
-        Ok(Some(step))
+        // The pass goes on even if the disk refuses these writes.
+        let mut damaged = hashed.missing;
+        let found = hashed.damaged.len() as u64;
+        damaged += self.mark_damaged(hashed.damaged).await.unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot record that a block is damaged");
+            found
+        });
+        if !hashed.misdescribed.is_empty()
+            && let Err(error) = self.confirm(hashed.misdescribed).await?.on_disk().await
+        {
+            tracing::error!(%error, "cannot correct the rows of intact blocks");
+        }
+        Ok(Some(ScrubStep { position: last_id, blocks: hashed.blocks, damaged }))
+    }
+
+    /// Returns the rows of one step. Fails if the index contradicts itself about them.
+    async fn checked_rows(&self, position: i64) -> sqlx::Result<Vec<Row>> {
+        type Columns = (i64, Vec<u8>, Option<i64>, Option<u64>, Option<bool>, Option<i64>, Option<Vec<u8>>);
+        let query = "SELECT t.id, t.hash, b.id, b.size, b.damaged, s.function, s.data FROM blocks t
+            LEFT JOIN blocks b ON b.hash = t.hash LEFT JOIN small s ON s.id = b.small WHERE t.id > ? ORDER BY t.id LIMIT +?";
+        let mut connection = self.shared.database.readers.acquire().await?;
+        let found = sqlx::query(query).bind(position).bind(STEP_BLOCKS).fetch_all(&mut *connection).await?;
+
+        let mut rows = Vec::new();
+        let mut last_id = position;
+        let mut bytes = 0_u64;
+        for columns in &found {
+            let (id, hash, found_id, size, is_marked, function, data) = Columns::from_row(columns)?;
+            if id <= last_id || found_id != Some(id) {
+                return Err(contradiction("a block cannot be found by its hash"));
+            }
+            let cid = Key::from_bytes(hash).to_cid().ok_or_else(|| contradiction("a block has an invalid hash"))?;
+            rows.push(Row { id, cid, size, is_marked: is_marked == Some(true), small: function.zip(data) });
+            last_id = id;
+            bytes = bytes.saturating_add(size.unwrap_or(0));
+            if bytes >= STEP_BYTES {
+                break;
+            }
+        }
+        consistency::check_counts(&mut connection, position, if rows.is_empty() { i64::MAX } else { last_id }).await?;
+        Ok(rows)
     }
 }
 
+#[derive(Default)]
 struct Hashed {
-    last_id: i64,
     blocks: u64,
+    /// Number of blocks that a complete pin has had, and that are known to be gone.
+    missing: u64,
     /// The damaged blocks, each with the reason.
     damaged: Vec<(Key, String)>,
+    /// Intact blocks whose rows are wrong about them.
+    misdescribed: Vec<Verified>,
 }
 
-/// Hashes blocks until about [`STEP_BYTES`] are reached. Returns `None` if there are no rows.
-fn hash_rows(files: &BlockFiles, rows: Vec<Row>) -> io::Result<Option<Hashed>> {
-    let mut last_id = None;
-    let mut bytes = 0;
-    let mut checked = Vec::new();
-    let mut large = Vec::new();
-    for (id, hash, size, data) in rows {
-        let key = Key::from_bytes(hash);
-        match (key.to_cid(), data) {
-            (Some(cid), Some(data)) => checked.push((key, Found::check(&cid, data.into()))),
-            (Some(cid), None) => large.push((key, cid)),
-            (None, _) => checked.push((key, Found::Damaged("its hash is invalid".to_owned()))),
-        }
-        last_id = Some(id);
-        bytes += size;
-        if bytes >= STEP_BYTES {
-            break;
+fn hash_rows(files: &BlockFiles, mut rows: Vec<Row>) -> io::Result<Hashed> {
+    let missing = rows.iter().filter(|row| row.size.is_none() && row.is_marked).count() as u64;
+    rows.retain(|row| row.size.is_some());
+    let (small, large): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| row.small.is_some());
+    let mut verdicts = in_parallel(&large, |row| verdict(files, row))?;
+    for row in &small {
+        verdicts.push(verdict(files, row)?);
+    }
+
+    let mut hashed = Hashed { blocks: verdicts.len() as u64 + missing, missing, ..Hashed::default() };
+    for verdict in verdicts {
+        match verdict {
+            Verdict::Intact => {}
+            Verdict::Misdescribed(block) => hashed.misdescribed.push(block),
+            Verdict::Damaged(key, reason) => hashed.damaged.push((key, reason)),
         }
     }
-    let Some(last_id) = last_id else { return Ok(None) };
-
-    let blocks = (checked.len() + large.len()) as u64;
-    let mut outcomes = in_parallel(&large, |(key, cid)| Ok(damage_of(key, files.read(cid, false)?)))?;
-    outcomes.extend(checked.into_iter().map(|(key, found)| damage_of(&key, found)));
-    let damaged = outcomes.into_iter().flatten().collect();
-    Ok(Some(Hashed { last_id, blocks, damaged }))
+    Ok(hashed)
 }
 
-/// Returns the key and the reason, unless the block is intact.
-fn damage_of(key: &Key, found: Found) -> Option<(Key, String)> {
-    match found {
-        Found::Intact(_) => None,
-        Found::Absent => Some((key.clone(), "its data has vanished".to_owned())),
-        Found::Damaged(reason) => Some((key.clone(), reason)),
-    }
+enum Verdict {
+    Intact,
+    Misdescribed(Verified),
+    Damaged(Key, String),
+}
+
+fn verdict(files: &BlockFiles, row: &Row) -> io::Result<Verdict> {
+    let found = match &row.small {
+        Some((_, data)) => Found::check(&row.cid, data.clone().into()),
+        None => match files.read(&row.cid, false) {
+            Ok(found) => found,
+            Err(error) if is_shortage(&error) => return Err(error),
+            // Readers do not get this block either.
+            Err(error) => Found::Damaged(error.to_string()),
+        },
+    };
+    Ok(match found {
+        Found::Absent => Verdict::Damaged(Key::of(&row.cid), "its data has vanished".to_owned()),
+        Found::Damaged(reason) => Verdict::Damaged(Key::of(&row.cid), reason),
+        Found::Intact(block) => {
+            let has_function = row.small.as_ref().is_none_or(|(function, _)| *function == function_number(&row.cid));
+            let is_described = has_function && row.size == Some(block.data().len() as u64) && !row.is_marked;
+            if is_described { Verdict::Intact } else { Verdict::Misdescribed(block) }
+        }
+    })
 }

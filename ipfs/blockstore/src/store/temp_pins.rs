@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::{Shared, Store};
 use crate::Result;
+use crate::clock::now;
 use crate::graph::{self, Node, Release};
 
 /// The IDs of temporary pins are above this number, and those of pins below it.
@@ -21,6 +22,8 @@ const FIRST_ID: i64 = 1 << 40;
 /// Maximum number of finished temporary pins. If there are more, the oldest ones end early.
 const MAX_FINISHED: usize = 250_000;
 const ENDED_AT_ONCE: usize = 1000;
+/// Seconds by which the system clock may be behind the running clock.
+const CLOCK_TOLERANCE: i64 = 10;
 
 #[derive(Default)]
 pub(super) struct Table {
@@ -125,7 +128,7 @@ impl Store {
             let mut writing = self.shared.begin().await?;
             self.shared.pass_to_collections(&mut writing, &[temp_pin.id]).await?;
             self.shared.hand_over(&mut writing, &[temp_pin.id]).await?;
-            graph::release(&mut writing, &[temp_pin.id], Release::Purged).await?;
+            graph::release(&mut writing, &[temp_pin.id], Release::Purged, &self.shared.clock).await?;
             self.shared.commit(writing).await?;
             Ok(())
         };
@@ -144,11 +147,15 @@ impl Store {
                 return Ok(());
             }
 
+            // The trigger `node_acquired` has cut the times of these blocks to the system clock. If that is behind, the
+            // blocks of a removed pin would look older than they are.
+            let is_clock_behind = now() + CLOCK_TOLERANCE < self.running_time();
+            let of_failed = if is_clock_behind { Release::Expired } else { Release::Unwanted };
             let work = async {
                 let mut writing = self.shared.begin().await?;
-                graph::release(&mut writing, &failed, Release::Unwanted).await?;
+                graph::release(&mut writing, &failed, of_failed, &self.shared.clock).await?;
                 self.shared.pass_to_collections(&mut writing, &expired).await?;
-                graph::release(&mut writing, &expired, Release::Expired).await?;
+                graph::release(&mut writing, &expired, Release::Expired, &self.shared.clock).await?;
                 self.shared.commit(writing).await
             };
             self.shared.run("end temporary pins", work).await?;

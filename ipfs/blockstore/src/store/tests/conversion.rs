@@ -1,6 +1,6 @@
-//! Stores of format 1, and stores that have lost their index.
+//! Stores of format 1.
 
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 
 use ipfs_unixfs::car::writer;
 use pinfold_sqlite::Durability;
@@ -40,7 +40,7 @@ async fn an_old_store_serves_at_once_and_its_conversion_survives_crashes() {
     let large = store.shared.files.path(&Key::of(pinned[1].cid()));
     let inode = large.metadata().unwrap().ino();
     assert_eq!(count_intact(&store, &all).await, all.len());
-    assert!(store.collect(Cutoff::Age(0), 100, u64::MAX).await.is_err());
+    assert!(store.collect(Cutoff::Age(0), Rescued::Expire, 100, u64::MAX).await.is_err());
 
     let converting = tokio::spawn({
         let store = store.clone();
@@ -74,7 +74,7 @@ async fn nothing_is_collected_while_the_links_of_a_needed_block_are_unknown() {
     let store = open(&folder).await;
     adopt(&store).await;
     assert_eq!(store.damaged_pins().await.unwrap().unwrap(), [*blocks[0].cid()]);
-    let error = store.collect(Cutoff::Age(0), 100, u64::MAX).await.unwrap_err();
+    let error = store.collect(Cutoff::Age(0), Rescued::Expire, 100, u64::MAX).await.unwrap_err();
     assert!(error.to_string().contains(&inner[0].cid().to_string()), "{error}");
 
     store.enqueue(inner[..1].to_vec(), None).await.unwrap().on_disk().await.unwrap();
@@ -98,64 +98,4 @@ async fn the_journal_of_a_crashed_old_store_is_read() {
     let store = open(&folder).await;
     adopt(&store).await;
     assert_eq!((count_intact(&store, &blocks).await, store.usage().bytes), (2, 1000));
-}
-
-/// Returns how many of 501 blocks are left after the database has been harmed. 50 of them are files.
-async fn survivors(harm: impl FnOnce(&Path)) -> usize {
-    let folder = tempfile::tempdir().unwrap();
-    let store = open(&folder).await;
-    let blocks = tree(0, 500);
-    pin(&store, &blocks).await;
-    store.close().await;
-    harm(&folder.path().join("store.db"));
-
-    let mut store = open(&folder).await;
-    if store.adoption().is_none() {
-        let mut position = 0;
-        let error = loop {
-            match store.scrub_after(position).await {
-                Ok(step) => position = step.expect("the damage is not noticed").position,
-                Err(error) => break error,
-            }
-        };
-        assert!(error.to_string().contains("is rebuilt"), "{error}");
-        store.close().await;
-        store = open(&folder).await;
-    }
-    assert!(store.warning().unwrap().contains("lost or damaged"));
-    adopt(&store).await;
-    // The pins are lost, and their owner needs time to bring them back.
-    assert_eq!((collect(&store, Cutoff::Age(0)).await, store.warning()), (0, None));
-    count_intact(&store, &blocks).await
-}
-
-#[tokio::test]
-async fn a_lost_index_leaves_the_large_blocks() {
-    assert_eq!(survivors(|file| fs::remove_file(file).unwrap()).await, 50);
-}
-
-// guarantees: I12
-#[tokio::test]
-async fn a_damaged_page_of_the_index_costs_only_the_blocks_on_it() {
-    let left = survivors(|path| {
-        let at = fs::read(path).unwrap().windows(1000).position(|window| window == leaf(251, 1000).data()).unwrap();
-        let file = fs::File::options().write(true).open(path).unwrap();
-        file.write_all_at(&[0xff; 512], (at - at % (16 * 1024)) as u64).unwrap();
-    });
-    assert!((470..501).contains(&left.await));
-}
-
-#[tokio::test]
-async fn an_index_that_cannot_be_opened_is_kept_with_its_blocks() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = open(&folder).await;
-    pin(&store, &tree(0, 500)).await;
-    store.close().await;
-    let path = folder.path().join("store.db");
-    fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0xff; 16], 0).unwrap();
-    let damaged = fs::read(path).unwrap();
-    adopt(&open(&folder).await).await;
-    let files = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap());
-    let mut kept = files.filter(|file| file.file_name().to_string_lossy().starts_with("unreadable-"));
-    assert!(kept.any(|file| fs::read(file.path()).unwrap() == damaged));
 }

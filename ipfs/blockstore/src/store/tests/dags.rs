@@ -87,7 +87,7 @@ async fn the_oldest_garbage_goes_first() {
     // Times are in seconds.
     tokio::time::sleep(Duration::from_millis(1100)).await;
     store.pin_removed(young[0].cid()).await.unwrap();
-    store.collect(Cutoff::Age(0), u32::MAX, store.usage().bytes / 2).await.unwrap();
+    store.collect(Cutoff::Age(0), Rescued::Expire, u32::MAX, store.usage().bytes / 2).await.unwrap();
     assert_eq!((count_intact(&store, &young).await, count_intact(&store, &old).await), (4, 0));
 }
 
@@ -116,7 +116,7 @@ async fn a_wrong_count_removes_nothing() {
     let blocks = tree(0, 3);
     pin(&store, &blocks).await;
     sqlx::query("UPDATE blocks SET holds = 0 WHERE id = 2").execute(&store.shared.database.writer).await.unwrap();
-    let error = store.collect(Cutoff::Age(0), 100, u64::MAX).await.unwrap_err();
+    let error = store.collect(Cutoff::Age(0), Rescued::Expire, 100, u64::MAX).await.unwrap_err();
     assert!(error.to_string().contains("is damaged"), "{error}");
     store.close().await;
     let store = open(&folder).await;
@@ -130,7 +130,7 @@ async fn the_repair_of_a_lost_row_harms_no_other_block() {
     let store = open(&folder).await;
     let blocks = [leaf(0, 10), leaf(1, 10)];
     pin(&store, &blocks[..1]).await;
-    damage(&store, &blocks[0], true).await;
+    sqlx::query("DELETE FROM small").execute(&store.shared.database.writer).await.unwrap();
     pin(&store, &blocks[1..]).await;
     pin(&store, &blocks[..1]).await;
     assert_eq!(count_intact(&store, &blocks).await, 2);

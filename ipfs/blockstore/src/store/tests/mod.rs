@@ -3,6 +3,7 @@
 mod conversion;
 mod dags;
 mod model;
+mod rebuild;
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +15,7 @@ use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, PinMode};
 use tempfile::TempDir;
 
-use super::{Cutoff, Options, Store};
+use super::{Cutoff, Options, Rescued, Store};
 use crate::MAX_SMALL_BYTES;
 use crate::key::Key;
 
@@ -61,7 +62,7 @@ async fn pin(store: &Store, blocks: &[Verified]) {
 
 async fn collect(store: &Store, cutoff: Cutoff) -> usize {
     store.end_temp_pins().await.unwrap();
-    store.collect(cutoff, u32::MAX, u64::MAX).await.unwrap().removed.len()
+    store.collect(cutoff, Rescued::Expire, u32::MAX, u64::MAX).await.unwrap().removed.len()
 }
 
 async fn count_intact(store: &Store, blocks: &[Verified]) -> usize {
@@ -83,7 +84,7 @@ async fn damage(store: &Store, block: &Verified, is_deleted: bool) {
     let statement = match (block.data().len() > MAX_SMALL_BYTES, is_deleted) {
         (true, true) => return drop(fs::remove_file(path)),
         (true, false) => return fs::write(path, b"damaged").unwrap(),
-        (false, true) => "DELETE FROM small WHERE id = (SELECT small FROM blocks WHERE hash = ?)",
+        (false, true) => "UPDATE small SET data = x'' WHERE id = (SELECT small FROM blocks WHERE hash = ?)",
         (false, false) => "UPDATE small SET data = x'00' WHERE id = (SELECT small FROM blocks WHERE hash = ?)",
     };
     sqlx::query(statement).bind(key.as_bytes()).execute(&store.shared.database.writer).await.unwrap();

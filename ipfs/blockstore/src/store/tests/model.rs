@@ -115,7 +115,7 @@ impl Model {
 
     async fn collect(&mut self, store: &Store, limit: u32) {
         let garbage = self.garbage();
-        let removed = store.collect(Cutoff::Age(0), limit, u64::MAX).await.unwrap().removed;
+        let removed = store.collect(Cutoff::Age(0), Rescued::Expire, limit, u64::MAX).await.unwrap().removed;
         let removed: BTreeSet<usize> = (0..BLOCKS).filter(|at| removed.contains(&Key::of(self.cid(*at)))).collect();
         assert!(
             removed.is_subset(&garbage) && removed.len() == garbage.len().min(limit as usize),

@@ -1,0 +1,77 @@
+//! Finds contradictions in the index. SQLite has no checksums, so a wrong byte can hide an intact block, or make a row
+//! name the data of another one. Each function fails with an error that makes the next start rebuild the index.
+
+use ipfs_unixfs::{Verified, codec};
+use pinfold_base::Cid;
+use sqlx::SqliteConnection;
+
+use super::{Presence, Store};
+use crate::Result;
+use crate::database::contradiction;
+use crate::files::MAX_SMALL_BYTES;
+use crate::graph::{NODES_PER_BLOCK, hex_list};
+use crate::key::{Key, hash_function};
+
+/// The function and the data in the row that a block names, and the hash of the block.
+type Place = (Option<i64>, Option<Vec<u8>>, Vec<u8>);
+
+/// Fails if the data of one of these blocks is wrong because its row leads to the wrong place.
+pub(super) async fn check_places(connection: &mut SqliteConnection, keys: &[Key]) -> sqlx::Result<()> {
+    let query = "SELECT s.function, s.data, b.hash FROM json_each(?1) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
+        LEFT JOIN small s ON s.id = b.small WHERE b.small IS NOT NULL OR (b.size <= ?2 AND b.checked_at > 0)";
+    let query = sqlx::query_as(query).bind(hex_list(keys.iter().map(Key::as_bytes))).bind(MAX_SMALL_BYTES as i64);
+    let rows: Vec<Place> = query.fetch_all(&mut *connection).await?;
+
+    let mut others = Vec::new();
+    for (function, data, hash) in rows {
+        let (Some(function), Some(data)) = (function, data) else {
+            return Err(contradiction("the row of a small block cannot be found"));
+        };
+        let cid = Key::from_bytes(hash).to_cid().ok_or_else(|| contradiction("a block has an invalid hash"))?;
+        let data = bytes::Bytes::from(data);
+        if Verified::check(cid, data.clone()).is_err()
+            && let Some(function) = hash_function(function)
+        {
+            others.push(Key::of(&Cid::new_v1(codec::RAW, function.digest(&data))));
+        }
+    }
+    if others.is_empty() {
+        return Ok(());
+    }
+
+    let query = "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value) WHERE b.size IS NOT NULL)";
+    let query = sqlx::query_scalar(query).bind(hex_list(others.iter().map(Key::as_bytes)));
+    if query.fetch_one(connection).await? {
+        return Err(contradiction("a block names the data of another one"));
+    }
+    Ok(())
+}
+
+/// Fails if the counts of the blocks with IDs above `after` and up to `last` contradict their links. A node without a
+/// block also shows that damage has hidden rows from the caller.
+pub(super) async fn check_counts(connection: &mut SqliteConnection, after: i64, last: i64) -> sqlx::Result<()> {
+    let query = "SELECT EXISTS (SELECT 1 FROM nodes n LEFT JOIN blocks b ON b.id = n.id / 8
+            WHERE n.id BETWEEN ?1 * 8 + 8 AND ?2 * 8 + 7 AND (b.id IS NULL
+                OR (n.state > 0) IS NOT (b.size IS NOT NULL AND NOT b.damaged)
+                OR n.refs IS NOT (SELECT count(*) FROM links l LEFT JOIN nodes p ON p.id = l.parent
+                    WHERE l.child = n.id AND (l.parent < 0 OR p.needed))
+                OR n.lacks IS NOT (SELECT count(*) FROM links l LEFT JOIN nodes c ON c.id = l.child
+                    WHERE l.parent = n.id AND c.whole IS NOT 1)))
+        OR EXISTS (SELECT 1 FROM blocks b WHERE b.id > ?1 AND b.id <= ?2
+            AND holds IS NOT (SELECT count(*) FROM nodes WHERE id BETWEEN b.id * 8 AND b.id * 8 + 7 AND needed))";
+    let last = last.min(i64::MAX / NODES_PER_BLOCK);
+    if sqlx::query_scalar(query).bind(after).bind(last).fetch_one(connection).await? {
+        return Err(contradiction("the counts of a block contradict its links"));
+    }
+    Ok(())
+}
+
+impl Store {
+    /// Fails if the index says that the DAG below `root` is whole, although it does not know this block of it.
+    pub async fn check_absence(&self, root: &Cid, missing: &Cid) -> Result<()> {
+        if self.presence(&[*root, *missing]).await? == [Presence::Whole, Presence::Absent] {
+            return Err(self.shared.database.report_damage("a block of a whole DAG cannot be found"));
+        }
+        Ok(())
+    }
+}
