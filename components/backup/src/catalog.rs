@@ -1,7 +1,7 @@
 //! Knows which blocks a target has, and which of them a walk has reached. It is a temporary database, so that memory
 //! does not grow with the number of blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
@@ -9,6 +9,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use pinfold_common::{Error, Result};
 use pinfold_sqlite::lists::pieces;
 use prost::Message as _;
+use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 
 use crate::layout::{self, INDEXES, PACKS};
@@ -18,6 +19,8 @@ use crate::target::Target;
 
 const CACHE_KIB: u32 = 32 * 1024;
 const PARALLEL_READS: usize = 8;
+/// Maximum number of earlier pins whose meetings are counted.
+const MAX_MET_PINS: usize = 1000;
 
 /// - `blocks`: `pack` is a position in [`Catalog::packs`], and `entry` an encoded [`Entry`].
 /// - `spares`: the other places of blocks that are stored more than once.
@@ -86,6 +89,10 @@ pub struct Catalog {
     position: i64,
     /// The last row of `reached` with a block that the backup must have.
     last_required: i64,
+    /// The last row of `reached` that belongs to an earlier part of the walk: see [`Catalog::begin_part`].
+    last_earlier: i64,
+    /// How often this part has come to blocks of each earlier pin.
+    meetings: HashMap<Vec<u8>, u64>,
     _file: tempfile::TempPath,
 }
 
@@ -131,7 +138,15 @@ impl Catalog {
             packs.push(pack);
         }
         sqlx::raw_sql(SEPARATE_SPARES).execute(&mut connection).await.map_err(failed)?;
-        Ok(Catalog { connection, packs: packs.into(), position: 0, last_required: i64::MAX, _file: file })
+        Ok(Catalog {
+            connection,
+            packs: packs.into(),
+            position: 0,
+            last_required: i64::MAX,
+            last_earlier: 0,
+            meetings: HashMap::new(),
+            _file: file,
+        })
     }
 
     /// Adds blocks to the walk, unless it has reached them before.
@@ -149,9 +164,59 @@ impl Catalog {
                     .bind(need.pin.as_slice())
                     .bind(need.peer.as_slice());
             }
-            query.execute(&mut self.connection).await.map_err(failed)?;
+            let added = query.execute(&mut self.connection).await.map_err(failed)?.rows_affected();
+            if self.last_earlier > 0 && added < piece.len() as u64 {
+                self.count_meetings(piece).await?;
+            }
         }
         Ok(())
+    }
+
+    async fn count_meetings(&mut self, needs: &[Need]) -> Result<()> {
+        let sql = "SELECT pin, count(*) FROM json_each(?) j CROSS JOIN reached r ON r.cid = unhex(j.value) WHERE r.id <= ? GROUP BY pin";
+        let query = sqlx::query_as(sql).bind(hex_list(needs.iter().map(|need| &need.cid))).bind(self.last_earlier);
+        let counts: Vec<(Vec<u8>, u64)> = query.fetch_all(&mut self.connection).await.map_err(failed)?;
+        for (pin, count) in counts {
+            if self.meetings.len() < MAX_MET_PINS || self.meetings.contains_key(&pin) {
+                *self.meetings.entry(pin).or_default() += count;
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins another part of the walk. It neither follows nor lists the blocks that earlier parts have reached.
+    pub fn begin_part(&mut self) {
+        self.last_earlier = self.position;
+        self.last_required = i64::MAX;
+        self.meetings.clear();
+    }
+
+    /// Forgets what this part has reached, so that a later part reaches it again.
+    pub async fn forget_part(&mut self) -> Result<()> {
+        self.position = self.last_earlier;
+        let query = sqlx::query("DELETE FROM reached WHERE id > ?").bind(self.last_earlier);
+        query.execute(&mut self.connection).await.map_err(failed)?;
+        Ok(())
+    }
+
+    /// The earlier pin whose blocks this part has met most often.
+    pub fn closest_pin(&self) -> Option<&[u8]> {
+        self.meetings.iter().max_by_key(|(_, count)| **count).map(|(pin, _)| pin.as_slice())
+    }
+
+    /// The size of the blocks that this part has reached.
+    pub async fn part_bytes(&mut self) -> Result<u64> {
+        let sql = "SELECT ifnull(sum(length), 0) FROM reached r CROSS JOIN blocks b ON b.cid = r.cid WHERE r.id > ?";
+        sqlx::query_scalar(sql).bind(self.last_earlier).fetch_one(&mut self.connection).await.map_err(failed)
+    }
+
+    /// Returns where these blocks are, up to the first one that the target lacks.
+    pub async fn locate(&mut self, cids: &[Vec<u8>]) -> Result<Vec<Located>> {
+        let sql = "
+            SELECT b.pack, b.entry, x'', (SELECT json_group_array(json_array(pack, start)) FROM spares WHERE cid = b.cid), true
+            FROM json_each(?) j LEFT JOIN blocks b ON b.cid = unhex(j.value)";
+        let rows = sqlx::query(sql).bind(hex_list(cids)).fetch_all(&mut self.connection).await.map_err(failed)?;
+        rows.iter().take_while(|row| row.get::<Option<i64>, _>(0).is_some()).map(located).collect()
     }
 
     /// Returns the next blocks of the walk, each with its entry if the target has it. Empty at the end.
@@ -183,30 +248,20 @@ impl Catalog {
     /// Begins a new walk.
     pub async fn forget_reached(&mut self) -> Result<()> {
         self.position = 0;
-        self.last_required = i64::MAX;
+        self.begin_part();
         sqlx::query("DELETE FROM reached").execute(&mut self.connection).await.map_err(failed)?;
         Ok(())
     }
 
-    /// The reached blocks that are in an index, in the order in which they are stored.
+    /// The blocks of this part of the walk that are in an index, in the order in which they are stored.
     pub fn reached(&mut self) -> BoxStream<'_, Result<Located>> {
         // CROSS JOIN makes the work follow the number of reached blocks, and not the size of the target.
         let sql = "
             SELECT b.pack, b.entry, r.pin,
                 (SELECT json_group_array(json_array(pack, start)) FROM spares WHERE cid = b.cid), min(r.id) <= ?
-            FROM reached r CROSS JOIN blocks b ON b.cid = r.cid GROUP BY r.cid ORDER BY b.pack, b.start";
-        let rows = sqlx::query(sql).bind(self.last_required).fetch(&mut self.connection).map_err(failed);
-        rows.and_then(async |row| {
-            let spares: Vec<(usize, u64)> = serde_json::from_str(row.get(3)).map_err(failed)?;
-            Ok(Located {
-                pack: row.get::<i64, _>(0) as usize,
-                entry: Entry::decode(row.get::<&[u8], _>(1)).map_err(failed)?,
-                spares: spares.into_iter().map(|(pack, offset)| Spare { pack, offset }).collect(),
-                pin: row.get(2),
-                is_required: row.get(4),
-            })
-        })
-        .boxed()
+            FROM reached r NOT INDEXED CROSS JOIN blocks b ON b.cid = r.cid WHERE r.id > ? GROUP BY r.cid ORDER BY b.pack, b.start";
+        let rows = sqlx::query(sql).bind(self.last_required).bind(self.last_earlier).fetch(&mut self.connection);
+        rows.map(|row| located(&row.map_err(failed)?)).boxed()
     }
 
     /// Whether a reached block is marked as damaged, or its pack is gone.
@@ -225,6 +280,22 @@ impl Catalog {
         }
         Ok(bytes)
     }
+}
+
+fn located(row: &SqliteRow) -> Result<Located> {
+    let spares: Vec<(usize, u64)> = serde_json::from_str(row.get(3)).map_err(failed)?;
+    Ok(Located {
+        pack: row.get::<i64, _>(0) as usize,
+        entry: Entry::decode(row.get::<&[u8], _>(1)).map_err(failed)?,
+        spares: spares.into_iter().map(|(pack, offset)| Spare { pack, offset }).collect(),
+        pin: row.get(2),
+        is_required: row.get(4),
+    })
+}
+
+/// A list for `unhex(value)`.
+fn hex_list<'a>(values: impl IntoIterator<Item = &'a Vec<u8>>) -> String {
+    serde_json::json!(values.into_iter().map(hex::encode).collect::<Vec<_>>()).to_string()
 }
 
 async fn insert_entries(connection: &mut SqliteConnection, pack: usize, entries: &[Entry]) -> Result<()> {

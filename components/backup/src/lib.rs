@@ -18,6 +18,7 @@ mod retention;
 mod s3;
 mod salvage;
 mod snapshot;
+mod source;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ pub use push::{BackedUpCluster, Pushed, push};
 pub use reader::{Content, Reader};
 pub use retention::{Keep, Retention};
 pub use snapshot::{Manifest, Snapshot, choose, snapshots};
+pub use source::TargetBlocks;
 pub use target::Target;
 pub use verify::{Verified, verify};
 pub use walk::Gaps;

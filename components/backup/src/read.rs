@@ -49,8 +49,17 @@ pub fn read_reached<'a>(
     is_wanted: impl Fn(&Located) -> bool + Send + 'a,
 ) -> BoxStream<'a, Result<Run>> {
     let packs = catalog.packs.clone();
-    let blocks = catalog.reached().try_filter(move |block| std::future::ready(is_wanted(block))).boxed().fuse();
-    let spans = stream::try_unfold(Spans { blocks, leftover: None }, |mut spans| async move {
+    let blocks = catalog.reached().try_filter(move |block| std::future::ready(is_wanted(block))).boxed();
+    read_blocks(target, packs, blocks)
+}
+
+/// Reads blocks in the given order, and those that follow each other in a pack together.
+pub fn read_blocks<'a>(
+    target: &'a Target,
+    packs: Arc<[Pack]>,
+    blocks: BoxStream<'a, Result<Located>>,
+) -> BoxStream<'a, Result<Run>> {
+    let spans = stream::try_unfold(Spans { blocks: blocks.fuse(), leftover: None }, |mut spans| async move {
         let span = spans.next().await?;
         Ok::<_, Error>(span.map(|span| (span, spans)))
     });
@@ -72,7 +81,6 @@ struct Span {
 
 /// Joins neighbouring blocks into spans.
 struct Spans<'a> {
-    /// In the order in which they are stored.
     blocks: Fuse<BoxStream<'a, Result<Located>>>,
     /// The block that did not fit into the previous span.
     leftover: Option<Located>,
@@ -89,7 +97,8 @@ impl Spans<'_> {
         let mut span =
             Span { pack: first.pack, start: first.entry.offset, end: first.entry.end(), blocks: vec![first] };
         while let Some(block) = self.blocks.try_next().await? {
-            if block.pack != span.pack || block.entry.offset > span.end.saturating_add(MAX_GAP_BYTES) {
+            let is_near = (span.start..=span.end.saturating_add(MAX_GAP_BYTES)).contains(&block.entry.offset);
+            if block.pack != span.pack || !is_near {
                 self.leftover = Some(block);
                 break;
             }

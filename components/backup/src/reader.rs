@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
-use pinfold_common::Result;
 use pinfold_common::pin::Pin;
+use pinfold_common::{Cid, Result};
 
 use crate::catalog::{Access, Catalog};
 use crate::read::read_reached;
@@ -21,12 +21,16 @@ pub struct Reader {
     unfinished: HashSet<Vec<u8>>,
 }
 
-/// What a target has of some pins.
+/// What a target has of some pins, without the blocks that earlier pins have needed.
 pub struct Content<'a> {
     /// What the backup lacks, although the cluster once had it.
     pub missing: Gaps,
     /// What the cluster did not have either.
     pub unfinished: Gaps,
+    /// The size of `blocks`.
+    pub bytes: u64,
+    /// The earlier pin with which these seem to share the most.
+    pub closest_pin: Option<Cid>,
     /// The other blocks, in groups. A block that is damaged or cannot be read is `None`.
     pub blocks: BoxStream<'a, Result<Vec<Option<Verified>>>>,
 }
@@ -38,12 +42,19 @@ impl Reader {
     }
 
     pub async fn read(&mut self, pins: &[Pin]) -> Result<Content<'_>> {
-        self.catalog.forget_reached().await?;
+        self.catalog.begin_part();
         let (missing, postponed) = walk(&mut self.catalog, pins.iter().cloned().map(Ok), &self.unfinished).await?;
         let unfinished = walk_on(&mut self.catalog, postponed).await?;
+        let bytes = self.catalog.part_bytes().await?;
+        let closest_pin = self.catalog.closest_pin().and_then(|pin| Cid::try_from(pin).ok());
 
         let runs = read_reached(&self.target, &mut self.catalog, |_| true);
         let blocks = runs.map_ok(|run| run.blocks.into_iter().map(|(_, found)| found.into_block()).collect()).boxed();
-        Ok(Content { missing, unfinished, blocks })
+        Ok(Content { missing, unfinished, bytes, closest_pin, blocks })
+    }
+
+    /// Says that the blocks of the last [`read`](Reader::read) have not arrived, so that later pins get them again.
+    pub async fn take_back(&mut self) -> Result<()> {
+        self.catalog.forget_part().await
     }
 }

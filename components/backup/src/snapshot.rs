@@ -1,9 +1,11 @@
-//! The pinset of one moment in a target: a manifest, an export of the pins, the users and the names.
+//! The pinset of one moment in a target: a manifest, an export of the pins, the users and the names. Each
+//! file has a spare, because one bad sector in it would make all blocks useless.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
+use bytes::Bytes;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use object_store::ObjectStoreExt as _;
@@ -14,7 +16,7 @@ use pinfold_common::json::{PinSource, PinWriter};
 use pinfold_common::pin::Pin;
 use pinfold_common::pin_object::PinObjectLine;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::api::{ExportReply, ListNamesReply};
 use pinfold_proto::types::Accounts;
 use prost::Message as _;
@@ -32,6 +34,8 @@ const PINSET: &str = ".pinset.jsonl";
 const USERS: &str = ".users.pb";
 const NAMES: &str = ".names.pb";
 const GAPS: &str = ".gaps.pb";
+/// Follows the name of a file. The spare of a manifest begins with a line that contains the hash of the rest.
+const SPARE: &str = ".spare";
 /// Number of parts of a pinset that are uploaded in parallel.
 const PARALLEL_PARTS: usize = 2;
 const COPY_BUFFER_BYTES: usize = 1 << 20;
@@ -120,6 +124,8 @@ pub struct Snapshot {
     pub names: ListNamesReply,
     /// `None` if their list is damaged, or if 0.3.0 has only counted them.
     pub(crate) gaps: Option<KnownGaps>,
+    /// The damaged files whose spares have been read.
+    pub(crate) replaced: Vec<String>,
     pinset: File,
 }
 
@@ -134,7 +140,8 @@ fn path(name: &str, suffix: &str) -> String {
 /// Returns the name of the backup and the suffix, if Pinfold has written this file.
 fn split_file_name(file: &str) -> Option<(&str, &str)> {
     let (name, suffix) = file.split_at(file.find('.')?);
-    let is_own = layout::is_backup_name(name) && [MANIFEST, PINSET, USERS, NAMES, GAPS].contains(&suffix);
+    let kind = suffix.strip_suffix(SPARE).unwrap_or(suffix);
+    let is_own = layout::is_backup_name(name) && [MANIFEST, PINSET, USERS, NAMES, GAPS].contains(&kind);
     is_own.then_some((name, suffix))
 }
 
@@ -143,12 +150,74 @@ fn damaged(target: &Target, file: &str) -> Error {
 }
 
 /// Reads a file that contains one message, and checks it against its hash in hexadecimal digits.
-async fn fetch_message<M: prost::Message + Default>(target: &Target, file: &str, sha256: &str) -> Result<M> {
-    match target.get(file).await? {
+async fn fetch_message<M: prost::Message + Default>(target: &Target, file: String, sha256: &str) -> Result<M> {
+    match target.get(&file).await? {
         Some(bytes) if hex::encode(crate::sha256(&bytes)) == sha256 => {
-            M::decode(bytes).map_err(|_| damaged(target, file))
+            M::decode(bytes).map_err(|_| damaged(target, &file))
         }
-        Some(_) | None => Err(damaged(target, file)),
+        Some(_) | None => Err(damaged(target, &file)),
+    }
+}
+
+async fn fetch_pinset(target: &Target, file: String, sha256: &str) -> Result<File> {
+    let download = target.store.get(&Path::from(file.as_str())).await;
+    let mut download = download.map_err(target.failed("read the pinset"))?.into_stream();
+    let mut pinset = tempfile::tempfile_in(&target.scratch).map_err(failed)?;
+    let mut hash = Context::new(&SHA256);
+    while let Some(bytes) = download.try_next().await.map_err(target.failed("read the pinset"))? {
+        hash.update(&bytes);
+        pinset.write_all(&bytes).map_err(failed)?;
+    }
+    if hex::encode(hash.finish()) != sha256 {
+        return Err(damaged(target, &file));
+    }
+    Ok(pinset)
+}
+
+/// Reads a file, or else its spare. In that case, it adds the file to `replaced`.
+async fn either<T, F: Future<Output = Result<T>>>(
+    file: String,
+    replaced: &mut Vec<String>,
+    fetch: impl Fn(String) -> F,
+) -> Result<T> {
+    let error = match fetch(file.clone()).await {
+        Ok(content) => return Ok(content),
+        Err(error) => error,
+    };
+    let content = fetch(format!("{file}{SPARE}")).await.map_err(|_| error)?;
+    replaced.push(file);
+    Ok(content)
+}
+
+async fn put_twice(target: &Target, file: &str, bytes: Vec<u8>) -> Result<()> {
+    let bytes = Bytes::from(bytes);
+    target.put(&format!("{file}{SPARE}"), bytes.clone()).await?;
+    target.put(file, bytes).await
+}
+
+/// This makes a snapshot exist.
+async fn store_manifest(target: &Target, manifest: &Manifest) -> Result<()> {
+    let file = path(&manifest.name, MANIFEST);
+    let text = serde_json::to_string_pretty(manifest).map_err(|error| Error::internal(error.to_string()))?;
+    let hash = hex::encode(crate::sha256(text.as_bytes()));
+    target.put(&format!("{file}{SPARE}"), format!("{hash}\n{text}").into()).await?;
+    target.put(&file, text.into()).await
+}
+
+/// Prefers the spare, because only that has a checksum. Returns `None` if both are damaged.
+async fn fetch_manifest(target: &Target, name: &str) -> Result<Option<Manifest>> {
+    let file = path(name, MANIFEST);
+    let parse = |bytes: &[u8]| serde_json::from_slice::<Manifest>(bytes).ok().filter(|manifest| manifest.name == name);
+    if let Ok(Some(spare)) = target.get(&format!("{file}{SPARE}")).await
+        && let Some((hash, text)) = str::from_utf8(&spare).ok().and_then(|spare| spare.split_once('\n'))
+        && hex::encode(crate::sha256(text.as_bytes())) == hash
+    {
+        return Ok(parse(text.as_bytes()));
+    }
+    match target.get(&file).await {
+        Ok(Some(bytes)) => Ok(parse(&bytes)),
+        Ok(None) => Err(Error::not_found(format!("{target} has no file {file}"))),
+        Err(_) => target.check_present().await.map(|()| None),
     }
 }
 
@@ -158,19 +227,12 @@ pub async fn snapshots(target: &Target) -> Result<(Vec<Manifest>, Vec<String>)> 
     let mut damaged = Vec::new();
     for file in target.list(FOLDER).await? {
         let Some((name, MANIFEST)) = split_file_name(&file.name) else { continue };
-        let path = path(name, MANIFEST);
-        let bytes = match target.get(&path).await {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => continue,
-            Err(_) => {
-                target.check_present().await?;
-                damaged.push(path);
-                continue;
-            }
-        };
-        match serde_json::from_slice::<Manifest>(&bytes) {
-            Ok(manifest) if manifest.name == name => manifests.push(manifest),
-            Ok(_) | Err(_) => damaged.push(path),
+        match fetch_manifest(target, name).await {
+            Ok(Some(manifest)) => manifests.push(manifest),
+            Ok(None) => damaged.push(path(name, MANIFEST)),
+            // It has just expired.
+            Err(error) if error.code == Code::NotFound => {}
+            Err(error) => return Err(error),
         }
     }
     Ok((oldest_first(manifests), damaged))
@@ -298,7 +360,7 @@ impl Snapshot {
             manifest.names_sha256 = hex::encode(crate::sha256(&names.encode_to_vec()));
         }
         let pinset = file.into_inner().map_err(|error| failed(error.into_error()))?;
-        Ok(Snapshot { manifest, accounts, names, gaps: None, pinset })
+        Ok(Snapshot { manifest, accounts, names, gaps: None, replaced: Vec::new(), pinset })
     }
 
     pub(crate) fn set_gaps(&mut self, gaps: KnownGaps) {
@@ -325,12 +387,26 @@ impl Snapshot {
         self.gaps.is_some()
     }
 
-    /// The manifest comes last, because it makes the snapshot exist.
     pub(crate) async fn store(&mut self, target: &Target) -> Result<()> {
         target.create_private(FOLDER)?;
-        let name = &self.manifest.name;
-        let mut upload = object_store::buffered::BufWriter::new(target.store.clone(), Path::from(path(name, PINSET)))
-            .with_max_concurrency(PARALLEL_PARTS);
+        let name = self.manifest.name.clone();
+        self.store_pinset(target, path(&name, PINSET)).await?;
+        self.store_pinset(target, path(&name, PINSET) + SPARE).await?;
+        put_twice(target, &path(&name, USERS), self.accounts.encode_to_vec()).await?;
+        if self.manifest.names > 0 {
+            put_twice(target, &path(&name, NAMES), self.names.encode_to_vec()).await?;
+        }
+        if let Some(gaps) = &self.gaps
+            && !self.manifest.gaps_sha256.is_empty()
+        {
+            put_twice(target, &path(&name, GAPS), gaps.encode_to_vec()).await?;
+        }
+        store_manifest(target, &self.manifest).await
+    }
+
+    async fn store_pinset(&mut self, target: &Target, file: String) -> Result<()> {
+        let upload = object_store::buffered::BufWriter::new(target.store.clone(), Path::from(file));
+        let mut upload = upload.with_max_concurrency(PARALLEL_PARTS);
         let mut buffer = vec![0; COPY_BUFFER_BYTES];
         self.pinset.rewind().map_err(failed)?;
         loop {
@@ -340,49 +416,29 @@ impl Snapshot {
             }
             upload.write_all(&buffer[..length]).await.map_err(target.failed("write the pinset"))?;
         }
-        upload.shutdown().await.map_err(target.failed("write the pinset"))?;
-
-        target.put(&path(name, USERS), self.accounts.encode_to_vec().into()).await?;
-        if self.manifest.names > 0 {
-            target.put(&path(name, NAMES), self.names.encode_to_vec().into()).await?;
-        }
-        if let Some(gaps) = &self.gaps
-            && !self.manifest.gaps_sha256.is_empty()
-        {
-            target.put(&path(name, GAPS), gaps.encode_to_vec().into()).await?;
-        }
-        let manifest = serde_json::to_vec_pretty(&self.manifest).map_err(|error| Error::internal(error.to_string()))?;
-        target.put(&path(name, MANIFEST), manifest.into()).await
+        upload.shutdown().await.map_err(target.failed("write the pinset"))
     }
 
     pub async fn fetch(target: &Target, manifest: Manifest) -> Result<Snapshot> {
-        let pinset_path = path(&manifest.name, PINSET);
-        let download = target.store.get(&Path::from(pinset_path.as_str())).await;
-        let mut download = download.map_err(target.failed("read the pinset"))?.into_stream();
-        let mut pinset = tempfile::tempfile_in(&target.scratch).map_err(failed)?;
-        let mut hash = Context::new(&SHA256);
-        while let Some(bytes) = download.try_next().await.map_err(target.failed("read the pinset"))? {
-            hash.update(&bytes);
-            pinset.write_all(&bytes).map_err(failed)?;
-        }
-        if hex::encode(hash.finish()) != manifest.pinset_sha256 {
-            return Err(damaged(target, &pinset_path));
-        }
-
-        let accounts = fetch_message(target, &path(&manifest.name, USERS), &manifest.users_sha256).await?;
+        let Manifest { name, pinset_sha256, users_sha256, names_sha256, gaps_sha256, .. } = &manifest;
+        let mut replaced = Vec::new();
+        let pinset =
+            either(path(name, PINSET), &mut replaced, |file| fetch_pinset(target, file, pinset_sha256)).await?;
+        let accounts =
+            either(path(name, USERS), &mut replaced, |file| fetch_message(target, file, users_sha256)).await?;
         let names = if manifest.names > 0 {
-            fetch_message(target, &path(&manifest.name, NAMES), &manifest.names_sha256).await?
+            either(path(name, NAMES), &mut replaced, |file| fetch_message(target, file, names_sha256)).await?
         } else {
             ListNamesReply::default()
         };
         let gaps = if !manifest.has_gaps() {
             Some(KnownGaps::default())
-        } else if manifest.gaps_sha256.is_empty() {
+        } else if gaps_sha256.is_empty() {
             None
         } else {
-            fetch_message(target, &path(&manifest.name, GAPS), &manifest.gaps_sha256).await.ok()
+            either(path(name, GAPS), &mut replaced, |file| fetch_message(target, file, gaps_sha256)).await.ok()
         };
-        Ok(Snapshot { manifest, accounts, names, gaps, pinset })
+        Ok(Snapshot { manifest, accounts, names, gaps, replaced, pinset })
     }
 
     /// The pins in CID order, and then the pin objects, the oldest first.

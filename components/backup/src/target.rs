@@ -11,7 +11,9 @@ use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
+use pinfold_common::content_backups::{new_disk_command, target_id};
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::types::ContentBackups;
 
 use crate::{layout, s3};
 
@@ -94,6 +96,20 @@ impl Target {
         Ok(target)
     }
 
+    /// Like [`Target::create`], but fails with `NotFound` if the cluster remembers backups in a target that is now empty.
+    pub async fn for_push(text: &str, scratch: &LocalPath, known: &ContentBackups) -> Result<Target> {
+        if !known.used_targets.contains(&target_id(text)) {
+            return Target::create(text, scratch).await;
+        }
+        match Target::open(text, scratch).await {
+            Err(error) if error.code == Code::NotFound => Err(Error::not_found(format!(
+                "{text} has had backups, but they are gone ({error}); mount its disk, or run `{}` if the disk is new",
+                new_disk_command(text)
+            ))),
+            opened => opened,
+        }
+    }
+
     async fn connect(text: &str, scratch: &LocalPath) -> Result<Target> {
         let name = text.to_owned();
         let scratch = scratch.to_owned();
@@ -131,21 +147,26 @@ impl Target {
 
     /// Tells a file that cannot be read from a server that is down, or a disk that is gone.
     pub(crate) async fn check_present(&self) -> Result<()> {
-        match self.get(MARKER).await? {
-            Some(_) => Ok(()),
-            None => Err(Error::unavailable(format!("{self} has vanished; is its disk mounted?"))),
+        if !self.is_marked().await? {
+            return Err(Error::unavailable(format!("{self} has vanished; is its disk mounted?")));
         }
+        Ok(())
     }
 
+    /// A damaged marker counts, because the backups may be intact.
     async fn is_marked(&self) -> Result<bool> {
-        let Some(bytes) = self.get(MARKER).await? else { return Ok(false) };
+        let bytes = match self.get(MARKER).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Ok(false),
+            Err(_) if self.folder.as_ref().is_some_and(|folder| folder.join(MARKER).is_file()) => return Ok(true),
+            Err(error) => return Err(error),
+        };
         let marker = serde_json::from_slice::<serde_json::Value>(&bytes).ok();
         match marker.and_then(|marker| marker["format"].as_u64()) {
-            Some(FORMAT) => Ok(true),
-            Some(format) => Err(Error::invalid(format!("{self} has format {format}, which needs a later Pinfold"))),
-            None => {
-                Err(Error::invalid(format!("{self}: {MARKER} is damaged; it must contain {{\"format\":{FORMAT}}}")))
+            Some(format) if format > FORMAT => {
+                Err(Error::invalid(format!("{self} has format {format} in {MARKER}, which needs a later Pinfold")))
             }
+            Some(_) | None => Ok(true),
         }
     }
 

@@ -29,6 +29,8 @@ pub struct Verified {
     pub damaged: BTreeMap<String, u64>,
     /// The files that cannot be read completely, each with the error.
     pub unreadable: BTreeMap<String, String>,
+    /// The damaged files of the snapshot whose spares are intact.
+    pub replaced: Vec<String>,
 }
 
 impl Verified {
@@ -50,8 +52,9 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     let (missing, postponed) = walk(&mut catalog, snapshot.pins()?, &boundary).await?;
     let unfinished = walk_on(&mut catalog, postponed).await?;
 
+    let knows_its_gaps = snapshot.knows_its_gaps();
     let mut verified =
-        Verified { missing, unfinished, knows_its_gaps: snapshot.knows_its_gaps(), ..Verified::default() };
+        Verified { missing, unfinished, knows_its_gaps, replaced: snapshot.replaced, ..Verified::default() };
     let packs = catalog.packs.clone();
     let mut outdated_indexes = BTreeSet::new();
     let mut runs = read_reached(target, &mut catalog, |_| true);

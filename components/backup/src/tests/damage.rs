@@ -93,6 +93,40 @@ async fn a_bad_sector_costs_only_its_blocks_and_no_repair_costs_more() {
 }
 
 #[tokio::test]
+async fn a_bad_sector_in_the_files_that_describe_a_backup_costs_nothing() {
+    let name = types::Name { name: "blog".to_owned(), ..Default::default() };
+    let mut cluster = Cluster { names: vec![name], ..Cluster::default() };
+    for leaf in 0..20 {
+        cluster.pin([leaf], 10);
+    }
+    let (original, target) = new_target().await;
+    let manifest = pushed(&target, &cluster, 7).await.manifest;
+
+    let mut cases = Vec::new();
+    for file in files(original.path(), "backups").into_iter().chain([original.path().join("pinfold-backups.json")]) {
+        let size = file.metadata().unwrap().len();
+        let file = file.strip_prefix(original.path()).unwrap().to_owned();
+        for start in (0..size).step_by(512) {
+            for fault in [Fault::Zeroed, Fault::FlippedBit, Fault::Unreadable] {
+                cases.push((file.clone(), start..size.min(start + 512), fault));
+            }
+        }
+    }
+    assert!(cases.len() > 50);
+
+    for (file, sector, fault) in cases {
+        let case = format!("{fault:?} at {sector:?} in {}", file.display());
+        let (folder, target) = copy_of(original.path()).await;
+        let target = inject(&target, &folder.path().join(file), sector, fault);
+        target.check_present().await.expect(&case);
+        assert_eq!(choose(&target, None).await.expect(&case), manifest, "{case}");
+        assert!(verified(&target, &manifest, true).await.is_complete(), "{case}");
+        prune(&target, &keep_all(), &Progress::default()).await.expect(&case);
+        assert_eq!(restorable(&target, &manifest).await.len(), 40, "{case}");
+    }
+}
+
+#[tokio::test]
 async fn an_index_that_is_made_again_has_the_blocks_behind_the_damage() {
     let (folder, target) = new_target().await;
     let mut cluster = Cluster::default();

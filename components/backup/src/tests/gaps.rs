@@ -22,6 +22,7 @@ fn without_list_of_gaps(folder: &Path, manifest: &Manifest) -> Manifest {
     let mut json = serde_json::to_value(manifest).unwrap();
     json.as_object_mut().unwrap().remove("gaps_sha256");
     std::fs::write(folder.join(format!("backups/{}.json", manifest.name)), json.to_string()).unwrap();
+    std::fs::remove_file(folder.join(format!("backups/{}.json.spare", manifest.name))).unwrap();
     serde_json::from_value(json).unwrap()
 }
 
@@ -132,7 +133,9 @@ async fn a_backup_with_a_damaged_list_of_gaps_is_restored_but_not_called_complet
     cluster.pins[1].stored = false;
     cluster.blocks.remove(&unfinished);
     let manifest = pushed(&target, &cluster, 1).await.manifest;
-    std::fs::write(folder.path().join(format!("backups/{}.gaps.pb", manifest.name)), "damaged").unwrap();
+    for suffix in ["gaps.pb", "gaps.pb.spare"] {
+        std::fs::write(folder.path().join(format!("backups/{}.{suffix}", manifest.name)), "damaged").unwrap();
+    }
 
     assert_eq!(restorable(&target, &manifest).await.len(), 4);
     let verdict = verified(&target, &manifest, false).await;

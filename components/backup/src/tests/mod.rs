@@ -164,7 +164,8 @@ fn files(folder: &Path, name: &str) -> Vec<PathBuf> {
 fn shift_time(folder: &Path, manifest: &mut Manifest, seconds: i64) {
     manifest.created.seconds += seconds;
     let file = folder.join(format!("backups/{}.json", manifest.name));
-    std::fs::write(file, serde_json::to_vec(manifest).unwrap()).unwrap();
+    std::fs::write(&file, serde_json::to_vec(manifest).unwrap()).unwrap();
+    let _ = std::fs::remove_file(file.with_extension("json.spare"));
 }
 
 fn stored_bytes(folder: &Path) -> u64 {
@@ -210,7 +211,7 @@ async fn expiry_deletes_what_only_old_backups_of_the_same_cluster_need() {
     assert!(choose(&target, None).await.unwrap_err().message.contains("several clusters"));
     assert!(verified(&target, &kept, false).await.is_complete());
     prune(&target, &Retention { keep: last(1), cluster_id: None, thorough: true }, &Progress::default()).await.unwrap();
-    assert_eq!((stored_bytes(folder.path()), files(folder.path(), "backups").len()), (0, 3));
+    assert_eq!((stored_bytes(folder.path()), files(folder.path(), "backups").len()), (0, 6));
 }
 
 #[tokio::test]
