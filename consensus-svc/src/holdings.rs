@@ -41,13 +41,15 @@ fn client(cluster: &Cluster, peers: &PeerTable, peer: &[u8]) -> Result<HoldingsC
     Ok(HoldingsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES))
 }
 
-/// Returns the pins whose content no member has. If a member does not answer, returns none, because that member may
-/// have the content.
+/// Returns the pins whose content the cluster has never had, and of which no member has a part. If a member does not
+/// answer, returns none, because that member may have the content.
 pub async fn missing_everywhere<'a>(
     cluster: &Cluster,
     peers: &PeerTable,
     mut pins: Vec<&'a types::Pin>,
 ) -> Vec<&'a types::Pin> {
+    // Nobody can prove that nothing is left of a copy: the blocks below a lost one cannot be listed.
+    pins.retain(|pin| !pin.stored);
     // First ask former holders whether they still pin the content. This is cheaper than asking every member whether it
     // has the blocks.
     let old_holders: Vec<&types::Peer> =
@@ -57,12 +59,9 @@ pub async fn missing_everywhere<'a>(
             return pins;
         }
         pins = match ask(cluster, peers, &row.peer_id, &pins, Proof::Pinned).await {
-            Ok(answers) => pins
-                .into_iter()
-                .zip(answers)
-                .filter(|(_, answer)| *answer != Answer::Held)
-                .map(|(pin, _)| pin)
-                .collect(),
+            Ok(answers) => {
+                pins.into_iter().zip(answers).filter(|(_, answer)| *answer == Answer::No).map(|(pin, _)| pin).collect()
+            }
             Err(error) => return unanswered(row, &error),
         };
     }
@@ -86,7 +85,7 @@ fn unanswered<'a>(row: &types::Peer, error: &Error) -> Vec<&'a types::Pin> {
 }
 
 /// Asks a peer whether it lacks the content of these pins. Returns one answer per pin, in order.
-async fn lacks(cluster: &Cluster, peers: &PeerTable, peer: &[u8], about: &[&types::Pin]) -> Result<Vec<bool>> {
+pub async fn lacks(cluster: &Cluster, peers: &PeerTable, peer: &[u8], about: &[&types::Pin]) -> Result<Vec<bool>> {
     let mut client = client(cluster, peers, peer)?;
     let cids = about.iter().map(|pin| pin.cid.clone()).collect();
     let reply =

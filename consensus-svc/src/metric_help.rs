@@ -41,6 +41,7 @@ pub const TEXTS: &[(&str, &str)] = &[
     ("pinfold_consensus_content_bytes", "Sum of the sizes of all pins"),
     ("pinfold_consensus_copy_bytes", "Sum of the sizes of all pins, counting each copy"),
     ("pinfold_consensus_content_backup_overdue", "1 if the last good backup of the content is too old"),
+    ("pinfold_consensus_content_backup_failures", "Peers whose last scheduled backup of the content has failed"),
     ("pinfold_intact_backups", "Intact backups of this peer; absent if backups are not scheduled"),
     ("pinfold_last_backup_timestamp_seconds", "Time of this peer's newest backup, in seconds since 1970"),
 ];

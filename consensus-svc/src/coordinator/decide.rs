@@ -249,6 +249,10 @@ impl Decider {
                         Some(monitor::result::Result::TooFew(_)) if scope == ReadScope::AssumeNew => to_read.push(item),
                         Some(monitor::result::Result::TooFew(too_few)) => {
                             let facts = self.cluster.state.facts();
+                            if draft.use_fallback(&facts.peers) {
+                                allocated.push((item, Proposal::Put(draft)));
+                                continue;
+                            }
                             let unsuitable =
                                 shortage::unsuitable(&too_few.unsuitable, &facts.peers, shortage::MAX_LOGGED_NAMES);
                             tracing::warn!(unsuitable, "there are not enough peers for a pin");
@@ -435,6 +439,13 @@ fn draft_pin(
             object: object.replaced_id,
             ..storage::Unpin::default()
         });
+    }
+
+    let knows_absent_holders =
+        || versions::check_members(&facts.settings, &facts.peers, versions::ABSENT_HOLDERS).is_ok();
+    if is_restore(request) && (draft.existing.is_some() || knows_absent_holders()) {
+        let saved = request.saved.as_ref().map_or(&[][..], |pin| &pin.allocations);
+        draft.allow_too_few_peers(saved, &facts.peers);
     }
 
     // A user who brings back a removed pin is charged like for a new one.

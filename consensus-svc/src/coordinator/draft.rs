@@ -27,6 +27,10 @@ pub struct Draft {
     holders: Vec<Vec<u8>>,
     /// Members that have received the blocks of an upload.
     pub receivers: Vec<Vec<u8>>,
+    /// The allocations of a restored pin if the allocator finds too few peers.
+    pub fallback: Option<Vec<Vec<u8>>>,
+    /// Whether the pin is allocated to peers that cannot take it.
+    pub keeps_absent_holders: bool,
 }
 
 /// Whether peers that were chosen earlier replace the holders of an existing pin.
@@ -44,8 +48,52 @@ impl Draft {
             Some(existing) if is_everywhere(existing) => peers.storing().map(|row| row.peer_id.clone()).collect(),
             Some(existing) => existing.allocations.clone(),
         };
-        let receivers = Vec::new();
-        Draft { pin, existing, allocate: None, object: None, replaced: None, predecessor: None, holders, receivers }
+        Draft {
+            pin,
+            existing,
+            allocate: None,
+            object: None,
+            replaced: None,
+            predecessor: None,
+            holders,
+            receivers: Vec::new(),
+            fallback: None,
+            keeps_absent_holders: false,
+        }
+    }
+
+    /// Makes the members that held a removed pin keep its blocks, even if they are not allocated again.
+    pub fn add_former_holders(&mut self, removed: &types::Pin, peers: &PeerTable) {
+        let former = removed.allocations.iter().chain(&removed.leaving);
+        self.holders.extend(former.filter(|peer| peers.storing().any(|row| row.peer_id == **peer)).cloned());
+    }
+
+    /// Lets a restored pin have too few copies. Its `saved` holders then stand for the missing ones, as they would if
+    /// they had failed, so that re-pinning finds the pin when there are more peers.
+    pub fn allow_too_few_peers(&mut self, saved: &[Vec<u8>], peers: &PeerTable) {
+        if let Some(existing) = &self.existing {
+            self.fallback = Some(existing.allocations.clone());
+            return;
+        }
+        let Some((min, _)) = counts(factors_of(&self.pin)) else { return };
+        let mut allocations = self.pin.allocations.clone();
+        for peer in saved {
+            let is_refused = peers.member(peer).is_some_and(|row| row.removing || row.witness);
+            if allocations.len() < min && !allocations.contains(peer) && !is_refused {
+                allocations.push(peer.clone());
+            }
+        }
+        if allocations.len() >= min {
+            self.fallback = Some(allocations);
+        }
+    }
+
+    /// Returns false if the pin needs more peers than there are.
+    pub fn use_fallback(&mut self, peers: &PeerTable) -> bool {
+        let Some(allocations) = self.fallback.take() else { return false };
+        self.keeps_absent_holders = self.existing.is_none() && !allocations.iter().all(|peer| peers.can_take(peer));
+        self.set_allocations(allocations);
+        true
     }
 
     /// Changes an existing pin after some of its owners have left. If the others need fewer copies, the pin leaves some

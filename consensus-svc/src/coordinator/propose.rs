@@ -95,6 +95,7 @@ fn log_entries(open: &[OpenJob], proposals: Vec<(Item, Proposal)>) -> (Vec<Puts>
                     object: draft.object.clone().map(Box::new),
                     replaced: draft.replaced.clone().map(Box::new),
                     predecessor: draft.predecessor.clone().map(Box::new),
+                    keeps_absent_holders: draft.keeps_absent_holders,
                 };
                 let size_bytes = put.encoded_len();
                 if batches.last().is_none_or(|batch| batch.size_bytes + size_bytes > MAX_ENTRY_BYTES) {

@@ -268,10 +268,13 @@ fn restore(
     draft.receivers = receivers(request, context.peers)?;
     if is_everywhere(&draft.pin) || draft.pin.r#type() == types::PinType::Meta {
         draft.set_allocations(Vec::new());
-    } else if draft.existing.is_none() && !request.user_allocations.is_empty() {
-        draft.ask_allocator(peers_to_bytes(&request.user_allocations), context.peers);
-    } else {
+    } else if request.upload.is_some() {
         draft.use_preset(draft.receivers.clone(), Holders::Stay, context.peers);
+    } else if draft.existing.is_some() {
+        draft.use_preset(Vec::new(), Holders::Stay, context.peers);
+    } else {
+        draft.add_former_holders(saved, context.peers);
+        draft.use_preset(peers_to_bytes(&request.user_allocations), Holders::Move, context.peers);
     }
     Ok(draft)
 }

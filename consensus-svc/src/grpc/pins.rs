@@ -8,8 +8,9 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::pins_server::Pins;
 use pinfold_proto::consensus::{
-    AllocateCall, AllocateReply, Consistency, FollowCall, FollowReply, GetCall, GetReply, ListCall, ListReply, PinCall,
-    PinManyCall, PinManyReply, PinReply, RemovalsCall, RemovalsReply, ReplicationCall, ReplicationReply, UnpinCall,
+    AllocateCall, AllocateReply, Consistency, Cursor, FollowCall, FollowReply, GetCall, GetReply, ListCall, ListReply,
+    PinCall, PinManyCall, PinManyReply, PinReply, PositionCall, RemovalsCall, RemovalsReply, ReplicationCall,
+    ReplicationReply, UnpinCall,
 };
 use pinfold_proto::types;
 use tokio::sync::mpsc;
@@ -88,6 +89,16 @@ impl Pins for Services {
         Ok(Response::new(self.cluster.state.removals(selection, Timestamp::now().seconds).await.map_err(unreadable)?))
     }
 
+    async fn position(&self, request: Request<PositionCall>) -> Result<Response<Cursor>, Status> {
+        self.wait_for(request.get_ref().consistency(), 0).await?;
+        let index = self.cluster.state.applied_index();
+        let facts = self.cluster.state.facts();
+        if facts.cluster_id.is_empty() {
+            return Err(Error::unavailable("this peer has no cluster yet").into());
+        }
+        Ok(Response::new(Cursor { cluster_id: facts.cluster_id.clone(), lineage: facts.lineage, index }))
+    }
+
     async fn replication(&self, request: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {
         let counted = self.repin.counted().await.map_err(unreadable)?;
         let listed = |group: &Group| if request.get_ref().list { group.cids.clone() } else { Vec::new() };
@@ -100,7 +111,7 @@ impl Pins for Services {
             damaged: counted.damaged.count,
             copying: counted.copying,
             badly_spread: self.repin.badly_spread(),
-            backups: Some(crate::content_backups::of(&self.cluster.state.facts().settings)),
+            backups: Some(crate::content_backups::of(&self.cluster.state.facts())),
             partial: counted.is_partial,
             index: counted.index,
             under_replicated_cids: listed(&counted.under_replicated),

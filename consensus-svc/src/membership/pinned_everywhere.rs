@@ -14,8 +14,8 @@ use crate::changes;
 use crate::cluster::{Cluster, unreadable};
 use crate::holdings::{self, Proof};
 use crate::pinset::PeerTable;
-use crate::repin::plan::settle::outlives;
-use crate::repin::plan::{HolderState, factors};
+use crate::repin::plan::factors;
+use crate::repin::plan::settle::has_nothing;
 
 /// Number of pins read at once.
 const PAGE: usize = 500;
@@ -165,22 +165,36 @@ async fn check_copies(
     if unconfirmed.is_empty() {
         return Ok(());
     }
-    let own = match holders.state_of(&removed.peer_id) {
-        HolderState::Live | HolderState::IpfsDown | HolderState::Draining => {
-            holdings::ask(cluster, peers, &removed.peer_id, &unconfirmed, Proof::Pinned).await.unwrap_or_default()
-        }
-        HolderState::Away | HolderState::Gone => Vec::new(),
-    };
-    let own = own.into_iter().chain(std::iter::repeat(Answer::Unknown));
-    let lost = unconfirmed.iter().zip(own).find(|(_, own)| !outlives(*own, std::iter::empty()));
+    let lost = first_with_remains(cluster, peers, removed, has_copies, unconfirmed).await;
     match lost {
         None => Ok(()),
-        Some((pin, _)) => Err(Error::unavailable(format!(
+        Some(pin) => Err(Error::unavailable(format!(
             "{} is pinned {}, but no remaining peer has confirmed that it has the content",
             cid_from_bytes(&pin.cid)?,
             if factors(pin).is_none() { "everywhere" } else { "on this peer" }
         ))),
     }
+}
+
+/// Returns a pin of which the removed peer may have something that counts: a copy, or a part of lost content.
+async fn first_with_remains<'a>(
+    cluster: &Cluster,
+    peers: &PeerTable,
+    removed: &types::Peer,
+    can_be_asked: bool,
+    pins: Vec<&'a types::Pin>,
+) -> Option<&'a types::Pin> {
+    let first = pins.first().copied();
+    if !can_be_asked {
+        return first;
+    }
+    let (answers, lacks) = tokio::join!(
+        holdings::ask(cluster, peers, &removed.peer_id, &pins, Proof::Pinned),
+        holdings::lacks(cluster, peers, &removed.peer_id, &pins),
+    );
+    let (Ok(answers), Ok(lacks)) = (answers, lacks) else { return first };
+    let mut answered = pins.into_iter().zip(answers).zip(lacks);
+    answered.find(|((pin, answer), lacks)| !has_nothing(pin, *answer, *lacks)).map(|((pin, _), _)| pin)
 }
 
 /// Returns the pins for which `peer` does not confirm that it has the content. Fails while the peer is hashing copies,

@@ -129,7 +129,10 @@ impl Registry {
         let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key };
         let before = names.get(subject(change)).map(Arc::as_ref);
         let mut after = decide(change, &context)?;
-        if let Err(error) = self.pin_changes(before, &after).await {
+        // Restored pins keep the copies that they had, even if the default of this cluster is another one.
+        let is_restore = matches!(change, Change::Restore(_));
+        let pinning = if is_restore { self.pin_missing(&after).await } else { self.pin_changes(before, &after).await };
+        if let Err(error) = pinning {
             let Change::Checked(report) = change else { return Err(error) };
             // The owner has to learn why the name stays behind, for example because of a quota.
             let problem = format!("cannot pin the new version: {error}");
@@ -152,6 +155,17 @@ impl Registry {
         };
         for cid in pinned(after).filter(|cid| !is_pinned(cid)) {
             self.pin(after, cid).await?;
+        }
+        Ok(())
+    }
+
+    /// Pins the versions that are not pinned for this name.
+    async fn pin_missing(&self, name: &Name) -> Result<()> {
+        for cid in pinned(name) {
+            let pin = self.cluster.state.get(cid).await.map_err(unreadable)?;
+            if !pin.is_some_and(|pin| pin.owners.contains(&holder(name).user)) {
+                self.pin(name, cid).await?;
+            }
         }
         Ok(())
     }

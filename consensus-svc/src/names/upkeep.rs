@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::names::{holder, pinned};
+use pinfold_common::names::holder;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Result};
@@ -68,13 +68,7 @@ impl Registry {
         }
         let _turn = self.turn.lock().await;
         let Some(name) = self.names().get(&name.name).cloned() else { return Ok(()) };
-        for cid in pinned(&name) {
-            let pin = self.cluster.state.get(cid).await.map_err(unreadable)?;
-            if !pin.is_some_and(|pin| pin.owners.contains(&holder(&name).user)) {
-                self.pin(&name, cid).await?;
-            }
-        }
-        Ok(())
+        self.pin_missing(&name).await
     }
 
     /// Unpins the released versions that are due, and returns the log index. The caller has the turn.

@@ -342,7 +342,13 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
     if existing.as_ref().map_or(0, |pin| pin.revision) != put.expected_revision {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     }
-    if !new_holders_can_take(view, existing.as_deref(), &pin.allocations) {
+    let are_holders_allowed = if put.keeps_absent_holders {
+        // The removal of a peer may have passed its last check.
+        !pin.allocations.iter().any(|peer| view.peers.member(peer).is_some_and(|row| row.removing))
+    } else {
+        new_holders_can_take(view, existing.as_deref(), &pin.allocations)
+    };
+    if !are_holders_allowed {
         return Ok(ItemOutcome::Stale(Stale::Peer));
     }
     if put.replaced.as_ref().is_some_and(|replaced| has_moved(view, replaced)) {

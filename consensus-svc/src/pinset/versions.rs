@@ -35,6 +35,9 @@ const ENDED_SESSIONS: u32 = 1;
 /// `Unpin.purge`, `Peer.witness`, and the limits of users.
 pub const CONTENT: u32 = 2;
 
+/// Minor version of `Put.keeps_absent_holders`.
+pub const ABSENT_HOLDERS: u32 = 3;
+
 fn has_content_fields(put: &storage::Put) -> bool {
     let is_new = |pin: &types::Pin| {
         pin.stored
@@ -60,6 +63,9 @@ fn has_user_limits(accounts: &types::Accounts) -> bool {
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
+        Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.keeps_absent_holders) => {
+            ABSENT_HOLDERS
+        }
         Kind::MarkStored(_) | Kind::SetName(_) => CONTENT,
         Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| peer.witness) => CONTENT,
         Kind::SetAccounts(change) if change.accounts.as_ref().is_some_and(has_user_limits) => CONTENT,

@@ -2,7 +2,7 @@
 //! allowed to delete their copies. The connectors report which content they have, and [`super::plan::settle`] decides.
 //! It does not matter whether re-pinning, rebalancing or a client's request has moved the pin.
 //!
-//! A move also ends if no peer has the content of the pin. Otherwise, it would wait forever for new copies.
+//! A move also ends if the content of the pin has never arrived. Otherwise, it would wait forever for new copies.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};

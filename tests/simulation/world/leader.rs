@@ -252,7 +252,7 @@ impl World {
         let going = (0..self.peers.len()).filter(removing).find(|peer| {
             let bytes = &self.peers[*peer].bytes;
             let is_named = |pin: &Arc<types::Pin>| pin.allocations.contains(bytes) || pin.leaving.contains(bytes);
-            let outlives = |pin: &Arc<types::Pin>| !is_everywhere(pin) || self.outlives(*peer, &pin.cid, holders);
+            let outlives = |pin: &Arc<types::Pin>| !is_everywhere(pin) || self.outlives(*peer, pin, holders);
             self.has_majority_without(*peer) && !self.pins.iter().any(is_named) && self.pins.iter().all(outlives)
         });
         if let Some(peer) = going {
@@ -262,8 +262,8 @@ impl World {
         }
     }
 
-    fn outlives(&self, going: usize, cid: &[u8], holders: &Holders) -> bool {
-        let copy = |peer: usize| match self.peers[peer].copies.contains(cid) {
+    fn outlives(&self, going: usize, pin: &types::Pin, holders: &Holders) -> bool {
+        let copy = |peer: usize| match self.peers[peer].copies.contains(&pin.cid) {
             _ if !self.is_working(peer) || self.peers[peer].ipfs_is_down => Answer::Unknown,
             true => Answer::Held,
             false => Answer::No,
@@ -278,7 +278,8 @@ impl World {
             plan::HolderState::Away | plan::HolderState::Gone => Answer::Unknown,
             plan::HolderState::Live | plan::HolderState::IpfsDown | plan::HolderState::Draining => copy(going),
         };
-        settle::outlives(own, (0..self.peers.len()).filter(stays).map(copy))
+        settle::has_nothing(pin, own, true)
+            || (0..self.peers.len()).filter(stays).any(|peer| copy(peer) == Answer::Held)
     }
 
     /// Checks that the removed peer does not have the only replica of a pin that is replicated on all peers.

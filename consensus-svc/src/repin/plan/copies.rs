@@ -63,9 +63,15 @@ pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgeme
 
     let has_missing_holder = minimum.is_some() && available().count() < named.len();
     let has_damaged_copy = any_is(State::Damaged);
+    // A peer that has no room will not complete its copy, and nobody can complete one from a damaged source.
+    let is_coming = |report: &Report| {
+        report.state == State::Pending
+            && !(report.is_stuck && pin.stored)
+            && available().any(|peer| *peer == report.peer)
+    };
     let shortage = if copies > 0 {
         is_short(&|state| state.is_none()).then_some(too_few)
-    } else if any_is(State::Pending) && !has_missing_holder {
+    } else if reports.iter().any(is_coming) && !has_missing_holder && !has_damaged_copy {
         Some(too_few)
     } else if pin.stored || has_damaged_copy || has_missing_holder {
         Some(Shortage::Lost)
@@ -158,6 +164,16 @@ mod tests {
         assert_eq!(shortage(&pin(1, &[1], &[4]), &[(1, State::Pending)]), Some(Shortage::Lost));
         let nowhere = [1, 2, 3].map(|peer| (peer, State::Failed));
         assert_eq!(shortage(&pin(-1, &[], &[]), &nowhere), Some(Shortage::Unavailable));
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_completed_does_not_hide_a_loss() {
+        let two = types::Pin { stored: true, ..pin(2, &[1, 2], &[]) };
+        assert_eq!(shortage(&two, &[(1, State::Damaged), (2, State::Pending)]), Some(Shortage::Lost));
+        let mut found = reports(&[(1, State::Failed), (2, State::Pending)]);
+        assert_eq!(judge(&two, &holders(), &found).shortage, Some(Shortage::TooFew));
+        found[1].is_stuck = true;
+        assert_eq!(judge(&two, &holders(), &found).shortage, Some(Shortage::Lost));
     }
 
     #[test]

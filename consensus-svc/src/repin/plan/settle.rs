@@ -53,11 +53,10 @@ pub fn next_change(pin: &types::Pin, holders: &Holders, answer: impl Fn(&[u8]) -
     (held >= needed).then(|| HolderChange::Release(release_all(pin)))
 }
 
-/// Whether content that is pinned on every peer survives the removal of one peer. `own` says whether that peer has the
-/// content, and `others` contains the answers of the remaining peers. If the removed peer does not have the content,
-/// nothing is lost.
-pub fn outlives(own: Answer, mut others: impl Iterator<Item = Answer>) -> bool {
-    own == Answer::No || others.any(|other| other == Answer::Held)
+/// Whether nothing is lost with a peer, although no other one has a copy. `lacks` says whether the peer has neither the
+/// root block nor a damaged copy. A part of content that has never been complete does not count.
+pub fn has_nothing(pin: &types::Pin, answer: Answer, lacks: bool) -> bool {
+    answer == Answer::No && (lacks || !pin.stored)
 }
 
 /// Returns the command that allows all former holders of a pin to delete their copies.
