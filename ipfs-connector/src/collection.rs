@@ -1,26 +1,27 @@
-//! Tells a garbage collection what the cluster needs besides the IPFS node's own pins: the leases of uploads, and the
-//! pins that this peer has not finished. A block passes from a lease to the tracker's table, and from there to a pin of
+//! Tells a garbage collection what the cluster needs besides the IPFS node's own pins: the leases of uploads, the
+//! pins that this peer has not finished, and the copies that wait for approval, which the node may have forgotten. A block passes from a lease to the tracker's table, and from there to a pin of
 //! the node. A collection reads these three in the same order, so it cannot miss the block.
 
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use ipfs_unixfs::codec;
+use ipfs_node::{Goal, Keep, Keeps};
+use pinfold_common::Error;
 use pinfold_common::channel::{Channels, call};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Cid, Error};
 use pinfold_proto::consensus::pins_client::PinsClient;
-use pinfold_proto::consensus::{Consistency, GetCall};
+use pinfold_proto::consensus::{Consistency, Cursor, PositionCall};
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
-use crate::error::Result;
+use crate::error::{ConnectorError, Result};
 use crate::leases::{Lease, Leases};
-use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError, Roots};
-use crate::tracker::plan::item::Operation;
+use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError};
+use crate::tracker::plan::item::{HoldReason, Item, Operation};
+use crate::tracker::store::Store;
 use crate::tracker::{PAGE, Tracker};
 
 /// Interval at which leases are ended.
@@ -30,6 +31,29 @@ const INDEX_DEADLINE: Duration = Duration::from_secs(3);
 /// The statuses of pins that the node has not finished.
 const UNFINISHED: u32 =
     TrackerStatus::PinQueued.bit() | TrackerStatus::PinError.bit() | TrackerStatus::UnexpectedlyUnpinned.bit();
+
+/// The rows of the tracker's table whose blocks must stay.
+const KEPT_ROWS: [Rows; 4] = [
+    Rows::Unfinished,
+    Rows::Held(HoldReason::Comparing),
+    Rows::Held(HoldReason::Guarded),
+    Rows::Held(HoldReason::Adopted),
+];
+
+#[derive(Clone, Copy)]
+enum Rows {
+    Unfinished,
+    Held(HoldReason),
+}
+
+impl Rows {
+    async fn page(self, store: &Store, after: &[u8]) -> Result<Vec<Item>> {
+        match self {
+            Rows::Unfinished => store.page(after, UNFINISHED, PAGE).await,
+            Rows::Held(reason) => store.held(reason, after, PAGE).await,
+        }
+    }
+}
 
 #[derive(Clone)]
 pub struct Collector {
@@ -43,17 +67,36 @@ pub struct Collector {
 impl Collector {
     /// Starts a garbage collection. It needs no leader, so that it can free a disk on which consensus-svc has failed.
     pub async fn collect(&self) -> Result<GcEvents> {
-        self.catch_up().await;
-        Ok(self.tracker.node.gc(self.roots().await?))
+        let first = self.keep_for_operator().await?;
+        let Some(node) = self.tracker.node.embedded() else { return Ok(self.tracker.node.gc(first.roots)) };
+        let collector = self.clone();
+        let keeps = keeps(move || {
+            let collector = collector.clone();
+            async move { collector.keep_for_operator().await }
+        });
+        Ok(node.collect(keeps, Goal::Everything))
+    }
+
+    /// Uses the latest pinset that is available. Fails only if the tracker has not read a restored or imported one yet.
+    async fn keep_for_operator(&self) -> Result<Keep> {
+        if !self.catch_up().await
+            && let Some(latest) = self.position(Consistency::Local).await
+            && self.tracker.store.cursor().is_some_and(|own| log_name(&own) != log_name(&latest))
+        {
+            let why = "gc: stopped, because this peer is still reading the restored pinset; try again later";
+            return Err(Error::unavailable(why).into());
+        }
+        self.keep().await
     }
 
     /// Returns what a collection must keep.
-    pub async fn roots(&self) -> Result<Roots> {
+    pub async fn keep(&self) -> Result<Keep> {
         let store = self.tracker.store.clone();
         if store.cursor().is_none() {
             let why = "gc: removed nothing, because this peer has not received the pinset yet; try again later";
             return Err(Error::unavailable(why).into());
         }
+        let has_damaged_copies = store.has_damaged().await?;
         self.end_pinned().await?;
 
         let leases = self.leases.clone();
@@ -61,20 +104,18 @@ impl Collector {
             .flat_map(stream::iter)
             .flat_map(|lease| stream::iter(lease.roots.to_vec()))
             .map(Ok);
-        let pages = stream::try_unfold(Vec::new(), move |after| {
-            let store = store.clone();
-            async move {
-                let items = store.page(&after, UNFINISHED, PAGE).await?;
-                let cids: Vec<_> = items.into_iter().map(|item| item.cid).collect();
+        let pages = stream::iter(KEPT_ROWS).flat_map(move |rows| {
+            stream::try_unfold((store.clone(), Vec::new()), move |(store, after)| async move {
+                let cids: Vec<_> = rows.page(&store, &after).await?.into_iter().map(|item| item.cid).collect();
                 let Some(last) = cids.last().cloned() else { return Result::<_>::Ok(None) };
-                Ok(Some((stream::iter(cids).map(Ok), last)))
-            }
+                Ok(Some((stream::iter(cids).map(Ok), (store, last))))
+            })
         });
         let roots = leased.chain(pages.try_flatten()).map(|cid: Result<Vec<u8>>| {
             let cid = cid.and_then(|bytes| Ok(cid_from_bytes(&bytes)?));
             cid.map_err(|error| NodeError::Other(format!("cannot list the unfinished pins: {error}")))
         });
-        Ok(roots.boxed())
+        Ok(Keep { roots: roots.boxed(), has_damaged_copies })
     }
 
     /// Ends leases that are no longer needed, until `shutdown`.
@@ -125,13 +166,27 @@ impl Collector {
 
     /// Waits briefly until the tracker's table has every committed change. Returns whether it has.
     pub async fn catch_up(&self) -> bool {
-        // Only the index in the reply matters, so any CID will do.
-        let cid = Cid::new_v1(codec::RAW, multihash::Multihash::default()).to_bytes();
-        let request = GetCall { cid, consistency: Consistency::Linearizable.into(), min_index: 0 };
-        let Ok(reply) = call("read the latest log index", INDEX_DEADLINE, self.pinset().get(request)).await else {
-            return false;
-        };
-        self.tracker.wait_for_index(reply.index).await;
-        *self.tracker.store.position().borrow() >= reply.index
+        let Some(latest) = self.position(Consistency::Linearizable).await else { return false };
+        self.tracker.wait_for_index(latest.index).await;
+        self.tracker.store.cursor().is_some_and(|own| log_name(&own) == log_name(&latest) && own.index >= latest.index)
     }
+
+    async fn position(&self, consistency: Consistency) -> Option<Cursor> {
+        let request = PositionCall { consistency: consistency.into() };
+        call("read the latest log index", INDEX_DEADLINE, self.pinset().position(request)).await.ok()
+    }
+}
+
+/// Identifies the log to which a position belongs. After an import or a restore, the indexes begin again.
+pub fn log_name(cursor: &Cursor) -> String {
+    format!("{}-{}", hex::encode(&cursor.cluster_id), cursor.lineage)
+}
+
+/// Answers each question of a collection with the result of `keep`.
+pub fn keeps<F>(keep: impl FnMut() -> F + Send + 'static) -> Keeps
+where
+    F: Future<Output = Result<Keep>> + Send + 'static,
+{
+    let refused = |error: ConnectorError| NodeError::Refused(error.to_string());
+    stream::repeat_with(keep).then(|keep| keep).map_err(refused).boxed()
 }

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant};
 
 use ipfs_blockstore::StoreError;
 use parking_lot::Mutex;
@@ -29,14 +29,20 @@ pub struct Lease {
     pub id: u64,
     /// Binary CIDs.
     pub roots: Arc<[Vec<u8>]>,
-    created: SystemTime,
+    /// Its age at the time `known_since`. A jump of the system clock must not end it.
+    earlier_age: Duration,
+    known_since: Instant,
     /// The log index at which the pinset contains the roots. `None` until the gateway has reported it.
     pub pinned_at: Option<u64>,
 }
 
 impl Lease {
+    fn new(id: u64, roots: Vec<Vec<u8>>, earlier_age: Duration) -> Lease {
+        Lease { id, roots: roots.into(), earlier_age, known_since: Instant::now(), pinned_at: None }
+    }
+
     pub fn age(&self) -> Duration {
-        self.created.elapsed().unwrap_or_default()
+        self.earlier_age.saturating_add(self.known_since.elapsed())
     }
 }
 
@@ -90,7 +96,7 @@ impl Leases {
         let mut evicted = Vec::new();
         {
             let mut table = self.table.lock();
-            table.insert(Lease { id, roots: roots.into(), created: SystemTime::now(), pinned_at: None });
+            table.insert(Lease::new(id, roots, Duration::ZERO));
             while table.roots > MAX_ROOTS
                 && let Some(oldest) = table.leases.keys().next().copied()
             {
@@ -165,7 +171,7 @@ fn read_all(folder: &Path) -> io::Result<Table> {
         // A crash can leave an incomplete file. Its upload was not acknowledged.
         let mut rest = bytes.as_slice();
         let roots = std::iter::from_fn(|| Cid::read_bytes(&mut rest).ok()).map(|cid| cid.to_bytes()).collect();
-        table.insert(Lease { id, roots, created: entry.metadata()?.modified()?, pinned_at: None });
+        table.insert(Lease::new(id, roots, entry.metadata()?.modified()?.elapsed().unwrap_or_default()));
     }
     Ok(table)
 }

@@ -6,6 +6,7 @@
 
 mod collection;
 mod config;
+mod data_folder;
 mod error;
 mod gateway;
 mod grpc;
@@ -19,13 +20,17 @@ mod network;
 pub mod node;
 mod program;
 mod providers;
+mod purges;
 mod reclaim;
+mod remainders;
 mod swarm;
 pub mod take_over;
 mod tracker;
 mod trigger;
 mod upload;
 
+use std::os::fd::AsFd as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,13 +48,15 @@ use pinfold_common::tls::ServiceKind;
 use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result, files, server, telemetry};
 use pinfold_http::serve_metrics;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use data_folder::DataFolder;
 use gateway::{BesideKubo, GatewayPorts, Holders};
 use kubo::KuboNode;
 use network::Participant;
-use node::{IpfsNode, PeerExchange};
+use node::{AbsentNode, IpfsNode, PeerExchange};
 use tracker::plan::item::Operation;
 use tracker::{follow, store};
 
@@ -69,6 +76,17 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     telemetry::describe(metric_help::TEXTS);
     let folder = config.folder.join(FOLDER);
     let _lock = files::lock_folder(&folder)?;
+    let channels = Channels::new(config.tls.clone());
+    let own = config.tls.own();
+    let file = folder.join(PEERSET_FILE);
+    let peers = PeersHandle::follow(channels.clone(), own, config.consensus.clone(), file, shutdown.clone());
+    let data_folder = match &config.backend {
+        Backend::Embedded(embedded) => Some(DataFolder::load(&embedded.folder, &config.folder, &folder)),
+        Backend::Kubo(_) => None,
+    };
+    let surroundings = Surroundings { channels: channels.clone(), peers: peers.clone(), data_folder };
+    let Some(listeners) = wait_for_disk(&config, listeners, &surroundings, &shutdown).await? else { return Ok(()) };
+
     let gateway = match &config.gateway {
         Some(gateway) => gateway.port.open(GatewayPorts::bind(gateway.clone())).await?,
         None => None,
@@ -76,10 +94,6 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     if gateway.is_none() {
         config.turn_gateway_off();
     }
-    let channels = Channels::new(config.tls.clone());
-    let own = config.tls.own();
-    let file = folder.join(PEERSET_FILE);
-    let peers = PeersHandle::follow(channels.clone(), own, config.consensus.clone(), file, shutdown.clone());
     let others = Arc::new(PeerExchange::new(channels.clone(), peers.clone()));
     let holders = Holders::new(channels.clone(), peers.clone());
     let names = || {
@@ -106,7 +120,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                 serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
                 serving.spawn(finite("denylists", denylist.watch(shutdown.clone()), shutdown.clone()));
             }
-            let ran = run_with(config, listeners, node, None, channels, peers, shutdown.clone()).await;
+            let ran = run_with(config, listeners, node, None, surroundings, shutdown.clone()).await;
             shutdown.trigger();
             while serving.join_next().await.is_some() {}
             ran
@@ -134,17 +148,73 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                     others,
                     denylist,
                 });
-                run_with(config, listeners, Arc::new(node.clone()), participant, channels, peers, shutdown.clone())
+                run_with(config, listeners, Arc::new(node.clone()), participant, surroundings.clone(), shutdown.clone())
                     .await
             };
             let ran = running.await;
             // If `run_with` has failed, the gateway is still running and must be stopped.
             shutdown.trigger();
             while serving.join_next().await.is_some() {}
+            if let Some(data_folder) = &surroundings.data_folder
+                && let Err(error) = data_folder.note_if_used(&node)
+            {
+                tracing::warn!(%error, "cannot record the folder of the blocks");
+            }
             node.close().await;
             ran
         }
     }
+}
+
+/// What the connector needs besides its IPFS node.
+#[derive(Clone)]
+struct Surroundings {
+    channels: Channels,
+    peers: PeersHandle,
+    /// `None` with Kubo.
+    data_folder: Option<DataFolder>,
+}
+
+/// Runs the connector without a node while the disk of the embedded node is absent. Returns the listeners when the node
+/// can be opened, or `None` after `shutdown`.
+async fn wait_for_disk(
+    config: &Config,
+    listeners: Listeners,
+    surroundings: &Surroundings,
+    shutdown: &Shutdown,
+) -> Result<Option<Listeners>> {
+    let Some(data_folder) = &surroundings.data_folder else { return Ok(Some(listeners)) };
+    if !data_folder.is_absent() {
+        data_folder.note_if_emptied();
+        return Ok(Some(listeners));
+    }
+
+    let why = data_folder.absence_text();
+    tracing::error!("{why}");
+    let mut without_gateway = config.clone();
+    without_gateway.turn_gateway_off();
+    let end = Shutdown::new();
+    let node = Arc::new(AbsentNode { why });
+    let borrowed = duplicate(&listeners)?;
+    let running = async {
+        let ran = run_with(without_gateway, borrowed, node, None, surroundings.clone(), end.clone()).await;
+        end.trigger();
+        ran
+    };
+    let waiting = async {
+        end.race(shutdown.race(data_folder.wait_until_present())).await;
+        end.trigger();
+    };
+    tokio::join!(running, waiting).0?;
+    Ok(if shutdown.is_triggered() { None } else { Some(listeners) })
+}
+
+fn duplicate(listeners: &Listeners) -> Result<Listeners> {
+    let copy = |listener: &TcpListener| {
+        let socket = listener.as_fd().try_clone_to_owned().and_then(|socket| TcpListener::from_std(socket.into()));
+        socket.map_err(|error| Error::internal(format!("duplicate a socket: {error}")))
+    };
+    Ok(Listeners { grpc: copy(&listeners.grpc)?, metrics: listeners.metrics.as_ref().map(copy).transpose()? })
 }
 
 /// Like [`run`], but with an IPFS node and a peerset provided by the caller.
@@ -153,10 +223,10 @@ async fn run_with(
     listeners: Listeners,
     node: Arc<dyn IpfsNode>,
     participant: Option<Participant>,
-    channels: Channels,
-    peers: PeersHandle,
+    surroundings: Surroundings,
     shutdown: Shutdown,
 ) -> Result<()> {
+    let Surroundings { channels, peers, data_folder } = surroundings;
     let own = config.tls.own();
     let folder = config.folder.join(FOLDER);
     let store = store::Store::open(&folder, config.tracker.policy, shutdown.clone()).await?;
@@ -277,6 +347,7 @@ async fn run_with(
         routers: config.routers,
         resolver,
         workers: node.workers().into_iter().chain(ipns.iter().map(|ipns| ipns.worker.clone())).collect(),
+        data_folder: data_folder.clone(),
         trigger,
         peername: config.peername,
         shutdown: shutdown.clone(),
@@ -289,9 +360,8 @@ async fn run_with(
     let node_failures = tracker::node_failures::watch(store.clone(), health.clone(), stop());
     tasks.spawn(essential("node failures", node_failures, stop()));
     if let Some(node) = node.embedded().cloned() {
-        let reclaimer =
-            reclaim::Reclaimer { node, collector: collector.clone(), lineage_file: folder.join(reclaim::LINEAGE_FILE) };
-        tasks.spawn(essential("automatic collection", reclaimer.run(stop()), stop()));
+        let maintenance = maintain(node, collector.clone(), folder.clone(), data_folder, stop());
+        tasks.spawn(essential("automatic collection", maintenance, stop()));
     }
     if let Some(network) = network {
         tasks.spawn(essential("IPFS network", network, stop()));
@@ -306,7 +376,8 @@ async fn run_with(
     }
     if let Some(ipns) = ipns {
         let end = stop();
-        tasks.spawn(essential("IPNS", async move { end.race(ipns.run()).await.unwrap_or_default() }, stop()));
+        let publishing = async move { end.race(ipns.worker.supervise(|| ipns.run())).await.unwrap_or_default() };
+        tasks.spawn(essential("IPNS", publishing, stop()));
     }
     let gc_watch = tracker::gc_mode::watch(node, health, stop());
     tasks.spawn(essential("GC watch", gc_watch, stop()));
@@ -330,6 +401,32 @@ async fn run_with(
     while tasks.join_next().await.is_some() {}
     store.close().await;
     shutdown.outcome()
+}
+
+/// Frees the space of the embedded node and watches its folder, until `shutdown`. Call this before the tracker moves.
+fn maintain(
+    node: EmbeddedNode,
+    collector: collection::Collector,
+    folder: PathBuf,
+    data_folder: Option<DataFolder>,
+    shutdown: Shutdown,
+) -> impl Future<Output = ()> {
+    let start = collector.tracker.store.cursor();
+    let purger =
+        purges::Purger { node: node.clone(), collector: collector.clone(), file: folder.join(purges::FILE), start };
+    let reclaimer =
+        reclaim::Reclaimer { node: node.clone(), collector, lineage_file: folder.join(reclaim::LINEAGE_FILE) };
+    async move {
+        let worker = node.collection_worker();
+        let watching = async {
+            if let Some(data_folder) = &data_folder {
+                data_folder.watch(&node).await;
+            }
+        };
+        let work =
+            async { tokio::join!(worker.supervise(|| reclaimer.run()), worker.supervise(|| purger.run()), watching) };
+        shutdown.race(work).await;
+    }
 }
 
 /// Publishes the numbers of pins by status.

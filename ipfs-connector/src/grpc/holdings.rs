@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
+use pinfold_common::pin::PinMode;
 use pinfold_proto::connector::holdings_server::Holdings;
 use pinfold_proto::connector::{
     HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply, MeasureCall, MeasureReply,
-    ProvidesCall, ProvidesReply, VerifyCall,
+    ProvidesCall, ProvidesReply, RemaindersCall, RemaindersReply, VerifyCall,
 };
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
@@ -17,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
+use crate::remainders;
 use crate::tracker::holdings::PARALLEL;
 
 /// Maximum number of CIDs per message.
@@ -96,6 +98,17 @@ impl Holdings for HoldingsService {
             })
             .collect();
         Ok(Response::new(LacksReply { lacks: stream::iter(asked).buffered(PARALLEL).collect().await }))
+    }
+
+    async fn remainders(&self, request: Request<RemaindersCall>) -> Result<Response<RemaindersReply>, Status> {
+        let items = request.into_inner().items;
+        check_count(items.len())?;
+        let mut pins = Vec::with_capacity(items.len());
+        for item in &items {
+            pins.push((cid_from_bytes(&item.cid)?, PinMode::of_depth(item.max_depth)));
+        }
+        let contents = remainders::of(self.0.node.as_ref(), pins).await;
+        Ok(Response::new(RemaindersReply { contents: contents.into_iter().map(i32::from).collect() }))
     }
 
     async fn provides(&self, request: Request<ProvidesCall>) -> Result<Response<ProvidesReply>, Status> {

@@ -20,6 +20,7 @@ use pinfold_proto::connector::tracker_server::TrackerServer;
 use tonic::service::Routes;
 
 use crate::collection::Collector;
+use crate::data_folder::DataFolder;
 use crate::health::Health;
 use crate::node::IpfsNode;
 use crate::tracker::Tracker;
@@ -43,6 +44,8 @@ pub struct Shared {
     pub routers: Option<Routers>,
     pub resolver: Arc<ipfs_network::names::Names>,
     pub workers: Vec<pinfold_common::workers::Worker>,
+    /// `None` with Kubo.
+    pub data_folder: Option<DataFolder>,
     pub trigger: Trigger,
     pub peername: String,
     pub shutdown: Shutdown,

@@ -12,8 +12,9 @@ use pinfold_common::address::parse_multiaddr;
 use pinfold_common::ids::{MAX_PATH_BYTES, cid_from_bytes, shorten};
 use pinfold_proto::connector::node_server::Node;
 use pinfold_proto::connector::{
-    DialCall, DialReply, FindProvidersCall, ForwardCall, ForwardReply, ForwardReplyHead, NodeStatusCall,
-    NodeStatusReply, ResolveCall, ResolveReply, SwarmCall, SwarmConnection, SwarmReply, forward_call, forward_reply,
+    DialCall, DialReply, FindProvidersCall, ForwardCall, ForwardReply, ForwardReplyHead, NewDiskCall, NewDiskReply,
+    NodeStatusCall, NodeStatusReply, ResolveCall, ResolveReply, SwarmCall, SwarmConnection, SwarmReply, forward_call,
+    forward_reply,
 };
 use pinfold_proto::types::{KeyValue, Providers, Resolution};
 use tonic::{Request, Response, Status, Streaming};
@@ -101,6 +102,14 @@ impl Node for NodeService {
         let addresses: Vec<_> = texts.iter().map(|text| parse_multiaddr(text)).collect::<Result<_, _>>()?;
         self.0.node.swarm_connect(&addresses).await.map_err(ConnectorError::from)?;
         Ok(Response::new(DialReply {}))
+    }
+
+    async fn new_disk(&self, request: Request<NewDiskCall>) -> Result<Response<NewDiskReply>, Status> {
+        let was_absent = match &self.0.data_folder {
+            Some(folder) => folder.accept_new_disk(&request.get_ref().folder)?,
+            None => false,
+        };
+        Ok(Response::new(NewDiskReply { was_absent }))
     }
 
     async fn forward(&self, request: Request<Streaming<ForwardCall>>) -> Result<Response<Self::ForwardStream>, Status> {

@@ -140,6 +140,13 @@ impl Tracker for TrackerService {
 
     async fn node_settings(&self, _: Request<NodeSettingsCall>) -> Result<Response<NodeSettingsReply>, Status> {
         let node = &self.0.node;
+        let data_folder = self.0.data_folder.as_ref();
+        if let Some(folder) = data_folder.filter(|folder| node.embedded().is_none() && folder.is_absent()) {
+            let backend = node.name().to_owned();
+            let absent_folder = folder.path().to_owned();
+            return Ok(Response::new(NodeSettingsReply { backend, absent_folder, ..NodeSettingsReply::default() }));
+        }
+        let remains = node.embedded().map(|node| node.remains()).unwrap_or_default();
         let (stat, connections, maximum) = tokio::join!(node.repo_stat(), node.swarm_peers(), node.max_connections());
         let stat = stat.map_err(ConnectorError::from)?;
         let gc_mode = match self.0.health.current().gc_mode {
@@ -160,6 +167,9 @@ impl Tracker for TrackerService {
             collects_only_on_request: node.embedded().is_some_and(|node| node.retention().is_none()),
             garbage_bytes: node.embedded().map_or(0, |node| node.garbage_bytes()),
             network: node.embedded().and_then(|node| node.network()).map(crate::network::state),
+            absent_folder: String::new(),
+            emptied_seconds: data_folder.map_or(0, |folder| folder.emptied_seconds()),
+            remains: remains.iter().map(|path| path.display().to_string()).collect(),
         }))
     }
 

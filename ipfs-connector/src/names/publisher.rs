@@ -55,7 +55,7 @@ impl Attempt {
 }
 
 impl Publisher {
-    pub async fn run(self) {
+    pub async fn run(&self) {
         let mut attempts: HashMap<Vec<u8>, Attempt> = HashMap::new();
         loop {
             sleep(TICK).await;

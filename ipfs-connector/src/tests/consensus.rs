@@ -170,7 +170,7 @@ struct Service {
 }
 
 fn not_here<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("the fake consensus-svc supports only Follow"))
+    Err(Status::unimplemented("the fake consensus-svc supports only Follow and Position"))
 }
 
 #[tonic::async_trait]
@@ -215,6 +215,11 @@ impl Pins for Service {
         _: Request<pinfold_proto::consensus::RemovalsCall>,
     ) -> Result<Response<pinfold_proto::consensus::RemovalsReply>, tonic::Status> {
         not_here()
+    }
+
+    async fn position(&self, _: Request<pinfold_proto::consensus::PositionCall>) -> Result<Response<Cursor>, Status> {
+        let state = self.pinset.state.lock();
+        Ok(Response::new(Cursor { cluster_id: vec![1], lineage: state.lineage, index: state.index }))
     }
 
     async fn replication(&self, _: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {

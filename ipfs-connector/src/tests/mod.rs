@@ -44,7 +44,7 @@ use crate::config::{Backend, Config, TrackerConfig};
 use crate::informer::{DiskMetric, Informer, ScheduledInformer};
 use crate::node::IpfsNode;
 use crate::tracker::store::Policy;
-use crate::{Listeners, run_with};
+use crate::{Listeners, Surroundings, run_with};
 
 /// Maximum time to wait for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -175,10 +175,10 @@ impl TestPeer {
         let address = grpc.local_addr().unwrap().to_string();
         let config = self.config();
         let channels = Channels::new(config.tls.clone());
-        let peers = self.peers.clone();
+        let surroundings = Surroundings { channels: channels.clone(), peers: self.peers.clone(), data_folder: None };
         let stop = Shutdown::new();
         let listeners = Listeners { grpc, metrics: None };
-        let running = tokio::spawn(run_with(config, listeners, node, None, channels.clone(), peers, stop.clone()));
+        let running = tokio::spawn(run_with(config, listeners, node, None, surroundings, stop.clone()));
         let channel = channels.to(ServiceKind::Connector, &self.own(), &address);
         Connector { address, channel, stop, running }
     }

@@ -23,12 +23,17 @@ pub const PARALLEL: usize = 16;
 const HASH_DEADLINE: Duration = Duration::from_secs(1);
 /// Maximum time that the list of incomplete copies waits for the tracker to catch up.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(1);
-/// Maximum length of that list. It fits into one message even if all CIDs have the maximum length.
+/// Maximum time that an answer waits until known damage is in the table.
+const MARK_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum length of the list of incomplete copies. It fits into one message even if all CIDs have the maximum length.
 const MAX_INCOMPLETE: usize = 30_000;
 
 impl Tracker {
     /// Answers for each pin whether this peer has it, in order.
     pub async fn holdings(&self, asked: &[Held]) -> Result<Vec<Answer>> {
+        if !self.mark_recorded_damage().await {
+            return Ok(vec![Answer::Unknown; asked.len()]);
+        }
         let mut answers = self.answer_all(asked).await?;
         let open: Vec<usize> = (0..asked.len()).filter(|at| answers[*at] == Answer::Verifying).collect();
         if open.is_empty() {
@@ -61,11 +66,14 @@ impl Tracker {
         if item.revision < asked.revision {
             return Answer::Unknown;
         }
+        if item.is_damaged() {
+            return Answer::Unfinished;
+        }
         if !item.is_complete() {
             // Uploaded content is on the node before the tracker pins it.
             let may_have_blocks = item.pending == Some(Operation::Pin)
                 && copy::condition(item.attempts, item.reason) != Condition::Failed;
-            return if may_have_blocks && !self.lacks(&item.cid).await { Answer::Unfinished } else { Answer::No };
+            return if may_have_blocks && !self.lacks_root(&item.cid).await { Answer::Unfinished } else { Answer::No };
         }
         if asked.hashed_since > 0 && !self.queue.hashed().is_since(&item.cid, asked.hashed_since) {
             if position.max(item.revision) >= asked.hashed_since {
@@ -87,8 +95,23 @@ impl Tracker {
         }
     }
 
-    /// Whether the root block is missing on the node. Returns false if the node does not answer.
+    /// Whether this peer has nothing of a pin. A copy whose root block is lost may still have all the others.
     pub async fn lacks(&self, cid: &[u8]) -> bool {
+        let Ok(rows) = self.store.get(&[cid.to_vec()]).await else { return false };
+        let has_had_copy = rows.get(cid).is_some_and(|item| item.is_complete() || item.is_damaged());
+        !has_had_copy && self.lacks_root(cid).await
+    }
+
+    /// Makes the copies stop counting in which the embedded node knows of damage, whatever the table remembers. Returns
+    /// whether it has succeeded in time.
+    async fn mark_recorded_damage(&self) -> bool {
+        let Some(node) = self.node.embedded() else { return true };
+        let marking = async { self.verifier.mark_all_damaged(&node.recorded_damaged_pins().await?).await };
+        matches!(tokio::time::timeout(MARK_DEADLINE, marking).await, Ok(Ok(())))
+    }
+
+    /// Whether the root block is missing on the node. Returns false if the node does not answer.
+    async fn lacks_root(&self, cid: &[u8]) -> bool {
         let Ok(cid) = cid_from_bytes(cid) else { return false };
         let asked = tokio::time::timeout(ASK_DEADLINE, self.node.get_block_local(&cid));
         matches!(asked.await, Ok(Ok(None)))
@@ -96,7 +119,9 @@ impl Tracker {
 
     /// Lists the copies that this peer should have, but that are not complete.
     pub async fn incomplete(&self, min_index: u64) -> Result<IncompleteReply> {
-        let is_current = tokio::time::timeout(CATCH_UP_DEADLINE, self.wait_for_index(min_index)).await.is_ok();
+        let catching_up = tokio::time::timeout(CATCH_UP_DEADLINE, self.wait_for_index(min_index));
+        let (caught_up, is_marked) = tokio::join!(catching_up, self.mark_recorded_damage());
+        let is_current = caught_up.is_ok() && is_marked;
         let rows = self.store.incomplete(MAX_INCOMPLETE).await?;
         let running = self.queue.running().get(rows.iter().map(|row| row.cid.as_slice()));
         let more = !is_current || rows.len() == MAX_INCOMPLETE;

@@ -66,17 +66,7 @@ impl Survey {
     async fn mark_known(&self) -> bool {
         let Some(node) = self.node.embedded() else { return false };
         let Some(pins) = node.damaged_pins().await else { return false };
-        let marking = async {
-            for pins in pins.chunks(PAGE) {
-                let cids: Vec<Vec<u8>> = pins.iter().map(|cid| cid.to_bytes()).collect();
-                let items = self.store.get(&cids).await?;
-                for item in items.values().filter(|item| item.is_complete()) {
-                    self.verifier.mark_damaged(item, "a block is missing or damaged".to_owned()).await?;
-                }
-            }
-            Result::<()>::Ok(())
-        };
-        marking.await.is_ok()
+        self.verifier.mark_all_damaged(&pins).await.is_ok()
     }
 
     /// Reads the roots of the copies that follow the CID `after`. This notices a node that has lost all of its blocks,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::{FutureExt as _, StreamExt as _};
 use moka::sync::Cache;
 use parking_lot::Mutex;
+use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
@@ -15,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::PAGE;
 use super::queue::{Queue, update_rows};
 use crate::error::Result;
 use crate::node::{Check, IpfsNode, NodeError, VerifyEvent};
@@ -141,6 +143,18 @@ impl Verifier {
             self.mark_damaged(&now, why).await?;
         }
         Ok(false)
+    }
+
+    /// Marks those of these copies as damaged that still count.
+    pub async fn mark_all_damaged(&self, pins: &[Cid]) -> Result<()> {
+        for pins in pins.chunks(PAGE) {
+            let cids: Vec<Vec<u8>> = pins.iter().map(Cid::to_bytes).collect();
+            let items = self.store.get(&cids).await?;
+            for item in items.values().filter(|item| item.is_complete()) {
+                self.mark_damaged(item, "a block is missing or damaged".to_owned()).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes a pinned copy stop counting, and queues its repair.

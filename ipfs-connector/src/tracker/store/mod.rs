@@ -431,6 +431,12 @@ impl Store {
         rows::incomplete(&mut connection, limit).await
     }
 
+    /// Whether a copy waits for a repair.
+    pub async fn has_damaged(&self) -> Result<bool> {
+        let mut connection = self.reader().await?;
+        rows::has_damaged(&mut connection).await
+    }
+
     pub async fn count_held(&self, reason: HoldReason) -> Result<u64> {
         let mut connection = self.reader().await?;
         rows::count_held(&mut connection, reason).await

@@ -283,6 +283,14 @@ pub(super) async fn incomplete(connection: &mut SqliteConnection, limit: usize) 
     Ok(rows.iter().map(incomplete).collect())
 }
 
+/// Looks at the same rows as [`incomplete`].
+pub(super) async fn has_damaged(connection: &mut SqliteConnection) -> Result<bool> {
+    let sql = "SELECT EXISTS (SELECT 1 FROM items INDEXED BY items_in_error WHERE status & 4108 <> 0 AND reason = ?1) \
+               OR EXISTS (SELECT 1 FROM items INDEXED BY items_planned WHERE next_try IS NOT NULL AND reason = ?1)";
+    let query = sqlx::query_scalar(sql).bind(Reason::Damaged as i32);
+    query.fetch_one(connection).await.map_err(store_error("look for damaged copies"))
+}
+
 pub(super) async fn count_held(connection: &mut SqliteConnection, reason: HoldReason) -> Result<u64> {
     let count: i64 = sqlx::query_scalar("SELECT count(*) FROM items WHERE hold = ? AND hold > 0")
         .bind(reason.number())
