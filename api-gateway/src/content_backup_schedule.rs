@@ -7,6 +7,8 @@ use pinfold_common::config::File;
 use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result};
 
+pub const WORKER: &str = "content-backups";
+
 #[derive(Clone)]
 pub struct Schedule {
     pub target: String,
@@ -38,11 +40,6 @@ impl Schedule {
             monthly: Some(number("backup.target_keep_monthly")?),
             interval: Some(interval),
         };
-        Ok(Some(Schedule {
-            target,
-            interval,
-            keep,
-            worker: Worker::in_one_step("content-backups", "byte").startable(),
-        }))
+        Ok(Some(Schedule { target, interval, keep, worker: Worker::in_one_step(WORKER, "byte").startable() }))
     }
 }

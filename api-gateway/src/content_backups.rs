@@ -8,14 +8,16 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
 use pinfold_backup::{BackedUpCluster, Progress, Target};
+use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{call, explain_call};
+use pinfold_common::content_backups::{new_disk_command, target_id};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::consensus::{Consistency, ExportCall, StatusCall};
-use pinfold_proto::types::{ContentBackups, RecordBackupCall};
+use pinfold_proto::types::{ContentBackups, FailedBackup, RecordBackupCall};
 
 use crate::cluster::{Cluster, WRITE_DEADLINE, fanout, public_export};
 use crate::content_backup_schedule::Schedule;
@@ -33,7 +35,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 impl Schedule {
     /// Runs until `shutdown`. `scratch` is a folder for temporary files.
     pub async fn run(self, cluster: Arc<Cluster>, scratch: PathBuf, shutdown: Shutdown) {
-        let work = async {
+        let work = || async {
             let mut pause = Duration::ZERO;
             loop {
                 let is_requested = self.worker.sleep_unless_requested(pause).await;
@@ -49,7 +51,7 @@ impl Schedule {
                 };
             }
         };
-        shutdown.race(work).await;
+        shutdown.race(self.worker.supervise(work)).await;
     }
 
     /// The time until the next backup is due. The cluster remembers the last one, so restarts do not matter.
@@ -59,9 +61,14 @@ impl Schedule {
         if status.pins == 0 {
             return Err(Error::unavailable("there are no pins"));
         }
-        let recorded = self.record(cluster, 0).await?.last_good_seconds;
         // The recorded backup may be in another target. If this one cannot be read, the backup will say why.
-        let last = recorded.min(self.newest_in_target(cluster, scratch).await.unwrap_or(0));
+        let in_target = self.newest_in_target(cluster, scratch).await;
+        let used_target = if in_target.is_some() { target_id(&self.target) } else { Vec::new() };
+        let known = self.record(cluster, RecordBackupCall { used_target, ..RecordBackupCall::default() }).await?;
+        if known.failures.iter().any(|failure| failure.peer_id == cluster.own.to_bytes()) {
+            return Ok(Duration::ZERO);
+        }
+        let last = known.last_good_seconds.min(in_target.unwrap_or(0));
         // A time far in the future comes from a wrong clock, and must not delay the next backup until then.
         let age_seconds = Timestamp::now().seconds.abs_diff(last);
         Ok(self.interval.saturating_sub(Duration::from_secs(age_seconds)))
@@ -76,9 +83,9 @@ impl Schedule {
         Some(newest.created.seconds)
     }
 
-    async fn record(&self, cluster: &Cluster, good_seconds: i64) -> Result<ContentBackups> {
-        let max_age_seconds = self.interval.as_secs().saturating_mul(2).max(1);
-        let request = RecordBackupCall { good_seconds, max_age_seconds: Some(max_age_seconds) };
+    async fn record(&self, cluster: &Cluster, request: RecordBackupCall) -> Result<ContentBackups> {
+        let max_age_seconds = Some(self.interval.as_secs().saturating_mul(2).max(1));
+        let request = RecordBackupCall { max_age_seconds, ..request };
         call("record the backup", WRITE_DEADLINE, cluster.space().record_backup(request)).await
     }
 
@@ -97,29 +104,61 @@ impl Schedule {
                 break result;
             }
         };
+
+        let mut outcome = own_result(cluster);
+        if let Err(error) = &result {
+            tracing::error!(%error, "the backup of the content has failed");
+            outcome.error = error.to_string();
+            if outcome.error.contains(&new_disk_command(&self.target)) {
+                outcome.absent_target.clone_from(&self.target);
+            }
+        }
+        let request = RecordBackupCall { scheduled: Some(outcome), ..RecordBackupCall::default() };
+        let recorded = self.record(cluster, request).await;
         run.finish(&result);
-        let Err(error) = result else { return Duration::ZERO };
-        tracing::error!(%error, "the backup of the content has failed");
-        RETRY_PAUSE.min(self.interval)
+        if result.is_ok() && recorded.is_ok() { Duration::ZERO } else { RETRY_PAUSE.min(self.interval) }
     }
 
     /// Writes one backup, and records it in the cluster if it is complete.
     async fn push(&self, cluster: &Cluster, scratch: &Path, progress: &Progress) -> Result<()> {
-        let pushed = {
-            let target = Target::create(&self.target, scratch).await?;
-            pinfold_backup::push(&target, cluster, self.keep, progress).await?
-        };
+        let known = self.record(cluster, RecordBackupCall::default()).await?;
+        let target = Target::for_push(&self.target, scratch, &known).await?;
+        let used_target = target_id(&self.target);
+        self.record(cluster, RecordBackupCall { used_target, ..RecordBackupCall::default() }).await?;
+        let pushed = pinfold_backup::push(&target, cluster, self.keep, progress).await?;
         if let Some(pin) = pushed.missing.pins.first() {
             let message = format!("the backup is incomplete: no available peer has all blocks of {pin}");
             return Err(Error::unavailable(message));
         }
         tracing::info!(name = pushed.manifest.name, uploaded_bytes = pushed.uploaded_bytes, "backed up the content");
-        self.record(cluster, pushed.manifest.created.seconds).await?;
+        let good_seconds = pushed.manifest.created.seconds;
+        self.record(cluster, RecordBackupCall { good_seconds, ..RecordBackupCall::default() }).await?;
         if let Some(backup) = pushed.pruned?.blocks_kept_for {
             tracing::warn!(backup, "no blocks are deleted until this backup has expired, because its gaps are unknown");
         }
         Ok(())
     }
+}
+
+/// The result of this peer's schedule, without an error.
+fn own_result(cluster: &Cluster) -> FailedBackup {
+    let peername = cluster.view().peerset.get(&cluster.own).map(|own| own.name.clone()).unwrap_or_default();
+    FailedBackup { peer_id: cluster.own.to_bytes(), peername, ..FailedBackup::default() }
+}
+
+/// Ends the failure of a schedule that this peer no longer has.
+pub async fn withdraw_failure(cluster: Arc<Cluster>, shutdown: Shutdown) {
+    let work = async {
+        let mut backoff = Backoff::new(IDLE_PAUSE, RETRY_PAUSE);
+        loop {
+            tokio::time::sleep(backoff.pause()).await;
+            let request = RecordBackupCall { scheduled: Some(own_result(&cluster)), ..RecordBackupCall::default() };
+            if call("record the backup", WRITE_DEADLINE, cluster.space().record_backup(request)).await.is_ok() {
+                return;
+            }
+        }
+    };
+    shutdown.race(work).await;
 }
 
 #[tonic::async_trait]

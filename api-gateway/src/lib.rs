@@ -115,6 +115,9 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
             schedule.run(cluster.clone(), config.folder.clone(), shutdown.clone()),
             shutdown.clone(),
         ));
+    } else {
+        let withdrawing = content_backups::withdraw_failure(cluster.clone(), shutdown.clone());
+        tasks.spawn(finite("content backups", withdrawing, shutdown.clone()));
     }
     let reporting = operations::report_readiness(cluster, shutdown.clone());
     tasks.spawn(finite("readiness report", reporting, shutdown.clone()));

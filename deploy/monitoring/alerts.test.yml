@@ -13,6 +13,7 @@ tests:
       - {series: 'pinfold_consensus_pins_unavailable{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_consensus_pins_damaged{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_consensus_pins_badly_spread{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_consensus_content_backup_failures{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_consensus_content_backup_overdue{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_intact_backups{peer="a"}', values: "0x5 1x1500"}
       - {series: 'pinfold_consensus_repin_stopped{peer="a"}', values: "0x1500"}
@@ -75,6 +76,7 @@ tests:
       - {series: 'pinfold_consensus_pins_under_replicated{peer="a"}', values: "5x3000"}
       - {series: 'pinfold_monitor_peers{peer="a", state="away"}', values: "1x3000"}
       - {series: 'pinfold_consensus_pins_badly_spread{peer="a"}', values: "4x3000"}
+      - {series: 'pinfold_consensus_content_backup_failures{peer="a"}', values: "1x3000"}
       - {series: 'pinfold_consensus_content_backup_overdue{peer="a"}', values: "1x3000"}
       - {series: 'pinfold_network_unreachable{peer="b"}', values: "1x3000"}
       - {series: 'pinfold_ipfs_up{peer="b"}', values: "0x3000"}
@@ -94,6 +96,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="PinfoldBackupOld"}', value: 1}
           - {labels: '{alertname="PinfoldCertificateExpires"}', value: 1}
+          - {labels: '{alertname="PinfoldContentBackupFails"}', value: 1}
           - {labels: '{alertname="PinfoldContentBackupOld"}', value: 1}
           - {labels: '{alertname="PinfoldDiskFull"}', value: 1}
           - {labels: '{alertname="PinfoldIpfsDown"}', value: 1}

@@ -156,6 +156,14 @@ groups:
           summary: "{{ $value }} pins have several copies in one failure domain"
           description: "`ctl rebalance --apply` spreads them."
 
+      - alert: PinfoldContentBackupFails
+        expr: max(pinfold_consensus_content_backup_failures) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last scheduled backup of the content has failed"
+          description: "`ctl doctor` names the peer and the cause."
+
       - alert: PinfoldContentBackupOld
         expr: max(pinfold_consensus_content_backup_overdue) > 0
         for: 1h

@@ -5,16 +5,20 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use pinfold_common::Result;
 use pinfold_common::channel::{call, explain_call};
+use pinfold_common::content_backups::target_id;
+use pinfold_common::ids::shorten;
 use pinfold_common::json::GlobalRepoGcJson;
 use pinfold_common::telemetry::levels::directives;
+use pinfold_common::workers::Change;
+use pinfold_common::{Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::api::PeerLogLevels;
+use pinfold_proto::connector::NewDiskCall;
 use pinfold_proto::consensus::{CreateBackupCall, ExportCall, ExportReply, ListBackupsCall, LogLevelsCall};
 use pinfold_proto::types::{
-    Backup, MaintainCall, MaintainReply, MoveCall, Pin, RepinChangeCall, RepinStatusCall, RepinStatusReply,
-    RotateSecretCall, RotateSecretReply, UnsatisfiedCall, UnsatisfiedReply,
+    Backup, MaintainCall, MaintainReply, MoveCall, Pin, RecordBackupCall, RepinChangeCall, RepinStatusCall,
+    RepinStatusReply, RotateSecretCall, RotateSecretReply, UnsatisfiedCall, UnsatisfiedReply,
 };
 
 use super::audit::{self, CidList, peer_name};
@@ -22,6 +26,7 @@ use super::{Operations, Permission};
 use crate::auth::User;
 use crate::cluster::fanout::{self, Scope};
 use crate::cluster::{READ_DEADLINE, WRITE_DEADLINE};
+use crate::content_backup_schedule::WORKER;
 
 /// Timeout for exports and backups. Both copy the whole state first, which takes some seconds per million pins.
 const COPY_DEADLINE: Duration = Duration::from_secs(600);
@@ -129,6 +134,46 @@ impl Operations {
         let created = call("create a backup", COPY_DEADLINE, self.cluster.state().create_backup(request)).await;
         audit::record(user, "create backup", &audit::WHOLE, &created);
         Ok(created?.backup.unwrap_or_default())
+    }
+
+    /// Says that `place` is empty because its disk is new. It is the data folder of this peer, or a target of backups.
+    pub async fn new_disk(&self, user: &User, place: &str) -> Result<api::NewDiskReply> {
+        user.require(Permission::Admin)?;
+        let accepted = self.accept_new_disk(place).await;
+        audit::record(user, "accept a new disk", &shorten(place), &accepted);
+        accepted
+    }
+
+    async fn accept_new_disk(&self, place: &str) -> Result<api::NewDiskReply> {
+        if !place.starts_with('/') && !place.contains("://") {
+            return Err(Error::invalid("place: must be an absolute path, or s3://<bucket>/<prefix>"));
+        }
+        let request = NewDiskCall { folder: place.to_owned() };
+        let folder = call("accept the new disk", WRITE_DEADLINE, self.cluster.node().new_disk(request)).await;
+        if folder.as_ref().is_ok_and(|reply| reply.was_absent) {
+            return Ok(api::NewDiskReply { data_folder: true, backup_target: false });
+        }
+
+        let record = async |request| {
+            call("accept the new disk", WRITE_DEADLINE, self.cluster.space().record_backup(request)).await
+        };
+        let new_target = target_id(place);
+        let known = record(RecordBackupCall::default()).await?;
+        if !known.used_targets.contains(&new_target) {
+            folder?;
+            return Err(Error::not_found(format!(
+                "{} is neither a data folder that this peer waits for, nor a target that has had backups; `ctl doctor` \
+                 names the peer and the place",
+                shorten(place)
+            )));
+        }
+        let has_failed = known.failures.iter().any(|failure| target_id(&failure.absent_target) == new_target);
+        record(RecordBackupCall { new_target, ..RecordBackupCall::default() }).await?;
+        if has_failed && let Some(schedule) = self.workers.iter().find(|worker| worker.name() == WORKER) {
+            // A paused schedule stays paused.
+            let _ = schedule.change(Change::Start);
+        }
+        Ok(api::NewDiskReply { data_folder: false, backup_target: true })
     }
 
     pub async fn backups(&self, user: &User) -> Result<Vec<Backup>> {

@@ -38,6 +38,7 @@ pub use health::{Shortage, report_readiness};
 pub use ipfs_path::check_path;
 pub use objects::{ListObjects, ObjectList, ObjectStatus};
 pub use pins::{ListRequest, PinChunk};
+pub use removals::IfGone;
 pub use search::SearchPage;
 pub use wait::MAX_WAIT;
 

@@ -10,11 +10,25 @@ use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::RemovedReply;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, PinCall, PinReply, RemovalsCall, RemovalsReply, UnpinCall};
+use pinfold_proto::types::RemovedContent;
 use pinfold_proto::{Permission, types};
 
 use super::{Operations, audit};
 use crate::auth::User;
-use crate::cluster::READ_DEADLINE;
+use crate::cluster::{READ_DEADLINE, fanout};
+
+/// What to do with a removed pin whose content no peer has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfGone {
+    Refuse,
+    Restore,
+}
+
+pub struct RestoredPin {
+    pub reply: PinReply,
+    /// Why the content may be missing. Empty if a peer has it.
+    pub warning: String,
+}
 
 impl Operations {
     /// Returns a page of removals, the newest first. `after` is empty, or `next` of the previous page.
@@ -26,7 +40,18 @@ impl Operations {
             after.parse().map_err(|_| Error::invalid("after: not a value of `next`"))?
         };
         let RemovalsReply { removals, next } = self.removals(Selection::Before(before)).await?;
-        Ok(RemovedReply { removals, next: if next == 0 { String::new() } else { next.to_string() } })
+        let next = if next == 0 { String::new() } else { next.to_string() };
+        Ok(RemovedReply { removals, next, contents: Vec::new() })
+    }
+
+    /// Like [`Operations::removed`], but also asks the peers what has become of the content.
+    pub async fn removed_with_content(&self, user: &User, after: &str) -> Result<RemovedReply> {
+        let page = self.removed(user, after).await?;
+        let remainders = fanout::remainders(&self.cluster, &page.removals).await;
+        Ok(RemovedReply {
+            contents: remainders.into_iter().map(|remainder| remainder.content.into()).collect(),
+            ..page
+        })
     }
 
     /// Returns the last removal of a CID that is not pinned.
@@ -42,14 +67,14 @@ impl Operations {
 
     /// Pins a removed pin again. An administrator gives it back to its owners; anybody else becomes its owner. Changes
     /// nothing if the CID is pinned.
-    pub async fn restore(&self, user: &User, cid: &Cid) -> Result<PinReply> {
+    pub async fn restore(&self, user: &User, cid: &Cid, if_gone: IfGone) -> Result<RestoredPin> {
         user.require(Permission::Pin)?;
-        let restored = self.restore_if_removed(user, cid).await;
+        let restored = self.restore_if_removed(user, cid, if_gone).await;
         audit::record(user, "restore", cid, &restored);
         restored
     }
 
-    async fn restore_if_removed(&self, user: &User, cid: &Cid) -> Result<PinReply> {
+    async fn restore_if_removed(&self, user: &User, cid: &Cid, if_gone: IfGone) -> Result<RestoredPin> {
         let Some(removal) = self.removal(user, cid).await? else {
             let current = self.get(user, cid, Consistency::Local).await?;
             let unknown = || {
@@ -57,21 +82,38 @@ impl Operations {
                     "no pin with this CID has been removed in the last 30 days; see `ctl pin ls --removed`",
                 )
             };
-            return Ok(PinReply {
-                pin: Some(current.pin.ok_or_else(unknown)?),
-                index: current.index,
-                ..PinReply::default()
-            });
+            let pin = Some(current.pin.ok_or_else(unknown)?);
+            let reply = PinReply { pin, index: current.index, ..PinReply::default() };
+            return Ok(RestoredPin { reply, warning: String::new() });
         };
         if removal.purged {
             return Err(Error::rejected("the pin has been purged, so it cannot be restored"));
         }
+        let remainder =
+            fanout::remainders(&self.cluster, std::slice::from_ref(&removal)).await.pop().unwrap_or_default();
+        let warning = match (remainder.content, if_gone) {
+            (RemovedContent::Present, _) => String::new(),
+            (RemovedContent::Unknown, _) => {
+                format!("{} cannot tell now whether the content is still there", remainder.unasked.join(" and "))
+            }
+            (RemovedContent::NeverStored, _) => "the cluster has never had all of the content".to_owned(),
+            (RemovedContent::Gone, IfGone::Restore) => {
+                "the content is gone; the pin counts as lost until the peers have fetched it".to_owned()
+            }
+            (RemovedContent::Gone, IfGone::Refuse) => {
+                return Err(Error::rejected(format!(
+                    "the content is gone: no peer has all of it; get it back with `ctl backup restore <target> {cid}`, \
+                     or add --force to fetch it from the IPFS network"
+                )));
+            }
+        };
+
         let mut pin = removal.pin.unwrap_or_default();
         if user.require(Permission::Admin).is_err() {
             pin.owners.clear();
             pin.owner_options.clear();
         }
-        self.pin_again(pin, user.requester()).await
+        Ok(RestoredPin { reply: self.pin_again(pin, user.requester()).await?, warning })
     }
 
     /// Quotas apply only if the requester is not an administrator.
@@ -86,7 +128,7 @@ impl Operations {
             requester,
             ..PinRequest::new(pin.cid)
         };
-        let saved = Some(Box::new(Pin { allocations: Vec::new(), ..pin }.into()));
+        let saved = Some(Box::new(pin.into()));
         let request = PinRequest { saved, ..request };
         self.cluster.pin(PinCall { request: Some(request.into()), request_key: Vec::new() }).await
     }
@@ -151,6 +193,5 @@ fn revived(mut pin: Pin, heir: &str, now: Timestamp) -> Pin {
         }
     }
     pin.options.pin_update = None;
-    // The content may have been collected, and a pin that was stored would then count as lost.
-    Pin { leaving: Vec::new(), timestamp: now, stored: false, size_bytes: 0, measured: false, ..pin }
+    pin
 }

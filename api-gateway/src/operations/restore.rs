@@ -14,7 +14,7 @@ use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::change_name_call;
 use pinfold_proto::{api, types};
 
-use super::add::{self, AddContext, AddParams};
+use super::add::{self, AddContext, AddParams, Restored};
 use super::{Operations, Permission, audit};
 use crate::auth::User;
 use crate::cluster::WRITE_DEADLINE;
@@ -70,13 +70,10 @@ impl Operations {
             |block: api::RestoredBlock| Ok::<_, Error>(Block { cid: cid_from_bytes(&block.cid)?, data: block.data });
         let blocks = groups.map_ok(|blocks| futures::stream::iter(blocks.into_iter().map(block))).try_flatten();
         let context = AddContext { budget: self.upload_budget(), requester: user.requester(), ..self.uploads.clone() };
-        if add::restore(&context, &params, blocks).await? {
-            return Ok(());
-        }
-
-        // There were no blocks, so nothing has been pinned yet.
+        let Restored::WithoutBlocks(peers) = add::restore(&context, &params, blocks).await? else { return Ok(()) };
         let request = |(cid, pin): (&Cid, &types::Pin)| PinRequest {
             saved: Some(Box::new(pin.clone())),
+            user_allocations: peers.clone(),
             requester: user.requester(),
             ..PinRequest::new(*cid)
         };

@@ -160,6 +160,10 @@ impl Pins for Consensus {
         Ok(Response::new(Default::default()))
     }
 
+    async fn position(&self, _: Request<consensus::PositionCall>) -> Answer<consensus::Cursor> {
+        Err(Error::unavailable("not in these tests").into())
+    }
+
     async fn replication(&self, _: Request<consensus::ReplicationCall>) -> Answer<consensus::ReplicationReply> {
         Err(Error::unavailable("not in these tests").into())
     }
@@ -448,6 +452,10 @@ impl Node for Connector {
 
     async fn swarm(&self, _: Request<connector::SwarmCall>) -> Answer<connector::SwarmReply> {
         Ok(Response::new(connector::SwarmReply::default()))
+    }
+
+    async fn new_disk(&self, _: Request<connector::NewDiskCall>) -> Answer<connector::NewDiskReply> {
+        Ok(Response::new(connector::NewDiskReply::default()))
     }
 
     async fn dial(&self, _: Request<connector::DialCall>) -> Answer<connector::DialReply> {

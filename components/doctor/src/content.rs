@@ -1,10 +1,11 @@
 //! Finds pins whose content is not safe.
 
-use pinfold_common::content_backups::is_overdue;
+use pinfold_common::content_backups::{is_overdue, new_disk_command};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::phrases::count;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::ReplicationReply;
+use pinfold_proto::types::{ContentBackups, FailedBackup};
 
 use super::finding::{Finding, Severity, list};
 
@@ -19,8 +20,8 @@ pub fn copies(counted: &ReplicationReply) -> Vec<Finding> {
             "lost",
             format!("No available peer has a complete copy of {}.", pins(counted.lost, &counted.lost_cids)),
             "This content cannot be read in full.",
-            "Bring back a peer or a disk that had a copy, or upload the content again. `ctl pin verify <cid>` names the \
-             files that are affected.",
+            "Bring back a peer or a disk that had a copy, run `ctl backup restore <target> <cid>`, or upload the content \
+             again. `ctl pin verify <cid>` names the files that are affected.",
         ));
     }
     if counted.damaged > 0 {
@@ -50,19 +51,7 @@ pub fn copies(counted: &ReplicationReply) -> Vec<Finding> {
             "Run `ctl rebalance --apply`.",
         ));
     }
-    if let Some(backups) = counted.backups.filter(|backups| is_overdue(backups, Timestamp::now().seconds)) {
-        let what = match backups.last_good_seconds {
-            0 => "No backup of the content has succeeded yet.".to_owned(),
-            seconds => format!("The last good backup of the content is from {}.", Timestamp::from_seconds(seconds)),
-        };
-        findings.push(Finding::new(
-            Severity::Risk,
-            "content-backup",
-            what,
-            "Newer content would be lost together with the site.",
-            "See `ctl workers` on the peer that has `backup.target`, or run `ctl backup push <target>`.",
-        ));
-    }
+    findings.extend(counted.backups.iter().flat_map(backups));
     let explained = counted.lost + counted.unavailable + counted.damaged + counted.copying;
     if counted.under_replicated > explained {
         findings.push(Finding::new(
@@ -74,6 +63,36 @@ pub fn copies(counted: &ReplicationReply) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+fn backups(backups: &ContentBackups) -> Vec<Finding> {
+    let last_good = match backups.last_good_seconds {
+        0 => "No backup of the content has succeeded yet.".to_owned(),
+        seconds => format!("The last good backup of the content is from {}.", Timestamp::from_seconds(seconds)),
+    };
+    if backups.failures.is_empty() && is_overdue(backups, Timestamp::now().seconds) {
+        let why = "Newer content would be lost together with the site.";
+        let action = "See `ctl workers` on the peer that has `backup.target`, or run `ctl backup push <target>`.";
+        return vec![Finding::new(Severity::Risk, "content-backup", last_good, why, action)];
+    }
+
+    let finding = |failure: &FailedBackup| {
+        let name = &failure.peername;
+        let when = Timestamp::from_seconds(failure.seconds);
+        let (problem, action) = match failure.absent_target.as_str() {
+            "" => (
+                failure.error.clone(),
+                format!("Remove the cause, and run `ctl workers start content-backups` on {name}."),
+            ),
+            target => (
+                format!("{target} has had backups, and is now empty"),
+                format!("Mount its disk on {name}. If the disk is new, run `{}` there.", new_disk_command(target)),
+            ),
+        };
+        let what = format!("The scheduled backup of {name} has failed at {when}: {problem}.");
+        Finding::new(Severity::Risk, "content-backup", what, last_good.clone(), action)
+    };
+    backups.failures.iter().map(finding).collect()
 }
 
 /// Returns a text such as "5 pins (A, B, C and 2 more)".

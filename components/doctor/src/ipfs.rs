@@ -1,17 +1,24 @@
 //! Finds problems in the settings of the peers' IPFS nodes.
 
+use pinfold_common::content_backups::new_disk_command;
 use pinfold_common::size::size_text;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::{GcMode, NodeSettingsReply};
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Severity, list};
 
 /// Kubo's storage limit is reported as too low if the free disk space exceeds the space left below the limit by this
 /// factor.
 const MUCH_LARGER: u64 = 4;
+/// Time for which an emptied block store is reported.
+const EMPTIED_NOTICE_SECONDS: u64 = 7 * 24 * 3600;
 
 /// Checks the settings of one peer's IPFS node. `members` is the number of peers in the cluster.
 pub fn settings(name: &str, node: &NodeSettingsReply, members: u64) -> Vec<Finding> {
     [
+        absent_disk(name, node),
+        emptied_store(name, node, Timestamp::now().seconds),
+        remains(name, node),
         garbage_collection(name, node),
         manual_collection(name, node),
         storage(name, node),
@@ -20,6 +27,52 @@ pub fn settings(name: &str, node: &NodeSettingsReply, members: u64) -> Vec<Findi
     .into_iter()
     .flatten()
     .collect()
+}
+
+fn absent_disk(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    let folder = &node.absent_folder;
+    if folder.is_empty() {
+        return None;
+    }
+    Some(Finding::new(
+        Severity::Failure,
+        "absent-disk",
+        format!("{folder} on {name} has held blocks, and is now empty."),
+        "Its disk is probably not mounted. The peer votes, but stores nothing, so that it does not fill another disk.",
+        format!(
+            "Mount the disk; the peer then continues by itself. If the disk is new, run `{}` on {name}.",
+            new_disk_command(folder)
+        ),
+    ))
+}
+
+fn emptied_store(name: &str, node: &NodeSettingsReply, now: i64) -> Option<Finding> {
+    if node.emptied_seconds == 0 || now.abs_diff(node.emptied_seconds) > EMPTIED_NOTICE_SECONDS {
+        return None;
+    }
+    Some(Finding::new(
+        Severity::Advice,
+        "emptied-store",
+        format!(
+            "The block store of {name} was empty at {}, although it had held blocks.",
+            Timestamp::from_seconds(node.emptied_seconds)
+        ),
+        "The peer has begun a new store, and refills it from the other peers. Content that only it had is lost.",
+        "If you did not expect this, check the disk of that peer.",
+    ))
+}
+
+fn remains(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    if node.remains.is_empty() {
+        return None;
+    }
+    Some(Finding::new(
+        Severity::Advice,
+        "damaged-index",
+        format!("{name} has rebuilt a damaged index, and keeps what it could not read in {}.", list(&node.remains)),
+        "Its disk may be failing. While a pin lacks a block, each scrub looks there again.",
+        "Check the disk. When `ctl health` shows no lost pins, you can delete what is kept.",
+    ))
 }
 
 fn garbage_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
@@ -113,7 +166,6 @@ mod tests {
 
     fn kubo() -> NodeSettingsReply {
         NodeSettingsReply {
-            network: None,
             backend: "kubo".to_owned(),
             gc_mode: GcMode::OnRequest.into(),
             repo_size_bytes: 10 * GB,
@@ -121,9 +173,7 @@ mod tests {
             disk_free_bytes: 90 * GB,
             connections: 20,
             max_connections: 96,
-            blocks: 0,
-            collects_only_on_request: false,
-            garbage_bytes: 0,
+            ..NodeSettingsReply::default()
         }
     }
 

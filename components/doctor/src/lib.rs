@@ -114,6 +114,10 @@ impl Doctor {
             false => silent.collect(),
         };
         let mut findings = own::services(&own);
+        if nodes.iter().any(|(name, node)| *name == own.peer.name && !node.absent_folder.is_empty()) {
+            // The finding about the disk says the same, and what to do.
+            findings.retain(|finding| finding.kind != "ipfs");
+        }
         findings.extend(own::alerts(&alerts, &reported));
         findings.extend(copies.iter().flat_map(content::copies));
         let election_timeout = election_timeout(&own);

@@ -113,12 +113,16 @@ fn not_ready(own: &Own) -> Vec<Finding> {
         ));
     }
     if let Some(node) = own.node.as_ref().filter(|node| !node.ready) {
+        let action = match node.backend.as_str() {
+            "kubo" => "Start Kubo, and check `ipfs_connector.ipfshttp.node_multiaddress` in service.json.",
+            _ => "Check the disk with `ipfs.embedded.folder`, and the log of ipfs-connector.",
+        };
         findings.push(Finding::new(
             Severity::Failure,
             "ipfs",
             format!("The IPFS node of this peer does not work: {}.", node.not_ready_reason),
             "Nothing is pinned on this peer until the node is back.",
-            "Start Kubo, and check `ipfs_connector.ipfshttp.node_multiaddress` in service.json.",
+            action,
         ));
     }
     findings

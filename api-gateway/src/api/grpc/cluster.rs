@@ -144,6 +144,10 @@ impl cluster_server::Cluster for ClusterApi {
         Ok(Response::new(api::WorkersReply { peers }))
     }
 
+    async fn new_disk(&self, request: Request<api::NewDiskRequest>) -> Result<Response<api::NewDiskReply>, Status> {
+        Ok(Response::new(self.0.new_disk(&user_of(&request)?, &request.get_ref().place).await?))
+    }
+
     async fn change_worker(
         &self,
         request: Request<api::ChangeWorkerRequest>,

@@ -19,7 +19,7 @@ use super::{check_key, user_of};
 use crate::auth::User;
 use crate::cluster::fanout::{Asked, Listing, ListingRequest, Scope};
 use crate::cluster::found;
-use crate::operations::{ListRequest, NameMatch, Operations, PinChunk, SearchPage, SearchQuery};
+use crate::operations::{IfGone, ListRequest, NameMatch, Operations, PinChunk, SearchPage, SearchQuery};
 
 /// Maximum number of pins or CIDs in one request.
 const MAX_ITEMS: usize = 1000;
@@ -64,7 +64,7 @@ impl PinsApi {
 }
 
 fn pinned(reply: PinReply) -> Response<api::PinnedItem> {
-    Response::new(api::PinnedItem { pin: reply.pin, index: reply.index, stale: false })
+    Response::new(api::PinnedItem { pin: reply.pin, index: reply.index, stale: false, warning: String::new() })
 }
 
 /// Parses a pin request. Fails if no IPFS node could carry it out.
@@ -145,11 +145,22 @@ impl pins_server::Pins for PinsApi {
     }
 
     async fn removed(&self, request: Request<api::RemovedRequest>) -> Result<Response<api::RemovedReply>, Status> {
-        Ok(Response::new(self.0.removed(&user_of(&request)?, &request.get_ref().after).await?))
+        let user = user_of(&request)?;
+        let api::RemovedRequest { after, with_content } = request.into_inner();
+        let page = if with_content {
+            self.0.removed_with_content(&user, &after).await?
+        } else {
+            self.0.removed(&user, &after).await?
+        };
+        Ok(Response::new(page))
     }
 
     async fn restore(&self, request: Request<api::RestoreRequest>) -> Result<Response<api::PinnedItem>, Status> {
-        Ok(pinned(self.0.restore(&user_of(&request)?, &cid_from_bytes(&request.get_ref().cid)?).await?))
+        let user = user_of(&request)?;
+        let api::RestoreRequest { cid, force } = request.into_inner();
+        let if_gone = if force { IfGone::Restore } else { IfGone::Refuse };
+        let restored = self.0.restore(&user, &cid_from_bytes(&cid)?, if_gone).await?;
+        Ok(pinned(restored.reply).map(|item| api::PinnedItem { warning: restored.warning, ..item }))
     }
 
     async fn get(&self, request: Request<api::GetRequest>) -> Result<Response<api::PinnedItem>, Status> {
@@ -158,7 +169,7 @@ impl pins_server::Pins for PinsApi {
         let reply = self.0.get(&user, &cid_from_bytes(&cid)?, consistency(consistent)).await?;
         let index = reply.index;
         let stale = reply.stale;
-        Ok(Response::new(api::PinnedItem { pin: Some(found(reply)?), index, stale }))
+        Ok(Response::new(api::PinnedItem { pin: Some(found(reply)?), index, stale, warning: String::new() }))
     }
 
     async fn list(&self, request: Request<api::ListRequest>) -> Result<Response<Self::ListStream>, Status> {

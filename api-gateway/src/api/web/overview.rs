@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use pinfold_common::Result;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::Permission;
 
 use super::controls::{Tone, bar, percent, tag};
@@ -9,7 +10,7 @@ use super::layout::{Content, Pace, Section};
 use super::picture::{PeerRow, Picture, PinCount};
 use super::remarks::Remark;
 use super::routes::ROOT;
-use super::text::{count, number, sentence, size};
+use super::text::{count, number, sentence, size, time};
 use super::visitor::Visitor;
 use super::{Web, add};
 
@@ -31,6 +32,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
             }
             div {
                 (remarks(&picture.remarks()))
+                (last_backup(&picture))
                 @if visitor.may(Permission::Pin) { (add::short_form(visitor)) }
             }
         }
@@ -135,6 +137,23 @@ pub fn disk_of(peer: &PeerRow<'_>) -> Markup {
     html! {
         (bar(disk.used_bytes, disk.capacity_bytes, tone))
         small { (size(free)) " free" }
+    }
+}
+
+/// Empty if the cluster neither has nor expects a backup with content.
+fn last_backup(picture: &Picture) -> Markup {
+    let backups = picture.summary().and_then(|summary| summary.backups.as_ref());
+    html! {
+        @if let Some(backups) = backups.filter(|backups| backups.last_good_seconds > 0 || backups.max_age_seconds > 0) {
+            section.card aria-labelledby="backup" {
+                h2 id="backup" { "Last good backup with content" }
+                @if backups.last_good_seconds > 0 {
+                    p { (time(Timestamp::from_seconds(backups.last_good_seconds), picture.now)) }
+                } @else {
+                    p.soft { "There is none yet." }
+                }
+            }
+        }
     }
 }
 

@@ -1,8 +1,11 @@
 //! Lists what needs the attention of an operator. Pure functions.
 
 use pinfold_common::alert::REPIN;
+use pinfold_common::content_backups::is_overdue;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::api::SummaryReply;
 use pinfold_proto::types::repin_status_reply::Phase;
+use pinfold_proto::types::{ContentBackups, FailedBackup};
 
 use super::picture::Picture;
 use super::text::{capitalized, count};
@@ -34,7 +37,7 @@ impl Remark {
 fn content(summary: &SummaryReply) -> Vec<Remark> {
     let mut remarks = Vec::new();
     if summary.lost > 0 {
-        let text = "Bring back a peer or a disk that had a copy, or upload the content again.";
+        let text = "Bring back a peer or a disk that had a copy, restore a backup, or upload the content again.";
         let heading = format!("The content of {} is lost", count(summary.lost, "pin"));
         remarks.push(Remark::new(heading, text).with_link("pins?show=lost", "Show lost pins"));
     }
@@ -46,10 +49,25 @@ fn content(summary: &SummaryReply) -> Vec<Remark> {
     remarks
 }
 
+/// Remarks about the backups with content.
+fn content_backups(backups: &ContentBackups, now: Timestamp) -> Vec<Remark> {
+    if backups.failures.is_empty() && is_overdue(backups, now.seconds) {
+        let text = "Newer content would be lost together with the site. `ctl doctor` says what to do.";
+        return vec![Remark::new("The backup with content is overdue", text)];
+    }
+    let remark = |failure: &FailedBackup| {
+        Remark::new(format!("The scheduled backup of {} has failed", failure.peername), &failure.error)
+    };
+    backups.failures.iter().map(remark).collect()
+}
+
 impl Picture {
     /// What needs attention, most urgent first.
     pub fn remarks(&self) -> Vec<Remark> {
         let mut remarks = self.summary().map(content).unwrap_or_default();
+        if let Some(backups) = self.summary().and_then(|summary| summary.backups.as_ref()) {
+            remarks.extend(content_backups(backups, self.now));
+        }
         for service in self.resources.services.iter().filter(|service| !service.reason.is_empty()) {
             let heading = if service.ready { "Warning from" } else { "Not ready:" };
             remarks.push(Remark::new(format!("{heading} {} on this peer", service.name), service.reason.clone()));

@@ -237,12 +237,18 @@ pub async fn add<S: Stream<Item = Result<Input>> + Send + Unpin>(
     upload.finish(roots, Dag::Complete).await
 }
 
-/// Stores blocks from a backup, and pins `params.saved`. Returns false, and pins nothing, if there are no blocks.
+pub enum Restored {
+    Pinned,
+    /// There were no blocks, so nothing has been pinned. These peers should get the pins.
+    WithoutBlocks(Vec<PeerId>),
+}
+
+/// Stores blocks from a backup, and pins `params.saved`.
 pub async fn restore(
     context: &AddContext,
     params: &AddParams,
     blocks: impl Stream<Item = Result<Block>>,
-) -> Result<bool> {
+) -> Result<Restored> {
     // Nobody has to read the events, because there are none.
     let mut upload = Upload::new(context, params, mpsc::channel(1).0);
     let mut blocks = std::pin::pin!(blocks);
@@ -250,11 +256,11 @@ pub async fn restore(
         upload.put(block).await?;
     }
     if upload.allocations().is_empty() {
-        return Ok(false);
+        return Ok(Restored::WithoutBlocks(upload.choose_peers().await?.peers));
     }
     let roots = params.saved.keys().copied().collect();
     upload.finish(roots, Dag::Unknown).await?;
-    Ok(true)
+    Ok(Restored::Pinned)
 }
 
 #[cfg(test)]

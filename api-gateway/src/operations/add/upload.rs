@@ -118,10 +118,24 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
+    /// A backup is restored even if there are fewer peers than its pins ask for.
+    pub async fn choose_peers(&self) -> Result<Allocation> {
+        let params = self.params;
+        let allocate = async |options: PinOptions| {
+            self.context.target.allocate(&options, &params.user_allocations, params.expected_bytes).await
+        };
+        let may_have_fewer = !params.saved.is_empty() && params.pin.replication_factor_min > 1;
+        match allocate(self.options()).await {
+            Err(error) if may_have_fewer && matches!(error.code, Code::NotEnoughPeers | Code::StorageFull) => {
+                allocate(PinOptions { replication_factor_min: 1, ..self.options() }).await
+            }
+            allocated => allocated,
+        }
+    }
+
     async fn allocate(&self) -> Result<Placement> {
         let params = self.params;
-        let allocation =
-            self.context.target.allocate(&self.options(), &params.user_allocations, params.expected_bytes).await?;
+        let allocation = self.choose_peers().await?;
         if allocation.peers.is_empty() {
             return Err(Error::new(Code::NotEnoughPeers, "allocate peers for the upload: no peer can store blocks"));
         }

@@ -7,22 +7,23 @@ use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Result};
 use pinfold_proto::Permission;
-use pinfold_proto::types::Removal;
+use pinfold_proto::types::{Removal, RemovedContent};
 
 use crate::api::web::Web;
-use crate::api::web::controls::button;
+use crate::api::web::controls::{Tone, button, tag};
 use crate::api::web::layout::{Content, Pace, Section};
 use crate::api::web::respond::{Answer, redirect};
 use crate::api::web::routes::ROOT;
 use crate::api::web::text::{short, time};
 use crate::api::web::visitor::Visitor;
+use crate::operations::IfGone;
 
 pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Content> {
-    let page = web.operations.removed(&visitor.user, query.get("after")).await?;
+    let page = web.operations.removed_with_content(&visitor.user, query.get("after")).await?;
     let now = Timestamp::now();
-    let rows = page.removals.iter().filter_map(|removal| {
+    let rows = page.removals.iter().zip(page.contents()).filter_map(|(removal, content)| {
         let pin = removal.pin.as_ref()?;
-        Some((cid_from_bytes(&pin.cid).ok()?, label(pin), removal))
+        Some((cid_from_bytes(&pin.cid).ok()?, label(pin), removal, content))
     });
     let markup = html! {
         h1 { "Removed pins" }
@@ -32,9 +33,9 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
         } @else {
             section.card {
                 table {
-                    thead { tr { th { "Pin" } th { "What happened" } th { "Action" } } }
+                    thead { tr { th { "Pin" } th { "What happened" } th { "Content" } th { "Action" } } }
                     tbody {
-                        @for (cid, name, removal) in rows {
+                        @for (cid, name, removal, content) in rows {
                             tr {
                                 th scope="row" {
                                     a href={ (ROOT) "pins/" (cid) } {
@@ -42,7 +43,8 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
                                     }
                                 }
                                 td { (history(removal, now)) }
-                                td { (restore_button(visitor, &cid, removal)) }
+                                td { (content_tag(content)) }
+                                td { @if content != RemovedContent::Gone { (restore_button(visitor, &cid, removal)) } }
                             }
                         }
                     }
@@ -54,6 +56,15 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
         }
     };
     Ok(Content { title: "Removed pins".to_owned(), section: Section::Pins, pace: Pace::WithPins, markup })
+}
+
+fn content_tag(content: RemovedContent) -> Markup {
+    match content {
+        RemovedContent::Present => tag(Tone::Good, "still there"),
+        RemovedContent::Unknown => tag(Tone::Warning, "unknown"),
+        RemovedContent::Gone => tag(Tone::Bad, "gone"),
+        RemovedContent::NeverStored => tag(Tone::Plain, "never arrived"),
+    }
 }
 
 /// Says who removed a pin, and when.
@@ -75,6 +86,6 @@ pub fn restore_button(visitor: &Visitor, cid: &Cid, removal: &Removal) -> Markup
 
 pub async fn restore(web: &Web, visitor: &Visitor, text: &str) -> Result<Answer> {
     let cid = parse_cid(text)?;
-    web.operations.restore(&visitor.user, &cid).await?;
+    web.operations.restore(&visitor.user, &cid, IfGone::Refuse).await?;
     Ok(redirect(&format!("{ROOT}pins/{cid}?done=restored")))
 }

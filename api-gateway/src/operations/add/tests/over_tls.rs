@@ -126,6 +126,13 @@ impl Pins for Consensus {
         Err(Status::unimplemented("not in this test"))
     }
 
+    async fn position(
+        &self,
+        _: Request<pinfold_proto::consensus::PositionCall>,
+    ) -> Result<Response<pinfold_proto::consensus::Cursor>, Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
     async fn replication(&self, _: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {
         Err(Status::unimplemented("not in this test"))
     }
