@@ -24,6 +24,7 @@ mod ls;
 mod migrate;
 mod mirror;
 mod name;
+mod new_disk;
 pub mod original;
 mod peers;
 mod pin;
@@ -175,6 +176,7 @@ async fn dispatch(cli: Cli) -> Outcome {
             ipfs::scrub::run(&Client::connect(&global).await?, encoding, arguments).await
         }
         Command::Ipfs(Ipfs::Peering) => ipfs::peering::run(&Client::connect(&global).await?).await,
+        Command::NewDisk(arguments) => new_disk::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Workers(arguments) => workers::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Log(Log::Level(arguments)) => log::level(&Client::connect(&global).await?, encoding, arguments).await,
         Command::State(State::Export(arguments)) => state::export(&Client::connect(&global).await?, arguments).await,

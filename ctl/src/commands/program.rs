@@ -29,6 +29,7 @@ use super::log::Log;
 use super::migrate::arguments::Migrate;
 use super::mirror::Mirror;
 use super::name::NameCommand;
+use super::new_disk::NewDisk;
 use super::peers::Peers;
 use super::pin::PinArguments;
 use super::publish::Publish;
@@ -278,6 +279,11 @@ pub enum Command {
     /// A pause or a throttle applies to all peers, and ends when a peer restarts. The search index is shown and changed
     /// only on the contacted peer.
     Workers(Workers),
+    /// Say that a data folder or a backup target is empty because its disk is new.
+    ///
+    /// If such a place has been used and is now empty, Pinfold assumes that its disk is not mounted, and writes nothing
+    /// there. `ctl doctor` names the place.
+    NewDisk(NewDisk),
     /// Show and change the log levels of running peers
     #[command(subcommand)]
     Log(Log),

@@ -1,5 +1,6 @@
 //! The commands `ctl backup …`.
 
+mod files;
 mod pinset;
 mod push;
 mod restore;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use pinfold_backup::{Gaps, Keep, Manifest, Progress, Pruned, Target};
 use pinfold_common::Error;
 
-use crate::cli::{self, CidArg, Encoding, Global};
+use crate::cli::{self, ContentPath, Encoding, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::{output, progress};
 
@@ -55,8 +56,8 @@ pub enum Backup {
         #[command(flatten)]
         history: History,
     },
-    /// Restore pins and their content from a target into a running cluster. Or restore a backup of `ctl backup create`
-    /// on the stopped local peer: this creates a new cluster, which the other peers must join again
+    /// Restore pins and their content from a target into a running cluster, or files into a folder. Or restore a backup
+    /// of `ctl backup create` on the stopped local peer: this creates a new cluster, which the other peers must join again
     #[command(after_help = TARGETS)]
     Restore(BackupRestore),
 }
@@ -111,13 +112,18 @@ pub struct BackupPush {
 pub struct BackupRestore {
     /// A target. Or the folder of a backup of the pinset, or its name as shown by `ctl backup ls`
     pub backup: std::path::PathBuf,
-    /// Restore only these pins from the target [default: all pins, and the users if the cluster has none]
+    /// Restore only these pins from the target [default: all pins, and the users if the cluster has none]. With --to,
+    /// a path such as <cid>/photos/one.jpg is allowed too
     #[arg(value_name = "CID")]
-    pub cids: Vec<CidArg>,
+    pub cids: Vec<ContentPath>,
+    /// Save files instead of restoring pins; this needs no cluster. A single folder is saved as DIR, and everything else
+    /// as DIR/<name>
+    #[arg(long, value_name = "DIR", requires = "cids")]
+    pub to: Option<std::path::PathBuf>,
     /// Name of the backup in the target [default: the newest]
     #[arg(long)]
     pub name: Option<String>,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation. With --to, replace existing files whose content differs
     #[arg(short, long)]
     pub force: bool,
 }
@@ -143,11 +149,20 @@ async fn run_restore(global: &Global, encoding: Encoding, arguments: BackupResto
     if target.contains('/') && !Target::is_named_by(&target) && matches!(arguments.backup.try_exists(), Ok(false)) {
         return Err(Failure::local("restoring", format_args!("the folder {target} does not exist")));
     }
+    if let Some(folder) = &arguments.to {
+        return files::run(encoding, &open(&target).await?, &arguments, folder).await;
+    }
+    if let Some(path) = arguments.cids.iter().find(|path| !path.segments.is_empty()) {
+        return Err(Failure::local(
+            "restoring",
+            format_args!("{path} is not a pin; to save it as a file, add --to <folder>"),
+        ));
+    }
     if !Target::is_named_by(&target) && arguments.cids.is_empty() && arguments.name.is_none() {
         return pinset::restore(global, &arguments);
     }
     let choice = Choice { target, name: arguments.name };
-    let cids = arguments.cids.into_iter().map(|cid| cid.0);
+    let cids = arguments.cids.into_iter().map(|path| path.root);
     restore::run(&Client::connect(global).await?, encoding, &choice, cids.collect()).await
 }
 

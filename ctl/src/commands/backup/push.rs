@@ -7,8 +7,10 @@ use futures::stream::{self, BoxStream};
 use ipfs_unixfs::Verified;
 use pinfold_backup::{BackedUpCluster, Progress, Target};
 use pinfold_common::channel::{call, explain_call};
+use pinfold_common::content_backups::target_id;
 use pinfold_common::{Cid, Code, Error, Result};
-use pinfold_proto::{api, types};
+use pinfold_proto::api;
+use pinfold_proto::types::RecordBackupCall;
 use serde_json::json;
 
 use super::{BackupPush, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, with_bar};
@@ -73,8 +75,10 @@ impl BackedUpCluster for Api<'_> {
 pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> Outcome {
     // This also shows early whether the caller is an administrator.
     let max_age_seconds = arguments.alert_after.map(|age| age.as_secs());
-    client.state().record_backup(types::RecordBackupCall { good_seconds: 0, max_age_seconds }).await?;
-    let target = Target::create(&arguments.target, &std::env::temp_dir()).await.map_err(failed)?;
+    let record = async |request: RecordBackupCall| client.state().record_backup(request).await;
+    let known = record(RecordBackupCall { max_age_seconds, ..RecordBackupCall::default() }).await?.into_inner();
+    let target = Target::for_push(&arguments.target, &std::env::temp_dir(), &known).await.map_err(failed)?;
+    record(RecordBackupCall { used_target: target_id(&arguments.target), ..RecordBackupCall::default() }).await?;
     let cluster = Api { client, name_keys: arguments.with_keys };
     let progress = Progress::default();
     let pushing = pinfold_backup::push(&target, &cluster, arguments.history.with_last(arguments.keep), &progress);
@@ -119,8 +123,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
         );
         return Err(Failure::local("backing up", why));
     }
-    let record = types::RecordBackupCall { good_seconds: manifest.created.seconds, max_age_seconds: None };
-    client.state().record_backup(record).await?;
+    record(RecordBackupCall { good_seconds: manifest.created.seconds, ..RecordBackupCall::default() }).await?;
     pushed.pruned.map_err(|error| Failure::local("removing old backups", error))?;
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `ctl backup restore <target>`: brings pins back into a running cluster, each only after its content. It can be
-//! repeated, and then skips the pins that have a complete copy.
+//! repeated, and then skips the pins that have a complete copy. A block that several pins need is sent once, and the
+//! peers pass it on.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -34,6 +35,8 @@ const QUEUED_MESSAGES: usize = 8;
 const WINDOW_PINS: usize = 1000;
 const OBJECTS_PER_REQUEST: usize = 100;
 const NAMES_PER_REQUEST: usize = 20;
+/// The errors that are about some pins, and not about the cluster or the caller.
+const REFUSALS: [Code; 4] = [Code::StorageFull, Code::NotEnoughPeers, Code::Rejected, Code::InvalidArgument];
 
 /// What the pins of one upload must have in common.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -53,12 +56,14 @@ struct Restore<'a> {
     is_chosen: bool,
     /// The chosen pins that were in the pinset already.
     existing: BTreeSet<Vec<u8>>,
-    /// The CIDs that have pin objects.
+    /// The CIDs that have pin objects, except those that the cluster has refused.
     requested: BTreeSet<Cid>,
     pins: u64,
     bytes: u64,
     skipped: u64,
     expired: u64,
+    /// The pins that the cluster has refused.
+    refused: u64,
     gaps: Gaps,
     /// The missing blocks of pins that the cluster once had in full.
     lost_blocks: u64,
@@ -75,6 +80,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
 
     let mut unknown = cids.clone();
     let mut total = 0u64;
+    let mut most_copies = 0;
     let mut requested = BTreeSet::new();
     for entry in snapshot.entries().map_err(failed)? {
         match entry.map_err(failed)? {
@@ -82,6 +88,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
                 unknown.remove(&pin.cid);
                 if is_wanted(&pin) {
                     total = total.saturating_add(pin.size_bytes);
+                    most_copies = most_copies.max(pin.options.replication_factor_min);
                 }
             }
             Entry::PinObject(object) => {
@@ -115,6 +122,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         bytes: 0,
         skipped: 0,
         expired: 0,
+        refused: 0,
         gaps: Gaps::default(),
         lost_blocks: 0,
         damaged_blocks: 0,
@@ -132,10 +140,16 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     restore.pins(window).await?;
     restore.bar.finish_and_clear();
 
+    note_missing_peers(client, most_copies).await;
     restore.objects(&mut snapshot, &cids).await?;
     let mut users = 0;
     if !is_chosen {
-        restore_names(client, snapshot.names.names).await?;
+        // A name would pin its versions without their content.
+        if restore.refused == 0 {
+            restore_names(client, snapshot.names.names).await?;
+        } else if !snapshot.names.names.is_empty() {
+            output::note("the names come back when all pins are restored");
+        }
         users = restore_users(client, snapshot.accounts).await?;
     }
     restore.report(encoding, &name, users)
@@ -144,7 +158,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
 impl Restore<'_> {
     /// Restores at most [`WINDOW_PINS`] pins. Content of an existing pin goes to its holders.
     async fn pins(&mut self, pins: Vec<Pin>) -> Outcome {
-        let statuses = self.statuses(&pins).await?;
+        let statuses = statuses(self.client, pins.iter().map(|pin| pin.cid)).await?;
         let mut groups: BTreeMap<Group, Vec<Pin>> = BTreeMap::new();
         for pin in pins {
             let present = statuses.get(&pin.cid.to_bytes());
@@ -164,7 +178,7 @@ impl Restore<'_> {
             while !pins.is_empty() {
                 let length = batch_length(&pins);
                 let batch: Vec<Pin> = pins.drain(..length).collect();
-                self.upload(batch, group.holders.clone()).await?;
+                self.upload_or_report(batch, group.holders.clone()).await?;
             }
         }
         Ok(())
@@ -207,33 +221,41 @@ impl Restore<'_> {
         None
     }
 
-    /// Returns the statuses of those pins that are in the pinset.
-    async fn statuses(&self, pins: &[Pin]) -> Outcome<HashMap<Vec<u8>, api::GlobalPinInfo>> {
-        let mut present = HashMap::new();
-        if pins.is_empty() {
-            return Ok(present);
+    /// Goes on if the cluster refuses these pins, because it may take others.
+    async fn upload_or_report(&mut self, pins: Vec<Pin>, peers: Vec<Vec<u8>>) -> Outcome {
+        let cids: Vec<Cid> = pins.iter().map(|pin| pin.cid).collect();
+        let error = match self.upload(pins, peers).await {
+            Err(Failure::Api(error)) if REFUSALS.contains(&error.code) => error,
+            uploaded => return uploaded,
+        };
+        self.reader.take_back().await.map_err(failed)?;
+        self.refused += cids.len() as u64;
+        for cid in cids {
+            self.requested.remove(&cid);
+            self.bar.suspend(|| output::note(format_args!("cannot restore {cid}: {error}")));
         }
-        let cids = pins.iter().map(|pin| pin.cid.to_bytes()).collect();
-        let request = api::StatusAllRequest { cids, ..api::StatusAllRequest::default() };
-        let mut replies = self.client.pins().status_all(request).await?.into_inner();
-        while let Some(reply) = replies.message().await? {
-            for info in reply.items {
-                if info.created.is_some() {
-                    present.insert(info.cid.clone(), info);
-                }
-            }
-        }
-        Ok(present)
+        Ok(())
     }
 
-    async fn upload(&mut self, pins: Vec<Pin>, peers: Vec<Vec<u8>>) -> Outcome {
-        let Content { missing, unfinished, blocks: mut runs } = self.reader.read(&pins).await.map_err(failed)?;
+    async fn upload(&mut self, pins: Vec<Pin>, mut peers: Vec<Vec<u8>>) -> Outcome {
+        let Content { missing, unfinished, bytes: new_bytes, closest_pin, blocks: mut runs } =
+            self.reader.read(&pins).await.map_err(failed)?;
         self.lost_blocks += missing.blocks;
         self.gaps.merge(missing);
         self.gaps.merge(unfinished);
 
         let count = pins.len() as u64;
-        let expected_bytes = pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes));
+        let mut expected_bytes = pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes));
+        let shared_bytes = expected_bytes.saturating_sub(new_bytes);
+        // Versions of the same content go to the same peers, where they share their space.
+        if peers.is_empty()
+            && shared_bytes > new_bytes
+            && let Some(info) = statuses(self.client, closest_pin).await?.into_values().next()
+        {
+            peers = info.allocations;
+            expected_bytes = new_bytes;
+        }
+        self.bar.inc(shared_bytes);
         let mut message = api::RestorePinsRequest {
             pins: pins.into_iter().map(Into::into).collect(),
             peers,
@@ -301,7 +323,9 @@ impl Restore<'_> {
                     }
                 }
                 Entry::PinObject(object) => {
-                    let is_chosen = Cid::try_from(object.cid.as_slice()).is_ok_and(|cid| chosen.contains(&cid));
+                    let cid = Cid::try_from(object.cid.as_slice()).ok().filter(|cid| self.requested.contains(cid));
+                    let Some(cid) = cid else { continue };
+                    let is_chosen = chosen.contains(&cid);
                     if !self.is_chosen || (is_chosen && !self.existing.contains(&object.cid)) {
                         let without_owners = !owned.contains(&object.cid);
                         objects.push(types::ObjectRequest {
@@ -326,7 +350,7 @@ impl Restore<'_> {
         match encoding {
             Encoding::Json => output::print_json(&json!({
                 "name": name, "pins": self.pins, "size": self.bytes, "skipped": self.skipped, "expired": self.expired,
-                "users": users, "missing_blocks": self.gaps.blocks, "damaged_blocks": self.damaged_blocks,
+                "refused": self.refused, "users": users, "missing_blocks": self.gaps.blocks, "damaged_blocks": self.damaged_blocks,
             }))?,
             Encoding::Text => output::print(&format!(
                 "restored {} with {} from {name}\n",
@@ -356,6 +380,11 @@ impl Restore<'_> {
             output::note(format_args!("the backup lacks {}", gaps_text(&self.gaps)));
         }
 
+        if self.refused > 0 {
+            let why =
+                format!("the cluster has refused {}; remove the cause, and restore again", count(self.refused, "pin"));
+            return Err(Failure::local("restoring", why));
+        }
         if self.damaged_blocks > 0 || self.lost_blocks > 0 {
             let missing = count(self.lost_blocks, "block");
             let damaged = count(self.damaged_blocks, "block");
@@ -368,6 +397,28 @@ impl Restore<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the statuses of those pins that are in the pinset.
+async fn statuses(
+    client: &Client,
+    cids: impl IntoIterator<Item = Cid>,
+) -> Outcome<HashMap<Vec<u8>, api::GlobalPinInfo>> {
+    let mut present = HashMap::new();
+    let cids: Vec<Vec<u8>> = cids.into_iter().map(|cid| cid.to_bytes()).collect();
+    if cids.is_empty() {
+        return Ok(present);
+    }
+    let request = api::StatusAllRequest { cids, ..api::StatusAllRequest::default() };
+    let mut replies = client.pins().status_all(request).await?.into_inner();
+    while let Some(reply) = replies.message().await? {
+        for info in reply.items {
+            if info.created.is_some() {
+                present.insert(info.cid.clone(), info);
+            }
+        }
+    }
+    Ok(present)
 }
 
 /// Returns how many of the first pins fit into one upload, but at least one.
@@ -384,6 +435,20 @@ fn batch_length(pins: &[Pin]) -> usize {
         length += 1;
     }
     length.max(1)
+}
+
+async fn note_missing_peers(client: &Client, most_copies: i32) {
+    let Ok(summary) = client.cluster().summary(api::SummaryRequest {}).await else { return };
+    let peers = summary.into_inner().peers.len();
+    if let Ok(copies) = usize::try_from(most_copies)
+        && (1..copies).contains(&peers)
+    {
+        output::note(format_args!(
+            "some pins ask for {}, but the cluster has {}; they get the others when more peers join",
+            count(copies, "copy"),
+            count(peers, "peer")
+        ));
+    }
 }
 
 async fn restore_names(client: &Client, names: Vec<types::Name>) -> Outcome {

@@ -84,6 +84,9 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     for (file, blocks) in &verified.damaged {
         output::note(format_args!("{file}: {}", count(*blocks, "damaged block")));
     }
+    for file in &verified.replaced {
+        output::note(format_args!("{file} is damaged, but its spare is intact; check the disk"));
+    }
     for error in verified.unreadable.values() {
         output::note(error);
     }

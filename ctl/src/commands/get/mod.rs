@@ -8,15 +8,17 @@ mod verify;
 
 use std::path::{Path, PathBuf};
 
-use ipfs_unixfs::EntityKind;
+use ipfs_unixfs::content::{BlockSource, ReadError};
+use ipfs_unixfs::{Entity, EntityKind};
 use pinfold_common::Cid;
 use serde::Serialize;
 
 use self::names::entry_name;
-use self::save::{Conflict, Links, Saved, Saver};
+pub use self::save::{Conflict, Links, Unreadable};
+use self::save::{Saved, Saver};
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Failure, Outcome};
-use crate::content::{ClusterBlocks, resolve};
+use crate::content::{ClusterBlocks, explain, resolve};
 use crate::{output, progress};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -58,39 +60,77 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
     let blocks = ClusterBlocks::new(client);
     let (resolved, entity) = resolve(&blocks, &arguments.path).await?;
     let cid = resolved.cid;
-    let name = arguments.path.segments.last().cloned().unwrap_or_else(|| cid.to_string());
-    if entry_name(name.as_bytes()).is_none() {
-        return Err(Failure::local("reading the path", format!("{name:?} cannot be the name of a file")));
-    }
     if arguments.archive || arguments.compress {
+        let name = file_name(&arguments.path, &cid)?;
         let (path, bytes) = archive::save(blocks, &arguments, name, cid, encoding).await?;
         return print(encoding, path, &cid, &Saved::file(bytes));
     }
-    let (top, path, total) = match &entity.kind {
-        // The size of a large folder is not known before all of it has been read.
-        EntityKind::Shard(_) => folder(&name, arguments.output, None),
-        EntityKind::Directory(entries) => {
-            let total = entries.iter().fold(0, |sum: u64, entry| sum.saturating_add(entry.dag_bytes));
-            folder(&name, arguments.output, Some(total))
-        }
-        EntityKind::File(node) => file(&name, arguments.output, node.size_bytes()),
-        EntityKind::Symlink { .. } | EntityKind::Other(_) => file(&name, arguments.output, 0),
+    let download = Download {
+        blocks,
+        path: &arguments.path,
+        output: arguments.output.clone(),
+        conflict: if arguments.force { Conflict::Replace } else { Conflict::Refuse },
+        links: if arguments.all_links { Links::All } else { Links::Inside },
+        unreadable: Unreadable::Stop,
+        explain,
     };
-    let is_top_new = !top.exists();
-    std::fs::create_dir_all(&top)
-        .map_err(|error| Failure::local(format!("creating the folder {}", top.display()), error))?;
-    let bar = progress::bytes(encoding, total);
-    let conflict = if arguments.force { Conflict::Replace } else { Conflict::Refuse };
-    let links = if arguments.all_links { Links::All } else { Links::Inside };
-    let saver = Saver { blocks, path: &arguments.path, top, conflict, links, is_top_new, bar: bar.clone() };
-    let saved = match &entity.kind {
-        EntityKind::Directory(_) | EntityKind::Shard(_) => saver.save_folder(cid).await,
-        EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
-            saver.save_file_as(&name, &cid, entity).await
-        }
-    };
-    bar.finish_and_clear();
-    print(encoding, path, &cid, &saved?)
+    download.run(encoding, cid, entity).await?;
+    Ok(())
+}
+
+/// The name under which the content at a path is saved. `cid` is what the path leads to.
+pub fn file_name(path: &ContentPath, cid: &Cid) -> Outcome<String> {
+    let name = path.segments.last().cloned().unwrap_or_else(|| cid.to_string());
+    if entry_name(name.as_bytes()).is_none() {
+        return Err(Failure::local("reading the path", format!("{name:?} cannot be the name of a file")));
+    }
+    Ok(name)
+}
+
+/// Saves a file or a folder from any source of blocks.
+pub struct Download<'a, S> {
+    pub blocks: S,
+    pub path: &'a ContentPath,
+    /// See [`Get::output`].
+    pub output: Option<PathBuf>,
+    pub conflict: Conflict,
+    pub links: Links,
+    pub unreadable: Unreadable,
+    pub explain: fn(&ContentPath, ReadError) -> Failure,
+}
+
+impl<S: BlockSource> Download<'_, S> {
+    /// Prints the result, and returns the number of skipped entries. `entity` is the content of `cid`.
+    pub async fn run(self, encoding: Encoding, cid: Cid, entity: Entity) -> Outcome<u64> {
+        let Download { blocks, path: asked, output, conflict, links, unreadable, explain } = self;
+        let name = file_name(asked, &cid)?;
+        let (top, path, total) = match &entity.kind {
+            // The size of a large folder is not known before all of it has been read.
+            EntityKind::Shard(_) => folder(&name, output, None),
+            EntityKind::Directory(entries) => {
+                let total = entries.iter().fold(0, |sum: u64, entry| sum.saturating_add(entry.dag_bytes));
+                folder(&name, output, Some(total))
+            }
+            EntityKind::File(node) => file(&name, output, node.size_bytes()),
+            EntityKind::Symlink { .. } | EntityKind::Other(_) => file(&name, output, 0),
+        };
+        let is_top_new = !top.exists();
+        std::fs::create_dir_all(&top)
+            .map_err(|error| Failure::local(format!("creating the folder {}", top.display()), error))?;
+        let bar = progress::bytes(encoding, total);
+        let saver =
+            Saver { blocks, path: asked, top, conflict, links, unreadable, explain, is_top_new, bar: bar.clone() };
+        let saved = match &entity.kind {
+            EntityKind::Directory(_) | EntityKind::Shard(_) => saver.save_folder(cid).await,
+            EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
+                saver.save_file_as(&name, &cid, entity).await
+            }
+        };
+        bar.finish_and_clear();
+        let saved = saved?;
+        print(encoding, path, &cid, &saved)?;
+        Ok(saved.skipped)
+    }
 }
 
 fn print(encoding: Encoding, path: PathBuf, cid: &Cid, saved: &Saved) -> Outcome {

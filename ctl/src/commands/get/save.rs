@@ -1,6 +1,7 @@
 //! Saves files and folders. A file is first written to the folder [`PARTS`], and moved to its final place when it is
 //! complete and verified.
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -10,17 +11,16 @@ use std::path::{Path, PathBuf};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::ProgressBar;
-use ipfs_unixfs::content::{BlockSource as _, ReadError, list, load, read_file};
-use ipfs_unixfs::{Attributes, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Verified, codec};
+use ipfs_unixfs::content::{BlockSource, ReadError, list, load, read_file};
+use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified, codec};
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::Cid;
+use pinfold_common::{Cid, Code as ErrorCode, Error};
 
 use super::attributes::restore;
 use super::names::{entry_name, stays_inside};
 use super::verify::{is_leaf_with, verified_bytes};
 use crate::cli::ContentPath;
 use crate::client::{Failure, Outcome};
-use crate::content::{ClusterBlocks, explain};
 use crate::output;
 
 /// Folder for incomplete files, inside the destination folder. It is removed when it is empty.
@@ -48,15 +48,25 @@ pub enum Links {
     All,
 }
 
+/// What to do with an entry of a folder whose blocks are missing or damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unreadable {
+    Stop,
+    /// Name it, and go on with the others.
+    Skip,
+}
+
 /// Saves content in one folder, and never writes outside of it.
-pub struct Saver<'a> {
-    pub blocks: ClusterBlocks,
+pub struct Saver<'a, S> {
+    pub blocks: S,
     /// The requested path, for messages.
     pub path: &'a ContentPath,
     /// The destination folder.
     pub top: PathBuf,
     pub conflict: Conflict,
     pub links: Links,
+    pub unreadable: Unreadable,
+    pub explain: fn(&ContentPath, ReadError) -> Failure,
     /// Whether this command has created the destination folder. Otherwise, the folder keeps its attributes.
     pub is_top_new: bool,
     pub bar: ProgressBar,
@@ -69,6 +79,8 @@ pub struct Saved {
     pub bytes: u64,
     /// Number of files that were already complete.
     pub unchanged_files: u64,
+    /// Number of entries that could not be read.
+    pub skipped: u64,
     /// Folders whose entries are not saved yet.
     folders: Vec<(PathBuf, Cid)>,
     /// Symlinks with their targets. They are created at the end, so that nothing is written through them.
@@ -94,6 +106,7 @@ impl Saved {
         self.files += other.files;
         self.bytes += other.bytes;
         self.unchanged_files += other.unchanged_files;
+        self.skipped += other.skipped;
         self.folders.extend(other.folders);
         self.links.extend(other.links);
     }
@@ -105,7 +118,7 @@ impl Saved {
     }
 }
 
-impl Saver<'_> {
+impl<S: BlockSource> Saver<'_, S> {
     /// Saves a file or a symlink in the destination folder.
     pub async fn save_file_as(&self, name: &str, cid: &Cid, entity: Entity) -> Outcome<Saved> {
         let mut saved = Saved::default();
@@ -117,11 +130,16 @@ impl Saver<'_> {
     pub async fn save_folder(&self, cid: Cid) -> Outcome<Saved> {
         let mut saved = Saved { folders: vec![(self.top.clone(), cid)], ..Saved::default() };
         while let Some((folder, cid)) = saved.folders.pop() {
-            let Entity { kind, attributes, .. } =
-                load(&self.blocks, &cid).await.map_err(|error| explain(self.path, error))?;
+            let Entity { kind, attributes, .. } = load(&self.blocks, &cid).await.map_err(|error| self.unread(error))?;
             if attributes != Attributes::default() && (self.is_top_new || folder != self.top) {
                 saved.attributes.push((folder.clone(), attributes));
             }
+            let kind = match kind {
+                EntityKind::Shard(shard) if self.unreadable == Unreadable::Skip => {
+                    EntityKind::Directory(self.readable_entries(shard, &folder, &mut saved).await?)
+                }
+                other => other,
+            };
             let groups = list(self.blocks.clone(), kind).ready_chunks(GROUP_ENTRIES);
             let mut saving = std::pin::pin!(
                 groups.map(|entries| self.save_group(&folder, entries)).buffer_unordered(PARALLEL_GROUPS)
@@ -131,6 +149,29 @@ impl Saver<'_> {
             }
         }
         self.finish(saved)
+    }
+
+    /// Unlike [`list`], goes on after a node of a sharded folder that cannot be read.
+    async fn readable_entries(&self, top: Shard, folder: &Path, saved: &mut Saved) -> Outcome<Vec<Link>> {
+        let mut entries = Vec::new();
+        let mut seen = HashSet::new();
+        let mut pending: Vec<Child> = top.children().collect();
+        while let Some(child) = pending.pop() {
+            match child {
+                Child::Entry(entry) => entries.push(entry),
+                Child::Shard(cid) if !seen.insert(cid) => {}
+                Child::Shard(cid) => match load(&self.blocks, &cid).await.map(|entity| entity.kind) {
+                    Ok(EntityKind::Shard(shard)) => pending.extend(shard.children()),
+                    Ok(_) => self.skip(
+                        folder,
+                        Failure::Api(Error::rejected(format!("{cid} is no part of a folder"))),
+                        saved,
+                    )?,
+                    Err(error) => self.skip(folder, self.unread(error), saved)?,
+                },
+            }
+        }
+        Ok(entries)
     }
 
     fn finish(&self, mut saved: Saved) -> Outcome<Saved> {
@@ -149,7 +190,7 @@ impl Saver<'_> {
         let mut saved = Saved::default();
         let mut missing = Vec::new();
         for entry in entries {
-            let entry = entry.map_err(|error| explain(self.path, error))?;
+            let entry = entry.map_err(|error| self.unread(error))?;
             let path = self.entry(folder, &entry.name)?;
             match saved_leaf(&path, &entry.cid) {
                 Some(bytes) => {
@@ -163,15 +204,44 @@ impl Saver<'_> {
         while !missing.is_empty() {
             let together = requested_together(missing.iter().map(|(_, entry)| entry.dag_bytes));
             let cids = missing[..together].iter().map(|(_, entry)| entry.cid).collect();
-            let found = self.blocks.blocks(cids).await.map_err(|error| explain(self.path, error.into()))?;
+            let found = match self.blocks.blocks(cids).await {
+                Ok(found) => found,
+                Err(error) => {
+                    self.skip(&missing[0].0, self.unread(error.into()), &mut saved)?;
+                    missing = &missing[1..];
+                    continue;
+                }
+            };
             let (now, later) = missing.split_at(found.len());
             for ((path, entry), block) in now.iter().zip(&found) {
-                let entity = decode(block).map_err(|error| explain(self.path, error))?;
-                self.save_entity(path.clone(), &entry.cid, entity, &mut saved).await?;
+                let result = match decode(block) {
+                    Ok(entity) => self.save_entity(path.clone(), &entry.cid, entity, &mut saved).await,
+                    Err(error) => Err(self.unread(error)),
+                };
+                if let Err(failure) = result {
+                    self.skip(path, failure, &mut saved)?;
+                }
             }
             missing = later;
         }
         Ok(saved)
+    }
+
+    fn unread(&self, error: ReadError) -> Failure {
+        (self.explain)(self.path, error)
+    }
+
+    /// Fails unless the failure is about the content of this entry, and such entries are skipped.
+    fn skip(&self, path: &Path, failure: Failure, saved: &mut Saved) -> Outcome {
+        let is_about_content = |error: &Error| matches!(error.code, ErrorCode::NotFound | ErrorCode::Rejected);
+        match failure {
+            Failure::Api(error) if self.unreadable == Unreadable::Skip && is_about_content(&error) => {
+                self.bar.suspend(|| output::note(format_args!("cannot save {}: {error}", path.display())));
+                saved.skipped += 1;
+                Ok(())
+            }
+            other => Err(other),
+        }
     }
 
     /// Returns the path of an entry. Fails if its name could lead out of the folder.
@@ -236,7 +306,7 @@ impl Saver<'_> {
 
     async fn verified(&self, path: &Path, node: &FileNode) -> Outcome<u64> {
         let file = File::open(path).map_err(|error| failed(path, error))?;
-        verified_bytes(&self.blocks, node, &file).await.map_err(|error| explain(self.path, error))
+        verified_bytes(&self.blocks, node, &file).await.map_err(|error| self.unread(error))
     }
 
     /// Writes a file, or completes it after an interrupted download.
@@ -248,7 +318,7 @@ impl Saver<'_> {
         file.set_len(start).map_err(unwritable)?;
         self.bar.inc(start);
         let mut content = std::pin::pin!(read_file(self.blocks.clone(), node, start..node.size_bytes()));
-        while let Some(data) = content.try_next().await.map_err(|error| explain(self.path, error))? {
+        while let Some(data) = content.try_next().await.map_err(|error| self.unread(error))? {
             file.write_all(&data).map_err(unwritable)?;
             self.bar.inc(data.len() as u64);
         }

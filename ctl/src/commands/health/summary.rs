@@ -2,9 +2,12 @@
 
 use std::fmt::Write as _;
 
+use pinfold_common::content_backups::is_overdue;
 use pinfold_common::ids;
 use pinfold_common::json::AlertJson;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::api::{PeerHealth, SummaryReply, SummaryRequest};
+use pinfold_proto::types::{ContentBackups, FailedBackup};
 
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
@@ -45,6 +48,16 @@ fn text(summary: &SummaryReply) -> Outcome<String> {
     } else {
         line("Pins:", &format_args!("unknown: {}", summary.pins_error));
     }
+    let backups = summary.backups.clone().unwrap_or_default();
+    if backups.last_good_seconds > 0 || backups.max_age_seconds > 0 {
+        let overdue = if is_overdue(&backups, Timestamp::now().seconds) { ", overdue" } else { "" };
+        let last_good = last_good(&backups).map_or_else(|| "none".to_owned(), |time| time.to_string());
+        line("Last good backup:", &format_args!("{last_good}{overdue}"));
+    }
+    for failure in &backups.failures {
+        let when = Timestamp::from_seconds(failure.seconds);
+        line("Failed backup:", &format_args!("{when} on {}: {}", failure.peername, output::one_line(&failure.error)));
+    }
     if !summary.monitor_error.is_empty() {
         line("Peers:", &format_args!("unknown: {}", summary.monitor_error));
         return Ok(text);
@@ -71,6 +84,22 @@ fn text(summary: &SummaryReply) -> Outcome<String> {
         let _ = writeln!(text, "  ! lost: see `ctl pin explain {}`", ids::cid_from_bytes(cid)?);
     }
     Ok(text)
+}
+
+fn last_good(backups: &ContentBackups) -> Option<Timestamp> {
+    (backups.last_good_seconds > 0).then(|| Timestamp::from_seconds(backups.last_good_seconds))
+}
+
+fn backups_json(backups: &ContentBackups) -> serde_json::Value {
+    let failure = |failure: &FailedBackup| {
+        let time = Timestamp::from_seconds(failure.seconds);
+        serde_json::json!({"peername": failure.peername, "time": time, "error": failure.error})
+    };
+    serde_json::json!({
+        "last_good": last_good(backups),
+        "overdue": is_overdue(backups, Timestamp::now().seconds),
+        "failures": backups.failures.iter().map(failure).collect::<Vec<_>>(),
+    })
 }
 
 fn display_name(peer: &PeerHealth) -> Outcome<String> {
@@ -124,6 +153,7 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
         "peers": peers,
         "monitor_error": summary.monitor_error,
         "firing": firing,
+        "backups": summary.backups.as_ref().map(backups_json),
     }))
 }
 

@@ -1,13 +1,15 @@
 //! `ctl ipfs gc`: runs garbage collection on IPFS nodes. Progress goes to stderr. The result is printed when all nodes
 //! are done, in the format of `ipfs-cluster-ctl`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use pinfold_common::ids;
 use pinfold_common::json::{GcKeyJson, GlobalRepoGcJson, RepoGcJson};
-use pinfold_proto::api::{CollectGarbageReply, CollectGarbageRequest};
+use pinfold_proto::api::{CollectGarbageReply, CollectGarbageRequest, RemovedRequest};
+use pinfold_proto::types::RemovedContent;
+use tokio::time::timeout;
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -15,6 +17,9 @@ use crate::output;
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of pages of removals that are compared before and after a collection, and the timeout for each.
+const MAX_PAGES: usize = 20;
+const PAGE_DEADLINE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct IpfsGc {
@@ -24,6 +29,7 @@ pub struct IpfsGc {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: IpfsGc) -> Outcome {
+    let before = Undoable::read(client).await;
     let request = CollectGarbageRequest { local: arguments.local };
     let mut replies = client.cluster().collect_garbage(request).await?.into_inner();
     let mut parts: BTreeMap<String, RepoGcJson> = BTreeMap::new();
@@ -41,7 +47,54 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: IpfsGc) -> Outc
         Encoding::Json => output::print_json(&GlobalRepoGcJson { peer_map: parts })?,
         Encoding::Text => output::print(&text(&parts))?,
     }
+    if !before.present.is_empty() || before.has_more {
+        note_final_removals(&before, &Undoable::read(client).await);
+    }
     if failed { Err(Failure::Exit(2)) } else { Ok(()) }
+}
+
+/// What has become of the content of the newest removals.
+#[derive(Default)]
+struct Undoable {
+    /// The CIDs whose content a peer has, or may have.
+    present: HashSet<Vec<u8>>,
+    gone: HashSet<Vec<u8>>,
+    /// Whether some removals are missing here.
+    has_more: bool,
+}
+
+impl Undoable {
+    /// A collection must work even if consensus-svc does not, so errors only shorten the result.
+    async fn read(client: &Client) -> Undoable {
+        let mut found = Undoable::default();
+        let mut request = RemovedRequest { after: String::new(), with_content: true };
+        for _ in 0..MAX_PAGES {
+            let Ok(Ok(page)) = timeout(PAGE_DEADLINE, client.pins().removed(request.clone())).await else { break };
+            let page = page.into_inner();
+            for (removal, content) in page.removals.iter().zip(page.contents()) {
+                let cid = removal.pin.as_ref().map(|pin| pin.cid.clone()).unwrap_or_default();
+                match content {
+                    RemovedContent::Present | RemovedContent::Unknown => found.present.insert(cid),
+                    RemovedContent::Gone | RemovedContent::NeverStored => found.gone.insert(cid),
+                };
+            }
+            found.has_more = !page.next.is_empty();
+            if !found.has_more {
+                break;
+            }
+            request.after = page.next;
+        }
+        found
+    }
+}
+
+fn note_final_removals(before: &Undoable, after: &Undoable) {
+    let number = before.present.intersection(&after.gone).count();
+    let least = if before.has_more { "at least " } else { "" };
+    output::note(format_args!(
+        "this has made {least}{} final; `ctl pin ls --removed` shows what can still be restored",
+        output::count(number, "removal")
+    ));
 }
 
 /// Adds a peer's reply to the result of that peer.

@@ -1,24 +1,30 @@
 //! `ctl ipfs scrub`: starts a pass of the worker `scrub`, and follows it.
 
-use std::time::Duration;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use pinfold_common::Code;
-use pinfold_common::workers::State;
-use pinfold_proto::api::{ChangeWorkerRequest, PeerWorkers, WorkersRequest};
+use pinfold_proto::api::{ChangeWorkerRequest, PeerWorkers, SummaryRequest, WorkersRequest};
 use pinfold_proto::types::worker_change::Change;
 use pinfold_proto::types::{Worker, WorkerChange};
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::workers;
+use crate::output::count;
 use crate::{output, progress};
 
 const WORKER: &str = "scrub";
+/// The worker that rebuilds a damaged index, after the connector has restarted.
+const REBUILDER: &str = "conversion";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum time for which a peer may be silent during its pass.
+const SILENCE_DEADLINE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct IpfsScrub {
-    /// Wait for the result. The exit code is 2 if a pass has failed or has found damage
+    /// Wait for the result. The exit code is 0 only if every peer has hashed all its blocks, and nothing is damaged or
+    /// lost
     #[arg(long)]
     pub wait: bool,
     /// Scrub only the node of the contacted peer
@@ -34,19 +40,57 @@ pub async fn run(client: &Client, encoding: Encoding, IpfsScrub { wait, local }:
     }
 
     // A peer that did not answer has not begun, so its earlier passes must not count.
-    let (mut absent, started): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| peer.workers.is_empty());
+    let (mut others, started): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| peer.workers.is_empty());
     let mut peers = follow(client, encoding, local, &started).await?;
-    let damaged: u64 = scrubbers(&peers).filter_map(|worker| worker.last_run.as_ref()).map(|run| run.damaged).sum();
-    let has_failed = scrubbers(&peers).any(|worker| State::of(worker) == State::Failed || worker.last_run.is_none());
-    peers.append(&mut absent);
-    workers::print(encoding, peers)?;
-    if damaged > 0 {
-        let blocks = output::count(damaged, "damaged block");
-        output::note(format_args!(
-            "found {blocks}; the peers repair what they can, and `ctl health` shows what is left"
-        ));
+    let mut problems: Vec<String> = peers.iter().filter_map(problem).collect();
+    for peer in others.iter().filter(|peer| !peer.error.is_empty()) {
+        problems.push(format!("{} has not begun, so its blocks are not checked", peer.peername));
     }
-    if damaged > 0 || has_failed { Err(Failure::Exit(2)) } else { Ok(()) }
+    if !local {
+        problems.extend(lost_pins(client).await);
+    }
+    let runs = || peers.iter().filter_map(|peer| named(peer, WORKER)?.last_run.as_ref());
+    let blocks: u64 = runs().map(|run| run.items).sum();
+    let damaged: u64 = runs().map(|run| run.damaged).sum();
+    if damaged > 0 {
+        let found = count(damaged, "damaged block");
+        problems.push(format!("found {found}; the peers repair what they can, and `ctl health` shows what is left"));
+    }
+
+    for peer in &mut peers {
+        peer.workers.retain(|worker| worker.name == WORKER);
+    }
+    let checked = count(peers.len(), "peer");
+    peers.append(&mut others);
+    let printed = workers::print(encoding, peers);
+    if problems.is_empty() {
+        output::note(format_args!("hashed {} on {checked}: 0 damaged", count(blocks, "block")));
+        return printed;
+    }
+    for problem in problems {
+        output::note(problem);
+    }
+    Err(Failure::Exit(2))
+}
+
+/// Says why a peer has not checked all of its blocks.
+fn problem(peer: &PeerWorkers) -> Option<String> {
+    let name = &peer.peername;
+    let Some(worker) = named(peer, WORKER) else { return Some(format!("{name} has stopped answering")) };
+    match &worker.last_run {
+        Some(run) if run.error.is_empty() => None,
+        Some(run) => Some(format!("the pass of {name} has failed: {}", run.error)),
+        None if named(peer, REBUILDER).is_some() => {
+            Some(format!("the index of {name} was damaged, and has been rebuilt; check its disk, and scrub again"))
+        }
+        None => Some(format!("{name} has restarted during its pass; scrub again")),
+    }
+}
+
+/// A block that no peer has any more is in no pass.
+async fn lost_pins(client: &Client) -> Option<String> {
+    let lost = client.cluster().summary(SummaryRequest {}).await.ok()?.into_inner().lost;
+    (lost > 0).then(|| format!("no available peer has a complete copy of {}; see `ctl health`", count(lost, "pin")))
 }
 
 async fn start(client: &Client, local: bool) -> Outcome<Vec<PeerWorkers>> {
@@ -68,23 +112,34 @@ async fn follow(
     started: &[PeerWorkers],
 ) -> Outcome<Vec<PeerWorkers>> {
     let bar = progress::items(encoding, "blocks hashed");
+    let mut heard: HashMap<&[u8], Instant> =
+        started.iter().map(|peer| (peer.peer_id.as_slice(), Instant::now())).collect();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let mut peers = client.cluster().workers(WorkersRequest { local }).await?.into_inner().peers;
-        peers.retain(|peer| started.iter().any(|other| other.peer_id == peer.peer_id));
+        peers.retain(|peer| heard.contains_key(peer.peer_id.as_slice()));
+        let mut is_waiting = false;
         for peer in &mut peers {
-            peer.workers.retain(|worker| worker.name == WORKER);
+            let Some(heard_at) = heard.get_mut(peer.peer_id.as_slice()) else { continue };
+            if named(peer, WORKER).is_none() {
+                is_waiting |= heard_at.elapsed() < SILENCE_DEADLINE;
+                continue;
+            }
+            *heard_at = Instant::now();
+            is_waiting |= is_busy(peer);
+            // It does not matter if another service of the peer is down.
+            peer.error.clear();
         }
-        bar.set_position(scrubbers(&peers).map(hashed_blocks).sum());
-        if scrubbers(&peers).all(has_ended) {
+        bar.set_position(peers.iter().filter_map(|peer| named(peer, WORKER)).map(hashed_blocks).sum());
+        if !is_waiting {
             bar.finish_and_clear();
             return Ok(peers);
         }
     }
 }
 
-fn scrubbers(peers: &[PeerWorkers]) -> impl Iterator<Item = &Worker> {
-    peers.iter().flat_map(|peer| &peer.workers)
+fn named<'a>(peer: &'a PeerWorkers, name: &str) -> Option<&'a Worker> {
+    peer.workers.iter().find(|worker| worker.name == name)
 }
 
 /// The number of blocks in the running pass, or else in the last one.
@@ -93,7 +148,9 @@ fn hashed_blocks(worker: &Worker) -> u64 {
     worker.running_items.or(last_items).unwrap_or(0)
 }
 
-/// Whether no pass is running or about to begin.
-fn has_ended(worker: &Worker) -> bool {
-    worker.running_items.is_none() && worker.next_run_in_ms != Some(0)
+/// Whether a pass or a rebuild is running or about to begin.
+fn is_busy(peer: &PeerWorkers) -> bool {
+    let is_scrubbing = |worker: &Worker| worker.running_items.is_some() || worker.next_run_in_ms == Some(0);
+    let is_rebuilding = |worker: &Worker| worker.running_items.is_some() || worker.last_run.is_none();
+    named(peer, WORKER).is_some_and(is_scrubbing) || named(peer, REBUILDER).is_some_and(is_rebuilding)
 }

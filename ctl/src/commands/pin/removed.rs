@@ -5,7 +5,7 @@ use pinfold_common::json::PinSource;
 use pinfold_common::pin::{Pin, label};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api;
-use pinfold_proto::types::Removal;
+use pinfold_proto::types::{Removal, RemovedContent};
 use serde_json::json;
 
 use super::bulk::{Bulk, Run};
@@ -36,6 +36,9 @@ pub struct PinRestore {
     /// List what would be restored, without changing anything
     #[arg(long, requires = "many")]
     pub dry_run: bool,
+    /// Restore pins even if their content is gone, so that the peers fetch it from the IPFS network
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub result: PinResult,
 }
@@ -44,32 +47,41 @@ fn time_of(removal: &Removal) -> Timestamp {
     removal.time.map(Timestamp::from).unwrap_or_default()
 }
 
-/// Passes the pages of removals to `take`, the newest first.
-async fn for_each_page(client: &Client, mut take: impl AsyncFnMut(Vec<Removal>) -> Outcome) -> Outcome {
-    let mut after = String::new();
+/// Passes the pages of removals to `take`, the newest first. `first` is the request for the first one.
+async fn for_each_page(
+    client: &Client,
+    first: api::RemovedRequest,
+    mut take: impl AsyncFnMut(api::RemovedReply) -> Outcome,
+) -> Outcome {
+    let mut request = first;
     loop {
-        let page = client.pins().removed(api::RemovedRequest { after }).await?.into_inner();
-        take(page.removals).await?;
-        if page.next.is_empty() {
+        let page = client.pins().removed(request.clone()).await?.into_inner();
+        request.after.clone_from(&page.next);
+        take(page).await?;
+        if request.after.is_empty() {
             return Ok(());
         }
-        after = page.next;
     }
 }
 
+/// Adds to each removal what has become of its content. A peer with 0.3.0 does not tell.
+fn with_contents(page: &api::RemovedReply) -> impl Iterator<Item = (&Removal, RemovedContent)> {
+    page.removals.iter().zip(page.contents().chain(std::iter::repeat(RemovedContent::Unknown)))
+}
+
 pub async fn list(client: &Client, encoding: Encoding) -> Outcome {
-    let mut list = List::new(encoding, &["CID", "STATE", "NAME", "WHEN", "BY"]);
-    let print_page = async |removals: Vec<Removal>| {
-        for removal in &removals {
-            print(&mut list, encoding, removal)?;
+    let mut list = List::new(encoding, &["CID", "STATE", "NAME", "WHEN", "BY", "CONTENT"]);
+    let print_page = async |page: api::RemovedReply| {
+        for (removal, content) in with_contents(&page) {
+            print(&mut list, encoding, removal, content)?;
         }
         Ok(())
     };
-    for_each_page(client, print_page).await?;
+    for_each_page(client, api::RemovedRequest { after: String::new(), with_content: true }, print_page).await?;
     list.finish()
 }
 
-fn print(list: &mut List, encoding: Encoding, removal: &Removal) -> Outcome {
+fn print(list: &mut List, encoding: Encoding, removal: &Removal, content: RemovedContent) -> Outcome {
     let pin = removal.pin.clone().unwrap_or_default();
     let label = label(&pin).to_owned();
     let cid = cid_from_bytes(&pin.cid)?.to_string();
@@ -81,13 +93,19 @@ fn print(list: &mut List, encoding: Encoding, removal: &Removal) -> Outcome {
     };
     let time = time_of(removal).to_string();
     let user = &removal.user;
-    let cells = || Ok([&cid, state, &label, &time, user].map(Into::into).to_vec());
+    let content = match content {
+        RemovedContent::Present => "present",
+        RemovedContent::Unknown => "unknown",
+        RemovedContent::Gone => "gone",
+        RemovedContent::NeverStored => "never_stored",
+    };
+    let cells = || Ok([&cid, state, &label, &time, user, content].map(Into::into).to_vec());
     list.add(cells, || match encoding {
-        Encoding::Json => {
-            output::print_json(&json!({"cid": cid, "name": name, "state": state, "time": time, "user": user}))
-        }
+        Encoding::Json => output::print_json(
+            &json!({"cid": cid, "name": name, "state": state, "time": time, "user": user, "content": content}),
+        ),
         Encoding::Text => output::print(&format!(
-            "{cid} | {} | {} | {time} | {user}\n",
+            "{cid} | {} | {} | {time} | {user} | content: {content}\n",
             output::one_line(&label),
             state.to_uppercase()
         )),
@@ -96,7 +114,11 @@ fn print(list: &mut List, encoding: Encoding, removal: &Removal) -> Outcome {
 
 pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore) -> Outcome {
     if let Some(cid) = &arguments.cid {
-        let item = client.pins().restore(api::RestoreRequest { cid: cid.0.to_bytes() }).await?.into_inner();
+        let request = api::RestoreRequest { cid: cid.0.to_bytes(), force: arguments.force };
+        let item = client.pins().restore(request).await?.into_inner();
+        if !item.warning.is_empty() {
+            output::note(&item.warning);
+        }
         let target = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };
         return print_result(client, encoding, item, &arguments.result, PinSource::State, target).await;
     }
@@ -111,11 +133,21 @@ pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore)
     if arguments.result.wait {
         bulk.track_content()?;
     }
-    let restore_page = async |removals: Vec<Removal>| {
-        let pins = removals.into_iter().filter(is_selected).filter_map(|removal| removal.pin);
-        bulk.restore(pins.collect()).await
+    let restore_page = async |page: api::RemovedReply| {
+        let mut pins = Vec::new();
+        for (removal, content) in with_contents(&page).filter(|(removal, _)| is_selected(removal)) {
+            let Some(pin) = &removal.pin else { continue };
+            if content == RemovedContent::Gone && !arguments.force {
+                bulk.refuse(&cid_from_bytes(&pin.cid)?.to_string(), "the content is gone; see `ctl backup restore`")?;
+            } else {
+                pins.push(pin.clone());
+            }
+        }
+        bulk.restore(pins, arguments.force).await
     };
-    let mut work = for_each_page(client, restore_page).await;
+    // A real restore asks for the content by itself.
+    let first = api::RemovedRequest { after: String::new(), with_content: arguments.dry_run };
+    let mut work = for_each_page(client, first, restore_page).await;
     if work.is_ok() {
         work = bulk.wait(arguments.result.waiting.wait_timeout).await;
     }

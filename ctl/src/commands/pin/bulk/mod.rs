@@ -52,7 +52,7 @@ impl Run {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Unpin { purge: bool },
-    Restore,
+    Restore { force: bool },
 }
 
 pub struct Bulk<'a> {
@@ -194,8 +194,8 @@ impl<'a> Bulk<'a> {
     }
 
     /// Restores removed pins at once.
-    pub async fn restore(&mut self, pins: Vec<types::Pin>) -> Outcome {
-        self.change_each(pins, Step::Restore).await
+    pub async fn restore(&mut self, pins: Vec<types::Pin>, force: bool) -> Outcome {
+        self.change_each(pins, Step::Restore { force }).await
     }
 
     async fn change_each(&mut self, pins: Vec<types::Pin>, step: Step) -> Outcome {
@@ -207,6 +207,7 @@ impl<'a> Bulk<'a> {
         }
         self.pending = pins.len() as u64;
         let client = self.client;
+        let is_unpin = matches!(step, Step::Unpin { .. });
         let mut results = stream::iter(pins)
             .map(|pin| async move {
                 let request_key = request_key();
@@ -217,7 +218,7 @@ impl<'a> Bulk<'a> {
                     async move {
                         match step {
                             Step::Unpin { purge } => pins.unpin(api::UnpinRequest { cid, request_key, purge }).await,
-                            Step::Restore => pins.restore(api::RestoreRequest { cid }).await,
+                            Step::Restore { force } => pins.restore(api::RestoreRequest { cid, force }).await,
                         }
                     }
                 };
@@ -227,12 +228,17 @@ impl<'a> Bulk<'a> {
             .buffer_unordered(PARALLEL_STEPS);
         while let Some((pin, result)) = results.next().await {
             match result {
-                Ok(reply) if step != Step::Restore && is_kept(reply.get_ref()) => self.kept += 1,
-                Ok(_) => self.accept(&pin.cid)?,
-                // The pin was already removed by somebody else.
-                Err(Failure::Api(error)) if error.code == Code::NotFound && step != Step::Restore => {
-                    self.succeeded += 1
+                Ok(reply) if is_unpin && is_kept(reply.get_ref()) => self.kept += 1,
+                Ok(reply) => {
+                    let warning = &reply.get_ref().warning;
+                    if !warning.is_empty() {
+                        let cid = ids::cid_from_bytes(&pin.cid)?;
+                        self.bar.suspend(|| output::note(format_args!("{cid}: {warning}")));
+                    }
+                    self.accept(&pin.cid)?;
                 }
+                // The pin was already removed by somebody else.
+                Err(Failure::Api(error)) if error.code == Code::NotFound && is_unpin => self.succeeded += 1,
                 Err(Failure::Api(error)) => {
                     self.refuse(&ids::cid_from_bytes(&pin.cid)?.to_string(), &error.message)?;
                 }
