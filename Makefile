@@ -103,12 +103,13 @@ bench-failover:
 	target/lto/bench --failover $(FAILOVER) $(BENCH)
 	$(CARGO) test --profile lto -p monitor-svc --lib -- --ignored --nocapture --test-threads=1
 
-# Run all fault tests with a new random seed, and the whole simulation. PINFOLD_CHAOS_SEED=n repeats a run;
-# FAULT=name selects fault tests.
+# Run all fault tests with a new random seed, the whole simulation and the whole damage sweep. PINFOLD_CHAOS_SEED=n
+# repeats a run; FAULT=name selects fault tests.
 chaos: build-tests
 	PINFOLD_CHAOS=all $(CARGO) test --workspace --test chaos -- --nocapture --include-ignored --test-threads=2 $(FAULT)
 ifndef FAULT
 	PINFOLD_SIMULATIONS=10000 $(CARGO) test --workspace --test simulation any_history
+	PINFOLD_CHAOS=all PINFOLD_CHAOS_SEED=$${PINFOLD_CHAOS_SEED:-$$(date +%s)} $(CARGO) test --workspace --test node sweep::
 endif
 
 # Put a cluster through a year's worth of failures and maintenance in an hour, and check that nothing is lost.

@@ -21,14 +21,13 @@ pub fn file_of(folder: &TempDir, block: &Block) -> PathBuf {
     folder.path().join("ipfs/blocks").join(letter(3)).join(letter(2)).join(&name)
 }
 
-/// Changes the data of a block on the disk, or deletes it.
-pub async fn damage(folder: &TempDir, block: &Block, is_deleted: bool) {
-    let statement = match (file_of(folder, block), is_deleted) {
-        (file, true) if file.exists() => return std::fs::remove_file(file).unwrap(),
-        (file, false) if file.exists() => return std::fs::write(file, vec![8; block.data.len()]).unwrap(),
-        (_, true) => "DELETE FROM small WHERE data = ?",
-        (_, false) => "UPDATE small SET data = zeroblob(length(data)) WHERE data = ?",
-    };
+/// Changes the data of a block on the disk.
+pub async fn damage(folder: &TempDir, block: &Block) {
+    let file = file_of(folder, block);
+    if file.exists() {
+        return std::fs::write(file, vec![8; block.data.len()]).unwrap();
+    }
+    let statement = "UPDATE small SET data = zeroblob(length(data)) WHERE data = ?";
     let mut database = pinfold_sqlite::options(&folder.path().join("ipfs/store.db"), 64).connect().await.unwrap();
     assert_eq!(sqlx::query(statement).bind(&block.data[..]).execute(&mut database).await.unwrap().rows_affected(), 1);
 }
@@ -99,7 +98,7 @@ async fn a_damaged_block_is_never_returned_and_can_be_stored_again() {
     for block in &blocks {
         // The damage must be noticed even if the node has just verified the block.
         assert!(has(&node, block).await);
-        damage(&folder, block, false).await;
+        damage(&folder, block).await;
         assert_eq!(node.get_block_local(&block.cid).await.unwrap(), None);
     }
 

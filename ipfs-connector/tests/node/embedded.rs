@@ -380,7 +380,7 @@ async fn gc_keeps_the_blocks_below_a_lost_node() {
         pin(&node, dag[0].cid, PinMode::Recursive).await.unwrap();
     }
     node.pin_rm(&garbage[0].cid).await.unwrap();
-    damage(&folder, &blocks[1], true).await;
+    damage(&folder, &blocks[1]).await;
     assert!(!has(&node, &blocks[1]).await);
     assert_eq!(gc(&node).await.len(), garbage.len());
     assert_eq!(count_here(&node, &blocks).await, blocks.len() - 1);
@@ -393,8 +393,8 @@ async fn scrubbing_finds_missing_and_damaged_blocks_and_they_are_fetched_again()
     let blocks = tree(2, 2);
     put(&pair.other, &blocks).await;
     pin(&pair.node, blocks[0].cid, PinMode::Recursive).await.unwrap();
-    damage(&pair.folders[0], &blocks[1], true).await;
-    damage(&pair.folders[0], &blocks[5], false).await;
+    damage(&pair.folders[0], &blocks[1]).await;
+    damage(&pair.folders[0], &blocks[5]).await;
     assert_eq!(scrub(&pair.node).await, 2);
     while count_here(&pair.node, &blocks).await < blocks.len() {
         tokio::task::yield_now().await;
@@ -478,7 +478,7 @@ async fn a_pin_replaces_the_damaged_blocks_that_it_needs_on_a_failing_disk() {
     }
     put(&pair.other, &needed).await;
     for block in others.iter().chain(&needed) {
-        damage(&pair.folders[0], block, false).await;
+        damage(&pair.folders[0], block).await;
         assert!(!has(&pair.node, block).await);
     }
     pin(&pair.node, needed[0].cid, PinMode::Recursive).await.unwrap();
@@ -566,7 +566,7 @@ async fn a_pin_does_not_finish_over_damage_that_was_found_meanwhile() {
         while exchange.requests.load(Ordering::SeqCst) < 2 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        damage(&folders[1], &blocks[0], false).await;
+        damage(&folders[1], &blocks[0]).await;
         assert!(!has(&node, &blocks[0]).await);
         exchange.allowed.add_permits(100);
     };

@@ -9,3 +9,4 @@ mod exchanges;
 mod fake_kubo;
 mod kubo;
 mod kubo_sim;
+mod sweep;
