@@ -3,6 +3,7 @@
 
 pub mod browser;
 pub mod certificates;
+pub mod clock;
 pub mod cluster;
 pub mod consensus_peer;
 pub mod content;

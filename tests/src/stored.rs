@@ -39,6 +39,22 @@ pub fn damage(peer: &Peer, piece: u64, how: Damage) -> bool {
     damaged.is_ok()
 }
 
+/// Flips a bit in the database of a stopped embedded node, wherever it contains these bytes. Returns how often it does.
+pub fn damage_database(peer: &Peer, part: &[u8]) -> usize {
+    let mut count = 0;
+    for name in ["ipfs/store.db", "ipfs/store.db-wal"] {
+        let path = peer.folder.join(name);
+        let Ok(mut bytes) = std::fs::read(&path) else { continue };
+        let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(part)).collect();
+        for at in &places {
+            bytes[at + part.len() - 1] ^= 1;
+        }
+        std::fs::write(path, bytes).expect("the database is writable");
+        count += places.len();
+    }
+    count
+}
+
 /// Whether all pieces are intact on the disk of the peer.
 pub fn has_all(peer: &Peer, pieces: &[u64]) -> bool {
     let stored = pieces_of(peer);

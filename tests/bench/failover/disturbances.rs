@@ -2,15 +2,14 @@
 //! and processes that get very little CPU time. `tests/simulation` covers such disturbances over longer times.
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use ctl::local::Programs;
 use ctl::local::cluster::{Cluster, Ipfs};
-use ctl::local::peer::{Peer, SERVICES};
+use ctl::local::peer::Peer;
 use pinfold_proto::types::peer_repin::State;
 use pinfold_test_http::Request;
+use pinfold_tests::clock::{self, ShiftableClocks};
 use pinfold_tests::process;
 use rustix::process::Signal;
 
@@ -34,8 +33,6 @@ const CYCLE: Duration = Duration::from_millis(400);
 const SHARE: u32 = 20;
 const JUMP_INTERVAL: Duration = Duration::from_secs(5);
 const HOUR: i64 = 3600;
-/// Name of the file with the number of seconds by which the clock of a peer is wrong.
-const CLOCK_OFFSET: &str = "clock-offset";
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn run(report: &mut Report, name: &str, folder: &Path) -> Result<(), BenchError> {
@@ -142,20 +139,15 @@ async fn flapping(report: &mut Report, folder: &Path) -> Result<(), BenchError> 
 /// Every few seconds, sets the wall clock of another peer an hour forward or back. The monotonic clocks do not change.
 async fn clocks(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     report.section(&format!("5 peers, {ITEMS} pins; every 5 s the clock of one peer jumps an hour forward or back"));
-    let wrappers = folder.with_extension("programs");
-    wrap(&wrappers)?;
-    let programs = Programs::in_folder(wrappers.clone());
+    let clocks = ShiftableClocks::compile();
     let ipfs = Ipfs::Embedded { gateways: Vec::new() };
-    let cluster = start_of(programs, folder.to_owned(), PEERS, ipfs, settings("5s")).await?;
+    let cluster = start_of(clocks.programs(), folder.to_owned(), PEERS, ipfs, settings("5s")).await?;
     let at = leader(&cluster).await;
     let jumps_seen = AtomicUsize::new(0);
     let jump = async {
         for number in 0_usize.. {
             let peer = &cluster.peers[number % usize::from(PEERS)];
-            let hours = if number.is_multiple_of(2) { HOUR } else { -HOUR };
-            if let Err(error) = std::fs::write(peer.folder.join(CLOCK_OFFSET), format!("{hours:+}\n")) {
-                return error.into();
-            }
+            clock::shift(peer, if number.is_multiple_of(2) { HOUR } else { -HOUR });
             tokio::time::sleep(JUMP_INTERVAL).await;
             jumps_seen.fetch_add(usize::from(is_off(&peer.api).await), Ordering::Relaxed);
         }
@@ -170,26 +162,6 @@ async fn clocks(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     );
     observed.check(report, 0);
     cluster.stop().await;
-    let _ = std::fs::remove_dir_all(wrappers);
-    Ok(())
-}
-
-/// Compiles `clock.c`, and writes wrappers that preload it into the services. Each service then shifts its clock by the
-/// offset in its peer's [`CLOCK_OFFSET`] file.
-fn wrap(folder: &Path) -> Result<(), BenchError> {
-    std::fs::create_dir_all(folder)?;
-    let (source, library) = (folder.join("clock.c"), folder.join("clock.so"));
-    std::fs::write(&source, include_str!("clock.c"))?;
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
-    if !compiled.is_ok_and(|status| status.success()) {
-        return Err("cannot compile clock.c; is the C compiler cc installed?".into());
-    }
-    // The services are started with `--config <folder>`, so the folder is the second argument.
-    let prefix = format!("exec env CLOCK_OFFSET_FILE=\"$2/{CLOCK_OFFSET}\" LD_PRELOAD={}", library.display());
-    let programs = pinfold_tests::cluster::programs();
-    for service in SERVICES {
-        process::wrap(folder, &programs.path(service.name())?, &prefix)?;
-    }
     Ok(())
 }
 

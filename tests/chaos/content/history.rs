@@ -44,6 +44,16 @@ impl Pick {
     }
 }
 
+/// What happens to a holder between a removal and its undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mishap {
+    Nothing,
+    Restart,
+    Death,
+    /// Its clock is more than a week ahead for a moment.
+    ClockJump,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Uploads files in one request. `then_collect` collects garbage right after the answer.
@@ -69,13 +79,34 @@ pub enum Step {
     Unpin {
         claim: Pick,
     },
+    /// Removes a pin as the administrator, and undoes that.
+    Undo {
+        file: Pick,
+        meanwhile: Mishap,
+        peer: Pick,
+    },
+    Purge {
+        file: Pick,
+    },
     Collect,
+    Backup,
+    /// Restores one of the files in the last complete backup.
+    Restore {
+        file: Pick,
+    },
+    /// Sets how many days the clock of a peer is ahead.
+    Clock {
+        peer: Pick,
+        days: i64,
+    },
     /// Drains a peer, or ends the running drain.
     Drain(Pick),
     /// Removes the drained peer, or another one.
     Remove(Pick),
-    /// Kills a peer with its IPFS node, or starts the dead one again.
+    /// Kills a peer with its IPFS node, or brings back the one that is down.
     Kill(Pick),
+    /// Starts a peer without the disk of its blocks, or brings back the one that is down.
+    Unmount(Pick),
     Damage {
         file: File,
         piece: usize,
@@ -97,7 +128,7 @@ fn step(random: &mut StdRng) -> Step {
     let copies = *[1, 1, 2, 2, 3, -1].choose(random).expect("a factor");
     let wish = Wish { copies, expires: random.random_ratio(1, 5) };
     let (one, other) = (Pick(random.random()), Pick(random.random()));
-    match random.random_range(0..25) {
+    match random.random_range(0..35) {
         0..=7 => {
             let count = if random.random_ratio(1, 4) { 3 } else { 1 };
             let files = index::sample(random, FILES, count).into_vec();
@@ -109,6 +140,15 @@ fn step(random: &mut StdRng) -> Step {
         14 => Step::Collect,
         15..=17 => Step::Drain(one),
         18..=19 => Step::Kill(one),
+        20..=22 => {
+            let mishaps = [Mishap::Nothing, Mishap::Restart, Mishap::Death, Mishap::ClockJump];
+            Step::Undo { file: one, meanwhile: *mishaps.choose(random).expect("a mishap"), peer: other }
+        }
+        23 => Step::Purge { file: one },
+        24..=25 => Step::Backup,
+        26..=27 => Step::Restore { file: one },
+        28 => Step::Clock { peer: one, days: *[-8, 0, 8].choose(random).expect("an offset") },
+        29 => Step::Unmount(one),
         _ => Step::Damage {
             file: random.random_range(0..FILES),
             piece: random.random_range(0..3),

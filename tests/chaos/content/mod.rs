@@ -3,8 +3,11 @@
 
 mod history;
 mod model;
+mod recovery;
 mod run;
 mod world;
+
+use std::time::Duration;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_tests::needs::{Need, are_met};
@@ -12,11 +15,15 @@ use pinfold_tests::needs::{Need, are_met};
 use crate::report::Report;
 use crate::scope::{scope, seed};
 
+/// The histories use these in turn. With the short one, embedded nodes collect garbage four times a second. The long one
+/// leaves time for an undo.
+const RETENTIONS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(40)];
+
 async fn check_histories(name: &'static str, ipfs: impl Fn() -> Ipfs) {
     let mut report = Report::new(name);
-    let (histories, steps) = scope().choose((1, 60), (5, 100));
+    let (histories, steps) = scope().choose((2, 45), (6, 120));
     for number in 0..histories {
-        let world = world::World::start(ipfs()).await;
+        let world = world::World::start(ipfs(), RETENTIONS[number as usize % RETENTIONS.len()]).await;
         let violations = run::run(world, &history::steps(seed() + number, steps), &mut report).await;
         assert!(violations.is_empty(), "history {number}:\n{}", violations.join("\n"));
     }

@@ -10,6 +10,9 @@ pub struct Model {
     claims: BTreeMap<(File, User), i32>,
     /// Files of which the test has damaged every copy since their last upload.
     destroyed: BTreeSet<File>,
+    /// The name of the last complete backup, and its files.
+    pub backup: String,
+    pub backed_up: Vec<File>,
 }
 
 impl Model {
@@ -26,6 +29,10 @@ impl Model {
 
     pub fn released(&mut self, file: File, user: User) {
         self.claims.remove(&(file, user));
+    }
+
+    pub fn purged(&mut self, file: File) {
+        self.claims.retain(|(claimed, _), _| *claimed != file);
     }
 
     pub fn uploaded(&mut self, file: File) {

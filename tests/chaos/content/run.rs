@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use pinfold_common::json::AddedJson;
 use pinfold_test_http::{Part, Request};
 use pinfold_tests::cluster::TIMEOUT;
-use pinfold_tests::content;
 use pinfold_tests::stored::{self, AS_PIECES, Damage};
+use pinfold_tests::{clock, content};
 use serde_json::Value;
 
 use super::history::{File, Pick, Step, User, Wish, pieces};
@@ -18,12 +18,12 @@ use crate::report::Report;
 /// Lifetime of the pins that expire.
 const LIFETIME: Duration = Duration::from_secs(4);
 
-struct Run<'a> {
-    world: World,
-    model: Model,
-    cids: BTreeMap<File, String>,
-    report: &'a mut Report,
-    violations: Vec<String>,
+pub struct Run<'a> {
+    pub world: World,
+    pub model: Model,
+    pub cids: BTreeMap<File, String>,
+    pub report: &'a mut Report,
+    pub violations: Vec<String>,
 }
 
 /// Returns the promises that the cluster has broken.
@@ -73,7 +73,12 @@ impl Run<'_> {
                 self.model.released(file, user);
                 self.ask(user, &format!("DELETE /pins/{}", self.cids[&file])).await;
             }
+            Step::Undo { file, meanwhile, peer } => self.undo(file, meanwhile, peer).await,
+            Step::Purge { file } => self.purge(file).await,
             Step::Collect => self.collect().await,
+            Step::Backup => self.back_up().await,
+            Step::Restore { file } => self.restore(file).await,
+            Step::Clock { peer, days } => self.set_clock(peer.of(&self.world.members).expect("a peer"), days),
             Step::Drain(_) if self.world.drained.is_some() => self.world.undrain().await,
             Step::Drain(peer) => {
                 self.world.drain(peer.of(&self.world.members).expect("a peer")).await;
@@ -88,11 +93,17 @@ impl Run<'_> {
                     self.report.fault("removal");
                 }
             }
-            Step::Kill(_) if self.world.dead.is_some() => self.world.revive().await,
+            Step::Kill(_) | Step::Unmount(_) if self.world.dead.is_some() => self.world.revive().await,
             Step::Kill(peer) => {
                 self.world.kill(peer.of(&self.world.members).expect("a peer")).await;
                 eprintln!("  peer {:?}", self.world.dead);
                 self.report.fault("kill");
+            }
+            Step::Unmount(peer) => {
+                if self.world.unmount(peer.of(&self.world.members).expect("a peer")).await {
+                    eprintln!("  peer {:?}", self.world.dead);
+                    self.report.fault("absent disk");
+                }
             }
             Step::Damage { file, piece, peer, how } => self.damage(pieces(file)[piece], peer, how).await,
         }
@@ -102,11 +113,11 @@ impl Run<'_> {
         self.world.send(self.world.any(), Some(user), Request::line(line)).await.is_some()
     }
 
-    fn intact_files(&self) -> Vec<File> {
+    pub fn intact_files(&self) -> Vec<File> {
         self.model.files().into_iter().filter(|file| !self.model.is_destroyed(*file)).collect()
     }
 
-    fn disks_with(&self, file: File) -> Vec<usize> {
+    pub fn disks_with(&self, file: File) -> Vec<usize> {
         let has = |peer: &usize| stored::has_all(self.world.cluster.peer(*peer), &pieces(file));
         self.world.members.iter().copied().filter(has).collect()
     }
@@ -181,6 +192,9 @@ impl Run<'_> {
     async fn check(&mut self) {
         self.world.revive().await;
         self.world.undrain().await;
+        for peer in &self.world.members {
+            clock::shift(self.world.cluster.peer(*peer), 0);
+        }
         // Pins must get the time to expire, so that they can take others with them.
         tokio::time::sleep(2 * LIFETIME).await;
         self.collect().await;

@@ -1,14 +1,19 @@
 //! A cluster with users, as the content model sees it: through the public APIs, and the files on its disks.
 
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::PinJson;
+use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::{Reply, Request};
+use pinfold_tests::clock::ShiftableClocks;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::rest::PinStatus;
 use serde_json::json;
+use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
@@ -20,15 +25,23 @@ const ANN: (&str, &str) = ("ann:ann-password", "Basic YW5uOmFubi1wYXNzd29yZA==")
 /// Timeout for removing a peer. A removal never ends if the peer is the only holder of a damaged pin.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// The extension of the folder with the content of a disk that is not mounted.
+const UNMOUNTED: &str = "unmounted";
+
 pub struct World {
     pub cluster: TestCluster,
     pub members: Vec<usize>,
+    /// The peer that has been killed, or that lacks its disk.
     pub dead: Option<usize>,
     pub drained: Option<usize>,
+    pub retention: Duration,
+    /// The folder with the target of backups, and with the disks of the embedded nodes.
+    outside: TempDir,
+    _clocks: ShiftableClocks,
 }
 
 impl World {
-    pub async fn start(ipfs: Ipfs) -> World {
+    pub async fn start(ipfs: Ipfs, retention: Duration) -> World {
         let settings = vec![
             ("consensus.raft.election_timeout", json!("2s")),
             ("cluster.monitor_ping_interval", json!("1s")),
@@ -38,11 +51,21 @@ impl World {
             ("pin_tracker.stateless.last_retry_delay", json!("4s")),
             ("ipfs_connector.ipfshttp.connect_swarms_delay", json!("1s")),
             ("ipfs_connector.ipfshttp.pin_timeout", json!("5s")),
-            // Embedded nodes then collect garbage four times a second.
-            ("ipfs.embedded.retention", json!("1s")),
+            ("ipfs.embedded.retention", json!(format!("{}s", retention.as_secs()))),
         ];
-        let cluster = TestCluster::start_with(PEERS, ipfs, settings).await;
-        let world = World { cluster, members: (0..usize::from(PEERS)).collect(), dead: None, drained: None };
+        let outside = tempfile::tempdir().unwrap();
+        let mount = |folder: &Path| {
+            for name in (0..PEERS).map(|peer| format!("peer{peer}")) {
+                let disk = outside.path().join(&name);
+                fs::create_dir(&disk).unwrap();
+                fs::create_dir(folder.join(&name)).unwrap();
+                std::os::unix::fs::symlink(disk, folder.join(&name).join("ipfs")).unwrap();
+            }
+        };
+        let clocks = ShiftableClocks::compile();
+        let cluster = TestCluster::start_prepared(PEERS, ipfs, settings, clocks.programs(), mount).await;
+        let members = (0..usize::from(PEERS)).collect();
+        let world = World { cluster, members, dead: None, drained: None, retention, outside, _clocks: clocks };
         for (name, role) in [("ann", "admin"), ("bob", "pin"), ("eve", "pin")] {
             let mut adding = world.command(&["user", "add", "--role", role, name]);
             let mut adding = adding.stdin(Stdio::piped()).spawn().unwrap();
@@ -95,6 +118,17 @@ impl World {
         output.map(Result::unwrap).map_or((false, Vec::new()), |output| (output.status.success(), output.stdout))
     }
 
+    /// Runs `ctl` as the administrator. Returns its standard error, as an error if it has failed.
+    pub async fn try_ctl(&self, arguments: &[&str]) -> Result<String, String> {
+        let output = tokio::time::timeout(TIMEOUT, self.command(arguments).output()).await;
+        let output = output.expect("ctl ends in time").unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        if !errors.is_empty() {
+            eprintln!("  {errors}");
+        }
+        if output.status.success() { Ok(errors) } else { Err(errors) }
+    }
+
     fn id(&self, peer: usize) -> String {
         self.cluster.peer(peer).peer_id.to_string()
     }
@@ -125,12 +159,40 @@ impl World {
         self.cluster.leader(&self.running()).await;
     }
 
+    pub fn target(&self) -> String {
+        self.outside.path().join("backups").to_str().unwrap().to_owned()
+    }
+
+    fn disk(&self, peer: usize) -> PathBuf {
+        self.outside.path().join(format!("peer{peer}"))
+    }
+
+    /// Restarts the connector of a peer with an empty folder in the place of its blocks. Returns false if it has none.
+    pub async fn unmount(&mut self, peer: usize) -> bool {
+        let disk = self.disk(peer);
+        if !fs::read_dir(disk.join("blocks")).is_ok_and(|mut entries| entries.next().is_some()) {
+            return false;
+        }
+        let connector = self.cluster.peer(peer).service(ServiceKind::Connector).unwrap();
+        connector.stop().await;
+        fs::rename(&disk, disk.with_extension(UNMOUNTED)).unwrap();
+        fs::create_dir(&disk).unwrap();
+        connector.resume().await;
+        self.dead = Some(peer);
+        true
+    }
+
     pub async fn revive(&mut self) {
         let Some(peer) = self.dead.take() else { return };
-        if let Some(kubo) = self.cluster.cluster.kubos.get(peer) {
-            kubo.resume().await;
+        let disk = self.disk(peer);
+        if disk.with_extension(UNMOUNTED).exists() {
+            fs::rename(disk.with_extension(UNMOUNTED), disk).expect("the peer has left its mount point empty");
+        } else {
+            if let Some(kubo) = self.cluster.cluster.kubos.get(peer) {
+                kubo.resume().await;
+            }
+            self.cluster.peer(peer).resume().await;
         }
-        self.cluster.peer(peer).resume().await;
         self.cluster.peer(peer).wait_ready(TIMEOUT, |_| {}).await.unwrap();
     }
 
