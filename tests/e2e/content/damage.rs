@@ -11,7 +11,7 @@ use pinfold_tests::small_disk::SmallDisk;
 use pinfold_tests::stored::{self, AS_PIECES, Damage};
 use serde_json::json;
 
-use super::{EMBEDDED, cat, only_on, summary_when, upload, without_retries};
+use super::{EMBEDDED, cat, only_on, summary_when, upload, with_stopped_connector, without_retries};
 use crate::doctor::reports;
 use crate::pinning::settled;
 
@@ -124,6 +124,30 @@ async fn content_is_lost_if_its_folder_is_gone() {
         peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
         assert_lost(&cluster, &cid).await;
     }
+}
+
+// guarantees: P1
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_only_copy_is_lost_although_a_full_peer_still_waits_for_a_copy() {
+    let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
+    with_stopped_connector(&cluster, 1, || {
+        let path = cluster.peer(1).folder.join("service.json");
+        let mut settings: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        settings["ipfs"]["embedded"]["storage_max_bytes"] = json!(300_000);
+        std::fs::write(path, settings.to_string()).unwrap();
+    })
+    .await;
+    cluster.peer(1).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    let cid = upload(&cluster, 0, "local=true&replication=-1", &Vec::from_iter(0..100)).await;
+    eventually("a copy and a full peer", || async {
+        let status = cluster.run_ctl(0, &["status", &cid]).await.1;
+        (status.contains("PINNED") && status.contains("PIN_ERROR")).then_some(())
+    })
+    .await;
+
+    assert!(stored::damage(cluster.peer(0), 99, Damage::FlipBit));
+    assert_eq!(cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await.0, 2);
+    summary_when(&cluster, "a lost pin", |summary| summary.lost == 1).await;
 }
 
 // guarantees: H10, P1

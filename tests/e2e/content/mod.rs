@@ -1,9 +1,11 @@
 //! Tests that acknowledged content is not lost, and that the cluster tells the truth about its copies.
 
 mod damage;
+mod disks;
 mod moves;
 mod removals;
 mod scrubbing;
+mod undo;
 mod uploads;
 mod users;
 mod workers;
@@ -11,6 +13,7 @@ mod workers;
 use ctl::local::cluster::Ipfs;
 use pinfold_common::config::Overrides;
 use pinfold_common::json::AddedJson;
+use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api::{SummaryReply, SummaryRequest};
 use pinfold_tests::cluster::{TestCluster, eventually};
 use pinfold_tests::stored::{self, AS_PIECES};
@@ -42,6 +45,14 @@ fn only_on(cluster: &TestCluster, peer: usize) -> String {
 async fn summary_when(cluster: &TestCluster, what: &str, condition: impl Fn(&SummaryReply) -> bool) -> SummaryReply {
     let ask = || async { cluster.api(0).summary(SummaryRequest {}).await.ok().map(tonic::Response::into_inner) };
     eventually(what, || async { ask().await.filter(&condition) }).await
+}
+
+/// Stops the connector of a peer, changes its files, and starts it again.
+async fn with_stopped_connector(cluster: &TestCluster, peer: usize, change: impl FnOnce()) {
+    let connector = cluster.peer(peer).service(ServiceKind::Connector).unwrap();
+    connector.stop().await;
+    change();
+    connector.resume().await;
 }
 
 /// The content of a file, as `ctl cat` prints it.

@@ -7,12 +7,12 @@ use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
 use pinfold_common::metric::FREESPACE;
 use pinfold_test_http::{Client, Request};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored::{self, AS_PIECES, Damage};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{EMBEDDED, cat, only_on, upload, without_retries};
+use super::{EMBEDDED, cat, only_on, summary_when, upload, with_stopped_connector, without_retries};
 use crate::pinning::settled;
 
 const ONE_COPY: &str = "replication-min=1&replication-max=1";
@@ -75,6 +75,36 @@ async fn a_move_hashes_the_blocks_that_the_new_holder_has_for_another_pin() {
     assert!(stored::damage(cluster.peer(0), 2, Damage::FlipBit));
     remove(&cluster, 1).await;
     assert!(stored::has_all(cluster.peer(0), &[2, 3]));
+}
+
+// guarantees: P5
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_does_not_release_the_only_copy_whose_root_is_damaged() {
+    let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
+    cluster.wait_for_metric(FREESPACE).await;
+    let cid = upload(&cluster, 0, &format!("wrap-with-directory=true&{}", only_on(&cluster, 0)), &[1, 2]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    // This ends the lease of the upload.
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    let link_name = b"\x12\x04file";
+    with_stopped_connector(&cluster, 0, || assert!(stored::damage_database(cluster.peer(0), link_name) > 0)).await;
+    cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+
+    let other = cluster.peer(1).peer_id.to_string();
+    cluster.run_ctl(0, &["pin", "move", "--no-status", &cid, "--to", &other]).await;
+    // The leader has looked at this move several times when later ones have ended.
+    for piece in 3..6 {
+        let later = upload(&cluster, 0, &only_on(&cluster, 0), &[piece]).await;
+        cluster.ctl_prints(0, &["pin", "move", "--no-status", &later, "--to", &other]).await;
+        settled(&cluster, 0, &later, 1).await;
+        eventually("the release of a copy", || async {
+            cluster.run_ctl(0, &["ipfs", "gc"]).await;
+            (!stored::has_all(cluster.peer(0), &[piece])).then_some(())
+        })
+        .await;
+    }
+    assert!(stored::has_all(cluster.peer(0), &[1, 2]));
+    summary_when(&cluster, "a lost pin", |summary| summary.lost == 1).await;
 }
 
 /// The uploads are large, so that a removal that does not wait for them ends before they are copied.

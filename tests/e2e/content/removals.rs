@@ -16,12 +16,12 @@ async fn gateway_status(cluster: &TestCluster, at: usize, cid: &str) -> u16 {
     Request::new("GET", &format!("/ipfs/{cid}")).send(&cluster.port(at, "ipfs.gateway")).await.unwrap().status
 }
 
-async fn removed(cluster: &TestCluster) -> Vec<Value> {
+pub(super) async fn removed(cluster: &TestCluster) -> Vec<Value> {
     let listed = cluster.ctl_prints(0, &["--enc", "json", "pin", "ls", "--removed"]).await;
     serde_json::Deserializer::from_str(&listed).into_iter().map(Result::unwrap).collect()
 }
 
-async fn until_gone(cluster: &TestCluster, piece: u64) {
+pub(super) async fn until_gone(cluster: &TestCluster, piece: u64) {
     let is_gone = || (0..cluster.len()).all(|at| !stored::has_all(cluster.peer(at), &[piece]));
     eventually("the collection", || async { is_gone().then_some(()) }).await;
 }
@@ -133,7 +133,7 @@ async fn with_manual_collection_only_purged_content_goes_even_from_a_peer_that_w
 }
 
 /// Purges a new upload, and waits until it is gone. The peer has then dealt with all earlier purges too.
-async fn purge_new_piece(cluster: &TestCluster, piece: u64) {
+pub(super) async fn purge_new_piece(cluster: &TestCluster, piece: u64) {
     let cid = upload(cluster, 0, "", &[piece]).await;
     settled(cluster, 0, &cid, 1).await;
     cluster.ctl_prints(0, &["pin", "rm", "--purge", "--no-status", &cid]).await;

@@ -4,7 +4,7 @@ use pinfold_common::tls::ServiceKind;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::stored::{self, Damage};
 
-use super::{cat, summary_when, upload};
+use super::{cat, summary_when, upload, with_stopped_connector};
 use crate::pinning::settled;
 
 // guarantees: K3
@@ -17,10 +17,43 @@ async fn scrubbing_finds_and_repairs_damage() {
     let (code, _, errors) = cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
     assert!(code == 2 && errors.contains("found 1 damaged block"), "{errors}");
     eventually("the repair", || async { stored::has_all(cluster.peer(1), &[1, 2]).then_some(()) }).await;
-    cluster.ctl_prints(0, &["ipfs", "scrub", "--wait"]).await;
+    let (code, _, errors) = cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
+    assert!(code == 0 && errors.contains("on 2 peers: 0 damaged"), "{errors}");
     let explained = cluster.ctl_prints(0, &["pin", "explain", &cid]).await;
     assert_eq!(explained.matches("Every block was verified").count(), 2, "{explained}");
     assert!(cluster.rest(0).get(&format!("/ui/pins/{cid}")).await.text().contains("erified"));
+}
+
+// guarantees: K3
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_fails_if_a_peer_does_not_answer() {
+    let cluster = TestCluster::start(2).await;
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().kill().await;
+    let (code, _, errors) = cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
+    assert!(code == 2 && errors.contains("peer1 has not begun"), "{errors}");
+}
+
+// guarantees: K3, I12
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_finds_a_block_that_a_wrong_bit_in_the_index_hides_and_brings_it_back() {
+    let cluster = TestCluster::start(1).await;
+    let cid = upload(&cluster, 0, "wrap-with-directory=true", &[1, 2]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    let path = format!("{cid}/file");
+    let resolved = cluster.ctl_json(0, &["ls", &cid]).await;
+    let hash = resolved["cid"].as_str().unwrap().parse::<cid::Cid>().unwrap().hash().to_bytes();
+    // The header of an entry in the index of hashes: its size, a blob of 34 bytes, and the ID in one byte.
+    let entry = [&[3, 80, 1][..], &hash].concat();
+    with_stopped_connector(&cluster, 0, || assert!(stored::damage_database(cluster.peer(0), &entry) > 0)).await;
+    cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+
+    let (code, _, errors) = cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
+    assert!(code != 0 || cat(&cluster, 0, &path).await.is_some(), "{errors}");
+    eventually("a clean scrub", || async {
+        (cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await.0 == 0).then_some(())
+    })
+    .await;
+    assert_eq!(cat(&cluster, 0, &path).await, Some(stored::file(&[1, 2])));
 }
 
 // guarantees: I12

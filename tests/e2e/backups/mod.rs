@@ -1,5 +1,8 @@
 //! Tests backups that contain the content, in a folder and on a server with the API of S3.
 
+mod restoring;
+mod targets;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 

@@ -1,0 +1,135 @@
+//! Tests that an undo brings back a pin with its content, or says that it cannot.
+
+use std::time::Duration;
+
+use pinfold_common::metric::FREESPACE;
+use pinfold_common::tls::ServiceKind;
+use pinfold_tests::clock::{self, ShiftableClocks};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::stored;
+use serde_json::json;
+
+use super::removals::{purge_new_piece, removed, until_gone};
+use super::{EMBEDDED, cat, only_on, summary_when, upload, with_stopped_connector};
+use crate::doctor::reports;
+use crate::pinning::settled;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_fails_if_the_content_has_been_collected() {
+    let cluster = TestCluster::start(2).await;
+    let cid = upload(&cluster, 0, "", &[1, 2]).await;
+    settled(&cluster, 0, &cid, 2).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &cid]).await;
+    assert_eq!(removed(&cluster).await[0]["content"], "present");
+
+    let (_, _, notes) = cluster.run_ctl(0, &["ipfs", "gc"]).await;
+    assert!(notes.contains("made 1 removal final"), "{notes}");
+    assert_eq!(removed(&cluster).await[0]["content"], "gone");
+    for selection in [&[cid.as_str()][..], &["--since", "1h"]] {
+        let (code, out, errors) = cluster.run_ctl(0, &[&["pin", "restore"], selection].concat()).await;
+        assert!(code != 0 && format!("{out}{errors}").contains("ctl backup restore"), "{out}{errors}");
+    }
+    assert!(cluster.rest(0).allocations().await.is_empty());
+
+    cluster.ctl_prints(0, &["pin", "restore", "--force", "--no-status", &cid]).await;
+    let summary = summary_when(&cluster, "a lost pin", |summary| summary.lost == 1).await;
+    assert_eq!(summary.unavailable, 0);
+    reports(&cluster.peer(0).folder, "lost", &cid).await;
+}
+
+// guarantees: P9
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_is_restored_while_its_only_holder_is_down_keeps_its_content() {
+    let retention = Duration::from_secs(5);
+    let settings =
+        vec![("ipfs.embedded.retention", json!("5s")), ("pin_tracker.stateless.first_retry_delay", json!("1h"))];
+    let cluster = TestCluster::start_with(3, EMBEDDED, settings).await;
+    cluster.wait_for_metric(FREESPACE).await;
+    let cid = upload(&cluster, 2, &only_on(&cluster, 2), &[1, 2]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    // This ends the lease of the upload.
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    let before = cluster.ctl_json(0, &["pin", "ls", &cid]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &cid]).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    cluster.wait_for_alert(0, 2).await;
+
+    let (code, _, notes) = cluster.run_ctl(0, &["pin", "restore", "--no-status", &cid]).await;
+    assert!(code == 0 && notes.contains("peer2 cannot tell"), "{notes}");
+    assert_eq!(cluster.ctl_json(0, &["pin", "ls", &cid]).await["timestamp"], before["timestamp"]);
+    cluster.peer(2).resume().await;
+    cluster.peer(2).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    tokio::time::sleep(2 * retention).await;
+    assert_eq!(cat(&cluster, 0, &cid).await, Some(stored::file(&[1, 2])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_is_not_repeated_after_a_restart() {
+    let cluster = TestCluster::start(1).await;
+    purge_new_piece(&cluster, 1).await;
+    let again = upload(&cluster, 0, "", &[1, 2]).await;
+    settled(&cluster, 0, &again, 1).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &again]).await;
+
+    with_stopped_connector(&cluster, 0, || {}).await;
+    cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    purge_new_piece(&cluster, 3).await;
+    cluster.ctl_prints(0, &["pin", "restore", "--wait", &again]).await;
+    assert_eq!(cat(&cluster, 0, &again).await, Some(stored::file(&[1, 2])));
+}
+
+/// The retention is long enough for the undo, and short enough to see collections run.
+// guarantees: P9
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_jumps_ahead_deletes_nothing() {
+    let clocks = ShiftableClocks::compile();
+    let settings = vec![("ipfs.embedded.retention", json!("40s"))];
+    let cluster = TestCluster::start_programs(1, EMBEDDED, settings, clocks.programs()).await;
+    let old = upload(&cluster, 0, "", &[1]).await;
+    let recent = upload(&cluster, 0, "", &[2]).await;
+    settled(&cluster, 0, &recent, 1).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &old]).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &recent]).await;
+
+    clock::shift(cluster.peer(0), 8 * 24 * 3600);
+    until_gone(&cluster, 1).await;
+    cluster.ctl_prints(0, &["pin", "restore", "--wait", &recent]).await;
+    assert_eq!(cat(&cluster, 0, &recent).await, Some(stored::file(&[2])));
+}
+
+// guarantees: I12
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_waits_for_approval_survives_the_loss_of_the_index() {
+    let cluster = TestCluster::start(1).await;
+    let peer = cluster.peer(0);
+    let cid = upload(&cluster, 0, "", &[1]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    // Without its table, the peer does not know who has made the pins of its node.
+    with_stopped_connector(&cluster, 0, || std::fs::remove_dir_all(peer.folder.join("tracker")).unwrap()).await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    settled(&cluster, 0, &cid, 1).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cid]).await;
+    eventually("the held unpin", || async { cluster.run_ctl(0, &["approve"]).await.1.contains(&cid).then_some(()) })
+        .await;
+
+    with_stopped_connector(&cluster, 0, || std::fs::remove_file(peer.folder.join("ipfs/store.db")).unwrap()).await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    eventually("the rebuild", || async { (cluster.run_ctl(0, &["ipfs", "gc"]).await.0 == 0).then_some(()) }).await;
+    // This lets the week pass for which a rebuild keeps all that it has found.
+    peer.service(ServiceKind::Connector).unwrap().stop().await;
+    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(peer.folder.join("ipfs/store.db"));
+    let mut database = sqlx::ConnectOptions::connect(&options).await.unwrap();
+    let later = "UPDATE meta SET value = value + 8 * 86400 WHERE key = 'clock'";
+    assert_eq!(sqlx::query(later).execute(&mut database).await.unwrap().rows_affected(), 1);
+    sqlx::Connection::close(database).await.unwrap();
+    peer.service(ServiceKind::Connector).unwrap().resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    assert!(stored::has_all(peer, &[1]));
+}
