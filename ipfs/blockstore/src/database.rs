@@ -27,6 +27,9 @@ pub const DAMAGED_PREFIX: &str = "damaged-";
 /// A file that only takes up space. It is deleted when the disk is full, because removing blocks needs space too.
 const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
+/// On a disk with less free space, the WAL is kept so small that it fits into the reserve. Normally, it grows to 16 MB.
+const NEARLY_FULL_BYTES: u64 = 64 * 1024 * 1024;
+const SMALL_WAL_PAGES: u32 = 16;
 /// How every database of the store begins: the name of the format, and the size of a page.
 const HEADER_START: &[u8] = b"SQLite format 3\0\x40\x00";
 /// A higher format in the header comes from damage, and not from a later release.
@@ -65,6 +68,9 @@ impl Database {
         let mut writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCommit)
             .pragma("journal_size_limit", RESERVE_BYTES.to_string())
             .pragma("temp_store", "memory");
+        if Disk::of(folder).is_ok_and(|disk| disk.free_bytes < NEARLY_FULL_BYTES) {
+            writing = writing.pragma("wal_autocheckpoint", SMALL_WAL_PAGES.to_string());
+        }
         // Setting these options writes to the file.
         if !path.metadata().is_ok_and(|file| file.len() > 0) {
             writing = writing.page_size(PAGE_BYTES as u32).auto_vacuum(SqliteAutoVacuum::Full);
@@ -185,7 +191,7 @@ pub fn is_damage(error: &sqlx::Error) -> bool {
 
     matches!(error, sqlx::Error::Decode(_) | sqlx::Error::ColumnDecode { .. } | sqlx::Error::RowNotFound)
         || matches!(code(error), Some(libsqlite3_sys::SQLITE_CORRUPT | libsqlite3_sys::SQLITE_NOTADB))
-        || extended_code(error) == Some(UNREADABLE)
+        || matches!(extended_code(error), Some(UNREADABLE | libsqlite3_sys::SQLITE_CONSTRAINT_NOTNULL))
 }
 
 /// Whether the file is to blame that it cannot be opened.

@@ -8,8 +8,8 @@ use pinfold_base::{Cid, PinMode};
 use serde_json::json;
 use sqlx::SqliteConnection;
 
-use crate::clock::RunningClock;
 use crate::key::Key;
+use crate::running_clock::RunningClock;
 
 /// The codecs by their numbers in the IDs of nodes. `RAW` stands for all codecs without links, and the last one for all
 /// unknown codecs.

@@ -13,6 +13,7 @@ pub mod key;
 pub mod keyset;
 mod pin_state;
 pub mod recent;
+mod running_clock;
 mod salvage;
 mod schema;
 pub mod stack;

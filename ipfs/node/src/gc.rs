@@ -54,8 +54,13 @@ fn retention(inner: &Inner, extra: Duration) -> Cutoff {
 pub async fn is_due(inner: &Inner) -> Result<bool> {
     let store = &inner.store;
     store.end_temp_pins().await?;
-    let cutoff = if store.shortage() > 0 { Cutoff::Age(0) } else { retention(inner, Duration::ZERO) };
-    Ok(store.adoption().is_none() && store.has_garbage(cutoff, Rescued::Expire).await?)
+    if store.adoption().is_some() {
+        return Ok(false);
+    }
+    if store.shortage() > 0 {
+        return Ok(store.has_garbage(Cutoff::Age(0), Rescued::Release).await?);
+    }
+    Ok(store.has_garbage(retention(inner, Duration::ZERO), Rescued::Expire).await?)
 }
 
 /// Runs a garbage collection, and sends the results to `events`.
@@ -86,7 +91,7 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
         store.purge(roots).await?;
     }
     store.settle().await?;
-    if !store.has_garbage(Cutoff::Age(0), Rescued::Expire).await? {
+    if !store.has_garbage(Cutoff::Age(0), Rescued::Release).await? {
         return Ok(());
     }
 
@@ -121,7 +126,7 @@ impl Protection {
     async fn renew(&mut self, inner: &Inner) -> Result<()> {
         self.asked_at = Instant::now();
         if let Some(keep) = self.keeps.next().await.transpose()? {
-            self.rescued = if keep.has_damaged_copies { Rescued::Keep } else { Rescued::Expire };
+            self.rescued = keep.rescued;
             let mut roots = keep.roots.ready_chunks(ROOTS_AT_ONCE);
             while let Some(some) = roots.next().await {
                 let some: Vec<Cid> = some.into_iter().collect::<Result<_>>()?;
@@ -157,7 +162,12 @@ async fn sweep(inner: &Inner, goal: &Goal, protection: &mut Protection, events: 
             (Goal::Due, 0) => (retention(inner, protection.asked_at.elapsed()), u64::MAX),
             (Goal::Due, shortage) => (Cutoff::Age(0), shortage),
         };
-        let Collected { removed, failures } = match store.collect(cutoff, protection.rescued, limit, max_bytes).await {
+        // Rescued blocks may belong to recent removals, so they go early only where those do.
+        let rescued = match protection.rescued {
+            Rescued::Release if cutoff != Cutoff::Age(0) => Rescued::Expire,
+            rescued => rescued,
+        };
+        let Collected { removed, failures } = match store.collect(cutoff, rescued, limit, max_bytes).await {
             Err(StoreError::DiskFull(_)) if store.use_reserve() || limit > BLOCKS_ON_FULL_DISK => {
                 limit = BLOCKS_ON_FULL_DISK;
                 continue;

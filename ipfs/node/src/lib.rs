@@ -54,7 +54,7 @@ pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
 pub use ipfs_blockstore::PinState;
-pub use ipfs_blockstore::store::{Reader, Remainder};
+pub use ipfs_blockstore::store::{Reader, Remainder, Rescued};
 pub use reader::{NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
@@ -443,6 +443,11 @@ impl EmbeddedNode {
         Ok(self.0.store.remainder(root, mode, MAX_REMAINDER_ROWS).await?)
     }
 
+    /// See [`Store::has_rescued`].
+    pub async fn has_rescued(&self) -> Result<bool> {
+        Ok(self.0.store.has_rescued().await?)
+    }
+
     /// See [`Store::remains`].
     pub fn remains(&self) -> Vec<PathBuf> {
         self.0.store.remains()
@@ -509,7 +514,7 @@ impl EmbeddedNode {
 
     /// Removes all garbage, except the DAGs below `roots`.
     pub fn gc(&self, roots: Roots) -> GcEvents {
-        let keep = Keep { roots, has_damaged_copies: false };
+        let keep = Keep { roots, rescued: Rescued::Expire };
         self.collect(futures::stream::iter([Ok(keep)]).boxed(), Goal::Everything)
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use ipfs_blockstore::store::Rescued;
 use multiaddr::Multiaddr;
 use pinfold_base::byte_rate::ByteRate;
 use pinfold_base::disk::Disk;
@@ -39,8 +40,7 @@ pub type Roots = BoxStream<'static, Result<Cid>>;
 /// What a collection of the embedded node must keep.
 pub struct Keep {
     pub roots: Roots,
-    /// Whether a copy has lost blocks. If the index was lost too, nobody knows which blocks lie below them.
-    pub has_damaged_copies: bool,
+    pub rescued: Rescued,
 }
 
 /// A collection takes one item before it removes anything, and another one from time to time. An error ends it.

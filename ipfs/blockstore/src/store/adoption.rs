@@ -245,6 +245,18 @@ impl Store {
         self.shared.run("convert pins", work).await
     }
 
+    /// Reads the needed blocks whose links are unknown, such as those that a rebuild has found.
+    pub(super) async fn learn_links(&self) -> Result<()> {
+        let query = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
+        loop {
+            self.settle().await?;
+            let is_unread = sqlx::query_scalar(query).fetch_one(&self.shared.database.readers);
+            if !self.shared.run("list blocks", is_unread).await? || self.trace().await? == 0 {
+                return Ok(());
+            }
+        }
+    }
+
     /// Reads some needed blocks that have not been hashed yet, or whose links are unknown. Returns their number.
     pub(super) async fn trace(&self) -> Result<usize> {
         self.settle().await?;

@@ -8,7 +8,7 @@ use sqlx::SqliteConnection;
 
 use super::{Shared, Store, consistency, to_the_end};
 use crate::database::{contradiction, set, setting};
-use crate::graph::{self, Node, PURGED_AT, for_list, list};
+use crate::graph::{self, Node, PURGED_AT, RESCUED_AT, for_list, list};
 use crate::key::Key;
 use crate::{Result, StoreError};
 
@@ -56,6 +56,8 @@ impl Cutoff {
 /// What becomes of the blocks that a rebuild has found, and that no pin has needed since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rescued {
+    /// They go like old garbage, because all pins are back.
+    Release,
     /// They go after a week.
     Expire,
     /// They stay, because they may lie below a block that a pin has lost.
@@ -87,6 +89,13 @@ impl Store {
             Ok(query.fetch_optional(&mut *connection).await?.is_some())
         };
         self.shared.run("look for garbage", work).await
+    }
+
+    /// Whether a rebuild has found blocks that no pin has needed since.
+    pub async fn has_rescued(&self) -> Result<bool> {
+        let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at = ?)";
+        let query = sqlx::query_scalar(query).bind(RESCUED_AT).fetch_one(&self.shared.database.readers);
+        self.shared.run("look for garbage", query).await
     }
 
     /// Lets the week begin again for which rescued blocks stay.
@@ -137,7 +146,11 @@ impl Shared {
     }
 
     async fn have_rescued_expired(&self, connection: &mut SqliteConnection, rescued: Rescued) -> sqlx::Result<bool> {
-        Ok(rescued == Rescued::Expire && setting(connection, HELD_UNTIL).await? <= self.clock.time())
+        Ok(match rescued {
+            Rescued::Release => true,
+            Rescued::Expire => setting(connection, HELD_UNTIL).await? <= self.clock.time(),
+            Rescued::Keep => false,
+        })
     }
 }
 

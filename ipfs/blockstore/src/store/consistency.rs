@@ -52,6 +52,7 @@ pub(super) async fn check_places(connection: &mut SqliteConnection, keys: &[Key]
 pub(super) async fn check_counts(connection: &mut SqliteConnection, after: i64, last: i64) -> sqlx::Result<()> {
     let query = "SELECT EXISTS (SELECT 1 FROM nodes n LEFT JOIN blocks b ON b.id = n.id / 8
             WHERE n.id BETWEEN ?1 * 8 + 8 AND ?2 * 8 + 7 AND (b.id IS NULL
+                OR ifnull(n.parsed + 0, -1) NOT IN (0, 1, 2)
                 OR (n.state > 0) IS NOT (b.size IS NOT NULL AND NOT b.damaged)
                 OR n.refs IS NOT (SELECT count(*) FROM links l LEFT JOIN nodes p ON p.id = l.parent
                     WHERE l.child = n.id AND (l.parent < 0 OR p.needed))

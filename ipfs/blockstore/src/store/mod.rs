@@ -38,14 +38,16 @@ pub use self::read::{Presence, Reader, Remainder};
 pub use self::scrub::{ScrubState, ScrubStep};
 pub use self::space::Usage;
 pub use self::temp_pins::TempPin;
-use crate::clock::RunningClock;
 use crate::database::{self, Database};
 use crate::files::{BLOCKS, BlockFiles, present};
 use crate::key::Key;
+use crate::running_clock::RunningClock;
 use crate::{Result, StoreError, graph};
 
 /// Maximum number of requests of one kind that wait for their task.
 const QUEUED_REQUESTS: usize = 1024;
+/// How the names of the databases of a store begin.
+const DATABASES: [&str; 4] = ["store.", "index.", database::DAMAGED_PREFIX, rebuild::REMAINS_PREFIX];
 /// Pause after settling has failed, for example because the disk is full.
 const SETTLE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -122,7 +124,8 @@ impl Store {
         let Some(entries) = present(std::fs::read_dir(folder))? else { return Ok(false) };
         for entry in entries {
             let entry = entry?;
-            let is_database = entry.path().extension().is_some_and(|extension| extension == "db");
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_database = name.ends_with(".db") && DATABASES.iter().any(|start| name.starts_with(start));
             if is_database || (entry.file_name() == BLOCKS && std::fs::read_dir(entry.path())?.next().is_some()) {
                 return Ok(true);
             }

@@ -21,7 +21,7 @@ use crate::salvage::DamagedDatabase;
 use crate::{Result, StoreError};
 
 /// Beginning of the names of damaged databases that could not be read completely.
-const REMAINS_PREFIX: &str = "unreadable-";
+pub(super) const REMAINS_PREFIX: &str = "unreadable-";
 const READERS: u32 = 2;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -180,16 +180,16 @@ impl Store {
     }
 }
 
-/// The database goes first. Without its WAL, the next start would find older pages in it.
+/// The WAL goes first. Left alone after a crash, it would be taken for that of the next damaged database.
 fn delete(path: &Path) -> io::Result<()> {
-    for extension in ["db", "db-wal"] {
+    for extension in ["db-wal", "db"] {
         present(fs::remove_file(path.with_extension(extension)))?;
     }
     Ok(())
 }
 
 fn rename(path: &Path, to: &Path) -> io::Result<()> {
-    for extension in ["db", "db-wal"] {
+    for extension in ["db-wal", "db"] {
         present(fs::rename(path.with_extension(extension), to.with_extension(extension)))?;
     }
     Ok(())

@@ -123,7 +123,7 @@ impl Store {
     pub async fn purge(&self, roots: &[Cid]) -> Result<()> {
         let temp_pin = self.temp_pin();
         self.hold(&temp_pin, roots).await?;
-        self.settle().await?;
+        self.learn_links().await?;
         let work = async {
             let mut writing = self.shared.begin().await?;
             self.shared.pass_to_collections(&mut writing, &[temp_pin.id]).await?;
