@@ -1,11 +1,12 @@
 //! Tells a garbage collection what the cluster needs besides the IPFS node's own pins: the leases of uploads, the
-//! pins that this peer has not finished, and the copies that wait for approval, which the node may have forgotten. A block passes from a lease to the tracker's table, and from there to a pin of
-//! the node. A collection reads these three in the same order, so it cannot miss the block.
+//! pins that this peer has not finished, and the copies that wait for approval, which the node may have forgotten. A
+//! block passes from a lease to the tracker's table, and from there to a pin of the node. A collection reads these three
+//! in the same order, so it cannot miss the block.
 
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use ipfs_node::{Goal, Keep, Keeps};
+use ipfs_node::{Goal, Keep, Keeps, Rescued};
 use pinfold_common::Error;
 use pinfold_common::channel::{Channels, call};
 use pinfold_common::ids::cid_from_bytes;
@@ -19,7 +20,7 @@ use tonic::transport::Channel;
 
 use crate::error::{ConnectorError, Result};
 use crate::leases::{Lease, Leases};
-use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError};
+use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError, PinState};
 use crate::tracker::plan::item::{HoldReason, Item, Operation};
 use crate::tracker::store::Store;
 use crate::tracker::{PAGE, Tracker};
@@ -96,7 +97,7 @@ impl Collector {
             let why = "gc: removed nothing, because this peer has not received the pinset yet; try again later";
             return Err(Error::unavailable(why).into());
         }
-        let has_damaged_copies = store.has_damaged().await?;
+        let rescued = self.fate_of_rescued().await?;
         self.end_pinned().await?;
 
         let leases = self.leases.clone();
@@ -115,7 +116,38 @@ impl Collector {
             let cid = cid.and_then(|bytes| Ok(cid_from_bytes(&bytes)?));
             cid.map_err(|error| NodeError::Other(format!("cannot list the unfinished pins: {error}")))
         });
-        Ok(Keep { roots: roots.boxed(), has_damaged_copies })
+        Ok(Keep { roots: roots.boxed(), rescued })
+    }
+
+    /// After a rebuild, the node knows neither its pins nor the blocks below a lost one. What it has found is certainly
+    /// garbage only when all pins are back.
+    async fn fate_of_rescued(&self) -> Result<Rescued> {
+        let store = &self.tracker.store;
+        if store.has_damaged().await? {
+            return Ok(Rescued::Keep);
+        }
+        let Some(node) = self.tracker.node.embedded() else { return Ok(Rescued::Expire) };
+        if !node.has_rescued().await? || !self.catch_up().await {
+            return Ok(Rescued::Expire);
+        }
+
+        let mut after = Vec::new();
+        loop {
+            let items = store.page(&after, UNFINISHED | TrackerStatus::Pinned.bit(), PAGE).await?;
+            let Some(last) = items.last() else { break };
+            after.clone_from(&last.cid);
+            for item in &items {
+                if node.pin_state(&cid_from_bytes(&item.cid)?).await? == PinState::NotPinned {
+                    return Ok(Rescued::Expire);
+                }
+            }
+        }
+        for rows in KEPT_ROWS {
+            if !rows.page(store, &[]).await?.is_empty() {
+                return Ok(Rescued::Expire);
+            }
+        }
+        Ok(Rescued::Release)
     }
 
     /// Ends leases that are no longer needed, until `shutdown`.

@@ -194,10 +194,10 @@ async fn wait_for_disk(
     let mut without_gateway = config.clone();
     without_gateway.turn_gateway_off();
     let end = Shutdown::new();
-    let node = Arc::new(AbsentNode { why });
+    let node = Arc::new(AbsentNode::new(why));
     let borrowed = duplicate(&listeners)?;
     let running = async {
-        let ran = run_with(without_gateway, borrowed, node, None, surroundings.clone(), end.clone()).await;
+        let ran = run_with(without_gateway, borrowed, node.clone(), None, surroundings.clone(), end.clone()).await;
         end.trigger();
         ran
     };
@@ -205,7 +205,7 @@ async fn wait_for_disk(
         end.race(shutdown.race(data_folder.wait_until_present())).await;
         end.trigger();
     };
-    tokio::join!(running, waiting).0?;
+    tokio::join!(running, waiting, end.race(node.refuse_scrubs())).0?;
     Ok(if shutdown.is_triggered() { None } else { Some(listeners) })
 }
 

@@ -1,6 +1,8 @@
 //! Stands in for an embedded node whose disk is absent. It is down, so the peer takes no pins, and others replace its
 //! copies.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -14,12 +16,28 @@ use super::{
     PutReport, RepoStat, Result, Roots, VerifyEvents,
 };
 
+const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
 pub struct AbsentNode {
     /// The message of all errors.
-    pub why: String,
+    why: String,
+    scrubbing: Worker,
 }
 
 impl AbsentNode {
+    pub fn new(why: String) -> AbsentNode {
+        AbsentNode { why, scrubbing: Worker::in_steps("scrub", "block").startable() }
+    }
+
+    /// Lets each scrub fail that an operator starts. Never returns.
+    pub async fn refuse_scrubs(&self) {
+        loop {
+            if self.scrubbing.sleep_unless_requested(RETRY_INTERVAL).await {
+                self.scrubbing.fail(&self.why);
+            }
+        }
+    }
+
     fn down<T>(&self) -> Result<T> {
         Err(NodeError::Down(self.why.clone()))
     }
@@ -44,7 +62,7 @@ impl IpfsNode for AbsentNode {
     }
 
     fn workers(&self) -> Vec<Worker> {
-        Vec::new()
+        vec![self.scrubbing.clone()]
     }
 
     async fn gateway(&self) -> Option<String> {

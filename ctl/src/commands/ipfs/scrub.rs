@@ -89,7 +89,10 @@ fn problem(peer: &PeerWorkers) -> Option<String> {
 
 /// A block that no peer has any more is in no pass.
 async fn lost_pins(client: &Client) -> Option<String> {
-    let lost = client.cluster().summary(SummaryRequest {}).await.ok()?.into_inner().lost;
+    let lost = match client.cluster().summary(SummaryRequest {}).await {
+        Ok(summary) => summary.into_inner().lost,
+        Err(status) => return Some(format!("cannot tell whether pins are lost: {}", status.message())),
+    };
     (lost > 0).then(|| format!("no available peer has a complete copy of {}; see `ctl health`", count(lost, "pin")))
 }
 
