@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use pinfold_backup::{Keep, Target};
 use pinfold_common::config::File;
+use pinfold_common::content_backups::WORKER;
 use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result};
-
-pub const WORKER: &str = "content-backups";
 
 #[derive(Clone)]
 pub struct Schedule {

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use pinfold_proto::types::ContentBackups;
 use ring::digest::{SHA256, digest};
 
+/// The name of the worker that makes the scheduled backups.
+pub const WORKER: &str = "content-backups";
 /// Length of the ID of a target.
 pub const TARGET_ID_BYTES: usize = 16;
 

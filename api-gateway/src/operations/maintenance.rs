@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use pinfold_common::channel::{call, explain_call};
-use pinfold_common::content_backups::target_id;
+use pinfold_common::content_backups::{WORKER, target_id};
 use pinfold_common::ids::shorten;
 use pinfold_common::json::GlobalRepoGcJson;
 use pinfold_common::telemetry::levels::directives;
@@ -26,7 +26,6 @@ use super::{Operations, Permission};
 use crate::auth::User;
 use crate::cluster::fanout::{self, Scope};
 use crate::cluster::{READ_DEADLINE, WRITE_DEADLINE};
-use crate::content_backup_schedule::WORKER;
 
 /// Timeout for exports and backups. Both copy the whole state first, which takes some seconds per million pins.
 const COPY_DEADLINE: Duration = Duration::from_secs(600);

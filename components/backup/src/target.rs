@@ -11,7 +11,7 @@ use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
-use pinfold_common::content_backups::{new_disk_command, target_id};
+use pinfold_common::content_backups::{new_disk_command, place_name, target_id};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::ContentBackups;
 
@@ -98,13 +98,14 @@ impl Target {
 
     /// Like [`Target::create`], but fails with `NotFound` if the cluster remembers backups in a target that is now empty.
     pub async fn for_push(text: &str, scratch: &LocalPath, known: &ContentBackups) -> Result<Target> {
-        if !known.used_targets.contains(&target_id(text)) {
+        let spellings = [text.to_owned(), real_name(text)];
+        let Some(used) = spellings.iter().find(|name| known.used_targets.contains(&target_id(name))) else {
             return Target::create(text, scratch).await;
-        }
+        };
         match Target::open(text, scratch).await {
             Err(error) if error.code == Code::NotFound => Err(Error::not_found(format!(
                 "{text} has had backups, but they are gone ({error}); mount its disk, or run `{}` if the disk is new",
-                new_disk_command(text)
+                new_disk_command(used)
             ))),
             opened => opened,
         }
@@ -259,6 +260,13 @@ impl Target {
             }
         }
     }
+}
+
+/// Follows `..` and links in that part of a folder's name which exists.
+fn real_name(text: &str) -> String {
+    let path = PathBuf::from(place_name(text));
+    let real = |existing: &LocalPath| Some(existing.canonicalize().ok()?.join(path.strip_prefix(existing).ok()?));
+    path.ancestors().find_map(real).map_or_else(|| text.to_owned(), |real| real.to_string_lossy().into_owned())
 }
 
 /// A folder that does not exist is empty.

@@ -50,7 +50,7 @@ pub async fn remainders(cluster: &Cluster, removals: &[Removal]) -> Vec<Remainde
     }
 
     for ((result, pin), removal) in results.iter_mut().zip(&pins).zip(removals) {
-        if result.content == RemovedContent::Gone && !pin.stored && !removal.purged {
+        if result.content == RemovedContent::Gone && has_never_arrived(pin, removal) && !removal.purged {
             result.content = RemovedContent::NeverStored;
         }
     }
@@ -66,6 +66,14 @@ impl Remainder {
             self.unasked.push(if peer.name.is_empty() { peer.peer_id.to_string() } else { peer.name.clone() });
         }
     }
+}
+
+/// The flag `stored` lags, so it says nothing about a pin that was removed soon after it was made.
+fn has_never_arrived(pin: &Pin, removal: &Removal) -> bool {
+    const LAG_SECONDS: i64 = 60;
+
+    let pinned_at = pin.timestamp.unwrap_or_default().seconds;
+    !pin.stored && removal.time.unwrap_or_default().seconds.saturating_sub(pinned_at) > LAG_SECONDS
 }
 
 fn has_held(pin: &Pin, peer: &PeerInfo) -> bool {

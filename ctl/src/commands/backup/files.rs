@@ -25,8 +25,10 @@ pub async fn run(encoding: Encoding, target: &Target, arguments: &BackupRestore,
         }
     }
     if skipped > 0 {
-        let why =
-            format!("{} could not be read; `ctl backup verify {target}` shows the damage", count(skipped, "path"));
+        let why = format!(
+            "{} could not be read; `ctl backup verify {target}` shows whether the backup is damaged",
+            count(skipped, "path")
+        );
         return Err(Failure::local("restoring", why));
     }
     Ok(())
@@ -56,7 +58,7 @@ async fn save(
         path,
         output: Some(output),
         conflict: if arguments.force { Conflict::Replace } else { Conflict::Refuse },
-        links: Links::Inside,
+        links: if arguments.all_links { Links::All } else { Links::Inside },
         unreadable: Unreadable::Skip,
         explain,
     };

@@ -118,8 +118,11 @@ pub struct BackupRestore {
     pub cids: Vec<ContentPath>,
     /// Save files instead of restoring pins; this needs no cluster. A single folder is saved as DIR, and everything else
     /// as DIR/<name>
-    #[arg(long, value_name = "DIR", requires = "cids")]
+    #[arg(long, value_name = "DIR", requires = "cids", conflicts_with = "name")]
     pub to: Option<std::path::PathBuf>,
+    /// With --to, also create symlinks that lead out of the folder
+    #[arg(long, requires = "to")]
+    pub all_links: bool,
     /// Name of the backup in the target [default: the newest]
     #[arg(long)]
     pub name: Option<String>,

@@ -2,7 +2,7 @@
 //! repeated, and then skips the pins that have a complete copy. A block that several pins need is sent once, and the
 //! peers pass it on.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use futures::TryStreamExt as _;
 use indicatif::ProgressBar;
@@ -33,6 +33,9 @@ const MESSAGE_BYTES: usize = 512 << 10;
 const QUEUED_MESSAGES: usize = 8;
 /// Number of pins whose statuses are read together, and that are then grouped into uploads.
 const WINDOW_PINS: usize = 1000;
+const ROOTS_PER_READ: usize = 256;
+/// A peer that fails to send so many root blocks in a row is not asked for further ones.
+const MAX_MISSES: usize = 3;
 const OBJECTS_PER_REQUEST: usize = 100;
 const NAMES_PER_REQUEST: usize = 20;
 /// The errors that are about some pins, and not about the cluster or the caller.
@@ -159,10 +162,11 @@ impl Restore<'_> {
     /// Restores at most [`WINDOW_PINS`] pins. Content of an existing pin goes to its holders.
     async fn pins(&mut self, pins: Vec<Pin>) -> Outcome {
         let statuses = statuses(self.client, pins.iter().map(|pin| pin.cid)).await?;
+        let served = if self.is_chosen { HashSet::new() } else { served_by_holders(self.client, &statuses).await };
         let mut groups: BTreeMap<Group, Vec<Pin>> = BTreeMap::new();
         for pin in pins {
             let present = statuses.get(&pin.cid.to_bytes());
-            let Some(pin) = self.prepare(pin, present) else { continue };
+            let Some(pin) = self.prepare(pin, present, &served) else { continue };
             let mut holders = present.map(|info| info.allocations.clone()).unwrap_or_default();
             holders.sort();
             let group = Group {
@@ -185,7 +189,12 @@ impl Restore<'_> {
     }
 
     /// Returns a pin as it is restored, or counts it as skipped. `present` is its status, if it is in the pinset.
-    fn prepare(&mut self, mut pin: Pin, present: Option<&api::GlobalPinInfo>) -> Option<Pin> {
+    fn prepare(
+        &mut self,
+        mut pin: Pin,
+        present: Option<&api::GlobalPinInfo>,
+        served: &HashSet<Vec<u8>>,
+    ) -> Option<Pin> {
         if pin.options.is_expired(Timestamp::now()) && self.requested.contains(&pin.cid) {
             // Only the requests of its owners have expired, and not its objects.
             pin.owners.clear();
@@ -207,8 +216,7 @@ impl Restore<'_> {
             return Some(pin);
         }
 
-        let is_pinned = |peer: &api::PeerStatus| peer.status() == types::TrackerStatus::Pinned;
-        let has_complete_copy = present.is_some_and(|info| info.peers.iter().any(is_pinned));
+        let has_complete_copy = served.contains(&pin.cid.to_bytes());
         if !has_complete_copy && !is_expired {
             return Some(pin);
         }
@@ -419,6 +427,41 @@ async fn statuses(
         }
     }
     Ok(present)
+}
+
+/// Returns the pins whose root block comes from a peer with a complete copy. The status alone is not enough, because it
+/// stays for a while after a disk has gone.
+async fn served_by_holders(client: &Client, statuses: &HashMap<Vec<u8>, api::GlobalPinInfo>) -> HashSet<Vec<u8>> {
+    let mut roots_by_holder: BTreeMap<&[u8], Vec<Vec<u8>>> = BTreeMap::new();
+    for info in statuses.values() {
+        for peer in info.peers.iter().filter(|peer| peer.status() == types::TrackerStatus::Pinned) {
+            roots_by_holder.entry(&peer.peer).or_default().push(info.cid.clone());
+        }
+    }
+
+    let mut served = HashSet::new();
+    for (holder, mut roots) in roots_by_holder {
+        roots.retain(|root| !served.contains(root));
+        let mut left = roots.as_slice();
+        let mut misses = 0;
+        while !left.is_empty() && misses < MAX_MISSES {
+            let cids = left[..left.len().min(ROOTS_PER_READ)].to_vec();
+            let request = api::ReadBlocksRequest { cids, first_peer: holder.to_vec(), root: Vec::new() };
+            let mut count = 0;
+            if let Ok(replies) = client.content().read_blocks(request).await {
+                let mut replies = replies.into_inner();
+                while let Ok(Some(reply)) = replies.message().await
+                    && reply.peer == holder
+                {
+                    served.extend(left.get(count).cloned());
+                    count += 1;
+                }
+            }
+            misses = if count == 0 { misses + 1 } else { 0 };
+            left = &left[count.clamp(1, left.len())..];
+        }
+    }
+    served
 }
 
 /// Returns how many of the first pins fit into one upload, but at least one.

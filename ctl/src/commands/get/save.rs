@@ -362,8 +362,7 @@ impl<S: BlockSource> Saver<'_, S> {
             Conflict::Replace => Ok(()),
             Conflict::Refuse => Err(Failure::local(
                 format!("saving {}", path.display()),
-                "the file exists and has other content; use --force to replace it, or --output to save into another \
-                 folder",
+                "the file exists and has other content; use --force to replace it, or save into another folder",
             )),
         }
     }
