@@ -33,7 +33,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
         } @else {
             section.card {
                 table {
-                    thead { tr { th { "Pin" } th { "What happened" } th { "Content" } th { "Action" } } }
+                    thead { tr { th { "Pin" } th { "What happened" } th { "Content" } } }
                     tbody {
                         @for (cid, name, removal, content) in rows {
                             tr {
@@ -43,8 +43,12 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
                                     }
                                 }
                                 td { (history(removal, now)) }
-                                td { (content_tag(content)) }
-                                td { @if content != RemovedContent::Gone { (restore_button(visitor, &cid, removal)) } }
+                                td {
+                                    div.actions {
+                                        (content_tag(content))
+                                        @if content != RemovedContent::Gone { (restore_button(visitor, &cid, removal)) }
+                                    }
+                                }
                             }
                         }
                     }
