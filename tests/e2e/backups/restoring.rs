@@ -14,8 +14,11 @@ async fn a_restore_on_one_machine_keeps_all_options_and_the_copies_follow_when_a
     let cid = upload(&cluster, "replication-min=2&replication-max=2&meta-year=2026", "thesis", b"two copies").await;
     publish(&cluster, 0, "first", &["--replication", "2"]).await;
     publish(&cluster, 0, "second", &[]).await;
+    let before = eventually("the sizes of the pins", || async {
+        Some(pins(&cluster).await).filter(|pins| pins.iter().all(|pin| pin["size"].is_number()))
+    })
+    .await;
     target.run(&cluster, "push", &[]).await;
-    let before = pins(&cluster).await;
     drop(cluster);
 
     let cluster = TestCluster::start_with(1, EMBEDDED, vec![("informer.disk.metric_ttl", json!("2s"))]).await;

@@ -40,6 +40,8 @@ async fn a_target_that_has_had_backups_and_is_empty_is_a_failure_until_its_disk_
     })
     .await;
     assert!(target.try_run(&cluster, "push", &[]).await.unwrap_err().contains(&command));
+    let other_spelling = Target(folder.path().join("away/../target").to_str().unwrap().to_owned(), Vec::new());
+    assert!(other_spelling.try_run(&cluster, "push", &[]).await.unwrap_err().contains(&command));
     assert!(!Path::new(&target.0).exists());
 
     assert_eq!(cluster.ctl_json(0, &["new-disk", &target.0]).await["backup_target"], true);

@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pinfold_common::metric::FREESPACE;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
 use pinfold_tests::stored;
 use tempfile::TempDir;
 
-use super::{EMBEDDED, summary_when, upload, with_stopped_connector};
+use super::{EMBEDDED, cat, only_on, summary_when, upload, with_stopped_connector};
 use crate::doctor::reports;
 use crate::pinning::settled;
 
@@ -47,6 +48,8 @@ async fn a_peer_waits_for_its_disk_and_still_votes() {
         (!is_calm && cluster.rest(1).get("/ui/").await.text().contains("ctl new-disk")).then_some(())
     })
     .await;
+    let (code, _, errors) = cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
+    assert!(code == 2 && errors.contains("the pass of peer1 has failed"), "{errors}");
     assert_eq!(fs::read_dir(&disk).unwrap().count(), 0);
 
     fs::rename(disk.with_extension("away"), &disk).unwrap();
@@ -79,4 +82,19 @@ async fn a_store_in_the_folder_of_the_peer_is_refilled_and_doctor_says_so() {
     peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
     eventually("the content", || async { stored::has_all(peer, &[1, 2]).then_some(()) }).await;
     reports(&peer.folder, "emptied-store", "peer0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_does_not_take_a_copy_on_an_absent_disk_for_complete() {
+    let outside = tempfile::tempdir().unwrap();
+    let (cluster, disk) = with_separate_disk(&outside).await;
+    cluster.wait_for_metric(FREESPACE).await;
+    let cid = upload(&cluster, 1, &only_on(&cluster, 1), &[3, 4]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    let target = outside.path().join("backups").to_str().unwrap().to_owned();
+    cluster.ctl_prints(0, &["backup", "push", &target]).await;
+    unmount(&cluster, &disk).await;
+
+    let (code, out, errors) = cluster.run_ctl(0, &["backup", "restore", &target]).await;
+    assert!(code != 0 || cat(&cluster, 0, &cid).await.is_some(), "{out}{errors}");
 }

@@ -78,3 +78,32 @@ async fn a_node_that_has_lost_its_index_gets_back_what_it_cannot_save() {
     cluster.peer(1).service(ServiceKind::Connector).unwrap().kill().await;
     assert_eq!(cat(&cluster, 0, &cid).await, Some(stored::file(&[1, 2])));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_garbage_that_a_rebuild_has_found_can_be_purged_and_collected() {
+    let cluster = TestCluster::start(1).await;
+    let peer = cluster.peer(0);
+    let kept = upload(&cluster, 0, "", &[1, 2]).await;
+    let purged = upload(&cluster, 0, "", &[3, 4]).await;
+    let removed = upload(&cluster, 0, "", &[5, 6]).await;
+    settled(&cluster, 0, &removed, 1).await;
+    // This ends the leases of the uploads.
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    for cid in [&purged, &removed] {
+        cluster.ctl_prints(0, &["pin", "rm", "--wait", cid]).await;
+    }
+    with_stopped_connector(&cluster, 0, || std::fs::write(peer.folder.join("ipfs/store.db.is-damaged"), "").unwrap())
+        .await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+
+    cluster.ctl_prints(0, &["pin", "rm", "--purge", "--no-status", &purged]).await;
+    eventually("the purge", || async { (!stored::has_all(peer, &[3]) && !stored::has_all(peer, &[4])).then_some(()) })
+        .await;
+    assert!(stored::has_all(peer, &[5, 6]));
+    eventually("the collection", || async {
+        cluster.run_ctl(0, &["ipfs", "gc"]).await;
+        (!stored::has_all(peer, &[5])).then_some(())
+    })
+    .await;
+    assert_eq!(cat(&cluster, 0, &kept).await, Some(stored::file(&[1, 2])));
+}

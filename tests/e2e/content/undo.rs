@@ -37,6 +37,20 @@ async fn an_undo_fails_if_the_content_has_been_collected() {
     reports(&cluster.peer(0).folder, "lost", &cid).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_fails_too_if_the_pin_was_removed_before_it_was_recorded_as_stored() {
+    let cluster = TestCluster::start(1).await;
+    let folder = upload(&cluster, 0, "wrap-with-directory=true", &[1, 2]).await;
+    let file = cluster.ctl_json(0, &["ls", &folder]).await["cid"].as_str().unwrap().to_owned();
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &file]).await;
+    for cid in [&file, &folder] {
+        cluster.ctl_prints(0, &["pin", "rm", "--wait", cid]).await;
+    }
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    let (code, _, errors) = cluster.run_ctl(0, &["pin", "restore", "--no-status", &file]).await;
+    assert!(code != 0 && errors.contains("ctl backup restore"), "{errors}");
+}
+
 // guarantees: P9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_that_is_restored_while_its_only_holder_is_down_keeps_its_content() {
