@@ -287,6 +287,7 @@ fn raft_config(file: &File) -> Result<RaftConfig> {
         heartbeat_interval,
         election_timeout_min,
         election_timeout_max,
+        follows_round_trips: !file.is_present(heartbeat_key) && !file.is_present(election_key),
         max_append_entries: within(file, "consensus.raft.max_append_entries", APPEND_ENTRIES_LIMITS)?,
         snapshot_threshold: at_least_one(file, "consensus.raft.snapshot_threshold")?,
         snapshot_interval: timer("consensus.raft.snapshot_interval")?,

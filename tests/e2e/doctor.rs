@@ -110,7 +110,8 @@ async fn a_peer_with_another_secret_is_named_by_all_peers() {
 async fn a_wrong_address_and_a_slow_link_are_explained() {
     let unset = |service: &'static str| (service, json!(""));
     let announced = ["services.consensus.announce_multiaddress", "services.connector.announce_multiaddress"];
-    let cluster = TestCluster::start_with(2, OFFLINE, announced.map(unset).to_vec()).await;
+    let fixed_timer = vec![("consensus.raft.election_timeout", json!("600ms"))];
+    let cluster = TestCluster::start_with(2, OFFLINE, [announced.map(unset).to_vec(), fixed_timer].concat()).await;
     let [near, far] = [cluster.peer(0), cluster.peer(1)];
     reports(&near.folder, "voters", "2 voters").await;
 
@@ -122,7 +123,6 @@ async fn a_wrong_address_and_a_slow_link_are_explained() {
     // This must be the last part of the test, because the slow link would delay all further changes.
     let consensus = cluster.config(1).local(ServiceKind::Consensus).unwrap();
     let port = consensus.rsplit_once(':').unwrap().1.parse().unwrap();
-    // This delay is three times as long as Raft's default timeouts allow.
     let link = proxy::SlowLink::to(port, Duration::from_millis(100)).await;
     reconfigure(far, announced[0], json!(format!("/ip4/127.0.0.1/tcp/{}", link.port))).await;
     reports(&near.folder, "raft-timing", "A round trip to peer1 takes ").await;

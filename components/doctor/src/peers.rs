@@ -210,7 +210,7 @@ pub fn clocks(peers: &[AskedPeer]) -> Vec<Finding> {
     differing.collect()
 }
 
-/// Compares the timeouts of Raft with the measured round trips.
+/// Compares a fixed election timeout with the measured round trips.
 pub fn raft_timing(peers: &[AskedPeer], election_timeout: Duration) -> Option<Finding> {
     let others = peers.iter().filter(|peer| !peer.is_own && peer.is_voter);
     let times = others.filter_map(|peer| Some((peer.consensus()?.round_trip, &peer.name)));
@@ -218,12 +218,8 @@ pub fn raft_timing(peers: &[AskedPeer], election_timeout: Duration) -> Option<Fi
     if slowest * MIN_ROUND_TRIPS <= election_timeout || election_timeout.is_zero() {
         return None;
     }
-    let rounded = |round_trips: u32| {
-        let millis = (slowest * round_trips).as_millis().next_multiple_of(100);
-        if millis.is_multiple_of(1000) { format!("{}s", millis / 1000) } else { format!("{millis}ms") }
-    };
     Some(Finding::new(
-        if slowest * 2 > election_timeout { Severity::Failure } else { Severity::Risk },
+        Severity::Risk,
         "raft-timing",
         format!(
             "A round trip to {name} takes {} ms, but Raft starts an election after {} ms without a message from the leader.",
@@ -231,11 +227,8 @@ pub fn raft_timing(peers: &[AskedPeer], election_timeout: Duration) -> Option<Fi
             election_timeout.as_millis()
         ),
         "Unnecessary elections interrupt all changes to the pinset.",
-        format!(
-            "On all peers, set consensus.raft.heartbeat_timeout to \"{}\" and consensus.raft.election_timeout to \"{}\".",
-            rounded(10),
-            rounded(20)
-        ),
+        "On all peers, remove consensus.raft.heartbeat_timeout and consensus.raft.election_timeout from the configuration. \
+         The timers then follow the round trips.",
     ))
 }
 

@@ -106,10 +106,7 @@ fn the_clock_that_differs_from_the_others_is_wrong() {
 fn raft_timeouts_must_allow_several_round_trips() {
     let peers = [peer("own", 0, 0), peer("b", 0, 20), peer("c", 0, 200)];
     let found = peers::raft_timing(&peers, Duration::from_millis(300)).unwrap();
-    assert!(
-        found.what.contains("to c takes 200 ms") && found.action.contains("election_timeout to \"4s\""),
-        "{found:?}"
-    );
+    assert!(found.what.contains("to c takes 200 ms") && found.action.contains("remove consensus.raft"), "{found:?}");
     assert_eq!(peers::raft_timing(&peers, Duration::from_secs(4)), None);
     assert_eq!(peers::raft_timing(&peers[..2], Duration::from_millis(300)), None);
 }

@@ -86,10 +86,8 @@ impl Cluster {
     }
 
     pub fn no_leader(&self) -> Error {
-        Error::unavailable(format!(
-            "no leader was elected within {:?}: is a majority of the peers running?",
-            self.config.wait_for_leader
-        ))
+        let why = self.raft.timer_problem().unwrap_or_else(|| "is a majority of the peers running?".to_owned());
+        Error::unavailable(format!("no leader was elected within {:?}: {why}", self.config.wait_for_leader))
     }
 
     /// Commits a command if this peer is still the leader in `term` and all members support this kind of command.

@@ -15,6 +15,7 @@ use super::Services;
 use crate::cluster::{Origin, unreadable};
 use crate::membership;
 use crate::raft;
+use crate::raft::RaftConfig;
 use crate::store;
 
 /// Maximum number of messages queued for a slow client. Each message contains the complete state.
@@ -50,8 +51,7 @@ impl Peers for Services {
             ready: readiness.is_ok(),
             not_ready_reason: readiness.err().unwrap_or_default(),
             peerset: Some(facts.peers.to_set(&facts.cluster_id, facts.lineage)),
-            election_timeout_ms: u32::try_from(cluster.config.raft.election_timeout_min.as_millis())
-                .unwrap_or(u32::MAX),
+            election_timeout_ms: fixed_election_timeout_ms(&cluster.config.raft),
         }))
     }
 
@@ -128,4 +128,12 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
             () = replies.closed() => return,
         }
     }
+}
+
+/// Returns 0 if the timeout follows the round trips.
+fn fixed_election_timeout_ms(config: &RaftConfig) -> u32 {
+    if config.follows_round_trips {
+        return 0;
+    }
+    u32::try_from(config.election_timeout_min.as_millis()).unwrap_or(u32::MAX)
 }

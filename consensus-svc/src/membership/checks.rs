@@ -36,7 +36,8 @@ pub fn is_only_voter(cluster: &Cluster, node_id: u64) -> bool {
 pub async fn responding(cluster: &Cluster, nodes: &BTreeSet<u64>, enough: usize) -> usize {
     let since = Instant::now();
     let heartbeat = cluster.raft.config().heartbeat_interval;
-    let deadline = ANSWER_DEADLINE.max(ANSWER_HEARTBEATS * heartbeat);
+    let deadline =
+        ANSWER_DEADLINE.max(ANSWER_HEARTBEATS * heartbeat) + cluster.raft.contacts().slack(nodes.iter().copied());
     let answered = || {
         let last = cluster.raft.contacts().all();
         let has_answered = |node: &u64| *node == cluster.node_id || last.get(node).is_some_and(|at| *at >= since);

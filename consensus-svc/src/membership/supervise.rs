@@ -32,7 +32,8 @@ pub async fn supervise(membership: Arc<Membership>, shutdown: Shutdown) {
     let work = async {
         let mut round = Round::begin(cluster);
         loop {
-            if round.started.elapsed() >= cluster.raft.config().election_timeout_max {
+            let round_trip = cluster.raft.contacts().longest_round_trip();
+            if round.started.elapsed() >= cluster.raft.config().election_timeout_max + 2 * round_trip {
                 round = Round::begin(cluster);
             }
             let leads = cluster.leading_term().is_some();

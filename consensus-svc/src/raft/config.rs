@@ -6,6 +6,8 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use pinfold_common::{Error, Result};
 
+use super::round_trip::MAX_SLACK;
+
 /// Maximum number of entries to append to the local log at once.
 const MAX_LOG_APPEND_ENTRIES: u64 = 4096;
 /// Minimum number of entries to purge at once, because each purge is a transaction.
@@ -26,6 +28,8 @@ pub struct RaftConfig {
     /// election. A failover can therefore take about twice the maximum.
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
+    /// Whether a follower waits longer for a leader that is far away. False if the configuration names the timers.
+    pub follows_round_trips: bool,
     /// Maximum number of entries in one message to a follower. `log_store::MAX_APPEND_BYTES` also limits their size.
     pub max_append_entries: u64,
     /// Number of applied entries after which to checkpoint the state and purge the log.
@@ -50,6 +54,7 @@ impl Default for RaftConfig {
             heartbeat_interval: Duration::from_millis(100),
             election_timeout_min: Duration::from_millis(300),
             election_timeout_max: Duration::from_millis(450),
+            follows_round_trips: true,
             max_append_entries: 300,
             snapshot_threshold: 8192,
             snapshot_interval: Duration::from_secs(120),
@@ -99,11 +104,13 @@ impl RaftConfig {
     pub(super) fn library(&self, cluster_id: &[u8]) -> Result<Config> {
         self.validate()?;
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        // These timers run out only if `election` has not led to a leader.
+        let last_resort = 2 * (self.election_timeout_max + MAX_SLACK);
         let config = Config {
             cluster_name: hex::encode(cluster_id),
             heartbeat_interval: millis(self.heartbeat_interval),
-            election_timeout_min: millis(self.election_timeout_min),
-            election_timeout_max: millis(self.election_timeout_max),
+            election_timeout_min: millis(last_resort),
+            election_timeout_max: millis(last_resort + self.election_timeout_max),
             max_payload_entries: self.max_append_entries,
             max_append_entries: Some(MAX_LOG_APPEND_ENTRIES),
             install_snapshot_timeout: millis(self.install_snapshot_timeout),

@@ -25,6 +25,7 @@
 mod background;
 mod config;
 mod contact;
+mod election;
 mod error;
 mod gate;
 mod log_store;
@@ -32,6 +33,7 @@ mod network;
 mod node;
 mod proof;
 mod read_index;
+mod round_trip;
 mod service;
 mod stall;
 mod state_machine;

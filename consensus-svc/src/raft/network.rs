@@ -4,6 +4,7 @@
 //! transfers) and for snapshots. A large transfer therefore never delays a heartbeat.
 
 mod append;
+mod heartbeat;
 mod snapshot;
 
 pub use snapshot::meta_to_proto;
@@ -12,6 +13,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable};
@@ -29,6 +31,7 @@ use pinfold_proto::storage::{self, Admission};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+use self::heartbeat::Heartbeats;
 use super::contact::Contacts;
 use super::state_machine::{RaftSnapshot, SnapshotData, Transfers};
 use super::status::RaftStatus;
@@ -109,7 +112,14 @@ impl Network {
             Ok(channels.to(ServiceKind::Consensus, &peer, &node.host_port))
         };
         let control = link(&self.0.links.control);
-        NodeClient { context: self.0.clone(), target, purpose, link: link(channels), control }
+        NodeClient {
+            context: self.0.clone(),
+            target,
+            purpose,
+            link: link(channels),
+            control,
+            heartbeats: Heartbeats::default(),
+        }
     }
 }
 
@@ -128,6 +138,7 @@ pub struct NodeClient {
     /// The connection for this client's purpose, except for votes and leadership transfers, which always use `control`.
     link: Result<Channel, Error>,
     control: Result<Channel, Error>,
+    heartbeats: Heartbeats,
 }
 
 fn client(link: &Result<Channel, Error>) -> Result<RaftClient<Channel>, Error> {
@@ -145,12 +156,7 @@ impl NodeClient {
     }
 
     async fn ask_vote(&mut self, ask: Ballot, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        let request = wire::VoteRequest {
-            target: self.wire_target(),
-            vote: Some(vote_to_proto(&rpc.vote)),
-            last_log_id: rpc.last_log_id.as_ref().map(log_id_to_proto),
-            leadership_transfer: rpc.leadership_transfer,
-        };
+        let request = self.context.vote_request(self.target, &rpc);
         let deadline = option.soft_ttl();
         let answer = async {
             let mut client = client(&self.control)?;
@@ -183,6 +189,23 @@ impl Context {
     /// was admitted.
     fn target_with_proof(&self, target: u64) -> wire::Target {
         wire::Target { proof: self.proof.clone(), ..self.wire_target(target) }
+    }
+
+    fn vote_request(&self, target: u64, rpc: &VoteRequest) -> wire::VoteRequest {
+        wire::VoteRequest {
+            target: Some(self.target_with_proof(target)),
+            vote: Some(vote_to_proto(&rpc.vote)),
+            last_log_id: rpc.last_log_id.as_ref().map(log_id_to_proto),
+            leadership_transfer: rpc.leadership_transfer,
+        }
+    }
+
+    /// Asks a voter for a pre-vote. Returns `None` if it does not answer.
+    pub async fn would_vote(&self, voter: u64, address: &Address, rpc: &VoteRequest) -> Option<bool> {
+        let peer = ids::peer_from_bytes(&address.peer_id).ok()?;
+        let mut client = RaftClient::new(self.links.control.to(ServiceKind::Consensus, &peer, &address.host_port));
+        let answer = call("ask for a pre-vote", self.response_timeout, client.pre_vote(self.vote_request(voter, rpc)));
+        Some(self.observe(voter, answer.await).ok()?.granted)
     }
 
     /// Checks and returns the vote in the answer of another node. `sent` is the vote in the request.
@@ -263,14 +286,24 @@ impl NetTransferLeader<Types> for NodeClient {
 impl NetStreamAppend<Types> for NodeClient {
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult, RpcError>>, RpcError>>
     where
         S: futures::Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
         let _ = option;
-        Box::pin(append::run(&self.context, self.target, client(&self.link), input))
+        let client = client(&self.link);
+        match self.purpose {
+            Purpose::Replication | Purpose::Snapshots => {
+                Box::pin(append::run(&self.context, self.target, client, input))
+            }
+            Purpose::Control => Box::pin(async move {
+                let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
+                let answer = self.heartbeats.exchange(&self.context, self.target, client, request).await?;
+                Ok(stream::iter([Ok(answer)]).boxed())
+            }),
+        }
     }
 }
 

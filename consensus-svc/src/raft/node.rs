@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::config::RaftConfig;
 use super::contact::Contacts;
+use super::election::Elections;
 use super::error::{from_change_error, from_write_error};
 use super::log_store::LogStore;
 use super::network::{Context, Links, Network};
@@ -44,6 +45,8 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(1);
 /// Only a voter that has answered within this many heartbeats can take over the leadership.
 const MAX_SILENT_HEARTBEATS: u32 = 5;
+/// A fixed election timeout is too short if it has no room for this many round trips.
+const MIN_ROUND_TRIPS: u32 = 4;
 /// Maximum time to wait until openraft has shut down.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -66,6 +69,7 @@ pub struct Node(Arc<Inner>);
 
 struct Inner {
     raft: Raft,
+    elections: Elections,
     read_index: ReadIndex,
     links: Links,
     stores: Stores,
@@ -116,11 +120,14 @@ impl Node {
         }
         let stopping = CancellationToken::new();
         background::spawn(&raft, &stores.state, &config, &contacts, status_sender, &stopping);
+        let elections = Elections { raft: raft.clone(), network: network.clone(), config: config.clone() };
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(elections.clone().run()));
         let read_index = ReadIndex::new(raft.clone(), network);
         let proposals = Semaphore::new(MAX_PROPOSALS);
         let removed = removed.subscribe();
         let node = Node(Arc::new(Inner {
             raft,
+            elections,
             read_index,
             links,
             stores,
@@ -167,6 +174,24 @@ impl Node {
 
     pub(super) fn raft(&self) -> &Raft {
         &self.0.raft
+    }
+
+    pub(super) fn elections(&self) -> &Elections {
+        &self.0.elections
+    }
+
+    /// Says so if the configuration names timers that are too short for the distance between the peers.
+    pub fn timer_problem(&self) -> Option<String> {
+        let round_trip = self.0.contacts.longest_round_trip();
+        let timeout = self.0.config.election_timeout_min;
+        if self.0.config.follows_round_trips || round_trip * MIN_ROUND_TRIPS < timeout {
+            return None;
+        }
+        Some(format!(
+            "a round trip takes {} ms, which is too long for an election timeout of {timeout:?}; remove \
+             consensus.raft.election_timeout and heartbeat_timeout from the configuration",
+            round_trip.as_millis()
+        ))
     }
 
     pub(super) fn stopping(&self) -> &CancellationToken {
@@ -368,7 +393,7 @@ impl Node {
         triggered.map_err(|error| ChangeError::Fatal(error.to_string()))?;
         let own = self.0.id;
         let other_leads = status.wait_for(|status| status.leader.as_ref().is_some_and(|leader| leader.node_id != own));
-        match tokio::time::timeout(TRANSFER_DEADLINE, other_leads).await {
+        match tokio::time::timeout(TRANSFER_DEADLINE + self.0.contacts.slack([to]), other_leads).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Fatal("this node has stopped".to_owned())),
             Err(_) => Err(ChangeError::OutcomeUnknown(format!("node {to:x} does not lead yet"))),
@@ -420,9 +445,10 @@ impl Node {
             return None;
         }
         let recent = MAX_SILENT_HEARTBEATS * self.0.config.heartbeat_interval;
-        let answers = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < recent);
+        let answers = |id: u64, at: Instant| at.elapsed() < recent + self.0.contacts.round_trip(id);
         let candidates = status.followers.iter().filter(|(id, follower)| {
-            status.voters.contains(id) && follower.matched.is_some() && answers(follower.last_contact)
+            let is_answering = follower.last_contact.is_some_and(|at| answers(**id, at));
+            status.voters.contains(id) && follower.matched.is_some() && is_answering
         });
         candidates.max_by_key(|(_, follower)| follower.matched).map(|(id, _)| *id)
     }

@@ -138,7 +138,7 @@ impl Requests {
     }
 }
 
-fn is_majority(confirmed: &BTreeSet<u64>, configs: &[BTreeSet<u64>]) -> bool {
+pub(super) fn is_majority(confirmed: &BTreeSet<u64>, configs: &[BTreeSet<u64>]) -> bool {
     configs.iter().all(|config| config.intersection(confirmed).count() > config.len() / 2)
 }
 

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Node;
+use super::election::Elections;
 use super::gate::{Gate, missing};
 use super::state_machine::Raft;
 use super::types::{
@@ -39,6 +40,7 @@ const MAX_INCOMING_SNAPSHOTS: usize = 2;
 /// The data that all handlers need.
 pub struct Service {
     raft: Raft,
+    elections: Elections,
     state: State,
     gate: Gate,
     response_timeout: Duration,
@@ -51,6 +53,7 @@ pub struct Service {
 pub fn service(node: &Node) -> RaftServer<RaftHandlers> {
     let service = Service {
         raft: node.raft().clone(),
+        elections: node.elections().clone(),
         state: node.stores().state.clone(),
         gate: Gate {
             state: node.stores().state.clone(),
@@ -95,14 +98,14 @@ impl wire::raft_server::Raft for RaftHandlers {
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
         let peer = caller(&request)?;
         let rpc = self.0.admit_vote(peer, request.into_inner())?;
-        let answer = self.0.raft.vote(rpc).await.map_err(stopped)?;
+        let answer = self.0.elections.answer_vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(encode_vote(&answer)))
     }
 
     async fn pre_vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
         let peer = caller(&request)?;
         let rpc = self.0.admit_vote(peer, request.into_inner())?;
-        let answer = self.0.raft.pre_vote(rpc).await.map_err(stopped)?;
+        let answer = self.0.elections.answer_pre_vote(&rpc).await.map_err(stopped)?;
         Ok(Response::new(encode_vote(&answer)))
     }
 
@@ -153,6 +156,9 @@ impl Service {
         let vote = self.gate.admit_vote(peer, request.target.as_ref(), request.vote.as_ref())?;
         if !vote.committed {
             return Err(Error::invalid("append: the sender does not lead"));
+        }
+        if request.round_trip_us > 0 {
+            self.gate.contacts.told(vote.leader_id.node_id, Duration::from_micros(request.round_trip_us.into()));
         }
         let previous = request.previous.as_ref().map(log_id_from_proto);
         let mut entries = Vec::with_capacity(request.entries.len());

@@ -85,7 +85,7 @@ pub fn has_been_in_cluster(metrics: &RaftMetrics<Types>) -> bool {
 }
 
 /// Builds the status. `applied` is the last entry that the state has applied. A majority counts as reachable for
-/// `quorum_timeout` after its last answer.
+/// `quorum_timeout` after its last answer, and longer if it is far away.
 pub(super) fn status_of(
     metrics: &RaftMetrics<Types>,
     applied: Option<store::LogId>,
@@ -110,7 +110,9 @@ pub(super) fn status_of(
     // received a message from it.
     let is_heard = |leader: u64| {
         leader == metrics.id
-            || contacts.last(leader).is_some_and(|at| at.elapsed() < LEADER_TIMEOUT_FACTOR * quorum_timeout)
+            || contacts
+                .last(leader)
+                .is_some_and(|at| at.elapsed() < LEADER_TIMEOUT_FACTOR * quorum_timeout + contacts.slack([leader]))
     };
     RaftStatus {
         role,
@@ -127,7 +129,8 @@ pub(super) fn status_of(
         learners: membership.learner_ids().collect(),
         is_joint: membership.get_joint_config().len() > 1,
         followers: followers(metrics, contacts),
-        has_quorum: role == Role::Leader && has_quorum(metrics, quorum_timeout),
+        has_quorum: role == Role::Leader
+            && has_quorum(metrics, quorum_timeout + contacts.slack(membership.voter_ids())),
         nodes,
     }
 }

@@ -162,7 +162,8 @@ pub const KEYS: &[Key] = keys! {
     "consensus.raft.init_peerset", Texts, "[]", Shown;
     /// How long a request waits for the cluster to elect a leader before it fails.
     "consensus.raft.wait_for_leader_timeout", Duration, "\"15s\"", Shown;
-    /// How long a connection to another peer may be silent before it is closed. Increase it for slow links.
+    /// How long a connection to another peer may be silent before a request on it is repeated. An outage of this length
+    /// ends no transfer.
     "consensus.raft.network_timeout", Duration, "\"10s\"", Shown;
     /// Number of retries for a change that could not be committed.
     "consensus.raft.commit_retries", Uint, "1", Shown;
@@ -172,10 +173,10 @@ pub const KEYS: &[Key] = keys! {
     "consensus.raft.backups_rotate", Uint, "6", Shown;
     /// No namespace is needed, because each data folder contains only one pinset.
     "consensus.raft.datastore_namespace", Text, "\"/r\"", Ignored;
-    /// The leader sends two heartbeats in this time. Use at least twice the round trip time between the peers.
+    /// The leader sends two heartbeats in this time. If you set it, the election timeout is fixed too.
     "consensus.raft.heartbeat_timeout", Duration, "\"200ms\"", Hidden;
-    /// A follower that hears nothing from the leader for this time, or up to twice as long, starts an election. Use at
-    /// least ten times the round trip time between the peers.
+    /// A follower that hears nothing from the leader for this time, or up to twice as long, starts an election.
+    /// Unless you set it, it grows by 100 round trips, up to 5 seconds.
     "consensus.raft.election_timeout", Duration, "\"300ms\"", Hidden;
     /// Changes are always sent to the other peers immediately.
     "consensus.raft.commit_timeout", Duration, "\"50ms\"", Ignored;

@@ -50,9 +50,10 @@ where
     let sent = in_flight.clone();
     let wire_target = context.wire_target(target);
     let mut first_target = Some(context.target_with_proof(target));
+    let contacts = context.contacts.clone();
     let requests = input.map(move |request| {
         sent.lock().push_back(Instant::now());
-        encode(first_target.take().unwrap_or_else(|| wire_target.clone()), &request)
+        encode(first_target.take().unwrap_or_else(|| wire_target.clone()), &request, contacts.round_trip(target))
     });
     let opening = tokio::time::timeout(context.response_timeout, client.append(requests));
     let opened = match opening.await {
@@ -91,13 +92,14 @@ where
     })
 }
 
-fn encode(target: wire::Target, request: &AppendEntriesRequest) -> wire::AppendRequest {
+fn encode(target: wire::Target, request: &AppendEntriesRequest, round_trip: Duration) -> wire::AppendRequest {
     wire::AppendRequest {
         target: Some(target),
         vote: Some(vote_to_proto(&request.vote)),
         previous: request.prev_log_id.as_ref().map(log_id_to_proto),
         entries: request.entries.iter().map(|entry| record_of(entry).encode()).collect(),
         leader_commit: request.leader_commit.as_ref().map(log_id_to_proto),
+        round_trip_us: u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX),
     }
 }
 
