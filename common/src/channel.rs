@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::ids::shorten;
 use crate::secret::Secrets;
 use crate::tls::{ServiceKind, Tls, peer_of_certificate, server_name};
-use crate::{Code, Error, PeerId, Result};
+use crate::{Code, Error, PeerId, Result, line};
 
 pub use crate::trace::traced;
 
@@ -32,12 +32,8 @@ pub const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
 const OUTDATED_AFTER: Duration = CONNECT_DEADLINE.saturating_add(Duration::from_secs(1));
 /// Maximum time to wait until the server closes its side of a connection.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(1);
-/// Idle time after which an HTTP/2 ping is sent.
-pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout for the reply to an HTTP/2 ping. Without a reply, the connection is closed.
-pub const KEEP_ALIVE_DEADLINE: Duration = Duration::from_secs(5);
-/// HTTP/2 flow-control window of a stream. 1 MiB is enough for 100 Mbit/s with a round-trip time of 80 ms.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// HTTP/2 flow-control window of a stream that a client receives. Blocks come in many streams at once.
+const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// HTTP/2 flow-control window of a connection. Received data occupies the window until it is read. If slow readers fill
 /// the window, all other requests on the connection stop. The window therefore has room for 64 slow readers. Streams
 /// whose readers can be slow should have connections of their own ([`Channels::separate`]).
@@ -150,8 +146,8 @@ impl Channels {
         endpoint
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_DEADLINE)
+            .http2_keep_alive_interval(line::ping_interval())
+            .keep_alive_timeout(line::ping_deadline())
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
                 let target = target.clone();
@@ -219,7 +215,7 @@ impl Target {
         let name = server_name(self.service, &self.peer)?;
         let connected = async {
             let tcp = TcpStream::connect(host_port).await?;
-            tcp.set_nodelay(true)?;
+            line::tune(&tcp)?;
             TlsConnector::from(tls.client()).connect(name, tcp).await
         };
         let stream = connected.await.map_err(|error| self.explain(&error))?;

@@ -18,6 +18,7 @@ pub mod identity;
 pub mod invitation;
 pub mod json;
 pub mod json_objects;
+pub mod line;
 pub mod member;
 pub mod metric;
 mod metric_help;

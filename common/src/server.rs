@@ -24,7 +24,8 @@ use tonic::transport::server::Connected;
 
 use crate::address::host_port;
 use crate::audience::{AudienceLayer, ConnectedPeer, Members};
-use crate::channel::{CONNECTION_WINDOW_BYTES, KEEP_ALIVE_DEADLINE, KEEP_ALIVE_INTERVAL, STREAM_WINDOW_BYTES};
+use crate::channel::CONNECTION_WINDOW_BYTES;
+use crate::line;
 use crate::shutdown::Shutdown;
 use crate::tls::{Tls, issuer_of, peer_of_certificate};
 use crate::trace::TraceLayer;
@@ -33,6 +34,9 @@ use handshakes::Handshakes;
 
 /// Maximum time for running requests to finish after a shutdown. After this time, their connections are closed.
 pub const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
+/// HTTP/2 flow-control window of a stream that the server receives, such as an upload or a snapshot. It exceeds what TCP
+/// keeps in flight with the default settings of Linux.
+const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// Maximum duration of a TLS handshake.
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of open connections. Above this limit, a new client is disconnected after its handshake, unless
@@ -95,8 +99,8 @@ pub async fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .http2_max_pending_accept_reset_streams(Some(MAX_CANCELLED_STREAMS))
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_DEADLINE))
+        .http2_keepalive_interval(Some(line::ping_interval()))
+        .http2_keepalive_timeout(Some(line::ping_deadline()))
         .serve_with_incoming_shutdown(
             routes,
             ReceiverStream::new(incoming).map(Ok::<_, io::Error>),
@@ -170,7 +174,7 @@ async fn accept(
 }
 
 async fn handshake(tls: &Tls, tcp: TcpStream) -> io::Result<(TlsStream<TcpStream>, ConnectedPeer)> {
-    tcp.set_nodelay(true)?;
+    line::tune(&tcp)?;
     let stream = TlsAcceptor::from(tls.server()).accept(tcp).await?;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let certificate = certificates.first().ok_or_else(|| io::Error::other("the client presented no certificate"))?;

@@ -17,7 +17,7 @@ use crate::tasks::essential;
 use crate::telemetry::Telemetry;
 use crate::telemetry::logs::{self, LogOptions};
 use crate::tls::{ClusterSecret, ServiceKind};
-use crate::{Code, Error, Result, files, runtime, server, systemd, telemetry};
+use crate::{Code, Error, Result, files, line, runtime, server, systemd, telemetry};
 
 /// Exit code of a service that refuses its configuration or its data. Restarting it does not help.
 pub const EXIT_REFUSED: u8 = 78;
@@ -134,6 +134,7 @@ fn start<E: Fatal>(
         tracing::warn!("{warning}");
     }
     files::protect_folder(file.folder());
+    line::set_timeout(file.positive_duration("consensus.raft.network_timeout")?);
     work(file)
 }
 
