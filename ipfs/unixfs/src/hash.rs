@@ -11,6 +11,7 @@ use sha3::digest::ExtendableOutput as _;
 const MAX_DIGEST_BYTES: usize = 64;
 
 const SHA1: u64 = 0x11;
+const SHA2_256: u64 = 0x12;
 const SHAKE_256: u64 = 0x19;
 const BLAKE3: u64 = 0x1e;
 const DOUBLE_SHA2_256: u64 = 0x56;
@@ -24,7 +25,7 @@ const BLAKE2S_LAST: u64 = BLAKE2S + 32;
 
 /// The names, codes and default lengths of all functions except BLAKE2.
 const NAMED: [(&str, u64, usize); 15] = [
-    ("sha2-256", 0x12, 32),
+    ("sha2-256", SHA2_256, 32),
     ("sha2-512", 0x13, 64),
     ("sha1", SHA1, 20),
     ("sha3", 0x14, 64),
@@ -49,7 +50,7 @@ pub struct HashFunction {
 }
 
 impl HashFunction {
-    pub const SHA2_256: HashFunction = HashFunction { code: 0x12, bytes: 32 };
+    pub const SHA2_256: HashFunction = HashFunction { code: SHA2_256, bytes: 32 };
 
     /// Parses a name in upper or lower case. Empty means sha2-256.
     pub fn of_name(name: &str) -> Result<HashFunction> {
@@ -95,7 +96,8 @@ impl HashFunction {
         let mut copy = |bytes: &[u8]| digest[..bytes.len()].copy_from_slice(bytes);
         match self.code {
             SHA1 => copy(&sha1::Sha1::digest(data)),
-            DOUBLE_SHA2_256 => copy(Code::Sha2_256.digest(Code::Sha2_256.digest(data).digest()).digest()),
+            SHA2_256 => copy(sha256(data).as_ref()),
+            DOUBLE_SHA2_256 => copy(sha256(sha256(data).as_ref()).as_ref()),
             SHAKE_256 => sha3::Shake256::digest_xof(data, &mut digest),
             BLAKE3 => blake3::Hasher::new().update(data).finalize_xof().fill(&mut digest),
             code @ BLAKE2B_FIRST..=BLAKE2B_LAST => {
@@ -111,6 +113,11 @@ impl HashFunction {
         }
         Multihash::wrap(self.code, &digest[..self.bytes]).unwrap_or_else(|error| unreachable!("64 bytes fit: {error}"))
     }
+}
+
+/// Unlike the crate `sha2`, `ring` has vector code for processors without SHA extensions.
+fn sha256(data: &[u8]) -> ring::digest::Digest {
+    ring::digest::digest(&ring::digest::SHA256, data)
 }
 
 #[cfg(test)]

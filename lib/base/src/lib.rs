@@ -13,6 +13,7 @@ mod grpc;
 #[cfg(feature = "http-client")]
 pub mod http_client;
 pub mod ids;
+pub mod key_set;
 pub mod memory;
 pub mod pace;
 mod pin_mode;

@@ -9,12 +9,14 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use std::path::{Path, PathBuf};
 
+use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::ProgressBar;
 use ipfs_unixfs::content::{BlockSource, ReadError, list, load, read_file};
 use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified, codec};
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::{Cid, Code as ErrorCode, Error};
+use tokio::sync::Semaphore;
 
 use super::attributes::restore;
 use super::names::{entry_name, stays_inside};
@@ -27,8 +29,10 @@ use crate::output;
 const PARTS: &str = ".ctl-get";
 /// Maximum number of entries in a group. The entries of a group are saved one after the other.
 const GROUP_ENTRIES: usize = 32;
-/// Number of groups that are saved in parallel.
-const PARALLEL_GROUPS: usize = 4;
+/// Number of groups that are saved in parallel, and of folders from which they come.
+const PARALLEL_GROUPS: usize = 32;
+/// Number of files with several blocks that are saved in parallel. Each of them reads ahead.
+const PARALLEL_LARGE_FILES: usize = 4;
 /// Approximate total size of the blocks in one request.
 const REQUEST_BYTES: u64 = 1024 * 1024;
 /// Estimated size of the root block of a file that has several blocks.
@@ -90,6 +94,12 @@ pub struct Saved {
     attributes: Vec<(PathBuf, Attributes)>,
 }
 
+/// Limits the parallel work of all folders together.
+struct Turns {
+    groups: Semaphore,
+    large_files: Semaphore,
+}
+
 #[derive(Debug)]
 struct Symlink {
     path: PathBuf,
@@ -109,6 +119,7 @@ impl Saved {
         self.skipped += other.skipped;
         self.folders.extend(other.folders);
         self.links.extend(other.links);
+        self.attributes.extend(other.attributes);
     }
 
     fn unchanged(&mut self, bytes: u64) {
@@ -129,26 +140,41 @@ impl<S: BlockSource> Saver<'_, S> {
     /// Saves the entries of a folder in the destination folder.
     pub async fn save_folder(&self, cid: Cid) -> Outcome<Saved> {
         let mut saved = Saved { folders: vec![(self.top.clone(), cid)], ..Saved::default() };
-        while let Some((folder, cid)) = saved.folders.pop() {
-            let Entity { kind, attributes, .. } = load(&self.blocks, &cid).await.map_err(|error| self.unread(error))?;
-            if attributes != Attributes::default() && (self.is_top_new || folder != self.top) {
-                saved.attributes.push((folder.clone(), attributes));
+        let turns =
+            Turns { groups: Semaphore::new(PARALLEL_GROUPS), large_files: Semaphore::new(PARALLEL_LARGE_FILES) };
+        let mut running = FuturesUnordered::new();
+        loop {
+            while running.len() < PARALLEL_GROUPS
+                && let Some((folder, cid)) = saved.folders.pop()
+            {
+                running.push(self.save_entries(folder, cid, &turns));
             }
-            let kind = match kind {
-                EntityKind::Shard(shard) if self.unreadable == Unreadable::Skip => {
-                    EntityKind::Directory(self.readable_entries(shard, &folder, &mut saved).await?)
-                }
-                other => other,
-            };
-            let groups = list(self.blocks.clone(), kind).ready_chunks(GROUP_ENTRIES);
-            let mut saving = std::pin::pin!(
-                groups.map(|entries| self.save_group(&folder, entries)).buffer_unordered(PARALLEL_GROUPS)
-            );
-            while let Some(group) = saving.try_next().await? {
-                saved.add(group);
-            }
+            let Some(entries) = running.try_next().await? else { return self.finish(saved) };
+            saved.add(entries);
         }
-        self.finish(saved)
+    }
+
+    /// Saves the files of one folder, and creates its subfolders.
+    async fn save_entries(&self, folder: PathBuf, cid: Cid, turns: &Turns) -> Outcome<Saved> {
+        let mut saved = Saved::default();
+        let Entity { kind, attributes, .. } = load(&self.blocks, &cid).await.map_err(|error| self.unread(error))?;
+        if attributes != Attributes::default() && (self.is_top_new || folder != self.top) {
+            saved.attributes.push((folder.clone(), attributes));
+        }
+        let kind = match kind {
+            EntityKind::Shard(shard) if self.unreadable == Unreadable::Skip => {
+                EntityKind::Directory(self.readable_entries(shard, &folder, &mut saved).await?)
+            }
+            other => other,
+        };
+
+        let groups = list(self.blocks.clone(), kind).ready_chunks(GROUP_ENTRIES);
+        let saving = groups.map(|entries| self.save_group(&folder, entries, turns)).buffer_unordered(PARALLEL_GROUPS);
+        let mut saving = std::pin::pin!(saving);
+        while let Some(group) = saving.try_next().await? {
+            saved.add(group);
+        }
+        Ok(saved)
     }
 
     /// Unlike [`list`], goes on after a node of a sharded folder that cannot be read.
@@ -186,7 +212,8 @@ impl<S: BlockSource> Saver<'_, S> {
         Ok(saved)
     }
 
-    async fn save_group(&self, folder: &Path, entries: Vec<Result<Link, ReadError>>) -> Outcome<Saved> {
+    async fn save_group(&self, folder: &Path, entries: Vec<Result<Link, ReadError>>, turns: &Turns) -> Outcome<Saved> {
+        let _turn = turns.groups.acquire().await;
         let mut saved = Saved::default();
         let mut missing = Vec::new();
         for entry in entries {
@@ -214,6 +241,8 @@ impl<S: BlockSource> Saver<'_, S> {
             };
             let (now, later) = missing.split_at(found.len());
             for ((path, entry), block) in now.iter().zip(&found) {
+                let is_large = entry.dag_bytes > MAX_BLOCK_BYTES as u64;
+                let _turn = if is_large { Some(turns.large_files.acquire().await) } else { None };
                 let result = match decode(block) {
                     Ok(entity) => self.save_entity(path.clone(), &entry.cid, entity, &mut saved).await,
                     Err(error) => Err(self.unread(error)),

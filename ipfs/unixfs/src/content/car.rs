@@ -9,8 +9,10 @@ use pinfold_base::Cid;
 use super::ReadError;
 use super::directory::{below, shard_of};
 use super::file::{Expected, visits};
+use super::read_ahead::ReadAhead;
 use super::resolve::Resolved;
 use super::source::BlockSource;
+use super::visited::Duplicates;
 use super::walk::{Visit, Walk};
 use crate::car::writer::{begin_section, header};
 use crate::{
@@ -60,13 +62,6 @@ impl ByteRange {
     }
 }
 
-/// Whether a block that occurs several times in the DAG is sent each time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duplicates {
-    Send,
-    Omit,
-}
-
 /// Returns a CAR file in depth-first order. Its root is the CID at the end of the path.
 pub fn write_car<S: BlockSource>(
     source: S,
@@ -93,6 +88,7 @@ fn write<S: BlockSource>(
     duplicates: Duplicates,
     sends_inline: bool,
 ) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + use<S> {
+    let source = ReadAhead::new(source, (scope == Scope::All).then_some(resolved.cid), duplicates);
     let mut walk = match duplicates {
         Duplicates::Send => Walk::new(source),
         Duplicates::Omit => Walk::without_repetition(source),

@@ -11,18 +11,20 @@ mod directory;
 mod error;
 mod file;
 mod inventory;
+mod read_ahead;
 mod resolve;
 mod source;
 mod tar;
 #[cfg(test)]
 mod tests;
 mod traversal;
+mod upcoming;
 mod visited;
 mod walk;
 
 pub use self::tar::write_tar;
 pub use archive::{Archive, DEFAULT_GZIP_LEVEL, write_archive};
-pub use car::{ByteRange, Duplicates, Scope, write_car, write_export};
+pub use car::{ByteRange, Scope, write_car, write_export};
 pub use directory::list;
 pub use error::ReadError;
 pub use file::{load, read_file};
@@ -30,3 +32,4 @@ pub use inventory::inventory;
 pub use resolve::{MAX_SEGMENTS, Resolved, resolve};
 pub use source::{BlockSource, read_block};
 pub use traversal::{Edge, Traversal, Visited};
+pub use visited::Duplicates;

@@ -15,8 +15,10 @@ use tar::{Builder, EntryType, Header};
 use super::ReadError;
 use super::directory::list;
 use super::file::{load, read_file};
+use super::read_ahead::ReadAhead;
 use super::resolve::MAX_SEGMENTS;
 use super::source::BlockSource;
+use super::visited::Duplicates;
 use crate::{Attributes, EntityKind, Link, Mtime};
 
 /// Size of the blocks of an archive. The data of each file is padded to a multiple of this size.
@@ -31,6 +33,7 @@ pub fn write_tar<S: BlockSource>(
     name: String,
     root: Cid,
 ) -> impl Stream<Item = Result<Bytes, ReadError>> + Send + use<S> {
+    let source = ReadAhead::new(source, Some(root), Duplicates::Send);
     let writer = Writer { source, next: Some((vec![name.into()], root)), open: Vec::new(), file: None, is_over: false };
     stream::try_unfold(writer, |mut writer| async move { Ok(writer.next().await?.map(|data| (data, writer))) })
 }

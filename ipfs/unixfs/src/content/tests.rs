@@ -1,3 +1,4 @@
+mod distant;
 mod properties;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -64,7 +64,7 @@ impl<S: BlockSource> Traversal<S> {
 }
 
 /// Returns the links of a block. Only those of dag-pb have names and sizes; the others get the maximum block size.
-fn children(block: &Verified) -> Result<Vec<Link>, ReadError> {
+pub(super) fn children(block: &Verified) -> Result<Vec<Link>, ReadError> {
     if block.cid().codec() == codec::DAG_PB
         && let Ok(named) = dag_pb_links(block.cid(), block.data())
     {
