@@ -290,6 +290,7 @@ async fn run_with(
     });
     let follower = follow::Follower {
         store: store.clone(),
+        node: node.clone(),
         queue: queue.clone(),
         causes,
         channels: channels.clone(),

@@ -58,8 +58,10 @@ impl Uploads {
         // The node protects the blocks until their stream ends, so the lease must begin before that.
         let leases = self.leases.clone();
         let state = received.clone();
+        let queue = self.tracker.queue.clone();
         let leasing = stream::once(async move {
             let roots = state.lock().take_roots();
+            queue.uploaded(roots.clone()).await;
             leases.add(lease, roots).await.err().map(Err)
         });
         let lease_error = leasing.filter_map(std::future::ready);

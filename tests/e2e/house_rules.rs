@@ -20,7 +20,9 @@ const FOUNDATIONS: [(&str, &[&str]); 8] = [
 /// The folders of all crates that are part of a program, except for `proto`.
 fn product() -> impl Iterator<Item = &'static str> {
     let foundations = FOUNDATIONS.into_iter().map(|(folder, _)| folder);
-    foundations.chain(["common", "components/http", "components/doctor", "components/backup", "ctl"]).chain(SERVICES)
+    foundations
+        .chain(["common", "components/http", "components/doctor", "components/backup", "components/transfer", "ctl"])
+        .chain(SERVICES)
 }
 
 /// Modules that must contain only pure functions, even if their documentation does not say so.
@@ -100,10 +102,14 @@ fn crates_depend_in_one_direction() {
         ("components/http", vec!["common"]),
         ("components/doctor", vec!["proto", "common"]),
         ("components/backup", vec!["lib/sqlite", "ipfs/unixfs", "proto", "common"]),
+        ("components/transfer", vec!["ipfs/unixfs", "proto", "common"]),
         ("consensus-svc", with(&[])),
         ("monitor-svc", with(&[])),
-        ("ipfs-connector", with(&["ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"])),
-        ("api-gateway", with(&["components/backup"])),
+        (
+            "ipfs-connector",
+            with(&["components/transfer", "ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"]),
+        ),
+        ("api-gateway", with(&["components/backup", "components/transfer"])),
         ("ctl", with(&["components/backup"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
         ("tests/http", vec![]),

@@ -35,6 +35,7 @@ use pinfold_proto::consensus::state_client::StateClient;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::process::process_client::ProcessClient;
 use pinfold_proto::{consensus, monitor, types};
+use pinfold_transfer::Transfers;
 use prost::Message as _;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -68,6 +69,9 @@ pub struct Cluster {
     channels: Channels,
     /// The connections for [`Streams`].
     stream_channels: Channels,
+    /// The connections for uploads, which can fill their windows in the other direction.
+    upload_channels: Channels,
+    transfers: Transfers,
     services: ServiceAddresses,
     own_consensus: Channel,
     pins: PinsClient<Channel>,
@@ -131,6 +135,7 @@ impl Cluster {
         Cluster {
             own,
             peername,
+            transfers: Transfers::new(channels.clone(), peers.clone(), Some(services.connector.clone())),
             peers,
             services: services.clone(),
             own_consensus: to_consensus.clone(),
@@ -145,6 +150,7 @@ impl Cluster {
             monitor: MonitorClient::new(to_monitor).max_decoding_message_size(MAX_MESSAGE_BYTES),
             node: NodeClient::new(to_connector).max_decoding_message_size(MAX_MESSAGE_BYTES),
             stream_channels: channels.separate(),
+            upload_channels: channels.separate(),
             channels,
             last_index: Mutex::default(),
             directory: tokio::sync::Mutex::new((None, Arc::default())),
@@ -203,6 +209,10 @@ impl Cluster {
 
     pub fn blocks(&self, peer: &PeerInfo) -> BlocksClient<Channel> {
         BlocksClient::new(self.connector(&self.channels, peer)).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub fn blocks_for_upload(&self, peer: &PeerInfo) -> BlocksClient<Channel> {
+        BlocksClient::new(self.connector(&self.upload_channels, peer))
     }
 
     /// gRPC clients for streams that are passed on to clients of the public APIs.

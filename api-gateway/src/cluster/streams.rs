@@ -6,7 +6,6 @@
 use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::peerset::PeerInfo;
 use pinfold_common::tls::ServiceKind;
-use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
@@ -34,10 +33,6 @@ impl Streams<'_> {
 
     pub fn tracker(&self, peer: &PeerInfo) -> TrackerClient<Channel> {
         TrackerClient::new(self.connector(peer)).max_decoding_message_size(MAX_MESSAGE_BYTES)
-    }
-
-    pub fn blocks(&self, peer: &PeerInfo) -> BlocksClient<Channel> {
-        BlocksClient::new(self.connector(peer)).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn holdings(&self, peer: &PeerInfo) -> HoldingsClient<Channel> {

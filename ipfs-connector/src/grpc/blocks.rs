@@ -9,13 +9,14 @@ use pinfold_common::Cid;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_proto::connector::blocks_server::Blocks;
 use pinfold_proto::connector::{BlockReply, GetBlocks, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply};
+use pinfold_transfer::MAX_CIDS;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
-use crate::node::{GcMode, MAX_CIDS, NodeError, Reader};
+use crate::node::{GcMode, NodeError, Reader};
 
 /// Maximum number of roots in a call of `Pinned`.
 const MAX_PINNED: usize = 1000;
@@ -86,7 +87,7 @@ async fn serve(
     call: Result<GetBlocks, Status>,
     replies: &mpsc::Sender<Vec<Result<BlockReply, Status>>>,
 ) -> Result<(), Status> {
-    let GetBlocks { cids, root, for_stranger } = call?;
+    let GetBlocks { cids, root, for_stranger, max_bytes } = call?;
     optional_cid(&root)?;
     if cids.len() > MAX_CIDS {
         return Err(
@@ -95,8 +96,14 @@ async fn serve(
     }
     let reader = if for_stranger { Reader::Stranger } else { Reader::Member };
     let mut left: Vec<Cid> = cids.iter().map(|cid| cid_from_bytes(cid)).collect::<Result<_, _>>()?;
-    while !left.is_empty() {
-        let run = shared.node.get_run(&left, reader).await.map_err(ConnectorError::from)?;
+    let mut allowed_bytes = if max_bytes == 0 { u64::MAX } else { max_bytes };
+    while !left.is_empty() && allowed_bytes > 0 {
+        let mut run = shared.node.get_run(&left, reader).await.map_err(ConnectorError::from)?;
+        run.retain(|data| {
+            let is_allowed = allowed_bytes > 0;
+            allowed_bytes = allowed_bytes.saturating_sub(data.as_ref().map_or(0, Bytes::len) as u64);
+            is_allowed
+        });
         if run.contains(&None) && !root.is_empty() {
             shared.tracker.verifier.suspect(&root);
         }

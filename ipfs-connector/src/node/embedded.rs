@@ -67,6 +67,10 @@ impl IpfsNode for EmbeddedNode {
         EmbeddedNode::damage_found(self).await;
     }
 
+    fn forget_fetched_blocks(&self) {
+        EmbeddedNode::forget_fetched_blocks(self);
+    }
+
     async fn pin_rm(&self, cid: &Cid) -> Result<()> {
         EmbeddedNode::pin_rm(self, cid).await
     }

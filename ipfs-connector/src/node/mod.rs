@@ -25,7 +25,7 @@ pub use ipfs_node::{
     NodeError, NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PinState, PutReport, Reader, RepoStat,
     Result, Roots, VerifyEvent, VerifyEvents,
 };
-pub use peer_exchange::{MAX_CIDS, PeerExchange};
+pub use peer_exchange::PeerExchange;
 pub use pinfold_common::disk::Disk;
 
 /// Number of blocks that are read together by default. A block has up to 2 MiB.
@@ -122,6 +122,9 @@ pub trait IpfsNode: Send + Sync + 'static {
 
     /// Waits until the node has found a bad block that it cannot replace at once. Only one task may wait.
     async fn damage_found(&self);
+
+    /// Says that a pin has been removed from the cluster, whoever has its copies.
+    fn forget_fetched_blocks(&self) {}
 
     /// Removes a direct or recursive pin. Succeeds even if the pin does not exist.
     async fn pin_rm(&self, cid: &Cid) -> Result<()>;

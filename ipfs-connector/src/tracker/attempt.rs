@@ -8,7 +8,6 @@ use futures::StreamExt as _;
 use multiaddr::Multiaddr;
 use pinfold_common::Cid;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
-use pinfold_common::phrases::count;
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types::{self, Reason};
@@ -23,7 +22,7 @@ use super::meter::Meter;
 use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
-use crate::node::{Check, NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState, VerifyEvent};
+use crate::node::{NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState};
 use crate::tracker::plan::item::{Fetched, Item, Operation, Ownership, PriorityClass};
 use crate::tracker::plan::operation::Outcome;
 
@@ -133,29 +132,12 @@ async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, 
         if is_narrowing && item.ownership == Ownership::Claimed {
             remove(worker, &cid, item.ownership).await?;
         } else if is_narrowing || (item.is_damaged() && state.is(item.mode)) {
-            return Ok(repair(worker, item, cid));
+            return Ok(worker.repairs.start(cid, item.mode));
         }
     }
     let is_repair = has_former_holders(item) || PriorityClass::of(item) == PriorityClass::Repin;
     let rate = if is_repair { Some(worker.repair_rate.clone()) } else { None };
     Ok(worker.node.pin_add(PinAdd { rate, ..request(item, cid) }))
-}
-
-/// Unlike a pin, a repair continues after a block that nobody has. Two copies with different gaps then complete each
-/// other.
-fn repair(worker: &Worker, item: &Item, cid: Cid) -> PinEvents {
-    let wanted = worker.wanted.clone();
-    let pin = item.cid.clone();
-    let events = worker.node.verify(cid, item.mode, Check::Repair).map(move |event| match event? {
-        VerifyEvent::Progress(findings) => Ok(PinEvent::Progress(findings.progress)),
-        VerifyEvent::Done(findings) => {
-            let Some(block) = findings.first_missing else { return Ok(PinEvent::Done(findings.progress)) };
-            wanted.add(&block.cid, &pin);
-            let missing = count(findings.missing, "block");
-            Err(NodeError::Damaged(format!("{missing} of this copy cannot be repaired: {}", block.why)))
-        }
-    });
-    events.boxed()
 }
 
 /// Waits for the end of a pin. Tells the scheduler when blocks stop arriving and when they arrive again, because stalled
@@ -186,22 +168,24 @@ async fn follow(
             }
             Some(Ok(PinEvent::Progress(progress))) => {
                 *fetched = worker.running.record(&item.cid, progress);
-                if progress.blocks > seen.blocks || progress.bytes > seen.bytes {
-                    stalled_at = Instant::now() + NEXT_BLOCK;
-                    if std::mem::take(&mut is_stalled) {
-                        worker.report(Event::Continued(item.cid.clone())).await;
-                    }
-                }
-                seen = progress;
                 if let Some(meter) = meter {
                     meter.report(progress.bytes, false).await?;
                 }
+                let before = std::mem::replace(&mut seen, progress);
+                if progress.blocks <= before.blocks && progress.bytes <= before.bytes {
+                    continue;
+                }
             }
+            Some(Ok(PinEvent::Waiting)) => {}
             Some(Err(error)) => return Ok(worker.failure(error).await),
             None => {
                 let error = "pin/add: the response ended without a result".to_owned();
                 return Ok(Outcome::Failed { reason: Reason::None, error });
             }
+        }
+        stalled_at = Instant::now() + NEXT_BLOCK;
+        if std::mem::take(&mut is_stalled) {
+            worker.report(Event::Continued(item.cid.clone())).await;
         }
     }
 }
@@ -230,6 +214,7 @@ fn request(item: &Item, cid: Cid) -> PinAdd {
         origins: options.origins.into_iter().filter_map(|bytes| Multiaddr::try_from(bytes).ok()).collect(),
         pin_update: pin_update.filter(|from| *from != cid),
         is_shared: item.ownership != Ownership::Claimed,
+        earlier: PinProgress { blocks: item.fetched.blocks, bytes: item.fetched.bytes },
         ..PinAdd::new(cid, item.mode)
     }
 }

@@ -25,6 +25,7 @@ use pinfold_proto::types;
 use tokio::sync::watch;
 
 use crate::error::Result;
+use crate::node::IpfsNode;
 use crate::tracker::causes::Causes;
 use crate::tracker::plan::item::{HoldReason, PinsetEntry};
 use crate::tracker::plan::reconcile::{Anomalies, GuardDecision, mass_unpin_guard};
@@ -46,6 +47,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 pub struct Follower {
     pub store: Store,
     pub queue: Queue,
+    pub node: Arc<dyn IpfsNode>,
     pub causes: Causes,
     pub channels: Channels,
     pub own: PeerId,
@@ -166,6 +168,9 @@ impl Follower {
         let Some(caught_up) = caught_up else { return Ok(()) };
         if !caught_up {
             self.set_caught_up(false);
+        }
+        if changes.iter().any(|change| matches!(change, Change::Removed { .. })) {
+            self.node.forget_fetched_blocks();
         }
         let index = cursor.as_ref().map(|cursor| cursor.index);
         if cursor.is_some() && (!changes.is_empty() || cursor != self.store.cursor()) {

@@ -20,6 +20,7 @@ pub mod plan;
 pub mod probe;
 pub mod queue;
 mod repair;
+mod repair_attempts;
 mod running;
 pub mod scheduler;
 mod sizes;

@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use super::causes::Causes;
 use super::hashed::Hashed;
 use super::pin_list_cache::PinListCache;
+use super::repair_attempts::RepairAttempts;
 use super::running::{RunningAttempts, StopReason};
 use super::scheduler::{Action, Event, Latency, PauseReason, Read, Scheduler, Written};
 use super::sizes::Sizes;
@@ -95,6 +96,11 @@ impl Queue {
         let _ = self.messages.send(Message::Event(Event::RowsChanged(rows))).await;
     }
 
+    /// Says that these pins need no transfer, because an upload has brought their blocks.
+    pub async fn uploaded(&self, roots: Vec<Vec<u8>>) {
+        let _ = self.messages.send(Message::Event(Event::Uploaded(roots))).await;
+    }
+
     /// Cancels all operations and waits until they have ended. No operation starts until `resume`.
     pub async fn pause(&self, reason: PauseReason) {
         let (reply, is_idle) = oneshot::channel();
@@ -165,6 +171,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
     let latency = health.latency();
     let pin_list = PinListCache::new(store.clone(), node.clone(), health.clone());
     let look_ups = Semaphore::new(look_up::MAX_LOOK_UPS);
+    let repairs = RepairAttempts::new(node.clone(), wanted);
     let worker = Worker {
         store,
         node,
@@ -175,7 +182,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         pin_list,
         look_ups,
         running,
-        wanted,
+        repairs,
         sizes,
         consensus,
         repair_rate,

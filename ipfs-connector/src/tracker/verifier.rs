@@ -12,7 +12,7 @@ use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -26,8 +26,10 @@ use crate::tracker::store::{RowUpdate, Store};
 
 /// Maximum number of copies that wait to be hashed. Further requests are dropped, and their senders repeat them.
 const MAX_WAITING: usize = 10_000;
-/// Number of copies that are hashed at the same time.
+/// Number of small copies that are hashed at the same time, and of large ones.
 const PARALLEL_COPIES: usize = 4;
+/// A copy that takes longer is large. It then waits for the other large ones, so that they do not hold up small ones.
+const SMALL_COPY_TIME: Duration = Duration::from_secs(2);
 /// After a copy was hashed, readers cannot have it hashed again for this many times as long as that took.
 const SUSPICION_PAUSE_FACTOR: u32 = 20;
 
@@ -69,12 +71,31 @@ pub fn create(store: Store, queue: Queue, node: Arc<dyn IpfsNode>) -> (Verifier,
 impl VerifierTask {
     pub async fn run(self, shutdown: Shutdown) {
         let verifier = &self.verifier;
-        let work = ReceiverStream::new(self.requests).for_each_concurrent(PARALLEL_COPIES, |cid: Vec<u8>| async move {
-            if let Err(error) = verifier.hash(&cid).await {
+        let finish = |cid: &[u8], hashed: Result<()>| {
+            if let Err(error) = hashed {
                 tracing::debug!(%error, "cannot verify a copy");
             }
-            verifier.requested.lock().remove(&cid);
+            verifier.requested.lock().remove(cid);
             verifier.finished.send_replace(());
+        };
+        let large_turns = &Semaphore::new(PARALLEL_COPIES);
+        let small_turns = &Semaphore::new(PARALLEL_COPIES);
+        let work = ReceiverStream::new(self.requests).for_each_concurrent(MAX_WAITING, |cid: Vec<u8>| async move {
+            let small_turn = small_turns.acquire().await;
+            let mut hashing = verifier.hash(&cid).boxed();
+            if let Ok(hashed) = tokio::time::timeout(SMALL_COPY_TIME, &mut hashing).await {
+                return finish(&cid, hashed);
+            }
+            drop(small_turn);
+            let _large_turn = match large_turns.try_acquire() {
+                Ok(turn) => Ok(turn),
+                Err(_) => {
+                    // This stops the running check. The new one begins when it is awaited.
+                    hashing = verifier.hash(&cid).boxed();
+                    large_turns.acquire().await
+                }
+            };
+            finish(&cid, hashing.await);
         });
         shutdown.race(work.boxed()).await;
     }

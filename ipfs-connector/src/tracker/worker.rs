@@ -11,10 +11,10 @@ use tonic::transport::Channel;
 
 use super::causes::Causes;
 use super::pin_list_cache::PinListCache;
+use super::repair_attempts::RepairAttempts;
 use super::running::RunningAttempts;
 use super::scheduler::{Event, PauseReason};
 use super::sizes::Sizes;
-use super::wanted::WantedBlocks;
 use crate::health::Health;
 use crate::node::{IpfsNode, NodeError};
 use crate::tracker::plan::operation::Outcome;
@@ -46,7 +46,7 @@ pub struct Worker {
     /// Limits the number of concurrent requests that ask the node whether a CID is pinned.
     pub look_ups: Semaphore,
     pub running: RunningAttempts,
-    pub wanted: WantedBlocks,
+    pub repairs: RepairAttempts,
     pub sizes: Sizes,
     /// The connection to this peer's consensus-svc.
     pub consensus: Channel,

@@ -149,6 +149,7 @@ async fn pin(
         let mut events = engine.pin_add(PinAdd::new(cid, mode));
         while let Some(event) = events.next().await {
             match event {
+                Ok(PinEvent::Waiting) => {}
                 Ok(PinEvent::Progress(seen)) => {
                     if lines.send(progress(seen.blocks, seen.bytes)).await.is_err() {
                         return Err(Cut);

@@ -93,6 +93,7 @@ pub async fn pin(node: &dyn IpfsNode, cid: Cid, mode: PinMode) -> Result<PinProg
                 assert!(progress.blocks >= seen.blocks && progress.bytes >= seen.bytes, "progress decreased");
                 seen = progress;
             }
+            PinEvent::Waiting => {}
             PinEvent::Done(progress) => {
                 assert!(events.next().await.is_none(), "an event after done");
                 return Ok(progress);

@@ -26,8 +26,10 @@ const UNKNOWN_CODEC: i64 = NODES_PER_BLOCK - 1;
 pub const PURGED_AT: i64 = -1;
 /// The value of `released_at` for blocks that a rebuild has found, until a pin has needed and released them.
 pub const RESCUED_AT: i64 = 1;
-/// Approximate number of nodes that one transaction settles.
+/// Approximate number of rows that one transaction changes to settle nodes.
 const SETTLED_AT_ONCE: u64 = 32 * 1024;
+/// Number of statements after which a transaction begins to count the rows.
+const UNCOUNTED_STATEMENTS: u64 = 3;
 
 /// A block as one codec reads it. The same bytes have different links in different codecs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +152,23 @@ pub async fn release(
     Ok(())
 }
 
+/// A statement that changes some of the nodes in a partial index. The triggers follow the links in which such a node is
+/// the `$end`, so the statement takes only as many nodes as have about 4096 of them.
+macro_rules! settle_some {
+    ($change:literal, $index:literal, $end:literal) => {
+        concat!(
+            "WITH some AS MATERIALIZED (SELECT id, (SELECT count(*) FROM links WHERE ",
+            $end,
+            " = nodes.id) AS links FROM nodes INDEXED BY ",
+            $index,
+            " LIMIT 512) UPDATE nodes SET ",
+            $change,
+            " WHERE id IN (SELECT id FROM (SELECT id, sum(links) OVER (ROWS UNBOUNDED PRECEDING) - links AS earlier FROM some)
+                WHERE earlier < 4096)"
+        )
+    };
+}
+
 /// Passes changes on through the DAGs: downwards which nodes are needed, and upwards which are whole. Returns false if
 /// some work remains for another transaction.
 ///
@@ -157,25 +176,26 @@ pub async fn release(
 /// garbage in between.
 pub async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
     const STEPS: [&str; 3] = [
-        "UPDATE nodes SET needed = 1 WHERE id IN (SELECT id FROM nodes INDEXED BY to_acquire WHERE refs > 0 AND NOT needed LIMIT 4096)",
+        settle_some!("needed = 1", "to_acquire WHERE refs > 0 AND NOT needed", "parent"),
         // Garbage must be hashed again before it can be part of a complete copy.
-        "UPDATE nodes SET needed = 0, state = iif(state = 2, 1, state)
-            WHERE id IN (SELECT id FROM nodes INDEXED BY to_release WHERE refs = 0 AND needed LIMIT 4096)",
-        "UPDATE nodes SET whole = (state = 2 AND lacks = 0)
-            WHERE id IN (SELECT id FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0) LIMIT 4096)",
+        settle_some!("needed = 0, state = iif(state = 2, 1, state)", "to_release WHERE refs = 0 AND needed", "parent"),
+        settle_some!("whole = (state = 2 AND lacks = 0)", "to_judge WHERE whole != (state = 2 AND lacks = 0)", "child"),
     ];
-    /// The cost of a statement, in nodes. It limits the time for a DAG that is one long chain.
+    /// The cost of a statement, in rows. It limits the time for a DAG that is one long chain.
     const STATEMENT_COST: u64 = 16;
 
-    let mut work = 0;
+    let mut statements = 0;
+    let mut first_total = None;
     for step in STEPS {
-        loop {
-            let changed = sqlx::query(step).execute(&mut *connection).await?.rows_affected();
-            if changed == 0 {
-                break;
+        while sqlx::query(step).execute(&mut *connection).await?.rows_affected() > 0 {
+            statements += 1;
+            if statements < UNCOUNTED_STATEMENTS {
+                continue;
             }
-            work += changed + STATEMENT_COST;
-            if work > SETTLED_AT_ONCE {
+            // This includes what the triggers have changed.
+            let total: u64 = sqlx::query_scalar("SELECT total_changes()").fetch_one(&mut *connection).await?;
+            let rows = total - *first_total.get_or_insert(total);
+            if rows + statements * STATEMENT_COST > SETTLED_AT_ONCE {
                 return Ok(false);
             }
         }

@@ -10,7 +10,6 @@ mod error;
 mod files;
 mod graph;
 pub mod key;
-pub mod keyset;
 mod pin_state;
 pub mod recent;
 mod running_clock;

@@ -137,7 +137,12 @@ impl Node {
 
     async fn gets_many(&self, blocks: &[Verified], root: &Verified) -> HashMap<Cid, Verified> {
         let cids = blocks.iter().map(|block| *block.cid()).collect();
-        by_cid(&self.network.exchange().fetch_many(*root.cid(), cids).collect::<Vec<_>>().await)
+        let streamed = self.network.exchange().fetch_many(*root.cid(), cids);
+        let blocks = streamed.filter_map(async |streamed| match streamed {
+            crate::exchange::Streamed::Block(block) => Some(block),
+            _ => None,
+        });
+        by_cid(&blocks.collect::<Vec<_>>().await)
     }
 }
 

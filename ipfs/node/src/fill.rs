@@ -5,18 +5,19 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
-use futures::stream::{self, BoxStream, FuturesOrdered, SelectAll, StreamExt as _};
-use ipfs_blockstore::keyset::KeySet;
+use futures::stream::{self, BoxStream, FuturesOrdered, ReadyChunks, SelectAll, StreamExt as _};
 use ipfs_blockstore::stack::CidStack;
 use ipfs_blockstore::store::{Presence, Reader};
-use ipfs_network::exchange::Want;
+use ipfs_network::exchange::{Streamed, Want};
 use ipfs_unixfs::{Verified, check_codec_known, codec, stored_links};
 use pinfold_base::byte_rate::ByteRate;
+use pinfold_base::key_set::KeySet;
 use pinfold_base::{Cid, PinMode};
 use tokio::time::{Instant, sleep_until};
 
 use super::Inner;
-use crate::{NodeError, PinProgress, Result};
+use crate::dag::is_new;
+use crate::{NodeError, PinEvent, PinProgress, Result};
 
 /// Number of blocks that are looked up and requested together.
 const BATCH_BLOCKS: usize = 1024;
@@ -29,7 +30,7 @@ const WAITING_BYTES: usize = 32 * 1024 * 1024;
 /// Minimum interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Blocks that a batch has found, by what the store knew about them.
+/// Blocks that a batch has found, by what the store knew about them. An empty group shows that it is waiting its turn.
 struct Group {
     blocks: Vec<Verified>,
     before: Presence,
@@ -47,7 +48,7 @@ pub struct Fill<'a> {
     /// Whether `progress` includes the blocks that were intact at the start.
     is_resumed: bool,
     rate: Option<ByteRate>,
-    report: &'a (dyn Fn(PinProgress) + Sync),
+    report: &'a (dyn Fn(PinEvent) + Sync),
     next_report: Instant,
 }
 
@@ -59,7 +60,7 @@ impl<'a> Fill<'a> {
         mode: PinMode,
         earlier: Option<PinProgress>,
         rate: Option<ByteRate>,
-        report: &'a (dyn Fn(PinProgress) + Sync),
+        report: &'a (dyn Fn(PinEvent) + Sync),
     ) -> Fill<'a> {
         let scratch = inner.store.scratch();
         let seen = KeySet::new(scratch);
@@ -73,7 +74,7 @@ impl<'a> Fill<'a> {
         let outcome = self.fill(roots).await;
         if outcome.is_err() && self.progress.blocks > 0 {
             // The next attempt is scheduled by how far this one got.
-            (self.report)(self.progress);
+            (self.report)(PinEvent::Progress(self.progress));
         }
         outcome?;
         Ok(self.progress)
@@ -109,10 +110,14 @@ impl<'a> Fill<'a> {
                     }
                 }
                 group = next_or_end(&mut batches, running), if running > 0 && waiting_bytes < WAITING_BYTES => {
-                    if let Some(group) = group.transpose()? {
-                        let (stored, parents) = self.store(group).await?;
-                        waiting_bytes += parents.iter().map(|block| block.data().len()).sum::<usize>();
-                        storing.push_back(async move { stored.await.map(|()| parents) }.boxed());
+                    match group.transpose()? {
+                        Some(group) if group.blocks.is_empty() => (self.report)(PinEvent::Waiting),
+                        Some(group) => {
+                            let (stored, parents) = self.store(group).await?;
+                            waiting_bytes += parents.iter().map(|block| block.data().len()).sum::<usize>();
+                            storing.push_back(async move { stored.await.map(|()| parents) }.boxed());
+                        }
+                        None => {}
                     }
                 }
                 () = sleep_until(stalled_at) => {
@@ -142,7 +147,7 @@ impl<'a> Fill<'a> {
         }
         if Instant::now() >= self.next_report {
             self.next_report = Instant::now() + PROGRESS_INTERVAL;
-            (self.report)(self.progress);
+            (self.report)(PinEvent::Progress(self.progress));
         }
 
         let has_links = |block: &&Verified| {
@@ -167,7 +172,7 @@ impl<'a> Fill<'a> {
             if self.mode == PinMode::Recursive {
                 check_codec_known(&cid)?;
             }
-            if self.seen.insert(&Cid::new_v1(cid.codec(), *cid.hash()).to_bytes()).await? {
+            if is_new(&mut self.seen, &cid)? {
                 self.pending.push(cid).await?;
             }
         }
@@ -247,25 +252,60 @@ fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_
     runs.flatten().boxed()
 }
 
-/// Asks for a stream of the blocks, and then for each one that it has left out.
+/// Streams the blocks. What no source can stream is asked for one by one.
 fn fetch(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Groups<'_> {
-    let streamed = if cids.len() > 1 { inner.sources.fetch_many(root, cids.clone()) } else { stream::empty().boxed() };
-    let start = Some((streamed.ready_chunks(GROUP_BLOCKS), cids, HashSet::new()));
-    let parts = stream::unfold(start, move |state| async move {
-        let (mut streamed, mut cids, mut received) = state?;
-        if let Some(blocks) = streamed.next().await {
-            received.extend(blocks.iter().map(|block| *block.cid()));
-            let group = Ok(Group { blocks, before: Presence::Absent });
-            return Some((stream::iter([group]).boxed(), Some((streamed, cids, received))));
+    let parts = stream::unfold(Some(Fetching::open(inner, root, cids)), move |state| async move {
+        let mut fetching = state?;
+        if let Some(blocks) = fetching.next().await {
+            return Some((stream::iter([Ok(Group { blocks, before: Presence::Absent })]).boxed(), Some(fetching)));
         }
+        let Fetching { mut cids, received, is_interrupted, .. } = fetching;
         cids.retain(|cid| !received.contains(cid));
-        let single = stream::iter(cids)
-            .map(move |cid| inner.sources.fetch_patiently(Want { cid, root }, inner.config.pin_timeout).boxed());
-        let single = single.buffer_unordered(inner.config.fetch_parallel.max(1));
-        Some((
-            single.map(|block| block.map(|block| Group { blocks: vec![block], before: Presence::Absent })).boxed(),
-            None,
-        ))
+        if !is_interrupted || cids.is_empty() {
+            return Some((fetch_singly(inner, root, cids), None));
+        }
+        // One block waits until the source is back, and then the stream is opened again.
+        let rest = cids.split_off(1);
+        Some((fetch_singly(inner, root, cids), Some(Fetching::open(inner, root, rest))))
     });
     parts.flatten().boxed()
+}
+
+fn fetch_singly(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Groups<'_> {
+    let request = move |cid| inner.sources.fetch_patiently(Want { cid, root }, inner.config.pin_timeout).boxed();
+    let blocks = stream::iter(cids).map(request).buffer_unordered(inner.config.fetch_parallel.max(1));
+    blocks.map(|block| Ok(Group { blocks: vec![block?], before: Presence::Absent })).boxed()
+}
+
+/// One stream of blocks, and what it has delivered.
+struct Fetching {
+    stream: ReadyChunks<BoxStream<'static, Streamed>>,
+    cids: Vec<Cid>,
+    received: HashSet<Cid>,
+    is_interrupted: bool,
+}
+
+impl Fetching {
+    fn open(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Fetching {
+        let stream =
+            if cids.len() > 1 { inner.sources.fetch_many(root, cids.clone()) } else { stream::empty().boxed() };
+        Fetching { stream: stream.ready_chunks(GROUP_BLOCKS), cids, received: HashSet::new(), is_interrupted: false }
+    }
+
+    /// Returns no blocks if the source is only sending others.
+    async fn next(&mut self) -> Option<Vec<Verified>> {
+        let mut blocks = Vec::new();
+        let mut is_waiting = false;
+        while blocks.is_empty() && !is_waiting {
+            for streamed in self.stream.next().await? {
+                match streamed {
+                    Streamed::Block(block) => blocks.push(block),
+                    Streamed::Waiting => is_waiting = true,
+                    Streamed::Interrupted => self.is_interrupted = true,
+                }
+            }
+        }
+        self.received.extend(blocks.iter().map(|block| *block.cid()));
+        Some(blocks)
+    }
 }

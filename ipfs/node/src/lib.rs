@@ -4,8 +4,10 @@
 mod config;
 pub mod dag;
 mod error;
+mod fetched;
 mod fill;
 mod gc;
+mod hashing;
 mod heal;
 mod identity;
 mod local;
@@ -48,6 +50,8 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::fetched::FetchedBlocks;
+use self::hashing::Hashing;
 use self::race::Race;
 
 pub use config::EmbeddedConfig;
@@ -84,6 +88,7 @@ struct Inner {
     store: Store,
     /// Cache of small blocks that were read recently.
     recent: RecentBlocks,
+    fetched: FetchedBlocks,
     /// The other peers of the cluster.
     peers: Sources,
     network: Option<Network>,
@@ -157,6 +162,7 @@ impl EmbeddedNode {
             is_converted: store.adoption().is_some(),
             store: store.clone(),
             recent: RecentBlocks::default(),
+            fetched: FetchedBlocks::default(),
             peers: Sources::new(exchanges),
             outside: Sources::new(outside),
             sources: Sources::new(all),
@@ -398,8 +404,12 @@ impl EmbeddedNode {
     pub fn verify(&self, cid: Cid, mode: PinMode, check: Check) -> VerifyEvents {
         let inner = self.0.clone();
         task_stream(move |events| async move {
-            let began = now();
-            let missing = dag::verify(&local::DiskBlocks::new(&inner), cid, mode, check, &events).await?;
+            let mut blocks = local::DiskBlocks::new(&inner);
+            if check == Check::Hashes && mode == PinMode::Recursive {
+                blocks.hashing = Some(Hashing::begin(&inner.store, cid).await?);
+            }
+            let began = blocks.hashing.as_ref().map_or_else(now, |hashing| hashing.began_at);
+            let missing = dag::verify(&blocks, cid, mode, check, &events).await?;
             let is_repaired = missing.is_none() && matches!(check, Check::Repair | Check::RepairAndName);
             if is_repaired && inner.store.has_damage() {
                 // A block that counts as damaged may have been readable now, and only healing records that.
@@ -479,7 +489,7 @@ impl EmbeddedNode {
 
     /// The size of a pinned DAG, from the index. `None` while some of its blocks have not been hashed.
     pub async fn pin_size(&self, pin: &Cid) -> Result<Option<u64>> {
-        let contents = self.0.store.contents(pin, u32::MAX).await?;
+        let contents = self.0.store.contents(pin, u64::MAX).await?;
         Ok(contents.filter(|contents| contents.lacking == 0 && contents.blocks > 0).map(|contents| contents.bytes))
     }
 
@@ -489,6 +499,11 @@ impl EmbeddedNode {
             self.0.recent.clear();
         }
         Ok(())
+    }
+
+    /// Says that a pin has been removed from the cluster, whoever has its copies.
+    pub fn forget_fetched_blocks(&self) {
+        self.0.fetched.clear();
     }
 
     pub async fn pin_state(&self, cid: &Cid) -> Result<PinState> {

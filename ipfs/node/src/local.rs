@@ -10,6 +10,7 @@ use pinfold_base::Cid;
 use tokio::sync::Semaphore;
 
 use super::Inner;
+use super::hashing::Hashing;
 use super::heal::BLOCK_DEADLINE;
 use crate::Result;
 use crate::dag::LocalBlocks;
@@ -21,12 +22,14 @@ pub struct DiskBlocks<'a> {
     inner: &'a Inner,
     reads: Semaphore,
     fetches: Semaphore,
+    /// `None` if an interrupted walk begins again.
+    pub hashing: Option<Hashing>,
 }
 
 impl DiskBlocks<'_> {
     pub fn new(inner: &Inner) -> DiskBlocks<'_> {
         let fetches = Semaphore::new(inner.config.fetch_parallel.max(1));
-        DiskBlocks { inner, reads: Semaphore::new(PARALLEL_READS), fetches }
+        DiskBlocks { inner, reads: Semaphore::new(PARALLEL_READS), fetches, hashing: None }
     }
 }
 
@@ -35,7 +38,23 @@ impl LocalBlocks for DiskBlocks<'_> {
     async fn read(&self, cid: &Cid) -> Result<Option<Bytes>> {
         // This never fails, because the semaphore is never closed.
         let _permit = self.reads.acquire().await;
-        Ok(self.inner.store.get(cid).await?.map(Verified::into_data))
+        let block = self.inner.store.get(cid).await?;
+        if let (Some(hashing), Some(_)) = (&self.hashing, &block) {
+            hashing.record(*cid).await;
+        }
+        Ok(block.map(Verified::into_data))
+    }
+
+    async fn hashed_leaf(&self, cid: &Cid) -> Result<Option<u64>> {
+        let Some(hashing) = &self.hashing else { return Ok(None) };
+        let _permit = self.reads.acquire().await;
+        hashing.hashed_leaf(cid).await
+    }
+
+    async fn finish(&self) {
+        if let Some(hashing) = &self.hashing {
+            hashing.end().await;
+        }
     }
 
     async fn contains(&self, cid: &Cid) -> Result<bool> {

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ipfs_blockstore::store::QUICK_LINKS;
 use ipfs_unixfs::{check_codec_known, inline_data, stored_links};
-use pinfold_base::byte_rate::ByteRate;
 use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -20,24 +20,19 @@ const REBUILD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pins a CID, and sends progress and the result to `events`.
 pub async fn add(inner: &Inner, request: PinAdd, events: mpsc::Sender<Result<PinEvent>>) -> Result<()> {
-    let PinAdd { cid, mode, rate, .. } = request;
+    let cid = request.cid;
     // Skip an event if the reader is slow, because the pin does not wait for the reader.
-    let report = |progress| {
-        let _ = events.try_send(Ok(PinEvent::Progress(progress)));
+    let report = |event| {
+        let _ = events.try_send(Ok(event));
     };
-    let done = pin(inner, cid, mode, rate, &report).await.map_err(|error| error.context(format!("pin {cid}")))?;
+    let done = pin(inner, request, &report).await.map_err(|error| error.context(format!("pin {cid}")))?;
     // Ignore the error, because the pin exists even if nobody reads the events.
     let _ = events.send(Ok(PinEvent::Done(done))).await;
     Ok(())
 }
 
-async fn pin(
-    inner: &Inner,
-    cid: Cid,
-    mode: PinMode,
-    rate: Option<ByteRate>,
-    report: &(dyn Fn(PinProgress) + Sync),
-) -> Result<PinProgress> {
+async fn pin(inner: &Inner, request: PinAdd, report: &(dyn Fn(PinEvent) + Sync)) -> Result<PinProgress> {
+    let PinAdd { cid, mode, rate, earlier, .. } = request;
     let store = &inner.store;
     wait_for_moved_blocks(inner).await?;
     let row = store.pin(&cid).await?;
@@ -57,20 +52,20 @@ async fn pin(
     let progress = if state.is(mode) {
         // Whoever pins something again has doubts about it, so the index is not trusted.
         let blocks = DiskBlocks::new(inner);
-        let report = |findings: &Findings| report(findings.progress);
+        let report = |findings: &Findings| report(PinEvent::Progress(findings.progress));
         let purpose = Purpose::Pin { stall_timeout: inner.config.pin_timeout };
         Walk::new(&blocks, cid, purpose, &report).run(mode).await?.progress
     } else {
         // The progress includes that of earlier attempts, because it decides about the next one.
         let earlier = if row.is_some_and(|row| row.pinning.is_some()) {
-            let contents = store.contents(&cid, u32::MAX).await?;
-            contents.map(|found| PinProgress { blocks: found.blocks, bytes: found.bytes })
+            let contents = store.contents(&cid, QUICK_LINKS).await?;
+            Some(contents.map_or(earlier, |found| PinProgress { blocks: found.blocks, bytes: found.bytes }))
         } else {
             None
         };
         let progress = Fill::new(inner, cid, mode, earlier, rate, report).run(roots).await?;
         // Damage is reported only for finished pins, and may have been found after the block had arrived.
-        if store.has_damage() && store.contents(&cid, u32::MAX).await?.is_some_and(|found| found.lacking > 0) {
+        if store.has_damage() && !store.is_whole(&cid).await? {
             return Err(NodeError::Other("a block was damaged on disk while the others were fetched".to_owned()));
         }
         progress

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::{Either, select};
 use futures::stream::BoxStream;
-use ipfs_network::exchange::{BlockExchange, Want};
+use ipfs_network::exchange::{BlockExchange, Streamed, Want};
 use ipfs_network::{FetchError, Result};
 use ipfs_unixfs::Verified;
 use moka::policy::EvictionPolicy;
@@ -121,7 +121,7 @@ impl BlockExchange for Race {
         combine([answer, slower.await]).map(Some)
     }
 
-    fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+    fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Streamed> {
         self.sides[BITSWAP].fetch_many(root, cids)
     }
 }

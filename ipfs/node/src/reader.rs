@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt as _};
 use ipfs_blockstore::store::Reader;
@@ -19,7 +19,8 @@ use crate::{NodeError, Result};
 
 /// Timeout for fetching one block.
 const BLOCK_DEADLINE: Duration = Duration::from_secs(30);
-/// Number of blocks of one reader that are fetched in parallel.
+/// Number of blocks of one request that are fetched in parallel, if they come from peers or may come from outside.
+const PARALLEL_PEER_FETCHES: usize = 64;
 const PARALLEL_FETCHES: usize = 8;
 
 /// Where a reader may look for blocks that are not on this node's disk.
@@ -58,19 +59,30 @@ impl NodeBlocks {
         Verified::unchanged(cid, self.memory.hold(block.into_data()))
     }
 
-    async fn fetch(&self, cid: Cid) -> Result<Verified> {
-        let want = Want { cid, root: self.root };
-        let peers = self.inner.peers.for_reader(self.reader);
-        let max_outside_bytes = match self.reach {
-            Reach::Disk => return Err(NodeError::NoProviders(format!("block {cid}: not on this node's disk"))),
-            Reach::Cluster => return peers.fetch(want, BLOCK_DEADLINE).await,
-            Reach::Everywhere { max_outside_bytes } => max_outside_bytes,
-        };
-
-        // Ask the peers only once. While one of them is down, retries would delay every block from outside the cluster.
-        if let Ok(block) = peers.fetch_once(want, BLOCK_DEADLINE).await {
+    async fn fetch_from_peers(&self, want: Want) -> Result<Verified> {
+        if let Some(block) = self.inner.fetched.get(&want.cid) {
             return Ok(block);
         }
+        let peers = self.inner.peers.for_reader(self.reader);
+        let asked_at = Instant::now();
+        let block = match self.reach {
+            // While one of the peers is down, retries would delay every block from outside the cluster.
+            Reach::Everywhere { .. } => peers.fetch_once(want, BLOCK_DEADLINE).await?,
+            Reach::Disk | Reach::Cluster => peers.fetch(want, BLOCK_DEADLINE).await?,
+        };
+        if self.reader == Reader::Stranger {
+            self.inner.fetched.add(&block, asked_at);
+        }
+        Ok(block)
+    }
+
+    async fn fetch(&self, cid: Cid) -> Result<Verified> {
+        let want = Want { cid, root: self.root };
+        if self.reach == Reach::Disk {
+            return Err(NodeError::NoProviders(format!("block {cid}: not on this node's disk")));
+        }
+        let from_peers = self.fetch_from_peers(want).await;
+        let (Err(_), Reach::Everywhere { max_outside_bytes }) = (&from_peers, self.reach) else { return from_peers };
 
         if self.outside_bytes.load(Ordering::Relaxed) >= max_outside_bytes {
             let message = format!(
@@ -101,7 +113,9 @@ impl BlockSource for NodeBlocks {
             return Ok(found.into_iter().map(|block| self.hold(block)).collect());
         }
 
-        let mut fetches = stream::iter(cids).map(|cid| self.fetch(cid)).buffered(PARALLEL_FETCHES);
+        let is_inside = self.reach == Reach::Cluster;
+        let parallel = if is_inside { PARALLEL_PEER_FETCHES } else { PARALLEL_FETCHES };
+        let mut fetches = stream::iter(cids).map(|cid| self.fetch(cid)).buffered(parallel);
         let mut blocks = Vec::new();
         while let Some(block) = fetches.next().await {
             match block {

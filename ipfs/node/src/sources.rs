@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use ipfs_blockstore::store::Reader;
 use ipfs_network::FetchError;
-use ipfs_network::exchange::{BlockExchange, Want};
+use ipfs_network::exchange::{BlockExchange, Streamed, Want};
 use ipfs_unixfs::{Verified, check_hash_known};
 use pinfold_base::Cid;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -45,7 +45,7 @@ impl Sources {
     }
 
     /// Streams those of the blocks that the sources can send together. Each gets what the earlier ones have left out.
-    pub fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+    pub fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Streamed> {
         let fetch = FetchMany {
             exchanges: self.exchanges.clone().into_iter(),
             blocks: stream::empty().boxed(),
@@ -137,18 +137,20 @@ struct FetchMany {
     /// The sources that have not been asked yet.
     exchanges: std::vec::IntoIter<Arc<dyn BlockExchange>>,
     /// The stream of the current source.
-    blocks: BoxStream<'static, Verified>,
+    blocks: BoxStream<'static, Streamed>,
     root: Cid,
     wanted: Vec<Cid>,
     received: HashSet<Cid>,
 }
 
 impl FetchMany {
-    async fn next(&mut self) -> Option<Verified> {
+    async fn next(&mut self) -> Option<Streamed> {
         loop {
-            if let Some(block) = self.blocks.next().await {
-                self.received.insert(*block.cid());
-                return Some(block);
+            if let Some(streamed) = self.blocks.next().await {
+                if let Streamed::Block(block) = &streamed {
+                    self.received.insert(*block.cid());
+                }
+                return Some(streamed);
             }
             self.wanted.retain(|cid| !self.received.contains(cid));
             if self.wanted.is_empty() {

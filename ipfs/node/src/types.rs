@@ -89,6 +89,8 @@ pub struct PinAdd {
     pub is_shared: bool,
     /// Limits how fast the embedded node fetches the blocks.
     pub rate: Option<ByteRate>,
+    /// What earlier attempts have reported. The embedded node counts on from there if the DAG is too large to count.
+    pub earlier: PinProgress,
 }
 
 /// Maximum number of origins that a node connects to for one pin.
@@ -97,7 +99,15 @@ pub const MAX_ORIGINS_DIALED: usize = 10;
 impl PinAdd {
     /// Creates a request without origins or other hints.
     pub fn new(cid: Cid, mode: PinMode) -> PinAdd {
-        PinAdd { cid, mode, origins: Vec::new(), pin_update: None, is_shared: false, rate: None }
+        PinAdd {
+            cid,
+            mode,
+            origins: Vec::new(),
+            pin_update: None,
+            is_shared: false,
+            rate: None,
+            earlier: PinProgress::default(),
+        }
     }
 }
 
@@ -119,6 +129,8 @@ impl PinProgress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PinEvent {
     Progress(PinProgress),
+    /// No further block is complete, but only because a slow line is in use.
+    Waiting,
     /// The pin is recorded, and all of its blocks are on the node's disk and have been hashed.
     Done(PinProgress),
 }
@@ -146,6 +158,8 @@ pub struct Findings {
     /// Number of blocks that are missing or damaged. Blocks below them are not counted.
     pub missing: u64,
     pub first_missing: Option<MissingBlock>,
+    /// Some of these blocks, in the final result.
+    pub some_missing: Vec<Cid>,
     /// The paths of files and directories that need the missing blocks.
     pub files: Vec<String>,
     /// Whether `files` is incomplete.

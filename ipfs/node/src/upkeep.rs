@@ -15,8 +15,10 @@ const DAY: i64 = 24 * 3600;
 /// Seconds between the beginnings of two passes. A pass may then take five days, and every block is still hashed once
 /// in 30 days.
 const SCRUB_INTERVAL: i64 = 25 * DAY;
-/// A regular pass rests this many times as long as it works. A disk that users keep busy therefore slows it down.
-const REST_FACTOR: u32 = 4;
+/// Seconds after which a pass should be complete. This leaves a day for slow rows at its end.
+const PASS_TIME: i64 = 4 * DAY;
+/// A regular pass rests at most this many times as long as it works, and less if it would otherwise be late.
+const MAX_REST_FACTOR: u32 = 4;
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -109,13 +111,14 @@ async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: 
     let mut hashed_since = now();
     loop {
         let began = Instant::now();
-        let Some(ScrubStep { position, blocks, damaged }) = store.scrub_after(state.position).await? else { break };
-        state.position = position;
-        run.count_damaged(damaged);
+        let Some(step) = store.scrub_after(state.position).await? else { break };
+        run.count_damaged(step.damaged);
         if !is_urgent {
-            sleep(began.elapsed() * REST_FACTOR).await;
+            let seconds_left = state.due_at.min(state.began_at) + PASS_TIME - now();
+            sleep(rest(state.position, step, began.elapsed(), seconds_left)).await;
         }
-        run.step(blocks).await;
+        state.position = step.position;
+        run.step(step.blocks).await;
         if worker.is_requested() {
             return Ok(());
         }
@@ -138,8 +141,39 @@ async fn pass(store: &Store, worker: &Worker, mut state: ScrubState, is_urgent: 
     adopted.and(searched)
 }
 
+/// The rest after a step that began at the row `start`. Each remaining row gets an equal part of the remaining time.
+fn rest(start: i64, step: ScrubStep, worked: Duration, seconds_left: i64) -> Duration {
+    let part = (step.position - start) as f64 / (step.end.max(step.position) - start) as f64;
+    let allowed = Duration::try_from_secs_f64(part * seconds_left as f64).unwrap_or_default();
+    allowed.saturating_sub(worked).min(worked * MAX_REST_FACTOR)
+}
+
 /// Returns whether the state is saved. A pass goes on without that, because a full or read-only disk needs it most.
 async fn save(store: &Store, state: ScrubState, hashed_since: i64) -> bool {
     let saved = store.save_scrub_state(state, hashed_since).await;
     saved.inspect_err(|error| tracing::debug!(%error, "cannot save the state of scrubbing")).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the days that a pass takes with blocks of 256 KiB and 100 seeks per second.
+    fn days_for(terabytes: f64) -> f64 {
+        let end = (terabytes * 1e12 / 262_144.0) as i64;
+        let worked = Duration::from_millis(2560);
+        let mut time = Duration::ZERO;
+        for start in (0..end).step_by(256) {
+            let step = ScrubStep { position: start + 256, end, blocks: 256, damaged: 0 };
+            time += worked + rest(start, step, worked, PASS_TIME - time.as_secs() as i64);
+        }
+        time.as_secs_f64() / DAY as f64
+    }
+
+    #[test]
+    fn a_pass_rests_only_as_long_as_its_deadline_allows() {
+        assert!((2.1..2.3).contains(&days_for(1.0)));
+        assert!((3.9..4.1).contains(&days_for(6.0)));
+        assert!((8.7..8.9).contains(&days_for(20.0)));
+    }
 }

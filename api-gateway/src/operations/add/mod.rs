@@ -40,8 +40,8 @@ use super::{Operations, audit};
 use crate::auth::User;
 use crate::cluster::Cluster;
 
-/// Timeout for a destination that accepts no data.
-const STALL_DEADLINE: Duration = Duration::from_secs(30);
+/// A destination may accept no data for this many times the length of an outage that a connection survives.
+const STALL_FACTOR: u32 = 3;
 /// Maximum number of inputs waiting for the importer. Each holds at most 1 MiB, and usually much less.
 const INPUT_QUEUE_SIZE: usize = 4;
 /// Maximum number of events waiting for the client.
@@ -123,7 +123,13 @@ impl AddContext {
 
     pub fn with_target(target: Arc<dyn Target>, own: PeerId) -> AddContext {
         let budget = Budget::new(MemoryLimits::default());
-        AddContext { target, own, stall_deadline: STALL_DEADLINE, requester: None, budget }
+        AddContext {
+            target,
+            own,
+            stall_deadline: pinfold_common::line::timeout().saturating_mul(STALL_FACTOR),
+            requester: None,
+            budget,
+        }
     }
 
     pub(super) fn for_next_upload(&self, user: &User) -> AddContext {

@@ -1,16 +1,19 @@
 //! Sends the blocks of an upload to all destinations in parallel, each with a bounded queue.
 //!
-//! A destination that fails or stalls is dropped. The upload continues while enough destinations remain.
+//! A destination that fails or stalls is dropped, and one that is much slower than the others is left behind. The
+//! upload continues while enough destinations remain.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::FutureExt as _;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use ipfs_unixfs::Block;
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::AddContext;
@@ -28,16 +31,23 @@ const BATCH_BLOCKS: usize = 4096;
 /// Maximum number of roots in a message.
 const BATCH_ROOTS: usize = 4096;
 /// Maximum number of batches waiting for one destination. When a slow destination has reached this limit, all others
-/// wait.
+/// wait, or it is left behind.
 pub(super) const QUEUE_BATCHES: usize = 16;
 /// Maximum time between the last block and the reply that all blocks are on disk.
 const FINISH_DEADLINE: Duration = Duration::from_secs(120);
+/// An upload waits for destinations that it does not need for this time, plus a part of its duration.
+const MIN_PATIENCE: Duration = Duration::from_secs(2);
+const PATIENCE_DIVISOR: u32 = 4;
 
 /// Sends blocks to the destinations. If the sink is dropped before `finish`, no pin refers to the blocks, and the
 /// connectors remove them after a while.
 pub(super) struct Sink {
     destinations: Vec<Destination>,
     failed: Vec<(PeerId, Error)>,
+    left_behind: Vec<PeerId>,
+    began: Instant,
+    /// The time for which the upload has waited although enough destinations were ready.
+    waited: Duration,
     batch: Vec<connector::Block>,
     batch_bytes: usize,
     /// CID of the last block. If this block repeats, as in long runs of identical data, it is not sent again. Other
@@ -55,6 +65,8 @@ pub(super) struct Sink {
 pub(super) struct Stored {
     /// Peers that did not store all blocks.
     pub failed: Vec<(PeerId, Error)>,
+    /// Peers that were too slow. They fetch the rest when the content is pinned.
+    pub left_behind: Vec<PeerId>,
     pub receivers: Vec<Receiver>,
 }
 
@@ -79,6 +91,9 @@ impl Sink {
         Sink {
             destinations,
             failed: Vec::new(),
+            left_behind: Vec::new(),
+            began: Instant::now(),
+            waited: Duration::ZERO,
             batch: Vec::new(),
             batch_bytes: 0,
             last: None,
@@ -123,16 +138,48 @@ impl Sink {
     }
 
     async fn send(&mut self, batch: connector::PutBlocks) -> Result<()> {
-        let sending = std::mem::take(&mut self.destinations)
-            .into_iter()
-            .map(|destination| destination.send(batch.clone(), self.stall_deadline));
-        for outcome in join_all(sending).await {
+        let deadline = self.stall_deadline;
+        self.destinations = self.with_each(|destination| destination.send(batch.clone(), deadline)).await;
+        self.check_enough(self.destinations.len())
+    }
+
+    /// Does the same with all destinations, and returns the results of those that succeed in time.
+    async fn with_each<T, F>(&mut self, work: impl Fn(Destination) -> F) -> Vec<T>
+    where
+        F: Future<Output = Result<T, (PeerId, Error)>>,
+    {
+        let mut unfinished: Vec<PeerId> = self.destinations.iter().map(|destination| destination.peer).collect();
+        let start = |destination: Destination| {
+            let peer = destination.peer;
+            work(destination).map(move |outcome| (peer, outcome))
+        };
+        let mut running: FuturesUnordered<_> = std::mem::take(&mut self.destinations).into_iter().map(start).collect();
+
+        let mut results = Vec::new();
+        loop {
+            let next = if results.len() < self.min_destinations {
+                running.next().await
+            } else {
+                let patience = (MIN_PATIENCE + self.began.elapsed() / PATIENCE_DIVISOR).saturating_sub(self.waited);
+                let waiting_since = Instant::now();
+                let next = tokio::time::timeout(patience, running.next()).await;
+                self.waited += waiting_since.elapsed();
+                next.ok().flatten()
+            };
+            let Some((peer, outcome)) = next else { break };
+            unfinished.retain(|other| *other != peer);
             match outcome {
-                Ok(destination) => self.destinations.push(destination),
+                Ok(result) => results.push(result),
                 Err((peer, error)) => self.drop_destination(peer, error),
             }
         }
-        self.check_enough(self.destinations.len())
+
+        for peer in unfinished {
+            tracing::info!(%peer, "an upload goes on without a slow destination");
+            self.left_behind.push(peer);
+            self.waited = Duration::ZERO;
+        }
+        results
     }
 
     /// Sends the remaining blocks and the roots, and waits until all destinations have stored everything or failed.
@@ -146,19 +193,15 @@ impl Sink {
             }
         }
         let sent_blocks = self.sent_blocks;
-        let finishing =
-            std::mem::take(&mut self.destinations).into_iter().map(|destination| destination.finish(sent_blocks));
-        let mut receivers = Vec::new();
-        for outcome in join_all(finishing).await {
-            match outcome {
-                Ok((peer, reply)) => {
-                    receivers.push(Receiver { peer, lease: reply.lease, is_unprotected: reply.unheld })
-                }
-                Err((peer, error)) => self.drop_destination(peer, error),
-            }
-        }
-        self.check_enough(receivers.len())?;
-        Ok(Stored { failed: self.failed, receivers })
+        let replies = self.with_each(|destination| destination.finish(sent_blocks)).await;
+        self.check_enough(replies.len())?;
+        let receiver = |(peer, reply): (PeerId, connector::PutBlocksReply)| Receiver {
+            peer,
+            lease: reply.lease,
+            is_unprotected: reply.unheld,
+        };
+        let receivers = replies.into_iter().map(receiver).collect();
+        Ok(Stored { failed: self.failed, left_behind: self.left_behind, receivers })
     }
 
     fn drop_destination(&mut self, peer: PeerId, error: Error) {

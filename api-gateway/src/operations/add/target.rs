@@ -111,7 +111,7 @@ impl Target for Cluster {
     async fn put(&self, peer: PeerId, batches: mpsc::Receiver<PutBlocks>) -> Result<PutBlocksReply> {
         const WHAT: &str = "put blocks";
         let member = self.member(&peer).map_err(|error| error.context(WHAT))?;
-        match self.blocks(&member).put(traced(ReceiverStream::new(batches))).await {
+        match self.blocks_for_upload(&member).put(traced(ReceiverStream::new(batches))).await {
             Ok(reply) => Ok(reply.into_inner()),
             Err(status) => Err(explain(status).context(WHAT)),
         }

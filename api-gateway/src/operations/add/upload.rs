@@ -223,8 +223,9 @@ impl<'a> Upload<'a> {
         {
             meter.report(self.size.bytes, State::Kept).await?;
         }
-        let Stored { mut failed, receivers } = sink.finish(&[&roots[..], &[root]].concat()).await?;
+        let Stored { mut failed, left_behind, receivers } = sink.finish(&[&roots[..], &[root]].concat()).await?;
         if self.no_pin {
+            failed.extend(left_behind.into_iter().map(|peer| (peer, Error::unavailable("the peer was too slow"))));
             return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed), car: CarStats::default() });
         }
 

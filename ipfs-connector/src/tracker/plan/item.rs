@@ -1,5 +1,7 @@
 //! The rows of the tracker's table. There is one row for each CID that is in the pinset or still pinned by this peer.
 
+use ipfs_unixfs::is_leaf;
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types::{self, Reason};
@@ -100,6 +102,15 @@ pub struct Item {
 }
 
 impl Item {
+    /// Whether the content is known to be so small that it needs no long transfer.
+    pub fn is_small(&self) -> bool {
+        const MAX_SMALL_BYTES: u64 = 1024 * 1024;
+
+        let size_bytes = types::Pin::decode(self.pin.as_slice()).map_or(0, |pin| pin.size_bytes);
+        let is_one_block = self.mode == PinMode::Direct || cid_from_bytes(&self.cid).is_ok_and(|cid| is_leaf(&cid));
+        is_one_block || (1..=MAX_SMALL_BYTES).contains(&size_bytes)
+    }
+
     /// Whether this peer has a copy that counts.
     pub fn is_complete(&self) -> bool {
         self.status == TrackerStatus::Pinned && self.pending.is_none()

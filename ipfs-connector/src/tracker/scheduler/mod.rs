@@ -8,18 +8,22 @@
 
 mod limit;
 mod ready_queues;
+mod recent;
 mod slots;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use self::ready_queues::{ReadyQueue, ReadyQueues};
+use self::recent::RecentCids;
 use self::slots::Slots;
 use crate::tracker::plan::item::{ChangedRow, Fetched, Item, Operation, Ownership, PriorityClass};
 use crate::tracker::plan::operation::{Outcome, record_progress};
 
-/// Maximum number of CIDs that `Uncertain` remembers.
-const MAX_UNCERTAIN: usize = 4096;
+/// If no pin has got a slot for this time, quick pins get extra ones.
+pub const BLOCKED_AFTER: Duration = Duration::from_secs(1);
+/// Maximum number of quick pins that wait for an extra slot. The oldest ones wait for a normal slot.
+const MAX_QUICK: usize = 1024;
 
 /// Something that the scheduler must react to.
 #[derive(Clone, Debug)]
@@ -37,6 +41,8 @@ pub enum Event {
     RowsRead(Operation, Option<Vec<Item>>),
     /// Results of [`Action::Prepare`].
     Prepared(Vec<Prepared>),
+    /// An upload has stored the DAGs with these roots on this peer.
+    Uploaded(Vec<Vec<u8>>),
     /// A pin attempt has received no blocks for some time.
     Stalled(Vec<u8>),
     /// A stalled pin attempt receives blocks again.
@@ -153,35 +159,6 @@ struct InFlight {
     phase: Phase,
 }
 
-/// CIDs for which the last call to the node was cancelled and may still take effect. The oldest CIDs are forgotten
-/// first.
-#[derive(Default)]
-struct Uncertain {
-    cids: HashSet<Vec<u8>>,
-    oldest_first: VecDeque<Vec<u8>>,
-}
-
-impl Uncertain {
-    fn insert(&mut self, cid: &[u8]) {
-        if self.cids.insert(cid.to_vec()) {
-            self.oldest_first.push_back(cid.to_vec());
-            if self.oldest_first.len() > MAX_UNCERTAIN
-                && let Some(oldest) = self.oldest_first.pop_front()
-            {
-                self.cids.remove(&oldest);
-            }
-        }
-    }
-
-    fn remove(&mut self, cid: &[u8]) -> bool {
-        let was_uncertain = self.cids.remove(cid);
-        if was_uncertain {
-            self.oldest_first.retain(|known| known != cid);
-        }
-        was_uncertain
-    }
-}
-
 pub struct Scheduler {
     in_flight: HashMap<Vec<u8>, InFlight>,
     queues: ReadyQueues,
@@ -192,7 +169,14 @@ pub struct Scheduler {
     /// blocks again.
     is_turn_of_new: bool,
     paused: HashSet<PauseReason>,
-    uncertain: Uncertain,
+    /// CIDs for which the last call to the node was cancelled and may still take effect.
+    uncertain: RecentCids,
+    /// The roots of recent uploads to this peer.
+    uploaded: RecentCids,
+    /// Pins that need no long transfer, oldest first. Some of them may have started since.
+    quick: VecDeque<Vec<u8>>,
+    /// When a pin last got a normal slot.
+    slot_given_at: Duration,
     results: Vec<(Item, Outcome)>,
     actions: Vec<Action>,
 }
@@ -207,7 +191,10 @@ impl Scheduler {
             unpins_permitted: false,
             is_turn_of_new: true,
             paused: HashSet::new(),
-            uncertain: Uncertain::default(),
+            uncertain: RecentCids::default(),
+            uploaded: RecentCids::default(),
+            quick: VecDeque::new(),
+            slot_given_at: Duration::ZERO,
             results: Vec::new(),
             actions: Vec::new(),
         }
@@ -249,6 +236,7 @@ impl Scheduler {
                     self.prepared(cid, ready);
                 }
             }
+            Event::Uploaded(roots) => roots.iter().for_each(|root| self.uploaded.insert(root)),
             Event::Stalled(cid) => {
                 if self.is_running(&cid) {
                     self.actions.extend(self.slots.stalled(cid).map(Action::GiveUp));
@@ -275,7 +263,8 @@ impl Scheduler {
         }
         if self.paused.is_empty() {
             if self.pins_permitted {
-                self.start_pins();
+                self.start_pins(now);
+                self.start_quick_pins(now);
                 self.read(Operation::Pin, now);
             }
             if self.unpins_permitted {
@@ -321,7 +310,8 @@ impl Scheduler {
 
     fn rows_read(&mut self, operation: Operation, rows: Option<Vec<Item>>) {
         let is_in_flight = |cid: &[u8]| self.in_flight.contains_key(cid);
-        let Some((queue, items)) = self.queues.end_read(operation, rows, is_in_flight) else { return };
+        let is_quick = |item: &Item| self.uploaded.contains(&item.cid) || item.is_small();
+        let Some((queue, items)) = self.queues.end_read(operation, rows, is_in_flight, is_quick) else { return };
         let mut unprepared = Vec::new();
         for item in items {
             self.queues.add(queue);
@@ -333,7 +323,8 @@ impl Scheduler {
                 unprepared.push(item.clone());
                 Phase::Preparing { is_outdated: false }
             };
-            self.in_flight.insert(cid, InFlight { item, queue, operation, phase });
+            self.in_flight.insert(cid.clone(), InFlight { item, queue, operation, phase });
+            self.note_if_quick(cid);
         }
         if !unprepared.is_empty() {
             self.actions.push(Action::Prepare(unprepared));
@@ -347,9 +338,21 @@ impl Scheduler {
             Some(item) if !is_outdated => {
                 current.item = item;
                 current.phase = Phase::Ready;
-                self.queues.make_ready(current.queue, cid);
+                self.queues.make_ready(current.queue, cid.clone());
+                self.note_if_quick(cid);
             }
             Some(_) | None => self.drop_waiting(&cid, is_outdated),
+        }
+    }
+
+    fn note_if_quick(&mut self, cid: Vec<u8>) {
+        let Some(current) = self.in_flight.get(&cid) else { return };
+        let is_ready_pin = current.operation == Operation::Pin && current.phase == Phase::Ready;
+        if is_ready_pin && (self.uploaded.contains(&cid) || current.item.is_small()) {
+            if self.quick.len() == MAX_QUICK {
+                self.quick.pop_front();
+            }
+            self.quick.push_back(cid);
         }
     }
 
@@ -421,25 +424,45 @@ impl Scheduler {
 
     /// Starts pins while concurrency slots are free. New pins take turns with stalled attempts that receive blocks
     /// again.
-    fn start_pins(&mut self) {
+    fn start_pins(&mut self, now: Duration) {
         while self.slots.is_free(Operation::Pin) {
             let is_returned = !self.is_turn_of_new && self.slots.give_back();
             if !is_returned && !self.start(Operation::Pin) && !self.slots.give_back() {
                 return;
             }
             self.is_turn_of_new = !self.is_turn_of_new;
+            self.slot_given_at = now;
+        }
+    }
+
+    fn start_quick_pins(&mut self, now: Duration) {
+        while now >= self.slot_given_at + BLOCKED_AFTER
+            && self.slots.is_extra_free()
+            && let Some(cid) = self.quick.pop_front()
+        {
+            let Some(current) = self.in_flight.get(&cid) else { continue };
+            if current.operation == Operation::Pin && current.phase == Phase::Ready {
+                self.queues.start_early(current.queue, &cid);
+                self.run(&cid);
+                self.slots.take_extra(cid);
+            }
         }
     }
 
     /// Starts the next operation. Returns false if there is none.
     fn start(&mut self, operation: Operation) -> bool {
         let Some(cid) = self.queues.start_next(operation) else { return false };
-        let Some(current) = self.in_flight.get_mut(&cid) else { return false };
-        current.phase = Phase::Running;
-        let is_uncertain = self.uncertain.remove(&cid);
-        self.actions.push(Action::Start(Start { item: current.item.clone(), operation, is_uncertain }));
+        self.run(&cid);
         self.slots.take(operation, cid);
         true
+    }
+
+    fn run(&mut self, cid: &[u8]) {
+        let Some(current) = self.in_flight.get_mut(cid) else { return };
+        current.phase = Phase::Running;
+        let is_uncertain = self.uncertain.remove(cid);
+        let start = Start { item: current.item.clone(), operation: current.operation, is_uncertain };
+        self.actions.push(Action::Start(start));
     }
 
     fn read(&mut self, operation: Operation, now: Duration) {

@@ -104,6 +104,8 @@ pub struct ReadyQueues {
     pins: Reader,
     unpins: Reader,
     read_newest_at: Duration,
+    /// Whether rows have changed since the newest pins were read. A quick one may be among them.
+    has_new_rows: bool,
     /// Minimum number of CIDs to keep waiting in each queue, so that operations can start while further rows are read.
     min_waiting: usize,
     /// Index in `START_ORDER` of the queue from which the next pin is taken.
@@ -119,6 +121,7 @@ impl ReadyQueues {
             pins: Reader::default(),
             unpins: Reader::default(),
             read_newest_at: Duration::ZERO,
+            has_new_rows: false,
             min_waiting: BATCH.max(2 * concurrent_pins),
             next_start: 0,
         }
@@ -180,6 +183,13 @@ impl ReadyQueues {
         Some(cid)
     }
 
+    /// Takes a ready CID out of its queue, so that it can start before its turn.
+    pub fn start_early(&mut self, queue: ReadyQueue, cid: &[u8]) {
+        let state = self.state(queue);
+        state.ready.retain(|known| known != cid);
+        state.waiting -= 1;
+    }
+
     /// Handles changed and new rows, which pending reads may have missed.
     pub fn rows_changed(&mut self, rows: &[ChangedRow]) {
         for read in [&mut self.pins.pending, &mut self.unpins.pending].into_iter().flatten() {
@@ -189,6 +199,7 @@ impl ReadyQueues {
         for queue in &mut self.queues {
             queue.is_at_end = false;
         }
+        self.has_new_rows = true;
     }
 
     /// Lets the next read start from the beginning of the table, because earlier reads may have missed due rows.
@@ -232,6 +243,7 @@ impl ReadyQueues {
         let queue = queues[position];
         if queue == ReadyQueue::Newest {
             self.read_newest_at = now + NEWEST_INTERVAL;
+            self.has_new_rows = false;
         }
         let reader = self.reader(operation);
         reader.next = position + 1;
@@ -251,7 +263,8 @@ impl ReadyQueues {
             ReadyQueue::Newest => {
                 // Without a backlog, the newest pins are already in flight.
                 let is_backlog = !self.queues[NEW.index()].is_at_end;
-                let is_needed = is_backlog && now >= self.read_newest_at && state.waiting < NEWEST_WAITING;
+                let is_needed =
+                    is_backlog && now >= self.read_newest_at && (state.waiting < NEWEST_WAITING || self.has_new_rows);
                 // The newest rows may already be in flight. Read more rows, so that enough others remain.
                 is_needed.then_some(Read::Newest { limit: NEWEST_WAITING + state.in_flight })
             }
@@ -264,6 +277,7 @@ impl ReadyQueues {
         operation: Operation,
         rows: Option<Vec<Item>>,
         is_in_flight: impl Fn(&[u8]) -> bool,
+        is_quick: impl Fn(&Item) -> bool,
     ) -> Option<(ReadyQueue, Vec<Item>)> {
         let read = self.reader(operation).pending.take()?;
         let mut rows = rows.filter(|_| !read.is_cancelled)?;
@@ -278,6 +292,9 @@ impl ReadyQueues {
             }
             Read::Newest { .. } => {
                 rows.retain(|item| !read.changed.contains(&item.cid) && !is_in_flight(&item.cid));
+                if self.state(read.queue).waiting >= NEWEST_WAITING {
+                    rows.retain(is_quick);
+                }
                 rows.truncate(NEWEST_WAITING);
                 // The last pin added to this queue starts first. Reverse the rows, so that the most recent pin comes
                 // last.

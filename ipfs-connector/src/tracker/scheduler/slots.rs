@@ -1,5 +1,6 @@
 //! Limits the number of concurrent operations: each one needs a slot to start. A pin attempt keeps its slot only while
-//! blocks arrive, so that CIDs that nobody provides do not delay others.
+//! blocks arrive, so that CIDs that nobody provides do not delay others. While long transfers hold all slots, pins that
+//! need no long transfer get extra ones.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
@@ -12,12 +13,15 @@ use crate::tracker::plan::item::Operation;
 pub const MAX_UNPINS: usize = 4;
 /// Maximum number of pin attempts that run without a concurrency slot.
 pub const MAX_WITHOUT_SLOT: usize = 256;
+/// Number of extra slots for quick pins.
+pub const EXTRA_SLOTS: usize = 2;
 
 pub struct Slots {
     pin_limit: ConcurrencyLimit,
     /// CIDs of the operations that have a concurrency slot.
     pins: HashSet<Vec<u8>>,
     unpins: HashSet<Vec<u8>>,
+    extra: HashSet<Vec<u8>>,
     /// Pin attempts that receive no blocks, longest wait first.
     stalled: VecDeque<Vec<u8>>,
     /// Pin attempts that receive blocks again, but have no concurrency slot yet.
@@ -30,6 +34,7 @@ impl Slots {
             pin_limit: ConcurrencyLimit::new(concurrent_pins),
             pins: HashSet::new(),
             unpins: HashSet::new(),
+            extra: HashSet::new(),
             stalled: VecDeque::new(),
             continued: VecDeque::new(),
         }
@@ -67,6 +72,14 @@ impl Slots {
         };
     }
 
+    pub fn is_extra_free(&self) -> bool {
+        self.extra.len() < EXTRA_SLOTS
+    }
+
+    pub fn take_extra(&mut self, cid: Vec<u8>) {
+        self.extra.insert(cid);
+    }
+
     /// Frees the concurrency slot of a pin attempt that receives no blocks. If too many attempts now run without a
     /// slot, returns the CID of the attempt that must end.
     pub fn stalled(&mut self, cid: Vec<u8>) -> Option<Vec<u8>> {
@@ -91,7 +104,7 @@ impl Slots {
 
     /// Frees the concurrency slot of an operation. Must be called when the operation has ended.
     pub fn release(&mut self, cid: &[u8]) {
-        if !self.pins.remove(cid) && !self.unpins.remove(cid) {
+        if !self.pins.remove(cid) && !self.unpins.remove(cid) && !self.extra.remove(cid) {
             self.stalled.retain(|known| known != cid);
             self.continued.retain(|known| known != cid);
         }

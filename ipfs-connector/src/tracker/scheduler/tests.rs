@@ -459,11 +459,36 @@ fn an_attempt_after_an_unreachable_node_checks_first() {
 
 #[test]
 fn only_the_latest_uncertain_cids_are_remembered() {
-    let mut uncertain = Uncertain::default();
-    for number in 0..=MAX_UNCERTAIN as u32 {
+    let mut uncertain = RecentCids::default();
+    for number in 0..=recent::MAX_CIDS as u32 {
         uncertain.insert(&cid(number));
     }
     assert!(!uncertain.remove(&cid(0)), "the oldest CID is forgotten");
     assert!(uncertain.remove(&cid(1)));
     assert!(!uncertain.remove(&cid(1)));
+}
+
+#[test]
+fn uploaded_and_small_pins_pass_long_transfers() {
+    let mut simulation = Simulation::with(PriorityClass::New, (0..20).map(claimed));
+    simulation.run();
+    assert_eq!(simulation.running.len(), MAX_PINS);
+
+    let (large, uploaded, direct) = (claimed(20), claimed(21), Item { mode: PinMode::Direct, ..claimed(22) });
+    simulation.handle(Event::Uploaded(vec![cid(21)]));
+    for item in [large, uploaded, direct] {
+        simulation.handle(changed(&item));
+        simulation.table.get_mut("new").unwrap().push(item);
+    }
+    simulation.run();
+    assert_eq!(simulation.running.len(), MAX_PINS, "the slots may become free at any moment");
+    simulation.now += BLOCKED_AFTER;
+    simulation.run();
+    let mut extra = simulation.running().split_off(MAX_PINS);
+    extra.sort_unstable();
+    assert_eq!(extra, [21, 22]);
+
+    simulation.end(&cid(21), Some(Outcome::Pinned));
+    simulation.run();
+    assert_eq!(simulation.running.len(), MAX_PINS + 1, "no long transfer gets the extra slot");
 }

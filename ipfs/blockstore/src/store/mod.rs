@@ -3,7 +3,9 @@
 mod adoption;
 mod collection;
 mod consistency;
+mod contents;
 mod damage;
+mod hashing;
 mod legacy;
 mod pins;
 mod put;
@@ -32,7 +34,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use self::adoption::Adoption;
 pub use self::collection::{Collected, Cutoff, Rescued};
-pub use self::pins::{Contents, PinRow};
+pub use self::contents::{Contents, QUICK_LINKS};
+pub use self::pins::PinRow;
 pub use self::put::Enqueued;
 pub use self::read::{Presence, Reader, Remainder};
 pub use self::scrub::{ScrubState, ScrubStep};

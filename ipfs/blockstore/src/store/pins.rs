@@ -10,14 +10,12 @@ use serde_json::json;
 use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Shared, Store, closed};
+use super::{QUICK_LINKS, Shared, Store, closed};
 use crate::graph::{self, Node, Release, for_list, hex_list, list};
 use crate::{PinState, Result, StoreError};
 
 /// Maximum number of requests in one transaction or query.
 const AT_ONCE: usize = 256;
-/// Maximum number of rows that are read for the status of a pin.
-const MAX_STATUS_ROWS: u32 = 50_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PinRow {
@@ -26,18 +24,6 @@ pub struct PinRow {
     pub pinned: Option<PinMode>,
     /// The mode of the unfinished pin.
     pub pinning: Option<PinMode>,
-}
-
-/// What the store has of a DAG. Each block counts once.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Contents {
-    /// The blocks that count as intact, and their size.
-    pub blocks: u64,
-    pub bytes: u64,
-    /// The blocks that are absent, damaged or not hashed yet. Those below them may be unknown.
-    pub lacking: u64,
-    /// Unix time since which every block has been hashed; 0 if that is unknown.
-    pub verified_at: i64,
 }
 
 #[derive(Clone, Copy)]
@@ -186,24 +172,6 @@ impl Store {
         self.shared.run("list pins", work).await
     }
 
-    /// Describes the DAG of a finished or unfinished pin. This reads no content, but one row for each block. Returns
-    /// `None` if that would be more than `max_rows`.
-    pub async fn contents(&self, pin: &Cid, max_rows: u32) -> Result<Option<Contents>> {
-        let query = "WITH RECURSIVE below (id) AS (
-                SELECT child FROM pins CROSS JOIN links ON parent = -pins.id WHERE cid = ?1
-                UNION SELECT child FROM below CROSS JOIN links ON parent = below.id LIMIT +?2),
-            found AS (SELECT id / 8 AS block, min(state = 2) AS intact, count(*) AS nodes FROM below CROSS JOIN nodes USING (id) GROUP BY 1)
-            SELECT ifnull(sum(nodes), 0), ifnull(sum(intact), 0), ifnull(sum(size * intact), 0), ifnull(sum(NOT intact), 0), ifnull(min(checked_at), 0)
-            FROM found CROSS JOIN blocks ON blocks.id = block";
-        let query = sqlx::query_as(query).bind(pin.to_bytes()).bind(max_rows).fetch_one(&self.shared.database.readers);
-        let (rows, blocks, bytes, lacking, verified_at): (u32, _, _, _, _) =
-            self.shared.run("describe a pin", query).await?;
-        if rows >= max_rows {
-            return Ok(None);
-        }
-        Ok(Some(Contents { blocks, bytes, lacking, verified_at }))
-    }
-
     /// Returns a Unix time since which every block of a finished pin has been hashed, if one is known.
     pub async fn verified_at(&self, pin: &Cid) -> Result<Option<i64>> {
         let query = sqlx::query_scalar("SELECT verified_at FROM pins WHERE cid = ? AND mode > 0").bind(pin.to_bytes());
@@ -211,7 +179,7 @@ impl Store {
             self.shared.run("read a pin", query.fetch_optional(&self.shared.database.readers)).await?;
         let Some(whole) = whole else { return Ok(None) };
 
-        let oldest = match self.contents(pin, MAX_STATUS_ROWS).await? {
+        let oldest = match self.contents(pin, QUICK_LINKS).await? {
             Some(contents) => contents.verified_at,
             None => self.scrub_state().await?.verified_at,
         };

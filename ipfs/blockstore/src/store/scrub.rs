@@ -41,6 +41,8 @@ pub struct ScrubState {
 pub struct ScrubStep {
     /// The last row that has been hashed.
     pub position: i64,
+    /// The last row of the store.
+    pub end: i64,
     pub blocks: u64,
     /// How many of these blocks are damaged.
     pub damaged: u64,
@@ -106,7 +108,9 @@ impl Store {
         {
             tracing::error!(%error, "cannot correct the rows of intact blocks");
         }
-        Ok(Some(ScrubStep { position: last_id, blocks: hashed.blocks, damaged }))
+        let end = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM blocks").fetch_one(&self.shared.database.readers);
+        let end = self.shared.run("check the index", end).await?;
+        Ok(Some(ScrubStep { position: last_id, end, blocks: hashed.blocks, damaged }))
     }
 
     /// Returns the rows of one step. Fails if the index contradicts itself about them.

@@ -106,10 +106,19 @@ impl Store {
         table.finished.push_back((temp_pin.id, Instant::now() + self.shared.options.temp_pin_time));
     }
 
-    /// Adds whole DAGs to a temporary pin, as far as they are or will be in the store.
+    /// Adds whole DAGs to a temporary pin. It skips those of which the store has nothing, such as the pins that still
+    /// wait: their blocks are held by whatever brings them.
     pub async fn hold(&self, temp_pin: &TempPin, roots: &[Cid]) -> Result<()> {
         let nodes: Vec<Node> = roots.iter().flat_map(|root| Node::roots(root, PinMode::Recursive)).collect();
-        let links: Vec<_> = nodes.iter().map(|node| (-temp_pin.id, node)).collect();
+        let query = "SELECT j.key FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
+            WHERE size IS NOT NULL OR EXISTS (SELECT 1 FROM links WHERE parent BETWEEN b.id * 8 AND b.id * 8 + 7)";
+        let query = sqlx::query_scalar(query).bind(graph::hex_list(nodes.iter().map(|node| node.key.as_bytes())));
+        let known: Vec<u32> = self.shared.run("protect blocks", query.fetch_all(&self.shared.database.readers)).await?;
+        if known.is_empty() {
+            return Ok(());
+        }
+
+        let links: Vec<_> = known.into_iter().map(|at| (-temp_pin.id, &nodes[at as usize])).collect();
         let work = async {
             let mut writing = self.shared.begin().await?;
             graph::link(&mut writing, &links).await?;

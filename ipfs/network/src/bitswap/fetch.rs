@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use super::message::{Hash, Kind, MAX_WANTS};
 use super::provider::{Answer, WindowPermit};
 use super::{Bitswap, Link, Search};
-use crate::exchange::{BlockExchange, Want};
+use crate::exchange::{BlockExchange, Streamed, Want};
 use crate::swarm::Contact;
 use crate::{FetchError, Result};
 
@@ -335,7 +335,7 @@ impl BlockExchange for Fetcher {
         }
     }
 
-    fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+    fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Streamed> {
         let Some(dag) = self.0.dags.get(root.hash()).filter(|dag| !dag.holders.lock().is_empty()) else {
             return stream::empty().boxed();
         };
@@ -352,6 +352,6 @@ impl BlockExchange for Fetcher {
                 BlockRequest { inner, dag, cid, first }
             }
         });
-        asking.map(BlockRequest::run).buffer_unordered(MAX_WANTS).filter_map(ready).boxed()
+        asking.map(BlockRequest::run).buffer_unordered(MAX_WANTS).filter_map(ready).map(Streamed::Block).boxed()
     }
 }

@@ -22,6 +22,15 @@ pub struct Want {
     pub root: Cid,
 }
 
+/// A part of the answer to a request for many blocks.
+pub enum Streamed {
+    Block(Verified),
+    /// The source is sending, but no further block of this request is complete yet.
+    Waiting,
+    /// Blocks are left out because of a problem that may pass, so it is worth asking again.
+    Interrupted,
+}
+
 /// A source of blocks. All requests can be cancelled by dropping them.
 #[async_trait]
 pub trait BlockExchange: Send + Sync + 'static {
@@ -38,9 +47,8 @@ pub trait BlockExchange: Send + Sync + 'static {
         self.fetch(want).await
     }
 
-    /// Streams many blocks of one DAG, if the source can do that faster than one by one. It may leave out any of them,
-    /// and ends at the first problem.
-    fn fetch_many(&self, _root: Cid, _cids: Vec<Cid>) -> BoxStream<'static, Verified> {
+    /// Streams many blocks of one DAG, if the source can do that faster than one by one. It may leave out any of them.
+    fn fetch_many(&self, _root: Cid, _cids: Vec<Cid>) -> BoxStream<'static, Streamed> {
         stream::empty().boxed()
     }
 }

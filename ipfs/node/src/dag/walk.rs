@@ -4,14 +4,14 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use ipfs_blockstore::keyset::KeySet;
 use ipfs_blockstore::stack::CidStack;
 use ipfs_network::exchange::Want;
 use ipfs_unixfs::{inline_data, is_leaf};
+use pinfold_base::key_set::KeySet;
 use pinfold_base::{Cid, PinMode};
 use tokio::time::{Duration, Instant, timeout};
 
-use super::LocalBlocks;
+use super::{LocalBlocks, is_new};
 use crate::{Check, Findings, MissingBlock, NodeError, Result};
 
 /// Maximum number of parallel visits. Most of them wait for the disk, where they share a flush.
@@ -119,8 +119,7 @@ impl<'a> Walk<'a> {
 
             // The first link is followed next, because a depth-first walk has fewer pending links.
             for cid in links.into_iter().rev() {
-                // Include the codec, because the links of a block depend on the codec with which it is read.
-                if self.seen.insert(&Cid::new_v1(cid.codec(), *cid.hash()).to_bytes()).await? {
+                if is_new(&mut self.seen, &cid)? {
                     self.pending.push(cid).await?;
                 }
             }
@@ -182,6 +181,8 @@ impl Visitor<'_> {
             (Block::Inline, Bytes::copy_from_slice(data))
         } else if is_presence_enough && self.blocks.contains(&cid).await? {
             (Block::Present { bytes: 0 }, Bytes::new())
+        } else if let Some(bytes) = self.blocks.hashed_leaf(&cid).await? {
+            return Ok((Block::Present { bytes }, Vec::new()));
         } else if let Some(data) = self.blocks.read(&cid).await? {
             (Block::Present { bytes: data.len() as u64 }, data)
         } else if !self.fetches() || failed_fetches >= MAX_FAILED_FETCHES {

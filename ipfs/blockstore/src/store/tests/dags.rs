@@ -15,7 +15,7 @@ async fn a_dag_with_2_to_the_60_paths_costs_no_more_than_its_blocks() {
     pin(&store, &blocks).await;
     let root = *blocks[0].cid();
     assert_eq!(store.presence(&[root]).await.unwrap(), [Presence::Whole]);
-    let contents = store.contents(&root, u32::MAX).await.unwrap().unwrap();
+    let contents = store.contents(&root, u64::MAX).await.unwrap().unwrap();
     assert_eq!((contents.blocks, contents.bytes, contents.lacking), (121, store.usage().bytes, 0));
 
     damage(&store, &blocks[120], false).await;
@@ -188,4 +188,60 @@ async fn a_folder_of_blocks_that_cannot_be_read_is_reported() {
     std::os::unix::fs::symlink(broken, broken).unwrap();
     assert!(store.find_missing_after(0).await.is_err());
     assert_eq!(store.damaged_pins().await.unwrap(), None, "all copies must be checked");
+}
+
+/// Two levels of parents that share some leaves, with more links than one query or one transaction handles.
+fn wide_tree() -> Vec<Verified> {
+    let leaves: Vec<Verified> = (0..12_000).map(|number| leaf(number, 8)).collect();
+    let parents: Vec<Verified> = (0..300).map(|at| parent(at as u32, leaves[at * 40..].iter().take(150))).collect();
+    [vec![parent(0, parents.iter().chain(&leaves[..5000]))], parents, leaves].concat()
+}
+
+#[tokio::test]
+async fn a_wide_dag_is_described_and_released_in_steps() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = wide_tree();
+    let root = *blocks[0].cid();
+    pin(&store, &blocks).await;
+    assert!(store.is_whole(&root).await.unwrap());
+    let contents = store.contents(&root, u64::MAX).await.unwrap().unwrap();
+    assert_eq!((contents.blocks, contents.bytes, contents.lacking), (12_301, store.usage().bytes, 0));
+    assert_eq!(store.contents(&root, 10_000).await.unwrap(), None);
+
+    let mut writing = store.shared.begin().await.unwrap();
+    sqlx::query("DELETE FROM links WHERE parent < 0").execute(&mut *writing).await.unwrap();
+    assert!(!crate::graph::settle(&mut writing).await.unwrap());
+    let waiting = sqlx::query_scalar("SELECT count(*) FROM nodes WHERE needed AND id % 8 > 0");
+    let waiting: u32 = waiting.fetch_one(&mut *writing).await.unwrap();
+    assert!((1..300).contains(&waiting), "{waiting} parents are left for the next transaction");
+    drop(writing);
+
+    damage(&store, &blocks[9000], false).await;
+    assert_eq!(count_intact(&store, &blocks[9000..=9000]).await, 0);
+    assert!(!store.is_whole(&root).await.unwrap());
+}
+
+#[tokio::test]
+async fn hashing_continues_after_a_crash_but_skips_no_damaged_block_and_no_parent() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 3);
+    let cids: Vec<Cid> = blocks.iter().map(|block| *block.cid()).collect();
+    pin(&store, &blocks).await;
+    let began_at = crate::now();
+    // Times are in seconds.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    store.save_hashing(&cids[0], began_at, &cids[..3]).await.unwrap();
+    damage(&store, &blocks[1], false).await;
+    assert_eq!(count_intact(&store, &blocks).await, 3);
+
+    let image = crash_image(&store).await;
+    let store = open(&image).await;
+    assert_eq!(store.hashing_began_at(&cids[0]).await.unwrap(), Some(began_at));
+    for (cid, size) in cids.iter().zip([None, None, Some(1000), None]) {
+        assert_eq!(store.leaf_hashed_after(cid, began_at).await.unwrap(), size);
+    }
+    store.end_hashing(&cids[0]).await.unwrap();
+    assert_eq!(store.hashing_began_at(&cids[0]).await.unwrap(), None);
 }

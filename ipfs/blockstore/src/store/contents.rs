@@ -1,0 +1,107 @@
+//! Describes the DAG of a pin from the index, without reading content. Each query reads a limited number of rows.
+
+use pinfold_base::Cid;
+use pinfold_base::key_set::KeySet;
+
+use super::Store;
+use crate::graph::{NODES_PER_BLOCK, list};
+use crate::{Result, StoreError};
+
+/// Limits of one query.
+const PARENTS_AT_ONCE: usize = 256;
+const LINKS_AT_ONCE: usize = 4096;
+/// The number of links that can be read while somebody waits.
+pub const QUICK_LINKS: u64 = 50_000;
+
+/// What the store has of a DAG. Each block counts once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// The blocks that count as intact, and their size.
+    pub blocks: u64,
+    pub bytes: u64,
+    /// The blocks that are absent, damaged or not hashed yet. Those below them may be unknown.
+    pub lacking: u64,
+    /// Unix time since which every block has been hashed; 0 if that is unknown.
+    pub verified_at: i64,
+}
+
+/// The parent and the child; whether the child is intact and has links; its size, and when it was hashed.
+type Link = (i64, i64, u8, u8, u64, i64);
+
+#[derive(Hash)]
+enum Seen {
+    Block(i64),
+    Parent(i64),
+}
+
+impl Store {
+    /// Describes a finished or unfinished pin. Returns `None` if it has more than `max_links` links.
+    pub async fn contents(&self, pin: &Cid, max_links: u64) -> Result<Option<Contents>> {
+        let mut contents = Contents::default();
+        let mut oldest_check: Option<i64> = None;
+        let mut seen = KeySet::new(self.scratch());
+        let mut is_new = |key: Seen| seen.insert(key).map_err(|error| StoreError::Other(error.message));
+        let mut count = 0;
+
+        let mut parents: Vec<i64> = Vec::new();
+        let mut pin = Some(pin);
+        let mut after = (i64::MIN, 0);
+        let mut pending = Vec::new();
+        loop {
+            let links = self.links_after(pin, &parents, after).await?;
+            count += links.len() as u64;
+            if count > max_links {
+                return Ok(None);
+            }
+            for &(_, child, is_intact, has_links, size, checked_at) in &links {
+                if has_links != 0 && is_new(Seen::Parent(child))? {
+                    pending.push(child);
+                }
+                if is_intact == 0 {
+                    contents.lacking += 1;
+                } else if is_new(Seen::Block(child / NODES_PER_BLOCK))? {
+                    contents.blocks += 1;
+                    contents.bytes += size;
+                }
+                oldest_check = Some(oldest_check.map_or(checked_at, |oldest| oldest.min(checked_at)));
+            }
+
+            if let Some(&(parent, child, ..)) = links.get(LINKS_AT_ONCE - 1) {
+                after = (parent, child);
+                parents.retain(|other| *other >= parent);
+            } else if pending.is_empty() {
+                return Ok(Some(Contents { verified_at: oldest_check.unwrap_or(0), ..contents }));
+            } else {
+                pin = None;
+                after = (i64::MIN, 0);
+                parents = pending.split_off(pending.len().saturating_sub(PARENTS_AT_ONCE));
+            }
+        }
+    }
+
+    /// Returns the links of a pin and of nodes that follow the link `after`, in their order.
+    async fn links_after(&self, pin: Option<&Cid>, parents: &[i64], after: (i64, i64)) -> Result<Vec<Link>> {
+        let query = "SELECT json_group_array(json_array(parent, child, state = 2,
+                EXISTS (SELECT 1 FROM links below WHERE below.parent = l.child), ifnull(size, 0), checked_at) ORDER BY parent, child)
+            FROM (SELECT parent, child FROM links
+                WHERE parent IN (SELECT value FROM json_each(?2) UNION ALL SELECT -id FROM pins WHERE cid = ?1)
+                AND (parent > ?3 OR child > ?4) ORDER BY parent, child LIMIT +?5) l
+            CROSS JOIN nodes n ON n.id = child CROSS JOIN blocks b ON b.id = child / 8";
+        let query = sqlx::query_scalar(query).bind(pin.map(Cid::to_bytes)).bind(list(parents));
+        let query = query.bind(after.0).bind(after.1).bind(LINKS_AT_ONCE as i64);
+        let work = async {
+            let links: String = query.fetch_one(&self.shared.database.readers).await?;
+            serde_json::from_str(&links).map_err(|error| sqlx::Error::Decode(error.into()))
+        };
+        self.shared.run("describe a pin", work).await
+    }
+
+    /// Whether all blocks of a finished or unfinished pin count as intact. This does not visit them.
+    pub async fn is_whole(&self, pin: &Cid) -> Result<bool> {
+        self.settle().await?;
+        let query = "SELECT ifnull(min(whole), 1) FROM pins
+            CROSS JOIN links ON parent = -pins.id CROSS JOIN nodes ON nodes.id = child WHERE cid = ?";
+        let query = sqlx::query_scalar(query).bind(pin.to_bytes()).fetch_one(&self.shared.database.readers);
+        self.shared.run("describe a pin", query).await
+    }
+}
