@@ -2,7 +2,7 @@
 # The other targets are benchmarks and fault tests.
 
 .PHONY: build build-tests up release check test test-quick test-upgrade chaos soak fuzz dist
-.PHONY: bench bench-peers bench-state bench-status bench-search bench-large bench-failover
+.PHONY: bench bench-peers bench-state bench-status bench-search bench-huge-pin bench-large bench-failover
 CARGO ?= cargo
 
 # The five programs of a peer. The package `pinfold` has the same ones, for `cargo install`.
@@ -93,8 +93,14 @@ bench-search:
 	$(CARGO) build --profile lto --workspace --bins
 	target/lto/bench --search $(SEARCH) $(BENCH)
 
-# Run all benchmarks with many peers or many pins.
-bench-large: bench-peers bench-state bench-status bench-search
+# Benchmark one pin of 5 million blocks. BLOCKS="500000" sets another number.
+BLOCKS ?= 5000000
+bench-huge-pin:
+	$(CARGO) build --profile lto --workspace --bins
+	target/lto/bench --huge-pin $(BLOCKS) $(BENCH)
+
+# Run all benchmarks with many peers, pins or blocks.
+bench-large: bench-peers bench-state bench-status bench-search bench-huge-pin
 
 # Kill peers of a cluster with many pins and check every pin afterwards. FAILOVER="seven" runs one part, see
 # `bench --help`. Then measure failure detection and allocation with a thousand peers.

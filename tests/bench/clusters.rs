@@ -23,8 +23,8 @@ use crate::report::Report;
 use crate::rest::{self, BenchError, fresh_cid};
 use crate::search::wait_for_index;
 use crate::{
-    Arguments, Part, add, backup, bitswap, expiry, objects, pages, pin, proposals, read, small_files, store, sweep,
-    users,
+    Arguments, Part, add, backup, bitswap, distance, expiry, objects, pages, pin, proposals, read, small_files, store,
+    sweep, users,
 };
 
 pub const TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,6 +41,7 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
         | Part::Bitswap
         | Part::Sweep
         | Part::Backup
+        | Part::Distance
         | Part::Objects
         | Part::Read
         | Part::Proposals
@@ -96,6 +97,9 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
     }
     if arguments.wants(Part::Backup) {
         backup::run(report, arguments.files, arguments.add_kubo_mib).await?;
+    }
+    if arguments.wants(Part::Distance) {
+        distance::run(report).await?;
     }
     Ok(())
 }

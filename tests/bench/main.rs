@@ -8,9 +8,11 @@ mod clusters;
 mod consensus;
 mod delay;
 mod disk;
+mod distance;
 mod etcd;
 mod expiry;
 mod failover;
+mod huge_pin;
 mod index_cost;
 mod large;
 mod load;
@@ -94,6 +96,9 @@ struct Arguments {
     /// Only measure searches among this number of pins
     #[arg(long, value_name = "PINS", value_parser = clap::value_parser!(u64).range(1_000..))]
     search: Option<u64>,
+    /// Only measure the life of one pin with this number of blocks
+    #[arg(long, value_name = "BLOCKS")]
+    huge_pin: Option<usize>,
     /// Write the results to this file as JSON
     #[arg(long)]
     save: Option<std::path::PathBuf>,
@@ -150,6 +155,8 @@ enum Part {
     Sweep,
     /// Backups with content and their restore, compared with restic
     Backup,
+    /// Peers on slow and distant lines; needs root
+    Distance,
 }
 
 #[tokio::main]
@@ -172,6 +179,9 @@ async fn main() -> std::process::ExitCode {
         }
         if let Some(items) = arguments.search {
             return search::run(&mut report, items, &arguments).await;
+        }
+        if let Some(blocks) = arguments.huge_pin {
+            return huge_pin::run(&mut report, blocks).await;
         }
         match (&arguments.failover, &arguments.api, arguments.large) {
             (Some(which), _, _) => failover::run(&mut report, which, arguments.items).await,

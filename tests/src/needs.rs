@@ -21,6 +21,7 @@ pub enum Need {
     XfsIo,
     Mkfs,
     LoopDevice,
+    Tun,
     /// Permission to mount a tmpfs. In some containers, even root does not have it.
     Tmpfs,
     Chromium,
@@ -70,6 +71,7 @@ impl Need {
             Need::XfsIo => "xfs_io",
             Need::Mkfs => "mkfs.ext4",
             Need::LoopDevice => "loop devices",
+            Need::Tun => "TUN devices",
             Need::Tmpfs => "permission to mount a tmpfs",
             Need::Chromium => "chromium",
             Need::Kubo => "ipfs",
@@ -121,6 +123,7 @@ impl Need {
             }
             Need::AxeCore => npm_package("axe-core").is_some(),
             Need::LoopDevice => Path::new("/dev/loop-control").exists(),
+            Need::Tun => Path::new("/dev/net/tun").exists(),
             Need::Tmpfs => {
                 let folder = tempfile::tempdir().expect("a temporary folder");
                 SmallDisk::mount_over(folder.path(), "64k").is_some()

@@ -7,6 +7,7 @@ mod damage;
 mod disk_errors;
 mod disk_refuses;
 mod disk_stalls;
+mod distance;
 mod double_start;
 mod lost_data;
 mod machines;

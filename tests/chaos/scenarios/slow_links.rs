@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use pinfold_tests::cluster::eventually;
-use serde_json::json;
 
 use crate::cluster::{ChaosCluster, ClusterOptions, NetworkKind};
 use crate::load::Load;
@@ -13,20 +12,15 @@ use crate::scope::{scope, seed};
 const ONE_WAY: Duration = Duration::from_millis(100);
 const WATCHED_WRITES: u64 = 40;
 
-/// With increased heartbeat and election timeouts, the high latency must not cause any elections.
+/// The results must also be linearizable.
 // guarantees: C6
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn round_trips_of_200_ms_cause_no_election() {
     let mut report = Report::new("round trips of 200 ms");
-    let settings =
-        vec![("consensus.raft.heartbeat_timeout", json!("2s")), ("consensus.raft.election_timeout", json!("5s"))];
-    let cluster = ChaosCluster::start(ClusterOptions {
-        network_kind: NetworkKind::Slow(ONE_WAY),
-        settings,
-        ..ClusterOptions::default()
-    })
-    .await;
+    let cluster =
+        ChaosCluster::start(ClusterOptions { network_kind: NetworkKind::Slow(ONE_WAY), ..ClusterOptions::default() })
+            .await;
     let leader = cluster.leader().await;
     let term = cluster.term().await;
     let follower = cluster.others(leader)[0];
