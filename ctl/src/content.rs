@@ -53,9 +53,11 @@ impl BlockSource for ClusterBlocks {
             match block {
                 Ok(block) => blocks.push(block),
                 Err(error) if blocks.is_empty() => return Err(error),
-                Err(_) => break,
+                Err(_) => return Ok(blocks),
             }
         }
+        // A reply that is dropped before its end counts as cancelled, and HTTP/2 allows only so many of those.
+        let _ = tokio::time::timeout(BLOCK_DEADLINE, replies.message()).await;
         Ok(blocks)
     }
 }

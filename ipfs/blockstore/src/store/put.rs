@@ -1,8 +1,8 @@
-//! Stores blocks. Callers prepare their blocks in parallel, and one task writes whatever has queued up in a single
-//! transaction.
+//! Stores blocks. Callers prepare their blocks in parallel, and one task writes what has queued up, in transactions of
+//! limited size. A few blocks pass many.
 
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use ipfs_unixfs::Verified;
 use pinfold_sqlite::lists::pieces;
 use serde_json::json;
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use super::{Shared, Store, TempPin, closed, consistency};
 use crate::clock::now;
@@ -22,10 +22,14 @@ use crate::{Result, StoreError};
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
 pub(super) const QUEUED_BYTES: usize = 24 * 1024 * 1024;
-/// Approximate memory of a block without its data, and of a link.
+/// Approximate memory of a block without its data.
 const ROW_BYTES: usize = 256;
-/// Approximate maximum size of one transaction.
+/// Approximate limits of one transaction. Blocks and links count as rows. Every other change waits until it has ended.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;
+const BATCH_ROWS: usize = 2048;
+/// Approximate maximum number of rows in a group, and the number up to which it passes larger ones.
+const GROUP_ROWS: usize = 512;
+const FEW_ROWS: usize = 16;
 
 /// Where blocks come from.
 #[derive(Clone, Debug)]
@@ -64,11 +68,10 @@ pub(super) struct Group {
     arrivals: Vec<Arrival>,
     origin: Origin,
     answer: oneshot::Sender<Result<()>>,
-    weight: usize,
-    _reservation: OwnedSemaphorePermit,
+    rows: usize,
 }
 
-/// A queued group of blocks. It is stored even if this is dropped.
+/// Queued blocks. They are stored even if this is dropped.
 pub struct Enqueued(oneshot::Receiver<Result<()>>);
 
 impl Enqueued {
@@ -114,21 +117,38 @@ impl Store {
                 }
                 Ok(arrivals)
             });
-            // If the store is closed or the caller is gone, nobody needs the result.
-            match store.shared.run("store blocks", prepared).await {
-                Ok(arrivals) => {
-                    let links: usize = arrivals.iter().flat_map(|arrival| &arrival.children).map(Vec::len).sum();
-                    let weight = bytes + links * ROW_BYTES;
-                    let group = Group { arrivals, origin, answer, weight, _reservation: reservation };
-                    let _ = store.groups.send(group).await;
-                }
-                Err(error) => {
-                    drop(origin);
-                    let _ = answer.send(Err(error));
-                }
-            }
+            let stored = match store.shared.run("store blocks", prepared).await {
+                Ok(arrivals) => store.write_in_groups(arrivals, &origin).await,
+                Err(error) => Err(error),
+            };
+            // When the caller hears of a failure, the temporary pin must not be in use any more.
+            drop((origin, reservation));
+            let _ = answer.send(stored);
         });
         Ok(Enqueued(answered))
+    }
+
+    async fn write_in_groups(&self, arrivals: Vec<Arrival>, origin: &Origin) -> Result<()> {
+        let mut answers = Vec::new();
+        let mut arrivals = arrivals.into_iter().peekable();
+        while arrivals.peek().is_some() {
+            let (answer, answered) = oneshot::channel();
+            let mut group = Group { arrivals: Vec::new(), origin: origin.clone(), answer, rows: 0 };
+            while group.rows < GROUP_ROWS
+                && let Some(arrival) = arrivals.next()
+            {
+                group.rows += 1 + arrival.children.as_ref().map_or(0, Vec::len);
+                group.arrivals.push(arrival);
+            }
+            self.groups.send(group).await.map_err(|_| closed())?;
+            answers.push(Enqueued(answered));
+        }
+
+        let mut stored = Ok(());
+        for answer in answers {
+            stored = stored.and(answer.on_disk().await);
+        }
+        stored
     }
 }
 
@@ -158,15 +178,14 @@ fn stage_large(files: &BlockFiles, arrivals: &mut [Arrival]) -> io::Result<()> {
 
 /// Writes queued blocks until the store is dropped.
 pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Group>) {
-    while let Some(first) = queue.recv().await {
-        let mut weight = first.weight;
-        let mut batch = vec![first];
-        while weight < BATCH_BYTES
-            && let Ok(next) = queue.try_recv()
-        {
-            weight += next.weight;
-            batch.push(next);
+    let mut waiting = VecDeque::new();
+    loop {
+        if waiting.is_empty() {
+            let Some(first) = queue.recv().await else { return };
+            waiting.push_back(first);
         }
+        waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+        let mut batch = next_batch(&mut waiting);
         let outcome = shared.run("store blocks", write(&shared, &mut batch)).await;
         for group in batch {
             group.end(outcome.clone());
@@ -174,9 +193,29 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Gro
     }
 }
 
+/// Takes the oldest group, then those with few rows, and then the others in their order.
+fn next_batch(waiting: &mut VecDeque<Group>) -> Vec<Group> {
+    let mut batch = Vec::new();
+    let mut rows = 0;
+    let mut bytes = 0;
+    let mut next = waiting.pop_front();
+    // The groups before this position have many rows.
+    let mut searched = 0;
+    while let Some(group) = next {
+        rows += group.rows;
+        bytes += group.arrivals.iter().map(|arrival| arrival.data.len()).sum::<usize>();
+        batch.push(group);
+        if rows >= BATCH_ROWS || bytes >= BATCH_BYTES {
+            break;
+        }
+        searched += waiting.iter().skip(searched).take_while(|group| group.rows > FEW_ROWS).count();
+        next = waiting.remove(searched).or_else(|| waiting.pop_front());
+    }
+    batch
+}
+
 impl Group {
     fn end(self, outcome: Result<()>) {
-        // When the caller hears of a failure, the temporary pin must not be in use any more.
         drop(self.origin);
         let _ = self.answer.send(outcome);
     }
