@@ -28,9 +28,9 @@ pub fn ping_interval() -> Duration {
 }
 
 /// Timeout for the reply to a ping. TCP doubles its pauses, so it may notice the end of an outage only after twice its
-/// length.
+/// length, and must then send the lost data before the ping.
 pub fn ping_deadline() -> Duration {
-    timeout().saturating_mul(2)
+    timeout().saturating_mul(3)
 }
 
 pub(crate) fn tune(tcp: &TcpStream) -> io::Result<()> {

@@ -13,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
 use openraft::vote::RaftLeaderId as _;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::config::RaftConfig;
 use super::network::Context;
@@ -31,6 +32,7 @@ pub struct Elections {
     pub raft: Raft,
     pub network: Arc<Context>,
     pub config: RaftConfig,
+    pub stopping: CancellationToken,
 }
 
 /// What this node has voted for.
@@ -112,6 +114,10 @@ impl Elections {
     }
 
     async fn standing(&self) -> Result<Standing> {
+        // openraft would log an error.
+        if self.stopping.is_cancelled() {
+            return Err(Fatal::Stopped);
+        }
         let (vote, changed_at) =
             self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
         let leader = vote.leader_id.node_id;

@@ -120,7 +120,12 @@ impl Node {
         }
         let stopping = CancellationToken::new();
         background::spawn(&raft, &stores.state, &config, &contacts, status_sender, &stopping);
-        let elections = Elections { raft: raft.clone(), network: network.clone(), config: config.clone() };
+        let elections = Elections {
+            raft: raft.clone(),
+            network: network.clone(),
+            config: config.clone(),
+            stopping: stopping.clone(),
+        };
         tokio::spawn(stopping.clone().run_until_cancelled_owned(elections.clone().run()));
         let read_index = ReadIndex::new(raft.clone(), network);
         let proposals = Semaphore::new(MAX_PROPOSALS);
