@@ -102,13 +102,9 @@ pub struct Item {
 }
 
 impl Item {
-    /// Whether the content is known to be so small that it needs no long transfer.
-    pub fn is_small(&self) -> bool {
-        const MAX_SMALL_BYTES: u64 = 1024 * 1024;
-
-        let size_bytes = types::Pin::decode(self.pin.as_slice()).map_or(0, |pin| pin.size_bytes);
-        let is_one_block = self.mode == PinMode::Direct || cid_from_bytes(&self.cid).is_ok_and(|cid| is_leaf(&cid));
-        is_one_block || (1..=MAX_SMALL_BYTES).contains(&size_bytes)
+    /// Whether the content is a single block, which needs no long transfer.
+    pub fn is_one_block(&self) -> bool {
+        self.mode == PinMode::Direct || cid_from_bytes(&self.cid).is_ok_and(|cid| is_leaf(&cid))
     }
 
     /// Whether this peer has a copy that counts.

@@ -310,7 +310,7 @@ impl Scheduler {
 
     fn rows_read(&mut self, operation: Operation, rows: Option<Vec<Item>>) {
         let is_in_flight = |cid: &[u8]| self.in_flight.contains_key(cid);
-        let is_quick = |item: &Item| self.uploaded.contains(&item.cid) || item.is_small();
+        let is_quick = |item: &Item| self.uploaded.contains(&item.cid) || item.is_one_block();
         let Some((queue, items)) = self.queues.end_read(operation, rows, is_in_flight, is_quick) else { return };
         let mut unprepared = Vec::new();
         for item in items {
@@ -348,7 +348,7 @@ impl Scheduler {
     fn note_if_quick(&mut self, cid: Vec<u8>) {
         let Some(current) = self.in_flight.get(&cid) else { return };
         let is_ready_pin = current.operation == Operation::Pin && current.phase == Phase::Ready;
-        if is_ready_pin && (self.uploaded.contains(&cid) || current.item.is_small()) {
+        if is_ready_pin && (self.uploaded.contains(&cid) || current.item.is_one_block()) {
             if self.quick.len() == MAX_QUICK {
                 self.quick.pop_front();
             }

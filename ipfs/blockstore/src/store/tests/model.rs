@@ -149,7 +149,7 @@ async fn run(mut model: Model, steps: Vec<Step>) {
             }
             Step::Hold { root, temp_pin } => {
                 store.hold(&temp_pins[temp_pin], &[*model.cid(root)]).await.unwrap();
-                model.temp_pinned[temp_pin].insert(root);
+                model.temp_pinned[temp_pin].extend(model.stored.get(&root));
             }
             Step::EndTempPin { temp_pin, is_finished } => {
                 let ended = std::mem::replace(&mut temp_pins[temp_pin], store.temp_pin());
