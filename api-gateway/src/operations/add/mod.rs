@@ -9,6 +9,7 @@ mod measure;
 mod memory;
 mod params;
 mod pinning;
+mod silence;
 mod sink;
 mod target;
 mod tree;
@@ -35,6 +36,7 @@ pub use params::{AddParams, Format, LinkLimits, WithoutRoots};
 pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 
+use self::silence::Silences;
 use self::upload::{Dag, Upload};
 use super::{Operations, audit};
 use crate::auth::User;
@@ -110,6 +112,7 @@ pub struct AddContext {
     pub own: PeerId,
     /// Timeout for a destination that accepts no data.
     pub stall_deadline: Duration,
+    pub silences: Silences,
     /// The user who owns the pins; `None` without authentication.
     pub requester: Option<types::Requester>,
     pub budget: Budget,
@@ -127,6 +130,7 @@ impl AddContext {
             target,
             own,
             stall_deadline: pinfold_common::line::timeout().saturating_mul(STALL_FACTOR),
+            silences: Silences::default(),
             requester: None,
             budget,
         }

@@ -3,7 +3,6 @@
 //! A destination that fails or stalls is dropped, and one that is much slower than the others is left behind. The
 //! upload continues while enough destinations remain.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::AddContext;
 use super::memory::Budget;
-use super::target::Target;
+use super::silence::Silences;
 
 /// Total size of the blocks at which a batch is sent. Larger batches would be slower, because their messages are copied
 /// while they are built. This size plus the maximum size of a block must stay below the message limit of 4 MiB.
@@ -33,7 +32,7 @@ const BATCH_ROOTS: usize = 4096;
 /// Maximum number of batches waiting for one destination. When a slow destination has reached this limit, all others
 /// wait, or it is left behind.
 pub(super) const QUEUE_BATCHES: usize = 16;
-/// Maximum time between the last block and the reply that all blocks are on disk.
+/// Maximum silence of a destination between the last block and its reply that all blocks are on disk.
 const FINISH_DEADLINE: Duration = Duration::from_secs(120);
 /// An upload waits for destinations that it does not need for this time, plus a part of its duration.
 const MIN_PATIENCE: Duration = Duration::from_secs(2);
@@ -54,8 +53,6 @@ pub(super) struct Sink {
     /// blocks are always sent, because a destination with an older release takes the last block for the root.
     last: Option<Cid>,
     sent_blocks: u64,
-    /// Timeout for a destination whose queue stays full.
-    stall_deadline: Duration,
     budget: Budget,
     /// Minimum number of destinations that must store all blocks.
     min_destinations: usize,
@@ -83,11 +80,14 @@ struct Destination {
     peer: PeerId,
     queue: mpsc::Sender<connector::PutBlocks>,
     stream: AbortOnDropHandle<Result<connector::PutBlocksReply>>,
+    /// Maximum silence while the queue is full.
+    stall_deadline: Duration,
+    silences: Silences,
 }
 
 impl Sink {
     pub fn open(context: &AddContext, peers: &[PeerId], min_destinations: usize) -> Sink {
-        let destinations = peers.iter().map(|peer| Destination::open(context.target.clone(), *peer)).collect();
+        let destinations = peers.iter().map(|peer| Destination::open(context, *peer)).collect();
         Sink {
             destinations,
             failed: Vec::new(),
@@ -98,7 +98,6 @@ impl Sink {
             batch_bytes: 0,
             last: None,
             sent_blocks: 0,
-            stall_deadline: context.stall_deadline,
             budget: context.budget.clone(),
             min_destinations,
         }
@@ -138,8 +137,7 @@ impl Sink {
     }
 
     async fn send(&mut self, batch: connector::PutBlocks) -> Result<()> {
-        let deadline = self.stall_deadline;
-        self.destinations = self.with_each(|destination| destination.send(batch.clone(), deadline)).await;
+        self.destinations = self.with_each(|destination| destination.send(batch.clone())).await;
         self.check_enough(self.destinations.len())
     }
 
@@ -236,48 +234,50 @@ pub(super) fn reasons(failed: &[(PeerId, Error)]) -> Error {
 }
 
 impl Destination {
-    fn open(target: Arc<dyn Target>, peer: PeerId) -> Destination {
+    fn open(context: &AddContext, peer: PeerId) -> Destination {
         let (queue, batches) = mpsc::channel(QUEUE_BATCHES);
+        let target = context.target.clone();
         let stream = AbortOnDropHandle::new(tokio::spawn(async move { target.put(peer, batches).await }));
-        Destination { peer, queue, stream }
+        Destination { peer, queue, stream, stall_deadline: context.stall_deadline, silences: context.silences.clone() }
     }
 
-    async fn send(self, batch: connector::PutBlocks, deadline: Duration) -> Result<Destination, (PeerId, Error)> {
-        match self.queue.send_timeout(batch, deadline).await {
-            Ok(()) => Ok(self),
-            Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
-                Err((self.peer, Error::unavailable(format!("put blocks: the peer accepted no data for {deadline:?}"))))
-            }
-            Err(mpsc::error::SendTimeoutError::Closed(_)) => match answer(self.stream).await {
-                Ok(_) => Err((self.peer, Error::internal("put blocks: the peer replied before the last block"))),
-                Err(error) => Err((self.peer, error)),
-            },
-        }
+    async fn send(self, batch: connector::PutBlocks) -> Result<Destination, (PeerId, Error)> {
+        let peer = self.peer;
+        let deadline = self.stall_deadline;
+        let error = match self.silences.wait(peer, deadline, self.queue.send(batch)).await {
+            Some(Ok(())) => return Ok(self),
+            Some(Err(_)) => self
+                .answer()
+                .await
+                .err()
+                .unwrap_or_else(|| Error::internal("put blocks: the peer replied before the last block")),
+            None => Error::unavailable(format!("put blocks: the peer accepted no data for {deadline:?}")),
+        };
+        Err((peer, error))
     }
 
     async fn finish(self, sent_blocks: u64) -> Result<(PeerId, connector::PutBlocksReply), (PeerId, Error)> {
-        drop(self.queue);
-        match answer(self.stream).await {
-            Ok(reply) if reply.blocks == sent_blocks => Ok((self.peer, reply)),
+        let peer = self.peer;
+        match self.answer().await {
+            Ok(reply) if reply.blocks == sent_blocks => Ok((peer, reply)),
             Ok(reply) => {
                 let stored = reply.blocks;
-                Err((
-                    self.peer,
-                    Error::internal(format!("put blocks: only {stored} of {sent_blocks} blocks were stored")),
-                ))
+                Err((peer, Error::internal(format!("put blocks: only {stored} of {sent_blocks} blocks were stored"))))
             }
-            Err(error) => Err((self.peer, error)),
+            Err(error) => Err((peer, error)),
         }
     }
-}
 
-async fn answer(stream: AbortOnDropHandle<Result<connector::PutBlocksReply>>) -> Result<connector::PutBlocksReply> {
-    match tokio::time::timeout(FINISH_DEADLINE, stream).await {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(failure)) => Err(Error::internal(format!("put blocks: {failure}"))),
-        Err(_) => {
-            let waited = FINISH_DEADLINE.as_secs();
-            Err(Error::outcome_unknown(format!("put blocks: no reply within {waited}s")))
+    /// Ends the stream. Each batch that leaves the queue counts as progress.
+    async fn answer(self) -> Result<connector::PutBlocksReply> {
+        let Destination { peer, queue, stream, silences, .. } = self;
+        let silent = || Error::outcome_unknown(format!("put blocks: no reply within {}s", FINISH_DEADLINE.as_secs()));
+        for free in queue.capacity() + 1..=QUEUE_BATCHES {
+            // If the stream has ended, its result says why.
+            let _ = silences.wait(peer, FINISH_DEADLINE, queue.reserve_many(free)).await.ok_or_else(silent)?;
         }
+        drop(queue);
+        let outcome = silences.wait(peer, FINISH_DEADLINE, stream).await.ok_or_else(silent)?;
+        outcome.map_err(|failure| Error::internal(format!("put blocks: {failure}")))?
     }
 }

@@ -283,3 +283,18 @@ async fn consecutive_identical_blocks_are_sent_once() {
     assert_eq!(blocks.len(), 2);
     assert_eq!(blocks.iter().map(|(cid, _)| cid).collect::<HashSet<_>>().len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn uploads_that_share_a_slow_line_do_not_fail_while_it_carries_data() {
+    let line = Some(Duration::from_secs(10).into());
+    let cluster = FakeCluster { line, keep_blocks: false, ..FakeCluster::new(&peers(2), 2) };
+    let context = AddContext::with_target(Arc::new(cluster), PeerId::random());
+    let upload = async |seed: u64| {
+        let input = file("x", &Content::new(seed).take((QUEUE_BATCHES + 3) * BATCH_BYTES));
+        let (output, _events) = mpsc::channel(16);
+        add(&context, AddParams::default(), stream::iter(input), output).await
+    };
+    for done in futures::future::join_all((1..=3).map(upload)).await {
+        assert_eq!(done.unwrap().failed, []);
+    }
+}

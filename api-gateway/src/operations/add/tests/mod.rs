@@ -30,6 +30,8 @@ pub(super) struct FakeCluster {
     pub broken: Vec<PeerId>,
     /// Peers that never read any blocks.
     pub stuck: Vec<PeerId>,
+    /// The time for which each batch occupies the one line to all peers.
+    pub line: Option<tokio::sync::Mutex<Duration>>,
     /// Peers whose IPFS nodes collect garbage automatically. Each status request for the root gets the next status in
     /// the peer's list, or the last one if the list is used up.
     pub gc_peers: HashMap<PeerId, Vec<PinInfo>>,
@@ -61,6 +63,7 @@ impl FakeCluster {
             allocation: Allocation { peers: peers.to_vec(), everywhere: min < 0, replication_factor_min: min },
             broken: Vec::new(),
             stuck: Vec::new(),
+            line: None,
             gc_peers: HashMap::new(),
             holders: Vec::new(),
             departing: Vec::new(),
@@ -93,6 +96,10 @@ impl Target for FakeCluster {
         }
         let mut reply = PutBlocksReply { unheld: self.gc_peers.contains_key(&peer), ..PutBlocksReply::default() };
         while let Some(batch) = batches.recv().await {
+            if let Some(line) = &self.line {
+                let time = line.lock().await;
+                tokio::time::sleep(*time).await;
+            }
             if self.broken.contains(&peer) {
                 return Err(Error::internal("the disk is broken"));
             }
