@@ -59,6 +59,7 @@ pub struct Host {
     pub address: Ipv4Addr,
     line: Mutex<Line>,
     received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
 }
 
 impl Host {
@@ -75,6 +76,10 @@ impl Host {
 
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.load(Ordering::Relaxed)
     }
 
     fn line(&self) -> Line {
@@ -173,12 +178,22 @@ fn create_host(number: u8) -> (Arc<Host>, Arc<Tun>) {
         run(&mut ip(&arguments));
     }
     let line = Mutex::new(Line::new(0, 10_000.0));
-    (Arc::new(Host { namespace: name, address, line, received_bytes: AtomicU64::new(0) }), Arc::new(device))
+    (
+        Arc::new(Host {
+            namespace: name,
+            address,
+            line,
+            received_bytes: AtomicU64::new(0),
+            sent_bytes: AtomicU64::new(0),
+        }),
+        Arc::new(device),
+    )
 }
 
 async fn collect(device: Arc<Tun>, uplink: Direction) {
     let mut buffer = vec![0; MTU];
     while let Ok(length) = device.recv(&mut buffer).await {
+        uplink.host.sent_bytes.fetch_add(length as u64, Ordering::Relaxed);
         uplink.enter((Instant::now(), buffer[..length].to_vec()));
     }
 }

@@ -10,8 +10,8 @@ use ipfs_unixfs::Verified;
 use pinfold_common::{Cid, PeerId};
 
 use crate::dag::Dag;
-use crate::link::Share;
-use crate::request::{Answer, Failure, Request};
+use crate::link::{Failure, Share};
+use crate::request::{Answer, Request};
 use crate::{Candidate, MAX_CIDS, Purpose, Wanted};
 
 /// Number of requests that fill a window, and the limits of their size.
@@ -23,6 +23,10 @@ const READ_BYTES: u64 = 4 * 1024 * 1024;
 const PARALLEL_SEARCHES: usize = 3;
 /// With so many blocks left, a copy looks for further holders.
 const MIN_BLOCKS_FOR_MORE_HOLDERS: usize = 32;
+/// A reader that gets less looks for a faster holder.
+const FAST_BYTES_PER_SECOND: u64 = 30_000_000;
+/// A reader leaves the peer that it has named only for one that is this many times faster.
+const FIRST_PEER_FACTOR: u64 = 2;
 /// Time for which a peer that has sent blocks of a DAG counts as busy, and not as down, if it fails.
 const HOLDER_PATIENCE: Duration = Duration::from_secs(60);
 const WAITING_INTERVAL: Duration = Duration::from_millis(500);
@@ -158,14 +162,13 @@ impl Fetch {
                 self.queue.push_front(group);
                 return;
             };
-            self.look_for_more_holders(&group);
+            self.look_for_more_holders(&group, &peer);
 
             let request_bytes = match self.purpose {
                 Purpose::Copy => MAX_REQUEST_BYTES.min(peer.link.window_bytes() / REQUESTS_PER_WINDOW),
                 Purpose::Read | Purpose::PublicRead => MAX_REQUEST_BYTES,
             };
-            let block_bytes = self.dag.block_bytes();
-            let count = ((request_bytes / block_bytes) as usize).clamp(1, MAX_CIDS).min(group.blocks.len());
+            let count = self.blocks_in(request_bytes).min(group.blocks.len());
             let asked = Group { blocks: group.blocks.drain(..count).collect(), lacking: group.lacking.clone() };
             self.put_back(group);
             self.ask(&peer, asked, request_bytes);
@@ -177,20 +180,28 @@ impl Fetch {
         self.candidates.iter().filter(move |peer| !group.lacking.contains(&peer.id) && !has_failed(&peer.id))
     }
 
-    /// The peers that probably have these blocks. A reader uses only one, so that no slow one holds it up.
+    /// The peers that probably have these blocks. A reader uses only one, so that no slower one holds it up.
     fn holders(&self, group: &Group) -> Vec<Candidate> {
-        if let Some(first) = self.others(group).find(|peer| Some(peer.id) == self.first_peer) {
-            return vec![first.clone()];
+        let is_holder = |peer: &&Candidate| self.is_first(peer) || self.dag.last_block_from(&peer.id).is_some();
+        let mut holders: Vec<Candidate> = self.others(group).filter(is_holder).cloned().collect();
+        let is_silent = |peer: &Candidate| self.dag.is_silent(&peer.id) || peer.link.recent_timeout().is_some();
+        if !holders.iter().all(is_silent) {
+            holders.retain(|peer| !is_silent(peer));
         }
-        let holders = self.others(group).filter_map(|peer| Some((self.dag.last_block_from(&peer.id)?, peer)));
-        match self.purpose {
-            Purpose::Copy => holders.map(|(_, peer)| peer.clone()).collect(),
-            Purpose::Read | Purpose::PublicRead => {
-                let busiest =
-                    holders.max_by_key(|(_, peer)| (peer.link.recent_timeout().is_none(), peer.link.window_bytes()));
-                busiest.map(|(_, peer)| peer.clone()).into_iter().collect()
-            }
+        if self.purpose == Purpose::Copy {
+            return holders;
         }
+
+        let rate = |peer: &Candidate| match peer.link.bytes_per_second() {
+            0 if self.is_first(peer) => u64::MAX,
+            rate if self.is_first(peer) => rate.saturating_mul(FIRST_PEER_FACTOR),
+            rate => rate,
+        };
+        holders.into_iter().max_by_key(rate).into_iter().collect()
+    }
+
+    fn is_first(&self, peer: &Candidate) -> bool {
+        Some(peer.id) == self.first_peer
     }
 
     fn has_room(&self, peer: &Candidate) -> bool {
@@ -249,15 +260,30 @@ impl Fetch {
         self.running.push(searching.boxed());
     }
 
-    /// Asks each peer once for a block that is requested from a holder too, so that nothing waits for the answer.
-    fn look_for_more_holders(&self, group: &Group) {
-        if self.purpose != Purpose::Copy || group.blocks.len() < MIN_BLOCKS_FOR_MORE_HOLDERS {
+    /// Asks each peer once for blocks that are requested from `holder` too, so that nothing waits for the answer. For a
+    /// reader, the answer must be large enough to show the rate.
+    fn look_for_more_holders(&self, group: &Group, holder: &Candidate) {
+        let is_copy = self.purpose == Purpose::Copy;
+        let is_worthwhile = if is_copy {
+            group.blocks.len() >= MIN_BLOCKS_FOR_MORE_HOLDERS
+        } else {
+            let is_slow = (1..FAST_BYTES_PER_SECOND).contains(&holder.link.bytes_per_second());
+            is_slow && self.root.is_some() && !self.dag.is_small_so_far()
+        };
+        if !is_worthwhile {
             return;
         }
-        let Some((_, cid)) = group.blocks.back() else { return };
-        for peer in self.others(group).filter(|peer| !peer.is_away && self.dag.record_question(peer.id)) {
-            tokio::spawn(self.request(peer, vec![*cid], 0).start());
+        let count = if is_copy { 1 } else { self.blocks_in(MAX_REQUEST_BYTES) };
+        let is_new =
+            |peer: PeerId| if is_copy { self.dag.record_question(peer) } else { self.dag.record_measurement(peer) };
+        for peer in self.others(group).filter(|peer| peer.id != holder.id && !peer.is_away && is_new(peer.id)) {
+            let cids = group.blocks.iter().rev().take(count).map(|(_, cid)| *cid).collect();
+            tokio::spawn(self.request(peer, cids, MAX_REQUEST_BYTES).start());
         }
+    }
+
+    fn blocks_in(&self, request_bytes: u64) -> usize {
+        ((request_bytes / self.dag.block_bytes()) as usize).clamp(1, MAX_CIDS)
     }
 
     fn take(&mut self, outcome: Outcome) {

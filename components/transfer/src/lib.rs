@@ -44,7 +44,7 @@ pub struct Wanted {
     pub cids: Vec<Cid>,
     /// A DAG that contains the blocks. A peer that had one of its blocks probably has the others too.
     pub root: Option<Cid>,
-    /// A peer that is asked before all others.
+    /// A peer that a reader asks before all others, unless it knows a much faster holder.
     pub first_peer: Option<PeerId>,
     pub purpose: Purpose,
 }

@@ -10,15 +10,24 @@ use pinfold_common::tls::ServiceKind;
 use tokio::sync::Notify;
 use tonic::transport::Channel;
 
-use crate::request::Failure;
 use crate::window::Window;
 
 /// So many requests may run whatever their size, so that the line is not idle between two large blocks.
 const MIN_REQUESTS: usize = 2;
 /// Minimum window for urgent requests, whose sizes are mostly guessed.
 const MIN_URGENT_BYTES: u64 = 4 * 1024 * 1024;
+/// The time for less data tells more about the round trip than about the rate.
+const MIN_MEASURED_BYTES: u64 = 200_000;
 /// Time for which a peer is not asked after it has kept a request waiting in vain.
 const PAUSE_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a request has ended early.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    pub message: String,
+    /// Whether the peer was connected, but has sent nothing.
+    pub is_silence: bool,
+}
 
 /// Each lane has the whole window, and its requests begin in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +51,9 @@ struct State {
     /// Number of fetches with requests to this peer.
     fetches: u64,
     heard_at: Instant,
+    received_bytes: u64,
+    /// While the last large request was running. 0 before the first one.
+    bytes_per_second: u64,
     timeout: Option<(Instant, Failure)>,
 }
 
@@ -56,6 +68,9 @@ pub struct Admission {
     link: Arc<Link>,
     lane: Lane,
     bytes: u64,
+    began: Instant,
+    /// What the link had received until then.
+    received_before: u64,
 }
 
 /// Counts a fetch among those that share the window, until this is dropped.
@@ -70,6 +85,8 @@ impl Link {
             in_flight: Default::default(),
             fetches: 0,
             heard_at: now,
+            received_bytes: 0,
+            bytes_per_second: 0,
             timeout: None,
         };
         Link { state: Mutex::new(state), queues: Default::default(), has_room: Notify::new() }
@@ -94,7 +111,8 @@ impl Link {
         loop {
             let has_room = self.has_room.notified();
             if self.state.lock().try_admit(lane, bytes) {
-                return Admission { link: self.clone(), lane, bytes };
+                let received_before = self.state.lock().received_bytes;
+                return Admission { link: self.clone(), lane, bytes, began: Instant::now(), received_before };
             }
             has_room.await;
         }
@@ -108,9 +126,14 @@ impl Link {
         let mut state = self.state.lock();
         let now = Instant::now();
         state.heard_at = now;
+        state.received_bytes += bytes as u64;
         if state.window.received(bytes as u64, now) {
             self.has_room.notify_waiters();
         }
+    }
+
+    pub fn bytes_per_second(&self) -> u64 {
+        self.state.lock().bytes_per_second
     }
 
     /// The time since data has arrived for any request.
@@ -122,7 +145,8 @@ impl Link {
     pub fn timed_out(&self, waited: Duration, failure: &Failure) {
         let mut state = self.state.lock();
         state.window.timed_out();
-        if state.heard_at.elapsed() >= waited {
+        // Other requests may have had their last bytes a moment later.
+        if state.heard_at.elapsed() >= waited / 2 {
             state.timeout = Some((Instant::now(), failure.clone()));
             // The pauses of TCP have grown meanwhile, so a new connection notices the end of an outage sooner.
             state.channels = state.channels.separate();
@@ -162,7 +186,12 @@ impl State {
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        let in_flight = &mut self.link.state.lock().in_flight[self.lane as usize];
+        let mut state = self.link.state.lock();
+        let received = state.received_bytes - self.received_before;
+        if received >= MIN_MEASURED_BYTES {
+            state.bytes_per_second = (received as f64 / self.began.elapsed().as_secs_f64()) as u64;
+        }
+        let in_flight = &mut state.in_flight[self.lane as usize];
         in_flight.requests -= 1;
         in_flight.bytes -= self.bytes;
         self.link.has_room.notify_waiters();

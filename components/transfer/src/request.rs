@@ -16,20 +16,13 @@ use tonic::body::Body;
 use tower::ServiceExt as _;
 
 use crate::dag::Dag;
-use crate::link::Lane;
+use crate::link::{Failure, Lane};
 use crate::{Candidate, Purpose};
 
 /// Peers with 0.3.0 ignore the limit of an answer. The request is cancelled when they exceed it by this size.
 const MAX_EXCESS_BYTES: u64 = 4 * 1024 * 1024;
 /// A request that fails later than this has not just been refused.
 const SLOW_FAILURE: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Debug)]
-pub struct Failure {
-    pub message: String,
-    /// Whether the peer was connected, but has sent nothing.
-    pub is_silence: bool,
-}
 
 pub struct Request {
     pub peer: Candidate,
@@ -64,6 +57,9 @@ impl Request {
             };
             let answered = self.run().await;
             drop(admission);
+            if self.peer.link.recent_timeout().is_some() {
+                self.dag.record_silence(self.peer.id);
+            }
             let _ = sender.send(answered);
         });
         async move {

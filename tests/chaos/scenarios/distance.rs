@@ -107,3 +107,19 @@ async fn an_upload_for_all_peers_leaves_a_slow_one_behind_which_catches_up() {
     sites.ctl(0, &["pin", "add", "--wait", &cid]).await.unwrap();
     assert_has_copy(&sites, 2, &cid, "file").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
+async fn a_reader_leaves_a_near_and_slow_holder_for_a_far_and_fast_one() {
+    if !needs::are_met("a_reader_leaves_a_near_and_slow_holder_for_a_far_and_fast_one", &NEEDS) {
+        return;
+    }
+    let sites = Sites::start(3).await;
+    sites.write("file", 40 * MB);
+    let cid = sites.ctl_for(&[0, 1], &["add", "-Q", "--wait", "file"]).await.unwrap();
+    sites.host(0).set_line(Line::new(2, 5.0));
+    sites.host(1).set_line(Line::new(60, 100.0));
+    let before = sites.host(0).sent_bytes();
+    sites.ctl(2, &["get", &cid, "--output", "saved"]).await.unwrap();
+    assert!(sites.host(0).sent_bytes() - before < 20 * MB as u64, "most of the file came from the slow holder");
+}
