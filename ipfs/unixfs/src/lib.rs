@@ -17,8 +17,10 @@ mod link;
 mod links;
 mod murmur3;
 mod node;
+mod options;
 pub mod path;
 mod shard;
+mod tree;
 mod verified;
 
 pub use chunker::{Chunker, MAX_CHUNK_BYTES, Splitter};
@@ -32,7 +34,9 @@ pub use hash::HashFunction;
 pub use link::Link;
 pub use links::{check_codec_known, is_leaf, links, stored_links};
 pub use node::{Entity, EntityKind, dag_pb_links};
+pub use options::{FormatOptions, LinkLimits, StoredAttributes};
 pub use shard::{Child, Shard};
+pub use tree::{ClosedDirectory, TreeBuilder};
 pub use verified::{InvalidBlock, Verified, check_bounds, check_hash_known, inline_data};
 
 use pinfold_base::{Error, Result};
@@ -62,6 +66,19 @@ pub struct Attributes {
     /// Unix permissions, 1 to [`MAX_MODE`].
     pub mode: Option<u32>,
     pub mtime: Option<Mtime>,
+}
+
+impl Attributes {
+    /// Checks what a client has sent. The mode 0 stands for none.
+    pub fn checked(mode: u32, mtime: Option<Mtime>) -> Result<Attributes> {
+        if mode > MAX_MODE {
+            return Err(Error::invalid(format!("mode: {mode:o}, at most {MAX_MODE:o} allowed")));
+        }
+        if let Some(Mtime { nanoseconds, .. }) = mtime.filter(|time| time.nanoseconds > MAX_NANOSECONDS) {
+            return Err(Error::invalid(format!("mtime: {nanoseconds} nanoseconds, at most {MAX_NANOSECONDS} allowed")));
+        }
+        Ok(Attributes { mode: Some(mode).filter(|mode| *mode > 0), mtime })
+    }
 }
 
 /// Maximum number of top-level entries in one upload. Each becomes a pin.

@@ -7,7 +7,9 @@
 
 mod archive;
 mod car;
+mod changes;
 mod directory;
+mod entries;
 mod error;
 mod file;
 mod inventory;
@@ -25,7 +27,9 @@ mod walk;
 pub use self::tar::write_tar;
 pub use archive::{Archive, DEFAULT_GZIP_LEVEL, write_archive};
 pub use car::{ByteRange, Scope, write_car, write_export};
+pub use changes::{Change, changes};
 pub use directory::list;
+pub use entries::{Entry, EntryKind, describe};
 pub use error::ReadError;
 pub use file::{load, read_file};
 pub use inventory::inventory;

@@ -1,3 +1,4 @@
+mod comparing;
 mod distant;
 mod properties;
 
