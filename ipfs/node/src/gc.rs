@@ -86,6 +86,7 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     let store = &inner.store;
     wait_for_conversion(inner).await?;
     remove_abandoned_pins(inner).await?;
+    store.tidy_uploads().await?;
     store.end_temp_pins().await?;
     if let Goal::Purge(roots) = &goal {
         store.purge(roots).await?;

@@ -18,6 +18,7 @@ mod sources;
 mod task_stream;
 mod types;
 mod upkeep;
+mod uploads;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -67,6 +68,7 @@ pub use types::{
     MissingBlock, NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent,
     VerifyEvents,
 };
+pub use uploads::{Measuring, Received, Upload};
 
 /// Maximum number of blocks that an upload verifies and stores together.
 const GROUP_BLOCKS: usize = 256;
@@ -252,8 +254,15 @@ impl Inner {
             self.set_busy();
         }
         // Without automatic collection, removed content is served until somebody collects it.
-        let reader = if self.config.retention.is_some() { reader } else { Reader::Member };
-        Ok(self.store.get_run(&cids[..stored], reader).await?)
+        let of_removed = if self.config.retention.is_some() { reader } else { Reader::Member };
+        let run = self.store.get_run(&cids[..stored], of_removed).await?;
+        if reader == Reader::Member { Ok(run) } else { self.without_unfinished(cids, run).await }
+    }
+
+    /// Leaves out the blocks that only unfinished uploads hold. `run` has the results for the first of these CIDs.
+    async fn without_unfinished(&self, cids: &[Cid], run: Vec<Option<Verified>>) -> Result<Vec<Option<Verified>>> {
+        let unfinished = self.store.unfinished(&cids[..run.len()]).await?;
+        Ok(run.into_iter().zip(unfinished).map(|(block, is_unfinished)| block.filter(|_| !is_unfinished)).collect())
     }
 
     /// Makes strangers on the IPFS network yield to the work of the cluster.
@@ -346,11 +355,17 @@ impl EmbeddedNode {
 
     pub async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
         let temp_pin = self.0.store.temp_pin();
+        let report = self.put_under(&temp_pin, blocks).await?;
+        self.0.store.finish(&temp_pin);
+        Ok(report)
+    }
+
+    async fn put_under(&self, temp_pin: &Arc<TempPin>, blocks: Blocks) -> Result<PutReport> {
         let mut groups = blocks.ready_chunks(GROUP_BLOCKS);
         let mut total = PutReport::default();
         let mut storing = FuturesUnordered::new();
         while let Some(group) = groups.next().await {
-            let (report, group) = self.0.enqueue(group, &temp_pin).await?;
+            let (report, group) = self.0.enqueue(group, temp_pin).await?;
             total.blocks += report.blocks;
             total.bytes += report.bytes;
             storing.push(group.on_disk());
@@ -363,7 +378,6 @@ impl EmbeddedNode {
         while let Some(stored) = storing.next().await {
             stored?;
         }
-        self.0.store.finish(&temp_pin);
         Ok(total)
     }
 
@@ -389,7 +403,7 @@ impl EmbeddedNode {
     pub async fn read_public(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
         match cids.first().and_then(Verified::inline) {
             Some(block) => Ok(vec![Some(block)]),
-            None => Ok(self.0.store.get_run(cids, Reader::Stranger).await?),
+            None => self.0.without_unfinished(cids, self.0.store.get_run(cids, Reader::Stranger).await?).await,
         }
     }
 

@@ -46,6 +46,9 @@ pub async fn convert(store: Store, worker: Worker) {
 pub async fn keep_time(store: Store) {
     let mut saved = Instant::now();
     loop {
+        if let Err(error) = store.tidy_uploads().await {
+            tracing::debug!(%error, "cannot tidy the unfinished uploads; retrying");
+        }
         if let Err(error) = store.end_temp_pins().await {
             tracing::debug!(%error, "cannot end temporary pins; retrying");
         }

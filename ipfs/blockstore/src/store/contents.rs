@@ -1,15 +1,16 @@
 //! Describes the DAG of a pin from the index, without reading content. Each query reads a limited number of rows.
 
-use pinfold_base::Cid;
 use pinfold_base::key_set::KeySet;
+use pinfold_base::{Cid, PinMode};
 
 use super::Store;
-use crate::graph::{NODES_PER_BLOCK, list};
+use crate::graph::{NODES_PER_BLOCK, Node, list};
 use crate::{Result, StoreError};
 
 /// Limits of one query.
 const PARENTS_AT_ONCE: usize = 256;
 const LINKS_AT_ONCE: usize = 4096;
+const FIRST_LINK: (i64, i64) = (i64::MIN, 0);
 /// The number of links that can be read while somebody waits.
 pub const QUICK_LINKS: u64 = 50_000;
 
@@ -37,6 +38,24 @@ enum Seen {
 impl Store {
     /// Describes a finished or unfinished pin. Returns `None` if it has more than `max_links` links.
     pub async fn contents(&self, pin: &Cid, max_links: u64) -> Result<Option<Contents>> {
+        self.describe(self.links_after(Some(pin), &[], FIRST_LINK).await?, max_links).await
+    }
+
+    /// The same for a DAG without a pin. Also returns `None` if its root is not stored.
+    pub async fn contents_below(&self, root: &Cid, max_links: u64) -> Result<Option<Contents>> {
+        let [root] = &Node::roots(root, PinMode::Recursive)[..] else { return Ok(None) };
+        let query =
+            "SELECT 0, n.id, state = 2, EXISTS (SELECT 1 FROM links WHERE parent = n.id), ifnull(size, 0), checked_at
+            FROM blocks b CROSS JOIN nodes n ON n.id = b.id * 8 + ? WHERE hash = ?";
+        let query = sqlx::query_as(query).bind(root.codec).bind(root.key.as_bytes());
+        match self.shared.run("describe a DAG", query.fetch_optional(&self.shared.database.readers)).await? {
+            Some(link) => self.describe(vec![link], max_links).await,
+            None => Ok(None),
+        }
+    }
+
+    /// `links` are those of a pin, which fit into one query.
+    async fn describe(&self, mut links: Vec<Link>, max_links: u64) -> Result<Option<Contents>> {
         let mut contents = Contents::default();
         let mut oldest_check: Option<i64> = None;
         let mut seen = KeySet::new(self.scratch());
@@ -44,11 +63,8 @@ impl Store {
         let mut count = 0;
 
         let mut parents: Vec<i64> = Vec::new();
-        let mut pin = Some(pin);
-        let mut after = (i64::MIN, 0);
         let mut pending = Vec::new();
         loop {
-            let links = self.links_after(pin, &parents, after).await?;
             count += links.len() as u64;
             if count > max_links {
                 return Ok(None);
@@ -67,14 +83,13 @@ impl Store {
             }
 
             if let Some(&(parent, child, ..)) = links.get(LINKS_AT_ONCE - 1) {
-                after = (parent, child);
                 parents.retain(|other| *other >= parent);
+                links = self.links_after(None, &parents, (parent, child)).await?;
             } else if pending.is_empty() {
                 return Ok(Some(Contents { verified_at: oldest_check.unwrap_or(0), ..contents }));
             } else {
-                pin = None;
-                after = (i64::MIN, 0);
                 parents = pending.split_off(pending.len().saturating_sub(PARENTS_AT_ONCE));
+                links = self.links_after(None, &parents, FIRST_LINK).await?;
             }
         }
     }

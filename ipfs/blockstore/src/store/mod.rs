@@ -6,6 +6,7 @@ mod consistency;
 mod contents;
 mod damage;
 mod hashing;
+mod holders;
 mod legacy;
 mod pins;
 mod put;
@@ -16,6 +17,7 @@ mod space;
 mod temp_pins;
 #[cfg(test)]
 mod tests;
+mod uploads;
 
 use std::collections::HashSet;
 use std::io;
@@ -35,6 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::adoption::Adoption;
 pub use self::collection::{Collected, Cutoff, Rescued};
 pub use self::contents::{Contents, QUICK_LINKS};
+pub use self::holders::Holders;
 pub use self::pins::PinRow;
 pub use self::put::Enqueued;
 pub use self::read::{Presence, Reader, Remainder};
@@ -85,6 +88,7 @@ struct Shared {
     totals: Mutex<space::Totals>,
     reclaiming: space::Reclaiming,
     temp_pins: Arc<Mutex<temp_pins::Table>>,
+    uploads: Mutex<uploads::Uploads>,
     /// Limits the memory of the blocks that are queued or being written.
     queue_space: Arc<Semaphore>,
     /// Signals that a transaction has left changes that are not passed on yet.
@@ -194,6 +198,7 @@ impl Shared {
             totals: Mutex::default(),
             reclaiming: space::Reclaiming::default(),
             temp_pins: Arc::default(),
+            uploads: Mutex::default(),
             queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
             unsettled: Notify::new(),
             found_damage: Arc::default(),
@@ -209,6 +214,7 @@ impl Shared {
     async fn load(&self) -> sqlx::Result<()> {
         let mut connection = self.database.writer.acquire().await?;
         self.load_temp_pins(&mut connection).await?;
+        self.load_uploads(&mut connection).await?;
         self.load_adoption(&mut connection).await?;
         self.load_totals(&mut connection).await
     }

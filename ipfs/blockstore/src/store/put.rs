@@ -39,6 +39,8 @@ pub(super) enum Origin {
     Fetched,
     /// They have just been read from this store.
     Disk,
+    /// The same, for an upload.
+    Vouched(Arc<TempPin>),
     /// They were found on the disk outside of the index, and count as garbage since this time until a pin needs them.
     Adopted(i64),
 }
@@ -48,7 +50,7 @@ impl Origin {
     fn is_new(&self) -> bool {
         match self {
             Origin::Upload(_) | Origin::Fetched => true,
-            Origin::Disk | Origin::Adopted(_) => false,
+            Origin::Disk | Origin::Vouched(_) | Origin::Adopted(_) => false,
         }
     }
 }
@@ -103,6 +105,9 @@ impl Store {
         let reservation = space.await.map_err(|_| closed())?;
         let is_new = origin.is_new();
         if is_new {
+            if self.shared.is_out_of_space() {
+                self.tidy_uploads().await?;
+            }
             self.shared.wait_for_space().await;
         }
 
@@ -246,7 +251,7 @@ async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()>
         let released_at = match origin {
             Origin::Adopted(since) => *since,
             // No row has a lower value, so it keeps its own.
-            Origin::Upload(_) | Origin::Fetched | Origin::Disk => graph::PURGED_AT,
+            Origin::Upload(_) | Origin::Fetched | Origin::Disk | Origin::Vouched(_) => graph::PURGED_AT,
         };
         rows.push(json!([id / NODES_PER_BLOCK, arrival.data.len(), small.get(&arrival.node.key), released_at]));
     }
@@ -366,7 +371,7 @@ async fn write_links(
             Some(children) => links.extend(children.iter().map(|child| (*id, child))),
             None => invalid.push(*id),
         }
-        if let Origin::Upload(temp_pin) = origin {
+        if let Origin::Upload(temp_pin) | Origin::Vouched(temp_pin) = origin {
             temp_pinned.entry(temp_pin.id).or_default().push(*id);
         }
     }

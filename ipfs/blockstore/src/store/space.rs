@@ -114,12 +114,22 @@ impl Shared {
         headroom.max(wanted).saturating_sub(usage.free_bytes())
     }
 
+    /// Must be read before the usage. Otherwise, blocks that are written in between count in neither.
+    fn queued_bytes(&self) -> u64 {
+        (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64
+    }
+
+    /// Whether the queued blocks do not fit.
+    pub(super) fn is_out_of_space(&self) -> bool {
+        self.queued_bytes() > self.usage().free_bytes()
+    }
+
     /// Waits until the queued blocks fit, as long as a collection can free space for them.
     pub(super) async fn wait_for_space(&self) {
         let deadline = Instant::now() + RECLAIM_DEADLINE;
         loop {
+            let queued = self.queued_bytes();
             let usage = self.usage();
-            let queued = (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64;
             let has_to_wait = usage.reclaimable_bytes > 0 && usage.free_bytes() < queued && Instant::now() < deadline;
             self.reclaiming.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
             if usage.reclaimable_bytes > 0 && self.shortage(&usage) > 0 {

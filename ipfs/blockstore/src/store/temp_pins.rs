@@ -1,7 +1,7 @@
 //! A temporary pin holds blocks that have no pin yet. It has links to the tops of what was stored under it.
 //!
-//! The temporary pins of the store end with the process. Its owner names the roots that must be kept for longer, at the
-//! beginning of each collection.
+//! The temporary pins of the store end with the process, except for those of unfinished uploads. Its owner names the
+//! roots that must be kept for longer, at the beginning of each collection.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -184,6 +184,24 @@ impl Shared {
         table.last_id = ids.iter().copied().fold(FIRST_ID + clock, i64::max);
         table.finished = ids.into_iter().map(|id| (id, Instant::now())).collect();
         Ok(())
+    }
+
+    /// Returns running temporary pins in place of those of the previous process. One that has lost its links gets a new
+    /// ID, because nodes that remember an ID count as held by it.
+    pub(super) fn continue_temp_pins(&self, ids: Vec<i64>) -> Vec<Arc<TempPin>> {
+        let mut table = self.temp_pins.lock();
+        let mut with_links: BTreeSet<i64> = table.finished.iter().map(|(id, _)| *id).collect();
+        let mut temp_pins = Vec::new();
+        for mut id in ids {
+            if !with_links.remove(&id) {
+                table.last_id += 1;
+                id = table.last_id;
+            }
+            table.running.insert(id);
+            temp_pins.push(Arc::new(TempPin { id, table: self.temp_pins.clone() }));
+        }
+        table.finished.retain(|(id, _)| with_links.contains(id));
+        temp_pins
     }
 
     /// Lets all running collections keep those roots of these holders that a finished temporary pin has too.
