@@ -52,6 +52,6 @@ pub mod workers;
 
 pub use pinfold_base::{Cid, Code, Error, PeerId, Result, VERSION};
 pub use pinfold_base::{
-    address, backoff, byte_rate, content_address, disk, error, files, http_client, ids, memory, pace, query,
+    address, backoff, byte_rate, content_address, disk, error, files, http_client, ids, key_set, memory, pace, query,
     server_address, shutdown, size, tasks, text, time,
 };

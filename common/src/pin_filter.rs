@@ -6,7 +6,12 @@ use pinfold_proto::types::Pin;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     Name(String),
-    Metadata { key: String, value: String },
+    /// The name of the uploaded file or folder.
+    File(String),
+    Metadata {
+        key: String,
+        value: String,
+    },
 }
 
 impl std::str::FromStr for Condition {
@@ -15,13 +20,14 @@ impl std::str::FromStr for Condition {
     fn from_str(text: &str) -> Result<Condition, String> {
         match text.split_once('=') {
             Some(("name", pattern)) => Ok(Condition::Name(pattern.to_owned())),
+            Some(("file", pattern)) => Ok(Condition::File(pattern.to_owned())),
             Some((field, pattern)) => match field.strip_prefix("meta.") {
                 Some(key) if !key.is_empty() => {
                     Ok(Condition::Metadata { key: key.to_owned(), value: pattern.to_owned() })
                 }
-                Some(_) | None => Err(format!("{field:?} is neither name nor meta.<key>")),
+                Some(_) | None => Err(format!("{field:?} is neither name, file nor meta.<key>")),
             },
-            None => Err("must be name=PATTERN or meta.<key>=PATTERN".to_owned()),
+            None => Err("must be name=PATTERN, file=PATTERN or meta.<key>=PATTERN".to_owned()),
         }
     }
 }
@@ -31,6 +37,7 @@ impl Condition {
         let Some(options) = &pin.options else { return false };
         match self {
             Condition::Name(pattern) => matches(pattern, &options.name),
+            Condition::File(pattern) => !pin.file_name.is_empty() && matches(pattern, &pin.file_name),
             Condition::Metadata { key, value } => {
                 options.metadata.iter().any(|entry| entry.key == *key && matches(value, &entry.value))
             }
