@@ -35,6 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".pinfold.api.v1.AddRequest.data")
         .bytes(".pinfold.api.v1.ReadBlocksReply.data")
         .bytes(".pinfold.api.v1.RestoredBlock.data")
+        .bytes(".pinfold.api.v1.UploadBlock.data")
         .bytes(".pinfold.api.v1.VersionBlock.data")
         .bytes(".pinfold.consensus.v1.AppendRequest.entries")
         .bytes(".pinfold.consensus.v1.ListReply.pins")

@@ -18,6 +18,7 @@ mod metric_help;
 mod names;
 mod network;
 pub mod node;
+mod offers;
 mod program;
 mod providers;
 mod purges;

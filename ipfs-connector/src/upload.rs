@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
+use ipfs_node::{EmbeddedNode, Measuring, Received as Verdict};
 use ipfs_unixfs::MAX_UPLOAD_ROOTS;
 use parking_lot::Mutex;
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::PutBlocks;
+use pinfold_proto::connector::put_blocks::Ending;
 use tokio::sync::Semaphore;
 
 use crate::leases::Leases;
-use crate::node::{Block, NodeError, PutReport, Result};
+use crate::node::{Block, Blocks, NodeError, PutReport, Result};
 use crate::tracker::Tracker;
 
 /// Maximum number of tasks that wait for running attempts. If there are more, pins wait for their regular retry.
@@ -28,10 +30,18 @@ pub struct Uploads {
 /// What the messages of one upload have contained.
 #[derive(Default)]
 struct Received {
-    roots: Vec<Vec<u8>>,
+    roots: Vec<Cid>,
+    ending: Ending,
     last_block: Option<Cid>,
     /// Damaged copies that need one of the blocks.
     repairable: Vec<Vec<u8>>,
+}
+
+pub struct Stored {
+    pub report: PutReport,
+    pub lease: u64,
+    /// `None` if the content has not been checked.
+    pub verdict: Option<Verdict>,
 }
 
 impl Uploads {
@@ -39,9 +49,12 @@ impl Uploads {
         Uploads { tracker, leases, waiting_retries: Arc::new(Semaphore::new(MAX_WAITING_RETRIES)), shutdown }
     }
 
-    /// Stores an upload, and returns the ID of its lease. Passes one message at a time to the node, so that a slow node
-    /// slows down the sender.
-    pub async fn store(&self, messages: BoxStream<'static, Result<PutBlocks>>) -> Result<(PutReport, u64)> {
+    /// Passes one message at a time to the node, so that a slow node slows down the sender.
+    pub async fn store(&self, messages: BoxStream<'static, Result<PutBlocks>>) -> Result<Stored> {
+        let mut messages = messages.fuse();
+        let first = messages.next().await.transpose()?;
+        let key = first.as_ref().map(|message| message.upload.clone()).unwrap_or_default();
+        let messages = stream::iter(first.map(Ok)).chain(messages);
         let lease = self.leases.new_id();
         let received = Arc::new(Mutex::new(Received::default()));
 
@@ -60,25 +73,40 @@ impl Uploads {
         let state = received.clone();
         let queue = self.tracker.queue.clone();
         let leasing = stream::once(async move {
-            let roots = state.lock().take_roots();
+            let roots: Vec<Vec<u8>> = state.lock().roots().iter().map(Cid::to_bytes).collect();
+            if roots.is_empty() {
+                return None;
+            }
             queue.uploaded(roots.clone()).await;
             leases.add(lease, roots).await.err().map(Err)
         });
         let lease_error = leasing.filter_map(std::future::ready);
 
-        let stored = self.tracker.node.put_blocks(blocks.chain(lease_error).boxed()).await;
-        if stored.is_err() {
+        let blocks = blocks.chain(lease_error).boxed();
+        let stored = match self.tracker.node.embedded() {
+            Some(node) => store_and_check(node, &key, blocks, &received).await,
+            None => self.tracker.node.put_blocks(blocks).await.map(|report| (report, None)),
+        };
+        if matches!(stored, Err(_) | Ok((_, Some(Verdict::Incomplete)))) {
             self.leases.end(vec![lease]).await;
         }
         let repairable = std::mem::take(&mut received.lock().repairable);
         self.retry(repairable).await;
-        Ok((stored?, lease))
+        stored.map(|(report, verdict)| Stored { report, lease, verdict })
     }
 
     /// Handles the news that the pinset contains these roots of an upload from log entry `index` on.
     pub async fn pinned(&self, roots: Vec<Vec<u8>>, index: u64, lease: u64) {
         self.leases.set_pinned(lease, index);
         self.retry(roots).await;
+    }
+
+    /// Ends an unfinished upload, if there is one with this key.
+    pub async fn end(&self, key: &[u8]) -> Result<()> {
+        match self.tracker.node.embedded() {
+            Some(node) => node.end_upload(key).await,
+            None => Ok(()),
+        }
     }
 
     async fn retry(&self, pins: Vec<Vec<u8>>) {
@@ -99,6 +127,33 @@ impl Uploads {
     }
 }
 
+/// `key` is empty if the upload cannot be continued.
+async fn store_and_check(
+    node: &EmbeddedNode,
+    key: &[u8],
+    blocks: Blocks,
+    received: &Mutex<Received>,
+) -> Result<(PutReport, Option<Verdict>)> {
+    let upload = if key.is_empty() { None } else { Some(node.upload(key).await?) };
+    let report = match &upload {
+        Some(upload) => upload.put(blocks).await?,
+        None => node.put_blocks(blocks).await?,
+    };
+
+    let roots = received.lock().roots();
+    let ending = received.lock().ending;
+    let verdict = match ending {
+        Ending::Interrupted => return Ok((report, None)),
+        Ending::Unchecked => None,
+        Ending::Check => Some(node.check_received(&roots, Measuring::IfQuick).await?),
+        Ending::Measure => Some(node.check_received(&roots, Measuring::Always).await?),
+    };
+    if let Some(upload) = upload.filter(|_| verdict != Some(Verdict::Incomplete)) {
+        upload.hand_over(&roots).await?;
+    }
+    Ok((report, verdict))
+}
+
 impl Received {
     /// Returns the blocks of a message.
     fn add(&mut self, message: PutBlocks, tracker: &Tracker) -> Result<Vec<Block>> {
@@ -107,8 +162,9 @@ impl Received {
             return Err(NodeError::Refused(format!("an upload may have at most {MAX_UPLOAD_ROOTS} roots")));
         }
         for root in &message.roots {
-            self.roots.push(parse(root)?.to_bytes());
+            self.roots.push(parse(root)?);
         }
+        self.ending = message.ending();
         let mut blocks = Vec::with_capacity(message.blocks.len());
         for block in message.blocks {
             let cid = parse(&block.cid)?;
@@ -119,11 +175,11 @@ impl Received {
         Ok(blocks)
     }
 
-    fn take_roots(&mut self) -> Vec<Vec<u8>> {
-        if self.roots.is_empty() {
-            self.last_block.iter().map(Cid::to_bytes).collect()
+    fn roots(&self) -> Vec<Cid> {
+        if self.roots.is_empty() && self.ending != Ending::Interrupted {
+            self.last_block.into_iter().collect()
         } else {
-            std::mem::take(&mut self.roots)
+            self.roots.clone()
         }
     }
 }

@@ -5,10 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
+use ipfs_node::Received;
 use pinfold_common::Cid;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_proto::connector::blocks_server::Blocks;
-use pinfold_proto::connector::{BlockReply, GetBlocks, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply};
+use pinfold_proto::connector::{
+    BlockReply, GetBlocks, OfferCall, OfferReply, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply,
+    UnfinishedUploadCall, UnfinishedUploadReply,
+};
 use pinfold_transfer::MAX_CIDS;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,7 +20,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
-use crate::node::{GcMode, NodeError, Reader};
+use crate::node::{GcMode, NodeError, PutReport, Reader};
+use crate::offers;
+use crate::upload::Stored;
 
 /// Maximum number of roots in a call of `Pinned`.
 const MAX_PINNED: usize = 1000;
@@ -34,12 +40,18 @@ impl Blocks for BlocksService {
         let put = self.0.uploads.store(messages.boxed()).await;
         self.0.trigger.hit();
         match put {
-            Ok((report, lease)) => {
+            Ok(Stored { report, lease, verdict }) => {
                 metrics::gauge!("cluster_blocks_put").increment(1.0);
                 metrics::gauge!("cluster_blocks_added").increment(report.blocks as f64);
                 metrics::gauge!("cluster_blocks_added_size").increment(report.bytes as f64);
                 let unheld = report.may_be_collected || self.0.health.current().gc_mode == GcMode::Automatic;
-                Ok(Response::new(PutBlocksReply { blocks: report.blocks, bytes: report.bytes, unheld, lease }))
+                let (complete, dag_bytes) = match verdict {
+                    Some(Received::Complete { bytes }) => (Some(true), bytes),
+                    Some(Received::Incomplete) => (Some(false), None),
+                    None => (None, None),
+                };
+                let PutReport { blocks, bytes, .. } = report;
+                Ok(Response::new(PutBlocksReply { blocks, bytes, unheld, lease, complete, dag_bytes }))
             }
             Err(error) => {
                 metrics::gauge!("cluster_blocks_put_errors").increment(1.0);
@@ -49,13 +61,31 @@ impl Blocks for BlocksService {
         }
     }
 
+    async fn offer(&self, request: Request<OfferCall>) -> Result<Response<OfferReply>, Status> {
+        Ok(Response::new(offers::answer(&self.0.tracker, request.into_inner()).await?))
+    }
+
+    async fn unfinished(
+        &self,
+        request: Request<UnfinishedUploadCall>,
+    ) -> Result<Response<UnfinishedUploadReply>, Status> {
+        let UnfinishedUploadCall { upload, end } = request.into_inner();
+        if end {
+            self.0.uploads.end(&upload).await.map_err(ConnectorError::from)?;
+        }
+        let node = self.0.node.embedded();
+        let has_upload = node.is_some_and(|node| node.has_upload(&upload));
+        Ok(Response::new(UnfinishedUploadReply { keeps_uploads: node.is_some(), has_upload }))
+    }
+
     async fn pinned(&self, request: Request<PinnedCall>) -> Result<Response<PinnedReply>, Status> {
-        let PinnedCall { cids, index, lease } = request.into_inner();
+        let PinnedCall { cids, index, lease, upload } = request.into_inner();
         if cids.len() > MAX_PINNED {
             let why = format!("pinned: {} CIDs given, at most {MAX_PINNED} allowed", cids.len());
             return Err(ConnectorError::Invalid(why).into());
         }
         self.0.uploads.pinned(cids, index, lease).await;
+        self.0.uploads.end(&upload).await.map_err(ConnectorError::from)?;
         Ok(Response::new(PinnedReply {}))
     }
 

@@ -28,7 +28,7 @@ async fn wait_for_warning(connector: &Connector, warned: bool) {
 /// Stores one block. Returns whether the reply warns that the block may be removed before it is pinned.
 async fn put(connector: &Connector, number: u32) -> bool {
     let block = Block { cid: cid(number).to_bytes(), data: number.to_be_bytes().to_vec().into() };
-    let put = PutBlocks { roots: Vec::new(), blocks: vec![block] };
+    let put = PutBlocks { blocks: vec![block], ..PutBlocks::default() };
     connector.blocks().put(stream::iter([put])).await.unwrap().into_inner().unheld
 }
 

@@ -334,11 +334,11 @@ async fn the_embedded_node_stores_pins_and_serves_blocks() {
     let connector = peer.start(node.clone()).await;
     let (one, data) = (cid(1), 1_u32.to_be_bytes().to_vec());
     let message =
-        PutBlocks { roots: Vec::new(), blocks: vec![Block { cid: one.to_bytes(), data: data.clone().into() }] };
+        PutBlocks { blocks: vec![Block { cid: one.to_bytes(), data: data.clone().into() }], ..PutBlocks::default() };
     let put = connector.blocks().put(futures::stream::iter([message])).await.unwrap().into_inner();
     assert_eq!((put.blocks, put.bytes), (1, 4));
     let wrong =
-        PutBlocks { roots: Vec::new(), blocks: vec![Block { cid: cid(2).to_bytes(), data: data.clone().into() }] };
+        PutBlocks { blocks: vec![Block { cid: cid(2).to_bytes(), data: data.clone().into() }], ..PutBlocks::default() };
     assert!(connector.blocks().put(futures::stream::iter([wrong])).await.is_err());
 
     peer.pinset.put([peer.local_pin(&one)]);

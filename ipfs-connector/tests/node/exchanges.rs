@@ -26,7 +26,10 @@ use pinfold_common::server::serve;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
-use pinfold_proto::connector::{BlockReply, GetBlocks, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply};
+use pinfold_proto::connector::{
+    BlockReply, GetBlocks, OfferCall, OfferReply, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply,
+    UnfinishedUploadCall, UnfinishedUploadReply,
+};
 use pinfold_proto::types::ServiceAddresses;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming};
@@ -48,6 +51,14 @@ impl Blocks for Serving {
 
     async fn put(&self, _: Request<Streaming<PutBlocks>>) -> Result<Response<PutBlocksReply>, Status> {
         Err(Status::unimplemented("this peer only returns blocks"))
+    }
+
+    async fn offer(&self, _: Request<OfferCall>) -> Result<Response<OfferReply>, Status> {
+        Err(Status::unimplemented("offers"))
+    }
+
+    async fn unfinished(&self, _: Request<UnfinishedUploadCall>) -> Result<Response<UnfinishedUploadReply>, Status> {
+        Err(Status::unimplemented("unfinished uploads"))
     }
 
     async fn pinned(&self, _: Request<PinnedCall>) -> Result<Response<PinnedReply>, Status> {

@@ -1,0 +1,74 @@
+//! Answers an offer of blocks. A block is skipped only if its sender has it here already, so that an offer neither
+//! reveals nor acquires what others have.
+
+use std::collections::HashSet;
+
+use ipfs_node::Upload;
+use pinfold_common::Cid;
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::names::payer;
+use pinfold_proto::connector::{OfferCall, OfferReply};
+use pinfold_proto::types::Pin;
+use prost::Message as _;
+
+use crate::error::{ConnectorError, Result};
+use crate::tracker::plan::item::{Assignment, Item};
+use crate::tracker::{PAGE, Tracker};
+
+const MAX_OFFERED: usize = 4096;
+
+pub async fn answer(tracker: &Tracker, offer: OfferCall) -> Result<OfferReply> {
+    if offer.blocks.len() + offer.subtrees.len() > MAX_OFFERED {
+        return Err(ConnectorError::Invalid(format!("offer: at most {MAX_OFFERED} CIDs are allowed")));
+    }
+    let parse =
+        |cids: &[Vec<u8>]| cids.iter().map(|cid| cid_from_bytes(cid)).collect::<pinfold_common::Result<Vec<Cid>>>();
+    let blocks = parse(&offer.blocks)?;
+    let subtrees = parse(&offer.subtrees)?;
+    let mut reply = OfferReply { held_bytes: vec![-1; blocks.len()], has_subtrees: subtrees.is_empty() };
+    let Some(node) = tracker.node.embedded() else { return Ok(reply) };
+    let upload = node.upload(&offer.upload).await?;
+
+    if !subtrees.is_empty() {
+        let holders = node.holders(&subtrees).await?;
+        let is_reliable = |item: &Item| item.is_complete() && belongs_to(item, offer.user.as_deref());
+        let pins = select(tracker, holders.pins(), is_reliable).await?;
+        reply.has_subtrees = upload.rely_on(&subtrees, &holders, &pins).await?.into_iter().all(|is_held| is_held);
+    }
+
+    let mut positions: Vec<usize> = (0..blocks.len()).collect();
+    if offer.user.is_some() && !blocks.is_empty() {
+        let holders = node.holders(&blocks).await?;
+        let pins = select(tracker, holders.pins(), |item| belongs_to(item, offer.user.as_deref())).await?;
+        let may_skip = upload.may_skip(&holders, &pins);
+        positions.retain(|at| may_skip[*at]);
+    }
+    vouch(&upload, &blocks, positions, &mut reply).await?;
+    Ok(reply)
+}
+
+async fn vouch(upload: &Upload, blocks: &[Cid], positions: Vec<usize>, reply: &mut OfferReply) -> Result<()> {
+    let cids: Vec<Cid> = positions.iter().map(|at| blocks[*at]).collect();
+    for (at, size) in positions.into_iter().zip(upload.vouch(&cids).await?) {
+        reply.held_bytes[at] = size.map_or(-1, u64::cast_signed);
+    }
+    Ok(())
+}
+
+/// Whether the pin is in the pinset, and the user or one of its names owns it. `None` stands for an administrator.
+fn belongs_to(item: &Item, user: Option<&str>) -> bool {
+    let is_owner =
+        |user| Pin::decode(item.pin.as_slice()).is_ok_and(|pin| pin.owners.iter().any(|own| payer(own) == user));
+    item.assignment != Assignment::Removed && user.is_none_or(is_owner)
+}
+
+async fn select(tracker: &Tracker, pins: Vec<Cid>, is_wanted: impl Fn(&Item) -> bool) -> Result<HashSet<Cid>> {
+    let mut selected = HashSet::new();
+    for some in pins.chunks(PAGE) {
+        let keys: Vec<Vec<u8>> = some.iter().map(Cid::to_bytes).collect();
+        let items = tracker.store.get(&keys).await?;
+        let wanted = some.iter().zip(&keys).filter(|(_, key)| items.get(*key).is_some_and(&is_wanted));
+        selected.extend(wanted.map(|(pin, _)| *pin));
+    }
+    Ok(selected)
+}
