@@ -164,6 +164,9 @@ impl Round<'_> {
             return Ok(());
         }
         self.has_work = true;
+        for pin in &pins {
+            successors(pin).for_each(|successor| self.cluster.successions.note(&pin.cid, successor));
+        }
         let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
         let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
         let found: BTreeMap<Vec<u8>, types::Pin> = found.into_iter().collect();

@@ -38,6 +38,7 @@ pub mod startup;
 pub mod state_backup;
 pub mod state_folder;
 pub mod store;
+mod successions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -320,6 +321,7 @@ async fn serve_member(
         config: config.clone(),
         own,
         own_bytes: own.to_bytes(),
+        successions: Default::default(),
         node_id: member.node_id,
         state: stores.state.clone(),
         raft: raft.clone(),

@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 use crate::config::Config;
 use crate::raft::Node;
 use crate::store::{self, State};
+use crate::successions::Successions;
 
 pub use forwarding::{Origin, Retry, Route};
 pub use leader::{Leader, Leadership, track_leader};
@@ -34,6 +35,7 @@ pub struct Cluster {
     pub tls: Arc<Tls>,
     pub channels: Channels,
     pub leadership: watch::Receiver<Leadership>,
+    pub successions: Successions,
 }
 
 impl Cluster {

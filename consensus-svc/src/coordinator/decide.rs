@@ -108,7 +108,10 @@ impl Decider {
         let count = items.len();
         let assumes_new = attempt == 1 && quota_turn.is_none() && self.expect_new_items.load(Ordering::Relaxed);
         let scope = if assumes_new { ReadScope::AssumeNew } else { ReadScope::All };
-        let cids = cids(open, &items, scope);
+        let mut cids = cids(open, &items, scope);
+        if quota_turn.is_some() {
+            cids.extend(outgoing_versions(open, &items, &facts));
+        }
         let existing: HashMap<Vec<u8>, Arc<types::Pin>> = match self.cluster.state.get_many(&cids).await {
             Ok(rows) => rows.into_iter().map(|(cid, pin)| (cid, Arc::new(pin))).collect(),
             Err(error) => return Err((unreadable(error), items)),
@@ -299,6 +302,18 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
     cids
 }
 
+/// The versions of names that these operations will replace.
+fn outgoing_versions(open: &[OpenJob], items: &[Item], facts: &Facts) -> Vec<Vec<u8>> {
+    let requests = items.iter().filter_map(|item| match &open[item.job].job.work {
+        Work::Pin(requests) => Some(&requests[item.offset]),
+        Work::Unpin { .. } => None,
+    });
+    let outgoing = |request: &PinRequest| {
+        quotas::outgoing_versions(&facts.names, owners::name_of(request.requester.as_ref()), &request.cid.to_bytes())
+    };
+    requests.flat_map(outgoing).collect()
+}
+
 /// IDs of the pin objects that these operations remove or restore.
 fn named_objects(open: &[OpenJob], items: &[Item]) -> Vec<i64> {
     let named = items.iter().map(|item| match &open[item.job].job.work {
@@ -367,7 +382,11 @@ fn propose_item(
                 has_new_fields.clone()?;
             }
             let context = RuleContext { defaults: cluster.config.factors, now, peers: &facts.peers };
-            put(draft_pin(request, rows, facts, ledger, context)?)
+            let draft = draft_pin(request, rows, facts, ledger, context)?;
+            if let Some(predecessor) = &draft.predecessor {
+                cluster.successions.note(&predecessor.cid, &draft.pin.cid);
+            }
+            put(draft)
         }
         Work::Unpin { cid, requester, object, .. } if *object != 0 => {
             let pin = rows.pin_of_object(*object, cid, requester.as_ref())?;
@@ -387,6 +406,9 @@ fn propose_item(
             let cids = rules::unpin(existing_pin)?;
             let mut requests = Requests::of(existing_pin);
             requests.unpin(existing_pin, requester.as_ref(), successor, &facts.names)?;
+            if !successor.is_empty() {
+                cluster.successions.note(cid, successor);
+            }
             if requests.is_empty() {
                 return Ok(Proposal::Unpin {
                     cids,
@@ -452,12 +474,28 @@ fn draft_pin(
     let is_charged = !is_restore(request) || (owners::restricted_user(requester).is_some() && request.object.is_none());
     if is_charged {
         let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
-        ledger.admit(payer(owners::name_of(requester)), &mut draft, object_users)?;
+        let owner = owners::name_of(requester);
+        let freed_bytes = freed_by(&draft, owner, rows, facts, ledger.storing);
+        ledger.admit(payer(owner), &mut draft, object_users, freed_bytes)?;
         if draft.pin.objects == 0 && pinset::names::size_limit(&facts.names, &draft.pin.owners).is_some() {
             draft.pin.metered = true;
         }
     }
     Ok(draft)
+}
+
+/// The charge for what an owner lets go as soon as the pin of this draft is complete.
+fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64) -> u64 {
+    let freed = |pin: &types::Pin, object_users: &[String]| {
+        quotas::freed_bytes(pin, payer(owner), |entry| entry.user == owner, object_users, storing)
+    };
+    // While it has other objects, the user may need it for one of them.
+    if let Some(predecessor) = draft.predecessor.as_ref().filter(|pin| pin.objects == 1) {
+        return freed(predecessor, &[]);
+    }
+    let versions = quotas::outgoing_versions(&facts.names, owner, &draft.pin.cid);
+    let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
+    pins.map(|pin| freed(pin, rows.object_users.of(pin))).fold(0, u64::saturating_add)
 }
 
 /// Fails if a large pin is to be removed with a key whose stored results are too large already. The removed pin would

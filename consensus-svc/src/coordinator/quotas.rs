@@ -1,12 +1,14 @@
 //! Refuses pins that would exceed the limits of their users. Contains only pure functions.
 
+use pinfold_common::names::{holder, holding_name, payer};
 use pinfold_common::pin::known_size;
 use pinfold_common::size::{number_text, size_text};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::storage::Tally;
-use pinfold_proto::types::{Accounts, Pin, User};
+use pinfold_proto::types::{Accounts, OwnerOptions, Pin, User};
 
 use super::draft::Draft;
+use crate::pinset::names::Names;
 use crate::pinset::owners::Requests;
 use crate::pinset::tally::{Sign, Subject, Tallies, charged_bytes, combine, tally};
 
@@ -31,6 +33,40 @@ pub fn over_quota(user: &str, quota: u64, used: u64, needed: u64) -> Error {
     )
 }
 
+/// The versions that an owner lets go when its name moves to the CID `successor`, which is empty if it is not known yet.
+/// There are none unless the owner is a name.
+pub fn outgoing_versions(names: &Names, owner: &str, successor: &[u8]) -> Vec<Vec<u8>> {
+    let name = holding_name(owner).and_then(|label| names.get(label));
+    let Some(name) = name.filter(|name| holder(name).user == owner) else { return Vec::new() };
+    let mut kept: Vec<&Vec<u8>> = Vec::new();
+    for version in name.versions.iter().filter(|version| version.kept && version.cid != successor) {
+        if !kept.contains(&&version.cid) {
+            kept.push(&version.cid);
+        }
+    }
+    let staying = kept.len().min((name.keep as usize).saturating_sub(1));
+    let pending = name.pending.iter().map(|version| &version.cid);
+    let released = name.released.iter().map(|version| &version.cid);
+    let others = pending.chain(released).filter(|cid| *cid != successor && !kept.contains(cid));
+    others.chain(kept[staying..].iter().copied()).cloned().collect()
+}
+
+/// How much less a user is charged for a pin when the owners leave that satisfy `is_leaving`.
+pub fn freed_bytes(
+    pin: &Pin,
+    user: &str,
+    is_leaving: impl Fn(&OwnerOptions) -> bool,
+    object_users: &[String],
+    storing: u64,
+) -> u64 {
+    let charge = |requests: Requests| {
+        let copies = requests.copies_by_user(object_users).remove(user);
+        copies.map_or(0, |copies| charged_bytes(tally(pin, copies), storing))
+    };
+    let staying = Requests::of(pin).without(|entry| payer(&entry.user) == user && is_leaving(entry));
+    charge(Requests::of(pin)).saturating_sub(charge(staying))
+}
+
 /// The usage of users while the leader decides about one batch.
 pub struct Ledger<'a> {
     pub accounts: &'a Accounts,
@@ -43,8 +79,9 @@ pub struct Ledger<'a> {
 
 impl Ledger<'_> {
     /// Counts a request of the user `name`, or refuses it. Requests that need no more than before always pass.
-    /// `object_users` are the users of the existing pin's objects.
-    pub fn admit(&mut self, name: &str, draft: &mut Draft, object_users: &[String]) -> Result<()> {
+    /// `object_users` are the users of the existing pin's objects. `freed_bytes` is the charge for the versions that go
+    /// when this pin is complete.
+    pub fn admit(&mut self, name: &str, draft: &mut Draft, object_users: &[String], freed_bytes: u64) -> Result<()> {
         let user = limited(self.accounts, name);
         let was_metered = draft.existing.as_ref().is_none_or(|pin| pin.metered);
         let has_quota = user.is_some_and(|user| user.quota_bytes.is_some());
@@ -83,10 +120,11 @@ impl Ledger<'_> {
         if let Some(quota) = user.quota_bytes {
             let bytes = |tally| charged_bytes(tally, self.storing);
             let needed = bytes(new).saturating_sub(bytes(old));
-            let would_exceed = needed > 0 && bytes(used).saturating_add(needed) > quota;
-            let is_used_up = bytes(used) >= quota;
+            let staying = bytes(used).saturating_sub(freed_bytes);
+            let would_exceed = needed > 0 && staying.saturating_add(needed) > quota;
+            let is_used_up = staying >= quota;
             if would_exceed || (has_unknown_size && adds_pin && is_used_up) {
-                return Err(over_quota(name, quota, bytes(used), needed));
+                return Err(over_quota(name, quota, staying, needed));
             }
         }
 

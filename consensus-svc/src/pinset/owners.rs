@@ -221,6 +221,11 @@ impl Requests {
         }
     }
 
+    pub fn without(mut self, is_gone: impl Fn(&OwnerOptions) -> bool) -> Requests {
+        self.owners.retain(|entry| !is_gone(entry));
+        self
+    }
+
     /// Removes the owners whose successors satisfy `has_succeeded`.
     pub fn end_succeeded(&mut self, has_succeeded: impl Fn(&[u8]) -> bool) {
         self.owners.retain(|entry| entry.successor.is_empty() || !has_succeeded(&entry.successor));

@@ -15,6 +15,7 @@ use super::plan::away::maintained_until;
 use super::plan::balance::{self, Loads, Phase};
 use super::plan::budget::Allowance;
 use super::plan::sites::Sites;
+use super::plan::versions::{Group, Versions};
 use super::plan::{Holders, REBALANCE, moves};
 use super::walk::PAGE;
 use crate::changes;
@@ -46,6 +47,7 @@ struct Round {
     holders: Holders,
     sites: Arc<Sites>,
     loads: Loads,
+    versions: Versions,
     /// The first one is that of the current pass.
     phases: VecDeque<Phase>,
     /// Where the next page of the pass begins. `None`: the last page has been read.
@@ -120,6 +122,7 @@ impl Round {
             sites,
             loads,
             phases,
+            versions: Versions::new(&repin.cluster.state.facts().names),
             after: Some(Vec::new()),
             unseen: VecDeque::new(),
             has_moved: false,
@@ -133,6 +136,18 @@ impl Round {
             self.phases.pop_front();
         }
         self.after = Some(Vec::new());
+    }
+
+    /// Returns the pins that move with this one. `None` if another one of them stands for the group.
+    async fn group_of(&self, repin: &Repin, pin: &Pin) -> Result<Option<Group>> {
+        let pins = match self.versions.beside(&pin.cid) {
+            [] | [_] => vec![pin.clone()],
+            cids => {
+                let mut found = repin.cluster.state.get_many(cids).await.map_err(unreadable)?;
+                cids.iter().filter_map(|cid| found.remove(cid)).collect()
+            }
+        };
+        Ok(self.versions.group(pins).into_iter().find(|group| group.merged.cid == pin.cid))
     }
 
     /// Looks at the next pins, and moves some of them.
@@ -155,8 +170,10 @@ impl Round {
         while allowance.is_left()
             && let Some(pin) = self.unseen.pop_front()
         {
-            let Some(change) = self.loads.plan(&pin, phase, &self.sites, &self.holders) else { continue };
-            let new = moves::new_copies(&pin, &change, repin.mean_item_bytes());
+            let Some(Group { merged, pins }) = self.group_of(repin, &pin).await? else { continue };
+            let Some(change) = self.loads.plan(&merged, phase, &self.sites, &self.holders) else { continue };
+            let new: Vec<_> =
+                pins.iter().flat_map(|pin| moves::new_copies(pin, &change, repin.mean_item_bytes())).collect();
             if new.iter().any(|(peer, _)| saturated.contains(peer)) {
                 // Wait if no other peer can get pins. Otherwise, this pin gets its turn in the next round.
                 self.has_moved = true;
@@ -167,12 +184,12 @@ impl Round {
                 }
                 continue;
             }
-            self.loads.record(&pin, &change);
+            self.loads.record(&merged, &change);
             let size: u64 = new.iter().map(|(_, bytes)| bytes).sum();
             allowance.spend(size);
             bytes += size;
             given.extend(new);
-            planned.push(change);
+            planned.extend(pins.iter().filter_map(|pin| moves::to(pin, change.allocations.clone(), &self.holders)));
         }
         if planned.is_empty() {
             return Ok(if is_waiting { Progress::Idle } else { Progress::Moved { pins: 0, bytes: 0 } });
@@ -229,7 +246,9 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
         return Ok(peers);
     }
 
-    let pins = allocated_pins(repin).await?;
+    let groups = Versions::new(&facts.names).group(allocated_pins(repin).await?);
+    let (pins, counts): (Vec<Pin>, Vec<u64>) =
+        groups.into_iter().map(|group| (group.merged, group.pins.len() as u64)).unzip();
     in_background(move || {
         for (at, change) in loads.plan_all(&pins, &sites, &holders) {
             let pin = &pins[at];
@@ -237,9 +256,9 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
                 let had_copy = pin.allocations.contains(&peer.peer_id);
                 let will_have_copy = change.allocations.contains(&peer.peer_id);
                 if had_copy && !will_have_copy {
-                    record_sent(peer, 1, pin.size_bytes);
+                    record_sent(peer, counts[at], pin.size_bytes);
                 } else if will_have_copy && !had_copy {
-                    record_received(peer, 1, pin.size_bytes);
+                    record_received(peer, counts[at], pin.size_bytes);
                 }
             }
         }

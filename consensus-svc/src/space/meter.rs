@@ -1,7 +1,7 @@
 //! Stops uploads and fetches that exceed a quota, on the leader.
 //!
 //! What a peer has fetched is recorded in the pin. Running uploads and blocks without a pin are counted in memory, so a
-//! new leader forgets the blocks that were stored without a pin in the last hour.
+//! new leader forgets the blocks that were stored without a pin, until their upload is continued.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -10,14 +10,16 @@ use parking_lot::Mutex;
 use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error, Result};
 
+use pinfold_common::names::{holder, payer};
 use pinfold_common::pin::known_size;
 use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{MarkStored, Stored};
+use pinfold_proto::types::OwnerOptions;
 
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
-use crate::coordinator::quotas::{limited, over_quota};
+use crate::coordinator::quotas::{freed_bytes, limited, outgoing_versions, over_quota};
 use crate::pinset::names::size_limit;
 use crate::pinset::owners::Requests;
 use crate::pinset::tally::{Subject, charged_bytes, counted_copies};
@@ -28,6 +30,10 @@ const STEP_BYTES: u64 = 8 << 20;
 const SILENCE: Duration = Duration::from_secs(600);
 /// How long blocks without a pin are kept.
 const LEASE: Duration = Duration::from_secs(3600);
+/// How long peers keep an upload that can be continued.
+const UNFINISHED: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of the unfinished uploads of a user, and of the attempts of one upload.
+const MAX_UNFINISHED: usize = 10_000;
 /// Blocks that are stored within this time share one entry.
 const GRAIN: Duration = Duration::from_secs(60);
 
@@ -41,15 +47,27 @@ pub struct Meter(Mutex<HashMap<String, Unpinned>>);
 struct Unpinned {
     /// The running uploads, each with the time of its last report.
     running: HashMap<u64, (Instant, u64)>,
+    /// The uploads that can be continued, whether they run or not.
+    unfinished: HashMap<u64, Unfinished>,
     /// Blocks without a pin, the oldest first.
     kept: VecDeque<(Instant, u64)>,
+}
+
+struct Unfinished {
+    reported: Instant,
+    /// What each attempt has sent, for one copy.
+    sent: HashMap<u64, u64>,
+    /// This includes what has been skipped, because the upload keeps it even if its pin is removed.
+    charged: u64,
 }
 
 impl Unpinned {
     fn bytes(&mut self) -> u64 {
         self.running.retain(|_, (reported, _)| reported.elapsed() < SILENCE);
         self.kept.retain(|(stored, _)| stored.elapsed() < LEASE + GRAIN);
-        self.running.values().chain(&self.kept).fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+        self.unfinished.retain(|_, upload| upload.reported.elapsed() < UNFINISHED);
+        let unfinished = self.unfinished.values().map(|upload| upload.charged);
+        self.running.values().chain(&self.kept).map(|(_, bytes)| *bytes).chain(unfinished).fold(0, u64::saturating_add)
     }
 
     fn keep(&mut self, bytes: u64) {
@@ -81,6 +99,23 @@ fn within_limit(allowed: AllowanceReply, bytes: u64, limit: u64) -> Result<Allow
     Ok(AllowanceReply { report_at_bytes: allowed.report_at_bytes.min(limit) })
 }
 
+/// How much less a user is charged for these pins when the owners leave that satisfy `is_leaving`.
+async fn freed(
+    cluster: &Cluster,
+    cids: Vec<Vec<u8>>,
+    user: &str,
+    is_leaving: impl Fn(&OwnerOptions) -> bool,
+) -> Result<u64> {
+    if cids.is_empty() {
+        return Ok(0);
+    }
+    let pins = cluster.state.get_many(&cids).await.map_err(unreadable)?;
+    let object_users = cluster.state.object_users(pins.values().collect()).await.map_err(unreadable)?;
+    let storing = cluster.state.facts().peers.storing().count() as u64;
+    let freed = pins.values().map(|pin| freed_bytes(pin, user, &is_leaving, object_users.of(pin), storing));
+    Ok(freed.fold(0, u64::saturating_add))
+}
+
 impl Meter {
     pub fn unpinned_bytes(&self, user: &str) -> u64 {
         self.0.lock().get_mut(user).map_or(0, Unpinned::bytes)
@@ -88,11 +123,17 @@ impl Meter {
 
     /// Reports the progress of an upload to the leader. Fails if its user has exceeded the quota.
     pub async fn uploaded(&self, cluster: &Cluster, report: UploadedCall, origin: Origin) -> Result<AllowanceReply> {
-        let as_leader = |_term| async { self.uploaded_as_leader(cluster, &report) };
+        let as_leader = |_term| async {
+            let facts = cluster.state.facts();
+            let owner = facts.names.get(&report.name).map(|name| holder(name).user).unwrap_or_default();
+            let versions = outgoing_versions(&facts.names, &owner, &[]);
+            let freed = freed(cluster, versions, &report.user, |entry| entry.user == owner).await?;
+            self.uploaded_as_leader(cluster, &report, freed)
+        };
         cluster.at_leader(origin, &report, Retry::Never, as_leader).await
     }
 
-    fn uploaded_as_leader(&self, cluster: &Cluster, report: &UploadedCall) -> Result<AllowanceReply> {
+    fn uploaded_as_leader(&self, cluster: &Cluster, report: &UploadedCall, freed: u64) -> Result<AllowanceReply> {
         let facts = cluster.state.facts();
         let mut users = self.0.lock();
         let Some(quota) = limited(&facts.accounts, &report.user).and_then(|user| user.quota_bytes) else {
@@ -101,6 +142,7 @@ impl Meter {
         };
         let unpinned = users.entry(report.user.clone()).or_default();
         unpinned.running.remove(&report.upload);
+        let mut sent = unpinned.unfinished.remove(&report.upload).map(|upload| upload.sent).unwrap_or_default();
         if report.state() == State::Ended {
             return Ok(UNLIMITED);
         }
@@ -108,14 +150,27 @@ impl Meter {
         let storing = facts.peers.storing().count() as u64;
         let copies = counted_copies(report.copies, storing);
         let pinned = charged_bytes(cluster.state.tallies().of(&Subject::User(report.user.clone())), storing);
-        let used = pinned.saturating_add(unpinned.bytes());
-        let needed = report.bytes.saturating_mul(copies);
+        let used = pinned.saturating_sub(freed).saturating_add(unpinned.bytes());
+        let of_attempt = sent.entry(report.attempt).or_default();
+        *of_attempt = report.bytes.max(*of_attempt);
+        let needed = sent.values().copied().fold(0, u64::saturating_add).saturating_mul(copies);
         let Some(left) = quota.checked_sub(used.saturating_add(needed)) else {
             return Err(over_quota(&report.user, quota, used, needed));
         };
+        if sent.len().max(unpinned.unfinished.len()) > MAX_UNFINISHED {
+            let why = format!(
+                "quota exceeded: {} has begun too many uploads in 24 hours without finishing them",
+                report.user
+            );
+            return Err(Error::new(Code::OverQuota, why));
+        }
 
+        let charged = needed.max(report.bytes.saturating_add(report.skipped_bytes).saturating_mul(copies));
         match report.state() {
-            State::Kept => unpinned.keep(needed),
+            State::Kept => unpinned.keep(charged),
+            State::Running if report.attempt != 0 => {
+                unpinned.unfinished.insert(report.upload, Unfinished { reported: Instant::now(), sent, charged });
+            }
             State::Running | State::Ended => {
                 unpinned.running.insert(report.upload, (Instant::now(), needed));
             }
@@ -150,7 +205,13 @@ impl Meter {
             }
             let quota = limited(&facts.accounts, &name).and_then(|user| user.quota_bytes).unwrap_or(u64::MAX);
             let charged = charged_bytes(tallies.of(&Subject::User(name.clone())), storing);
-            let used = charged.saturating_sub(pin.size_bytes.saturating_mul(copies));
+            let own_names = || pin.owners.iter().filter(|owner| payer(owner) == name);
+            let waiting = cluster.successions.predecessors(&pin.cid);
+            let predecessors = freed(cluster, waiting, &name, |entry| entry.successor == pin.cid).await?;
+            let outgoing = own_names().flat_map(|owner| outgoing_versions(&facts.names, owner, &pin.cid)).collect();
+            let versions = freed(cluster, outgoing, &name, |entry| pin.owners.contains(&entry.user)).await?;
+            let staying = charged.saturating_sub(predecessors.max(versions));
+            let used = staying.saturating_sub(pin.size_bytes.saturating_mul(copies));
             let needed = bytes.saturating_mul(copies);
             match quota.checked_sub(used.saturating_add(needed)) {
                 Some(left) => verdict = Some(Ok(allowance(bytes, left, copies))),

@@ -21,6 +21,7 @@ pub mod shares;
 pub mod sites;
 #[cfg(test)]
 mod tests;
+pub mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
