@@ -106,10 +106,6 @@ pub fn changed_at(entry: &IndexedPin) -> i64 {
     entry.pin.as_ref().and_then(|pin| pin.timestamp).map_or(0, |time| time.seconds)
 }
 
-pub fn name(entry: &IndexedPin) -> &str {
-    entry.pin.as_ref().and_then(|pin| pin.options.as_ref()).map_or("", |options| &options.name)
-}
-
 pub fn metadata(entry: &IndexedPin) -> &[types::KeyValue] {
     entry.pin.as_ref().and_then(|pin| pin.options.as_ref()).map_or(&[], |options| &options.metadata)
 }

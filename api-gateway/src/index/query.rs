@@ -15,7 +15,7 @@ use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::KeyValue;
 
-use super::entry::{changed_at, metadata, name, peer_of, status_of};
+use super::entry::{changed_at, metadata, peer_of, status_of};
 
 /// Marks the beginning and the end of a name, so that both can be searched for. The beginning has two marks, because
 /// the database finds only texts of at least three letters.
@@ -43,14 +43,13 @@ const REPORTED: [TrackerStatus; 9] = [
 /// IDs of peers.
 pub type Peers = BTreeSet<Vec<u8>>;
 
+/// A pin without a name matches by the name of its uploaded file.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NameMatch {
     Whole(String),
     Beginning(String),
     /// The name contains this text, ignoring case.
     Part(String),
-    /// Like `Part`, but a pin without a name matches by the name of its uploaded file.
-    Label(String),
 }
 
 impl NameMatch {
@@ -60,17 +59,8 @@ impl NameMatch {
         all.into_iter().filter(|name| !name.text().is_empty()).collect()
     }
 
-    /// The name of a pin to which this condition applies.
-    fn compared_name<'a>(&self, entry: &'a IndexedPin) -> &'a str {
-        match self {
-            NameMatch::Label(_) => label_of(entry),
-            NameMatch::Whole(_) | NameMatch::Beginning(_) | NameMatch::Part(_) => name(entry),
-        }
-    }
-
     fn text(&self) -> &str {
-        let (NameMatch::Whole(text) | NameMatch::Beginning(text) | NameMatch::Part(text) | NameMatch::Label(text)) =
-            self;
+        let (NameMatch::Whole(text) | NameMatch::Beginning(text) | NameMatch::Part(text)) = self;
         text
     }
 }
@@ -122,7 +112,7 @@ impl Query {
         is_listed
             && self.since.is_none_or(|since| changed_at >= since)
             && self.until.is_none_or(|until| changed_at <= until)
-            && self.names.iter().all(|wanted| wanted.matches(wanted.compared_name(entry)))
+            && self.names.iter().all(|wanted| wanted.matches(label_of(entry)))
             && self.owner.as_ref().is_none_or(|owner| owners(entry).iter().any(|own| payer(own) == owner))
             && self.min_bytes.is_none_or(|min| size(entry).is_some_and(|size| size >= min))
             && self.max_bytes.is_none_or(|max| size(entry).is_some_and(|size| size <= max))
@@ -176,7 +166,7 @@ impl NameMatch {
         match self {
             NameMatch::Whole(text) => name == text,
             NameMatch::Beginning(text) => name.starts_with(text.as_str()),
-            NameMatch::Part(text) | NameMatch::Label(text) => name.to_lowercase().contains(&text.to_lowercase()),
+            NameMatch::Part(text) => name.to_lowercase().contains(&text.to_lowercase()),
         }
     }
 
@@ -185,7 +175,7 @@ impl NameMatch {
         let text = match self {
             NameMatch::Whole(text) => format!("{START}{text}{END}"),
             NameMatch::Beginning(text) => format!("{START}{text}"),
-            NameMatch::Part(text) | NameMatch::Label(text) => text.clone(),
+            NameMatch::Part(text) => text.clone(),
         };
         let letters: Vec<char> = searchable(&text).chars().collect();
         let Some(last) = letters.len().checked_sub(PART) else { return Vec::new() };

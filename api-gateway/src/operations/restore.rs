@@ -1,13 +1,12 @@
 //! Brings back pins, pin objects and users from a backup of the content.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt as _};
 use ipfs_unixfs::Block;
 use pinfold_common::channel::call;
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
-use pinfold_common::pin::{PinOptions, PinRequest};
+use pinfold_common::pin::PinRequest;
 use pinfold_common::pin_object::PinObjectLine;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
@@ -19,7 +18,7 @@ use super::{Operations, Permission, audit};
 use crate::auth::User;
 use crate::cluster::WRITE_DEADLINE;
 
-/// Maximum number of pins or pin objects in one request.
+/// Maximum number of pin objects in one request.
 const MAX_ITEMS: usize = 1000;
 
 impl Operations {
@@ -47,22 +46,8 @@ impl Operations {
         mut messages: impl Stream<Item = Result<api::RestorePinsRequest>> + Send + Unpin,
     ) -> Result<()> {
         let first = messages.try_next().await?.unwrap_or_default();
-        if !(1..=MAX_ITEMS).contains(&first.pins.len()) {
-            return Err(Error::invalid(format!("pins: the first message must have 1 to {MAX_ITEMS}")));
-        }
-        let options = first.pins[0].options.clone().unwrap_or_default();
-        let saved = first.pins.into_iter().map(|pin| Ok((cid_from_bytes(&pin.cid)?, pin)));
-        let params = AddParams {
-            pin: PinOptions {
-                replication_factor_min: options.replication_factor_min,
-                replication_factor_max: options.replication_factor_max,
-                ..PinOptions::default()
-            },
-            user_allocations: peers_from_bytes(&first.peers).map_err(|error| error.context("peers"))?,
-            expected_bytes: first.expected_bytes,
-            saved: Arc::new(saved.collect::<Result<_>>()?),
-            ..AddParams::default()
-        };
+        let peers = peers_from_bytes(&first.peers).map_err(|error| error.context("peers"))?;
+        let params = AddParams::for_restore(first.pins, peers, first.expected_bytes)?;
 
         let groups = futures::stream::iter([Ok(first.blocks)]);
         let groups = futures::StreamExt::chain(groups, messages.map_ok(|message| message.blocks));

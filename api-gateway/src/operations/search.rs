@@ -13,18 +13,21 @@ use pinfold_proto::api::pin_event::Kind;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
+use pinfold_proto::types::Pin;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Operations, Permission};
 use crate::auth::User;
 use crate::cluster::{Directory, fanout};
-use crate::index::{Peers, Query, Store};
+use crate::index::{NameMatch, Peers, Query, Store};
 
 /// Default number of pins on a page.
 const DEFAULT_LIMIT: u64 = 100;
 /// Maximum number of pins on a page.
 const MAX_LIMIT: u64 = 1_000;
+/// Maximum number of pages that are read to find the pins with one name.
+const MAX_NAMED_PAGES: usize = 100;
 /// Maximum number of events that are sent together.
 const MAX_EVENTS: usize = 256;
 /// Maximum time between two messages to a client that follows changes. Regular messages let clients and proxies
@@ -40,7 +43,50 @@ pub struct SearchPage {
     pub limit: u64,
 }
 
+/// The result of [`Operations::own_pins`].
+pub(super) struct OwnPins {
+    pub pins: Vec<Pin>,
+    /// False if recent changes or some pins may be missing.
+    is_certain: bool,
+}
+
 impl Operations {
+    /// Returns the user's own pins that lists show under this name, the newest first.
+    pub async fn named(&self, user: &User, name: &str) -> Result<Vec<Pin>> {
+        user.require(Permission::Read)?;
+        let found = self.own_pins(user, name, DEFAULT_LIMIT as usize).await?;
+        if !found.is_certain {
+            return Err(Error::unavailable(
+                "this peer cannot look up the names of pins now; try again, or use the CID",
+            ));
+        }
+        Ok(found.pins)
+    }
+
+    pub(super) async fn own_pins(&self, user: &User, name: &str, limit: usize) -> Result<OwnPins> {
+        let owner = user.requester().map(|requester| requester.user);
+        let query = Query { names: vec![NameMatch::Whole(name.to_owned())], owner: owner.clone(), ..Query::default() };
+        query.check()?;
+        let owner = owner.unwrap_or_default();
+        let is_own =
+            |pin: &Pin| pin.owners.contains(&owner) || (owner.is_empty() && pin.owners.is_empty() && pin.objects == 0);
+
+        let store = self.index.opened().await?;
+        let has_all_changes = store.has_pins_up_to(self.cluster.min_index()).await;
+        let mut pins = Vec::new();
+        let mut before = None;
+        for _ in 0..MAX_NAMED_PAGES {
+            let hits = store.search(&query, &Peers::new(), before, DEFAULT_LIMIT as usize).await?;
+            pins.extend(hits.entries.into_iter().filter_map(|entry| entry.pin).filter(is_own));
+            before = hits.next.filter(|_| pins.len() < limit);
+            if before.is_none() {
+                break;
+            }
+        }
+        pins.truncate(limit);
+        Ok(OwnPins { pins, is_certain: has_all_changes && before.is_none() })
+    }
+
     /// Searches the index. The result includes all changes made through this gateway, unless it is marked as stale.
     pub async fn search(&self, user: &User, query: &Query, page: SearchPage) -> Result<api::SearchReply> {
         user.require(Permission::Read)?;

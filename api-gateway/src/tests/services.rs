@@ -496,6 +496,17 @@ pub static FILE: LazyLock<StoredFile> = LazyLock::new(|| {
 impl Blocks for Connector {
     type GetStream = Stream<connector::BlockReply>;
 
+    async fn offer(&self, _: Request<connector::OfferCall>) -> Result<Response<connector::OfferReply>, Status> {
+        Err(Status::unimplemented("offers"))
+    }
+
+    async fn unfinished(
+        &self,
+        _: Request<connector::UnfinishedUploadCall>,
+    ) -> Result<Response<connector::UnfinishedUploadReply>, Status> {
+        Err(Status::unimplemented("unfinished uploads"))
+    }
+
     async fn pinned(&self, _: Request<connector::PinnedCall>) -> Result<Response<connector::PinnedReply>, Status> {
         Ok(Response::new(connector::PinnedReply {}))
     }

@@ -219,6 +219,10 @@ impl pins_server::Pins for PinsApi {
         Ok(Response::new(self.0.search(&user, &search_query(request)?, page).await?))
     }
 
+    async fn named(&self, request: Request<api::NamedRequest>) -> Result<Response<api::NamedReply>, Status> {
+        Ok(Response::new(api::NamedReply { pins: self.0.named(&user_of(&request)?, &request.get_ref().name).await? }))
+    }
+
     async fn watch(&self, request: Request<api::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let user = user_of(&request)?;
         let replies = self.0.watch(&user, &request.into_inner().after).await?;

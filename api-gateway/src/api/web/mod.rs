@@ -10,6 +10,7 @@ mod assets;
 mod choices;
 mod controls;
 mod cookies;
+mod files;
 mod layout;
 mod live;
 mod names;
@@ -164,6 +165,8 @@ impl Web {
             Page::Overview => overview::show(self, visitor).await,
             Page::Pins => pins::show_list(self, visitor, query).await,
             Page::Pin { cid } => pins::show_pin(self, visitor, cid).await,
+            Page::Files { cid } => files::show(self, visitor, cid, query).await,
+            Page::Changes { cid } => files::show_changes(self, visitor, cid, query).await,
             Page::Unpin { cid } => pins::show_removal(self, visitor, cid).await,
             Page::ChangeMany => pins::show_many(self, visitor, query).await,
             Page::Removed => pins::show_removed(self, visitor, query).await,

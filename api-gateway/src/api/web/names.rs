@@ -18,6 +18,7 @@ use pinfold_proto::types::{ConfigureName, MirrorPart, Name, NameVersion, Publish
 use super::Web;
 use super::add::{receive, upload_form};
 use super::controls::{Tone, bar, button, button_for, confirmation, input, require_confirmation, tag, token};
+use super::files::{changes_page, files_page};
 use super::layout::{Content, Pace, Section};
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
@@ -115,7 +116,10 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
         }
         @if !name.domains.is_empty() { p { "Also at " (name.domains.join(", ")) "." } }
         @if !name.versions.is_empty() {
-            @if let Some(url) = url { div.actions { a.button href=(url) { "Open" } } }
+            div.actions {
+                @if let Some(url) = url { a.button href=(url) { "Open" } }
+                a.button href=(files_page(&text::cid(current(&name)))) { "Browse the files" }
+            }
         }
         @for warning in text::warnings(&name) { p.notice.bad { (warning) } }
         (mirror)
@@ -159,10 +163,10 @@ fn version_table(name: &Name, publisher: Option<&Visitor>, now: Timestamp) -> Ma
                 }
                 tbody {
                     @if let Some(pending) = &name.pending {
-                        (version_row(pending, now, tag(Tone::Warning, "waits for its copies")))
+                        (version_row(pending, name.versions.first(), now, tag(Tone::Warning, "waits for its copies")))
                     }
                     @for (at, version) in name.versions.iter().enumerate() {
-                        (version_row(version, now, version_state(name, at, publisher)))
+                        (version_row(version, name.versions.get(at + 1), now, version_state(name, at, publisher)))
                     }
                 }
             }
@@ -197,11 +201,19 @@ fn rollback_button(visitor: &Visitor, name: &Name, version: &NameVersion) -> Mar
     button_for(visitor, &action, "Go back", &format!("to version {number}"), "", &[("version", &number)])
 }
 
-fn version_row(version: &NameVersion, now: Timestamp, state: Markup) -> Markup {
+fn version_row(version: &NameVersion, previous: Option<&NameVersion>, now: Timestamp, state: Markup) -> Markup {
     let cid = text::cid(&version.cid);
     html! {
         tr {
-            th scope="row" { a href={ (ROOT) "pins/" (cid) } { "Version " (version.number) } }
+            th scope="row" {
+                a href={ (ROOT) "pins/" (cid) } { "Version " (version.number) }
+                @if let Some(previous) = previous.filter(|previous| previous.kept) {
+                    " "
+                    a href=(changes_page(&text::cid(&previous.cid), &cid)) aria-label={ "Changes in version " (version.number) } {
+                        small { "changes" }
+                    }
+                }
+            }
             td.wide { code { (short(&cid)) } @if version.size_bytes > 0 { " " (size(version.size_bytes)) } }
             td {
                 (time(version.time.unwrap_or_default().into(), now))

@@ -23,6 +23,14 @@ pub enum Page<'a> {
     Name {
         name: &'a str,
     },
+    /// A folder of a pin.
+    Files {
+        cid: &'a str,
+    },
+    /// What distinguishes a pin from another one.
+    Changes {
+        cid: &'a str,
+    },
     Peers,
     Peer {
         peer: &'a str,
@@ -82,6 +90,8 @@ pub fn page(path: &str) -> Option<Page<'_>> {
         ["pins", "removed"] => Page::Removed,
         ["pins", cid] => Page::Pin { cid },
         ["pins", cid, "remove"] => Page::Unpin { cid },
+        ["pins", cid, "files"] => Page::Files { cid },
+        ["pins", cid, "changes"] => Page::Changes { cid },
         ["add"] => Page::Add,
         ["names"] => Page::Names,
         ["names", name] => Page::Name { name },

@@ -327,12 +327,17 @@ impl Store {
 
     /// Waits briefly for the index to contain the log up to `log_index`. Returns whether the index is up to date.
     pub async fn is_fresh(&self, log_index: u64) -> bool {
+        let has_pins = self.has_pins_up_to(log_index).await;
+        has_pins && self.shared.contacts.lock().values().all(|contact| *contact != Contact::Incomplete)
+    }
+
+    /// Like [`is_fresh`](Store::is_fresh), without the statuses.
+    pub async fn has_pins_up_to(&self, log_index: u64) -> bool {
         self.shared.wanted.send_replace(log_index);
         let mut progress = self.shared.progress.subscribe();
         let reached = progress.wait_for(|progress| progress.log_index >= log_index);
         let is_reached = tokio::time::timeout(FRESH_DEADLINE, reached).await.is_ok_and(|reached| reached.is_ok());
-        let is_complete = self.shared.contacts.lock().values().all(|contact| *contact != Contact::Incomplete);
-        is_reached && is_complete && self.shared.progress.borrow().caught_up
+        is_reached && self.shared.progress.borrow().caught_up
     }
 
     /// Returns up to `limit` changes after the number `after`, oldest first. Leaves out deletions up to the number

@@ -8,9 +8,7 @@ use std::time::Duration;
 use bstr::{BString, ByteSlice as _};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use ipfs_unixfs::{
-    Attributes, Block, CidFormat, DirectoryEntries, FileBuilder, MAX_UPLOAD_ROOTS, Node, Splitter, symlink,
-};
+use ipfs_unixfs::{Attributes, Block, CidFormat, FileBuilder, MAX_UPLOAD_ROOTS, Node, Splitter, TreeBuilder, symlink};
 use pinfold_common::ids::shorten;
 use pinfold_common::{Cid, Error, Result};
 
@@ -220,62 +218,54 @@ impl Importer<'_, '_> {
 
     /// Builds and reports the directories of the current top-level entry, or of the whole upload if it is wrapped.
     async fn finish_top_entry(&mut self) -> Result<()> {
-        // The directories that contain the current entry. The first one wraps all top-level entries.
         let attributes = self.params.stored_attributes(Attributes::default());
-        let mut open = vec![OpenDirectory::new(b"", attributes)];
+        let mut open = TreeBuilder::new(self.format, attributes);
         for (key, entry) in std::mem::take(&mut self.tree).into_entries() {
             let names: Vec<&[u8]> = names(&key).collect();
             let directories = match &entry {
                 Entry::File { .. } => &names[..names.len() - 1],
                 Entry::Directory(_) => &names[..],
             };
-            let is_open = |(open, name): &(&OpenDirectory, &&[u8])| open.name == **name;
-            let still_open = 1 + open[1..].iter().zip(directories).take_while(is_open).count();
-            while open.len() > still_open {
+            let still_open = open.names().zip(directories).take_while(|(open, name)| open == *name).count();
+            while open.depth() > still_open + 1 {
                 self.finish_innermost(&mut open).await?;
             }
-            open.extend(directories[still_open - 1..].iter().map(|name| OpenDirectory::new(name, attributes)));
-            for parent in open.iter_mut().take(names.len()).skip(still_open - 1) {
-                parent.had_entries = true;
-            }
-            let innermost = open.last_mut().unwrap_or_else(|| unreachable!("the wrapping directory is still open"));
+            directories[still_open..].iter().for_each(|name| open.open(name, attributes));
             match entry {
-                Entry::File { cid, dag_bytes } => innermost.entries.push(names[names.len() - 1], &cid, dag_bytes),
-                Entry::Directory(attributes) => innermost.attributes = *attributes,
+                Entry::File { cid, dag_bytes } => open.add(names[names.len() - 1], &cid, dag_bytes),
+                Entry::Directory(attributes) => open.set_attributes(*attributes),
             }
         }
-        let remaining = if self.params.wrap_with_directory { 0 } else { 1 };
-        while open.len() > remaining {
+        while open.depth() > self.root_depth() {
             self.finish_innermost(&mut open).await?;
         }
         Ok(())
     }
 
+    /// The number of directories that are open around a root.
+    fn root_depth(&self) -> usize {
+        if self.params.wrap_with_directory { 0 } else { 1 }
+    }
+
     /// Builds and reports the innermost open directory, and adds it to its parent directory.
-    async fn finish_innermost(&mut self, open: &mut Vec<OpenDirectory>) -> Result<()> {
-        let Some(OpenDirectory { name, entries, attributes, had_entries }) = open.pop() else { return Ok(()) };
-        // The first open directory wraps the top-level entries.
-        let root_depth = if self.params.wrap_with_directory { 0 } else { 1 };
-        let is_root = open.len() == root_depth;
-        if self.params.skip_empty_directories && !had_entries && !is_root {
+    async fn finish_innermost(&mut self, open: &mut TreeBuilder) -> Result<()> {
+        let Some(mut directory) = open.close() else { return Ok(()) };
+        let is_root = open.depth() == self.root_depth();
+        if self.params.skip_empty_directories && !directory.had_entries && !is_root {
             return Ok(());
         }
-        let parents = open.iter().skip(1).map(|parent| &parent.name);
-        let path = BString::from(bstr::join("/", parents.chain([&name])));
         let mut root = None;
-        for next in entries.into_blocks(self.format, attributes) {
-            let (block, node) = next.map_err(|error| error.context(shorten(&path.to_str_lossy())))?;
+        for next in directory.take_blocks() {
+            let (block, node) = next.map_err(|error| error.context(shorten(&directory.path.to_str_lossy())))?;
             self.upload.put(block).await?;
             root = Some(node);
         }
         let node = root.unwrap_or_else(|| unreachable!("a directory has at least one block"));
-        if let Some(parent) = open.last_mut() {
-            parent.entries.push(&name, &node.cid.to_bytes(), node.dag_bytes);
-        }
+        open.add(&directory.name, &node.cid.to_bytes(), node.dag_bytes);
         if is_root {
             self.add_root(node.cid)?;
         }
-        self.upload.added(path.to_string(), &node).await
+        self.upload.added(directory.path.to_string(), &node).await
     }
 
     async fn finish(mut self) -> Result<Vec<Cid>> {
@@ -284,21 +274,6 @@ impl Importer<'_, '_> {
         }
         self.finish_top_entry().await?;
         if self.roots.is_empty() { Err(Error::invalid("add: nothing to add")) } else { Ok(self.roots) }
-    }
-}
-
-/// A directory whose entries are being collected.
-struct OpenDirectory {
-    name: BString,
-    entries: DirectoryEntries,
-    attributes: Attributes,
-    /// Whether the upload had entries in it. As in Kubo, even directories count that are left out.
-    had_entries: bool,
-}
-
-impl OpenDirectory {
-    fn new(name: &[u8], attributes: Attributes) -> OpenDirectory {
-        OpenDirectory { name: name.into(), entries: DirectoryEntries::default(), attributes, had_entries: false }
     }
 }
 

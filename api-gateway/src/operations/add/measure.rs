@@ -5,6 +5,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use ipfs_unixfs::Block;
+use pinfold_common::names::{holding_name, payer};
 use pinfold_common::{Code, Result};
 use pinfold_proto::consensus::UploadedCall;
 use pinfold_proto::consensus::uploaded_call::State;
@@ -39,41 +40,64 @@ impl Size {
     }
 }
 
-/// Reports an upload to the leader. When it is dropped, the upload stops counting, unless its blocks were kept.
+/// Reports an upload to the leader. When it is dropped, the upload stops counting, unless its blocks were kept or it
+/// can be continued.
 pub(super) struct Meter {
     target: Arc<dyn Target>,
     report: UploadedCall,
     /// `None` before the first report, and [`NEVER`] if the user has no quota or the last report has been sent.
     report_at_bytes: Option<u64>,
+    reported_skipped_bytes: u64,
+    has_no_quota: bool,
 }
 
 impl Meter {
-    /// `copies` is -1 for all peers.
-    pub fn new(target: Arc<dyn Target>, user: String, copies: i32) -> Meter {
-        let report = UploadedCall { user, upload: RandomState::new().hash_one(0), copies, ..UploadedCall::default() };
-        Meter { target, report, report_at_bytes: None }
+    /// `owner` is a user or one of its names. `copies` is -1 for all peers. `key` is empty unless the upload can be
+    /// continued.
+    pub fn new(target: Arc<dyn Target>, owner: &str, copies: i32, key: &[u8]) -> Meter {
+        let random = RandomState::new().hash_one(0);
+        let (upload, attempt) = key.first_chunk().map_or((random, 0), |start| (u64::from_be_bytes(*start), random | 1));
+        let user = payer(owner).to_owned();
+        let name = holding_name(owner).unwrap_or_default().to_owned();
+        let report = UploadedCall { user, name, upload, attempt, copies, ..UploadedCall::default() };
+        Meter { target, report, report_at_bytes: None, reported_skipped_bytes: 0, has_no_quota: false }
+    }
+
+    pub fn may_have_quota(&self) -> bool {
+        !self.has_no_quota
+    }
+
+    /// Sets how much the upload holds without having sent it.
+    pub fn set_skipped(&mut self, bytes: u64) {
+        self.report.skipped_bytes = bytes;
     }
 
     /// Fails if the upload must stop.
     pub async fn report(&mut self, bytes: u64, state: State) -> Result<()> {
         let is_running = state == State::Running;
+        let has_skipped_much = self.report.skipped_bytes > self.reported_skipped_bytes + UNASKED_BYTES;
+        self.report.bytes = bytes;
         let is_due = match self.report_at_bytes {
             None => true,
             Some(NEVER) => false,
-            Some(limit) => !is_running || bytes > limit,
+            Some(limit) => !is_running || bytes > limit || has_skipped_much,
         };
         if !is_due {
             return Ok(());
         }
 
-        let report = UploadedCall { bytes, state: state.into(), ..self.report.clone() };
+        self.reported_skipped_bytes = self.report.skipped_bytes;
+        let report = UploadedCall { state: state.into(), ..self.report.clone() };
         let next_report = match self.target.report_upload(report).await {
             Err(error) if error.code == Code::OverQuota => {
                 self.report_at_bytes = Some(NEVER);
                 return Err(error);
             }
             Ok(_) | Err(_) if !is_running => NEVER,
-            Ok(limit) => limit,
+            Ok(limit) => {
+                self.has_no_quota = limit == NEVER;
+                limit
+            }
             Err(error) => {
                 tracing::debug!(%error, "cannot check the quota of an upload");
                 bytes.saturating_add(UNASKED_BYTES)
@@ -88,7 +112,8 @@ impl Drop for Meter {
     fn drop(&mut self) {
         if self.report_at_bytes.is_some_and(|limit| limit != NEVER) {
             let target = self.target.clone();
-            let report = UploadedCall { state: State::Ended.into(), ..self.report.clone() };
+            let state = if self.report.attempt == 0 { State::Ended } else { State::Running };
+            let report = UploadedCall { state: state.into(), ..self.report.clone() };
             // If this fails, the leader forgets the upload after a while.
             tokio::spawn(async move {
                 let _ = target.report_upload(report).await;

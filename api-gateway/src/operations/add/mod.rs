@@ -1,14 +1,17 @@
 //! Adds content: splits an upload into blocks like Kubo, sends the blocks to the peers that will hold them, and pins
 //! each top-level entry. consensus-svc chooses the peers.
 
+mod blocks;
 mod car;
 mod confirm;
 mod hash_only;
 mod importer;
 mod measure;
 mod memory;
+mod offered;
 mod params;
 mod pinning;
+mod placement;
 mod silence;
 mod sink;
 mod target;
@@ -30,9 +33,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
+pub use blocks::{BlockUpload, Uploaded};
 pub use importer::MAX_TARGET_BYTES;
+pub use ipfs_unixfs::LinkLimits;
 pub use memory::{Budget, MemoryLimits, Reservation};
-pub use params::{AddParams, Format, LinkLimits, WithoutRoots};
+pub use offered::{Notice, Part};
+pub use params::{AddParams, Format, WithoutRoots};
 pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 
@@ -169,6 +175,7 @@ impl Operations {
         F: Future<Output = ()> + Send + 'static,
     {
         let context = self.uploads.for_next_upload(&user);
+        let operations = self.clone();
         start(context, read, |context, input, output| async move {
             user.require(Permission::Pin)?;
             let mut params = params.await?;
@@ -177,6 +184,7 @@ impl Operations {
                 return add(&context, AddParams { no_pin: true, ..params }, input, output).await;
             }
             params.request_key = user.own_key(params.request_key);
+            operations.prefer_predecessor(&user, &mut params, "").await;
             let added = add(&context, params, input, output).await;
             let root = added.as_ref().map(|done| done.root.to_string()).unwrap_or_default();
             audit::record(&user, "add", &root, &added);
@@ -266,7 +274,7 @@ pub async fn restore(
         upload.put(block).await?;
     }
     if upload.allocations().is_empty() {
-        return Ok(Restored::WithoutBlocks(upload.choose_peers().await?.peers));
+        return Ok(Restored::WithoutBlocks(placement::choose_peers(context, params, &[]).await?.peers));
     }
     let roots = params.saved.keys().copied().collect();
     upload.finish(roots, Dag::Unknown).await?;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ipfs_unixfs::{Attributes, Chunker, CidFormat, HashFunction, Layout, Profile, Sharding};
+use ipfs_unixfs::{Attributes, Chunker, CidFormat, FormatOptions, Layout, LinkLimits, Profile, StoredAttributes};
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::pin::PinOptions;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::types::{Kept, Pin, Requester};
@@ -37,16 +38,6 @@ pub enum WithoutRoots {
     PinTop,
     /// Nothing, as in Kubo.
     PinNothing,
-}
-
-/// Limits on the number of links in a block. 0 stands for the default of the profile.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LinkLimits {
-    pub file: u32,
-    /// A directory with more entries is sharded.
-    pub directory: u32,
-    /// Number of children in a node of a sharded directory.
-    pub hamt_fanout: u32,
 }
 
 /// The options of one upload. `cid_version` and `hash` are validated by `add`, because IPFS Cluster reports errors in
@@ -93,6 +84,11 @@ pub struct AddParams {
     pub request_key: Vec<u8>,
     /// The approximate size, so that the upload goes to peers with enough space. 0 if it is unknown.
     pub expected_bytes: u64,
+    /// The holders of an earlier version, unless the user has chosen peers, and the size of that version.
+    pub preferred_peers: Vec<PeerId>,
+    pub present_bytes: u64,
+    /// Identifies an upload that can be continued, among those of all users; empty for others.
+    pub upload_key: Vec<u8>,
     /// For a restore: the pins of the roots, as they are in the backup.
     pub saved: Arc<BTreeMap<Cid, Pin>>,
     /// For a version of a name: the owner of the pin, in place of the user.
@@ -127,6 +123,9 @@ impl Default for AddParams {
             user_allocations: Vec::new(),
             request_key: Vec::new(),
             expected_bytes: 0,
+            preferred_peers: Vec::new(),
+            present_bytes: 0,
+            upload_key: Vec::new(),
             saved: Arc::default(),
             holder: None,
         }
@@ -134,49 +133,53 @@ impl Default for AddParams {
 }
 
 const DEFAULT_HASH: &str = "sha2-256";
+const MAX_RESTORED_PINS: usize = 1000;
 
 impl AddParams {
-    pub(super) fn cid_format(&self) -> Result<CidFormat> {
-        let hash = HashFunction::of_name(&self.hash)?;
-        let defaults = self.profile.format();
-        let version = match self.cid_version {
-            0 => defaults.version,
-            1 => cid::Version::V1,
-            other => return Err(Error::invalid(format!("bad CID Version: {other} is not 0 or 1"))),
-        };
-        if version == cid::Version::V0 && hash != HashFunction::SHA2_256 {
-            return Err(Error::invalid(format!("bad CID Version: 0 allows {DEFAULT_HASH} only, not {}", self.hash)));
+    /// For pins from a backup, which all have the same replication factors. `peers` are preferred.
+    pub fn for_restore(pins: Vec<Pin>, peers: Vec<PeerId>, expected_bytes: u64) -> Result<AddParams> {
+        if !(1..=MAX_RESTORED_PINS).contains(&pins.len()) {
+            return Err(Error::invalid(format!("pins: the first message must have 1 to {MAX_RESTORED_PINS}")));
         }
-        // Raw blocks cannot store attributes.
-        let keeps_attributes = self.preserve_mode || self.preserve_mtime || self.attributes != Attributes::default();
-        if keeps_attributes && self.raw_leaves == Some(true) {
-            let message = "raw-leaves can't be used with UnixFS metadata like mode or modification time";
-            return Err(Error::invalid(message));
-        }
-        let raw_leaves = self.raw_leaves.unwrap_or(version == cid::Version::V1 && !keeps_attributes);
+        let options = pins[0].options.clone().unwrap_or_default();
+        let saved = pins.into_iter().map(|pin| Ok((cid_from_bytes(&pin.cid)?, pin)));
+        Ok(AddParams {
+            pin: PinOptions {
+                replication_factor_min: options.replication_factor_min,
+                replication_factor_max: options.replication_factor_max,
+                ..PinOptions::default()
+            },
+            user_allocations: peers,
+            expected_bytes,
+            saved: Arc::new(saved.collect::<Result<_>>()?),
+            ..AddParams::default()
+        })
+    }
 
-        let or_default = |limit: u32, default: usize| if limit == 0 { default } else { limit as usize };
-        let sharding = Sharding {
-            max_entries: or_default(self.link_limits.directory, defaults.sharding.max_entries),
-            fanout: or_default(self.link_limits.hamt_fanout, defaults.sharding.fanout),
-            ..defaults.sharding
-        };
-        let max_file_links = or_default(self.link_limits.file, defaults.max_file_links);
-        let format = CidFormat { version, hash, raw_leaves, max_file_links, sharding };
-        format.check_shape()?;
-        Ok(format)
+    pub(super) fn cid_format(&self) -> Result<CidFormat> {
+        let AddParams { profile, cid_version, raw_leaves, link_limits, .. } = *self;
+        FormatOptions { profile, cid_version, hash: &self.hash, raw_leaves, link_limits, attributes: self.stored() }
+            .format()
+    }
+
+    fn stored(&self) -> StoredAttributes {
+        StoredAttributes {
+            preserve_mode: self.preserve_mode,
+            preserve_mtime: self.preserve_mtime,
+            fixed: self.attributes,
+        }
     }
 
     /// The attributes that this upload stores.
     pub(super) fn stored_attributes(&self, attributes: Attributes) -> Attributes {
-        let mode = if self.preserve_mode { attributes.mode } else { self.attributes.mode };
-        let mtime = if self.preserve_mtime { attributes.mtime } else { self.attributes.mtime };
-        Attributes { mode: mode.filter(|mode| *mode > 0), mtime }
+        self.stored().of(attributes)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ipfs_unixfs::HashFunction;
+
     use super::*;
 
     #[test]

@@ -25,6 +25,8 @@ pub(super) struct Pinning<'a> {
     /// Applies only to the last root, because the results of one key are stored together. Repeating the requests for the
     /// other roots does no harm.
     pub request_key: Vec<u8>,
+    /// The unfinished upload that the pins end; empty if there is none.
+    pub upload_key: &'a [u8],
     pub receivers: &'a [Receiver],
     /// Number of peers that must keep the content.
     pub min_copies: usize,
@@ -138,7 +140,7 @@ impl Pinning<'_> {
     /// Tells a peer that the roots are pinned. If that fails, its lease expires, and its pins wait for their next attempt.
     async fn report(&self, peer: PeerId, roots: &[Vec<u8>], index: u64, lease: u64) {
         for cids in roots.chunks(ROOTS_PER_REPORT) {
-            let report = PinnedCall { cids: cids.to_vec(), index, lease };
+            let report = PinnedCall { cids: cids.to_vec(), index, lease, upload: self.upload_key.to_vec() };
             if let Err(error) = self.target.report_pinned(peer, report).await {
                 tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
                 return;

@@ -11,6 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use ipfs_unixfs::Block;
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector;
+use pinfold_proto::connector::put_blocks::Ending;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -65,6 +66,9 @@ pub(super) struct Stored {
     /// Peers that were too slow. They fetch the rest when the content is pinned.
     pub left_behind: Vec<PeerId>,
     pub receivers: Vec<Receiver>,
+    /// Whether a receiver has found the content complete, and the size that it has found.
+    pub is_checked: bool,
+    pub dag_bytes: Option<u64>,
 }
 
 /// A peer that has stored all blocks.
@@ -86,8 +90,9 @@ struct Destination {
 }
 
 impl Sink {
-    pub fn open(context: &AddContext, peers: &[PeerId], min_destinations: usize) -> Sink {
-        let destinations = peers.iter().map(|peer| Destination::open(context, *peer)).collect();
+    /// `key` is empty unless the destinations are to keep the upload after an interruption.
+    pub fn open(context: &AddContext, peers: &[PeerId], min_destinations: usize, key: &[u8]) -> Sink {
+        let destinations = peers.iter().map(|peer| Destination::open(context, *peer, key)).collect();
         Sink {
             destinations,
             failed: Vec::new(),
@@ -126,6 +131,32 @@ impl Sink {
         Ok(())
     }
 
+    pub fn peers(&self) -> Vec<PeerId> {
+        self.destinations.iter().map(|destination| destination.peer).collect()
+    }
+
+    /// Goes on without the destinations that have not answered an offer.
+    pub fn leave_out(&mut self, mut failed: Vec<(PeerId, Error)>, mut slow: Vec<PeerId>) -> Result<()> {
+        let peers = self.peers();
+        failed.retain(|(peer, _)| peers.contains(peer));
+        slow.retain(|peer| peers.contains(peer));
+        self.destinations.retain(|one| !slow.contains(&one.peer) && failed.iter().all(|(peer, _)| *peer != one.peer));
+        self.left_behind.extend(slow);
+        for (peer, error) in failed {
+            self.drop_destination(peer, error);
+        }
+        self.check_enough(self.destinations.len())
+    }
+
+    /// Lets the destinations store the remaining blocks. Errors only mean that the next attempt sends more.
+    pub async fn interrupt(mut self) {
+        self.min_destinations = 1;
+        let _ = self.flush().await;
+        let _ = self.send(connector::PutBlocks { ending: Ending::Interrupted.into(), ..Default::default() }).await;
+        let sent_blocks = self.sent_blocks;
+        self.with_each(|destination| destination.finish(sent_blocks)).await;
+    }
+
     async fn flush(&mut self) -> Result<()> {
         let blocks = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
@@ -133,7 +164,7 @@ impl Sink {
             return Ok(());
         }
         self.sent_blocks += blocks.len() as u64;
-        self.send(connector::PutBlocks { blocks, roots: Vec::new() }).await
+        self.send(connector::PutBlocks { blocks, ..Default::default() }).await
     }
 
     async fn send(&mut self, batch: connector::PutBlocks) -> Result<()> {
@@ -181,25 +212,34 @@ impl Sink {
     }
 
     /// Sends the remaining blocks and the roots, and waits until all destinations have stored everything or failed.
-    pub async fn finish(mut self, roots: &[Cid]) -> Result<Stored> {
+    pub async fn finish(mut self, roots: &[Cid], ending: Ending) -> Result<Stored> {
         self.flush().await?;
         // Without roots, the destinations take the last block.
         if roots != self.last.as_slice() {
             for roots in roots.chunks(BATCH_ROOTS) {
                 let roots = roots.iter().map(Cid::to_bytes).collect();
-                self.send(connector::PutBlocks { blocks: Vec::new(), roots }).await?;
+                self.send(connector::PutBlocks { roots, ..Default::default() }).await?;
             }
+        }
+        if ending != Ending::Unchecked {
+            self.send(connector::PutBlocks { ending: ending.into(), ..Default::default() }).await?;
         }
         let sent_blocks = self.sent_blocks;
         let replies = self.with_each(|destination| destination.finish(sent_blocks)).await;
-        self.check_enough(replies.len())?;
+        // The client must know if it has to send more.
+        let is_incomplete = self.failed.iter().any(|(_, error)| error.code == Code::NotFound);
+        self.check_enough(replies.len())
+            .map_err(|error| if is_incomplete { Error::not_found(error.message) } else { error })?;
+
+        let is_checked = replies.iter().any(|(_, reply)| reply.complete == Some(true));
+        let dag_bytes = replies.iter().find_map(|(_, reply)| reply.dag_bytes);
         let receiver = |(peer, reply): (PeerId, connector::PutBlocksReply)| Receiver {
             peer,
             lease: reply.lease,
             is_unprotected: reply.unheld,
         };
         let receivers = replies.into_iter().map(receiver).collect();
-        Ok(Stored { failed: self.failed, left_behind: self.left_behind, receivers })
+        Ok(Stored { failed: self.failed, left_behind: self.left_behind, receivers, is_checked, dag_bytes })
     }
 
     fn drop_destination(&mut self, peer: PeerId, error: Error) {
@@ -234,8 +274,12 @@ pub(super) fn reasons(failed: &[(PeerId, Error)]) -> Error {
 }
 
 impl Destination {
-    fn open(context: &AddContext, peer: PeerId) -> Destination {
+    fn open(context: &AddContext, peer: PeerId, key: &[u8]) -> Destination {
         let (queue, batches) = mpsc::channel(QUEUE_BATCHES);
+        if !key.is_empty() {
+            // The queue is empty.
+            let _ = queue.try_send(connector::PutBlocks { upload: key.to_vec(), ..Default::default() });
+        }
         let target = context.target.clone();
         let stream = AbortOnDropHandle::new(tokio::spawn(async move { target.put(peer, batches).await }));
         Destination { peer, queue, stream, stall_deadline: context.stall_deadline, silences: context.silences.clone() }
@@ -259,6 +303,9 @@ impl Destination {
     async fn finish(self, sent_blocks: u64) -> Result<(PeerId, connector::PutBlocksReply), (PeerId, Error)> {
         let peer = self.peer;
         match self.answer().await {
+            Ok(reply) if reply.complete == Some(false) => {
+                Err((peer, Error::not_found("put blocks: some blocks below the root have not been sent")))
+            }
             Ok(reply) if reply.blocks == sent_blocks => Ok((peer, reply)),
             Ok(reply) => {
                 let stored = reply.blocks;

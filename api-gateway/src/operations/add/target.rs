@@ -9,7 +9,10 @@ use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
 use pinfold_common::peerset::PeerState;
 use pinfold_common::pin::{Pin, PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
-use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall};
+use pinfold_proto::connector::{
+    OfferCall, OfferReply, PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall, UnfinishedUploadCall,
+    UnfinishedUploadReply,
+};
 use pinfold_proto::consensus::{AllocateCall, PinCall, UploadedCall};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
@@ -65,6 +68,19 @@ pub trait Target: Send + Sync + 'static {
     async fn status(&self, peer: PeerId, cid: &Cid, min_index: u64) -> Result<PinInfo>;
     async fn pin(&self, request: PinRequest, request_key: Vec<u8>) -> Result<Pinned>;
 
+    async fn offer(&self, _peer: PeerId, _call: OfferCall, _deadline: Duration) -> Result<OfferReply> {
+        Ok(OfferReply::default())
+    }
+
+    async fn unfinished(
+        &self,
+        _peer: PeerId,
+        _call: UnfinishedUploadCall,
+        _deadline: Duration,
+    ) -> Result<UnfinishedUploadReply> {
+        Ok(UnfinishedUploadReply::default())
+    }
+
     /// Reads the first of these blocks from any peer, and as many of the next ones as that peer has.
     async fn read_blocks(&self, _cids: Vec<Cid>) -> Result<Vec<Verified>> {
         Err(Error::not_found("there are no peers to read from"))
@@ -115,6 +131,19 @@ impl Target for Cluster {
             Ok(reply) => Ok(reply.into_inner()),
             Err(status) => Err(explain(status).context(WHAT)),
         }
+    }
+
+    async fn offer(&self, peer: PeerId, request: OfferCall, deadline: Duration) -> Result<OfferReply> {
+        call("offer blocks", deadline, self.blocks_for_upload(&self.member(&peer)?).offer(traced(request))).await
+    }
+
+    async fn unfinished(
+        &self,
+        peer: PeerId,
+        request: UnfinishedUploadCall,
+        deadline: Duration,
+    ) -> Result<UnfinishedUploadReply> {
+        call("find an unfinished upload", deadline, self.blocks(&self.member(&peer)?).unfinished(traced(request))).await
     }
 
     async fn status(&self, peer: PeerId, cid: &Cid, min_index: u64) -> Result<PinInfo> {

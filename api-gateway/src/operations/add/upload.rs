@@ -4,10 +4,12 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use ipfs_unixfs::{Block, Node, Verified, is_identity};
-use pinfold_common::names::payer;
 use pinfold_common::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
+use pinfold_proto::connector::UnfinishedUploadCall;
+use pinfold_proto::connector::put_blocks::Ending;
 use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::types;
 use tokio::sync::mpsc;
@@ -15,15 +17,15 @@ use tokio::sync::mpsc;
 use super::measure::{Meter, Size};
 use super::memory::Budget;
 use super::pinning::Pinning;
+use super::placement::{Placement, place};
 use super::sink::{Sink, Stored};
-use super::target::Allocation;
 use super::{AddContext, AddParams, CarStats, Done, Event, Format};
 
 /// Timeout for a client that accepts no events.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
 
-/// Number of disks on which content for all peers must be before its upload succeeds, if so many peers can take it.
-const MIN_COPIES_IF_EVERYWHERE: usize = 2;
+/// Timeout for telling a peer that an upload has ended. Otherwise, the peer ends it after a day.
+const END_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Maximum number of top-level entries whose names go into their pins, and maximum length of such a name.
 const MAX_NAMES: usize = 1000;
@@ -34,6 +36,25 @@ const MAX_NAME_BYTES: usize = 255;
 pub(super) enum Dag {
     Complete,
     Unknown,
+    /// The upload fails if its destinations find a block missing. Kubo cannot tell.
+    ToBeChecked,
+}
+
+/// What is known about an upload when it has destinations.
+pub struct Opened {
+    pub holders: Vec<PeerId>,
+    /// Whether all destinations keep unfinished uploads, and whether they have this one.
+    pub can_continue: bool,
+    pub is_continued: bool,
+}
+
+/// What the destinations have said about an offer.
+#[derive(Default)]
+pub(super) struct Answers {
+    /// The size of the blocks that all of them have.
+    pub skipped_bytes: u64,
+    pub failed: Vec<(PeerId, Error)>,
+    pub slow: Vec<PeerId>,
 }
 
 pub(super) struct Upload<'a> {
@@ -46,7 +67,13 @@ pub(super) struct Upload<'a> {
     /// The destinations of the blocks, which are chosen when the first block arrives.
     open: Option<(Placement, Sink)>,
     no_pin: bool,
+    /// The key under which the destinations keep the upload. Empty if they do not.
+    key: Vec<u8>,
+    /// The peers that have some attempt of the upload.
+    keeping: Vec<PeerId>,
+    /// What has been sent, and what the destinations had already.
     size: Size,
+    skipped_bytes: u64,
     /// `None` before the first block, and if the upload has no user.
     meter: Option<Meter>,
     /// The names of the top-level entries.
@@ -62,7 +89,10 @@ impl<'a> Upload<'a> {
             pending_event: None,
             open: None,
             no_pin: params.no_pin,
+            key: Vec::new(),
+            keeping: Vec::new(),
             size: Size::default(),
+            skipped_bytes: 0,
             meter: None,
             names: HashMap::new(),
         }
@@ -77,10 +107,7 @@ impl<'a> Upload<'a> {
             return Ok(());
         }
         if self.open.is_none() {
-            let placement = self.allocate().await?;
-            self.meter = self.new_meter(&placement);
-            let sink = Sink::open(self.context, &placement.destinations, placement.min_destinations());
-            self.open = Some((placement, sink));
+            self.open().await?;
         }
         self.size.add(&block);
         if let Some(meter) = &mut self.meter {
@@ -103,7 +130,7 @@ impl<'a> Upload<'a> {
             0 => i32::try_from(placement.holders.len()).unwrap_or(i32::MAX),
             asked => asked,
         };
-        Some(Meter::new(self.context.target.clone(), payer(&owner.user).to_owned(), copies))
+        Some(Meter::new(self.context.target.clone(), &owner.user, copies, &self.key))
     }
 
     /// The user or the name that will own the pins.
@@ -118,36 +145,73 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// A backup is restored even if there are fewer peers than its pins ask for.
-    pub async fn choose_peers(&self) -> Result<Allocation> {
-        let params = self.params;
-        let allocate = async |options: PinOptions| {
-            self.context.target.allocate(&options, &params.user_allocations, params.expected_bytes).await
+    /// Chooses the destinations, and connects to them.
+    pub async fn open(&mut self) -> Result<Opened> {
+        let (placement, earlier) = place(self.context, self.params).await?;
+        let all_in = |peers: &[PeerId]| placement.destinations.iter().all(|peer| peers.contains(peer));
+        let opened = Opened {
+            holders: placement.holders.clone(),
+            can_continue: all_in(&earlier.able),
+            is_continued: all_in(&earlier.keeping),
         };
-        let may_have_fewer = !params.saved.is_empty() && params.pin.replication_factor_min > 1;
-        match allocate(self.options()).await {
-            Err(error) if may_have_fewer && matches!(error.code, Code::NotEnoughPeers | Code::StorageFull) => {
-                allocate(PinOptions { replication_factor_min: 1, ..self.options() }).await
-            }
-            allocated => allocated,
+        self.keeping = earlier.keeping;
+        if opened.can_continue {
+            self.key.clone_from(&self.params.upload_key);
+            self.keeping.retain(|peer| !placement.destinations.contains(peer));
+            self.keeping.extend(&placement.destinations);
+        }
+
+        self.meter = self.new_meter(&placement);
+        let sink = Sink::open(self.context, &placement.destinations, placement.min_destinations(), &self.key);
+        self.open = Some((placement, sink));
+        Ok(opened)
+    }
+
+    /// The destinations that have not failed or been left behind.
+    pub fn destinations(&self) -> Vec<PeerId> {
+        self.open.as_ref().map(|(_, sink)| sink.peers()).unwrap_or_default()
+    }
+
+    pub fn min_destinations(&self) -> usize {
+        self.open.as_ref().map_or(1, |(placement, _)| placement.min_destinations())
+    }
+
+    pub async fn take_answers(&mut self, answers: Answers) -> Result<()> {
+        self.skipped_bytes += answers.skipped_bytes;
+        if let Some(meter) = &mut self.meter {
+            meter.set_skipped(self.skipped_bytes);
+            meter.report(self.size.bytes, State::Running).await?;
+        }
+        match &mut self.open {
+            Some((_, sink)) => sink.leave_out(answers.failed, answers.slow),
+            None => Ok(()),
         }
     }
 
-    async fn allocate(&self) -> Result<Placement> {
-        let params = self.params;
-        let allocation = self.choose_peers().await?;
-        if allocation.peers.is_empty() {
-            return Err(Error::new(Code::NotEnoughPeers, "allocate peers for the upload: no peer can store blocks"));
+    pub fn name_roots(&mut self, mut names: HashMap<Cid, String>) {
+        names.retain(|_, name| name.len() <= MAX_NAME_BYTES);
+        self.names = names;
+    }
+
+    /// Lets the destinations store what has arrived, if the upload can be continued.
+    pub async fn interrupt(self) {
+        if let Some((_, sink)) = self.open.filter(|_| !self.key.is_empty()) {
+            sink.interrupt().await;
         }
-        if !params.local || self.context.target.is_witness() {
-            return Ok(Placement::on_all_holders(allocation));
+    }
+
+    /// Makes the peers give up all attempts of this upload.
+    pub async fn discard(&mut self) {
+        self.open = None;
+        if let Some(meter) = &mut self.meter {
+            let _ = meter.report(0, State::Ended).await;
         }
-        // This peer stores the blocks, so it also holds the pin, unless the user has chosen other peers.
-        let allocation = match params.user_allocations.is_empty() {
-            true => with_peer(allocation, self.context.own),
-            false => allocation,
-        };
-        Ok(Placement::on_one_peer(allocation, self.context.own))
+        self.end_unfinished(&self.keeping).await;
+    }
+
+    async fn end_unfinished(&self, peers: &[PeerId]) {
+        let call = UnfinishedUploadCall { upload: self.params.upload_key.clone(), end: true };
+        join_all(peers.iter().map(|peer| self.context.target.unfinished(*peer, call.clone(), END_DEADLINE))).await;
     }
 
     fn options(&self) -> PinOptions {
@@ -207,7 +271,7 @@ impl<'a> Upload<'a> {
     async fn store_and_pin(mut self, mut roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let options = self.options();
         let requester = self.owner().cloned();
-        let (Some((placement, sink)), Some(root)) = (self.open, roots.pop()) else {
+        let (Some((placement, sink)), Some(root)) = (self.open.take(), roots.pop()) else {
             return Err(Error::invalid("add: nothing to store"));
         };
         let mut seen = HashSet::from([root]);
@@ -223,21 +287,32 @@ impl<'a> Upload<'a> {
         {
             meter.report(self.size.bytes, State::Kept).await?;
         }
-        let Stored { mut failed, left_behind, receivers } = sink.finish(&[&roots[..], &[root]].concat()).await?;
+        let ending = match dag {
+            Dag::Complete | Dag::Unknown => Ending::Unchecked,
+            Dag::ToBeChecked if self.meter.as_ref().is_some_and(Meter::may_have_quota) => Ending::Measure,
+            Dag::ToBeChecked => Ending::Check,
+        };
+        let stored = sink.finish(&[&roots[..], &[root]].concat(), ending).await;
+        if stored.as_ref().is_err_and(|error| error.code == Code::StorageFull) {
+            self.discard().await;
+        }
+        let Stored { mut failed, left_behind, receivers, is_checked, dag_bytes } = stored?;
         if self.no_pin {
+            self.end_unfinished(&self.keeping).await;
             failed.extend(left_behind.into_iter().map(|peer| (peer, Error::unavailable("the peer was too slow"))));
             return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed), car: CarStats::default() });
         }
 
-        let complete = dag == Dag::Complete;
+        let complete = dag == Dag::Complete || is_checked;
         // Without a measurement, the first complete copy tells the size: several roots may share blocks, and a CAR file
         // may have too many.
-        let measured = complete && roots.is_empty() && self.params.format == Format::Unixfs && self.size.is_exact();
+        let is_counted =
+            dag == Dag::Complete && roots.is_empty() && self.params.format == Format::Unixfs && self.size.is_exact();
         let upload = types::Upload {
             receivers: receivers.iter().map(|receiver| receiver.peer.to_bytes()).collect(),
             complete,
-            measured,
-            size_bytes: self.size.bytes / (roots.len() as u64 + 1),
+            measured: is_counted || dag_bytes.is_some(),
+            size_bytes: dag_bytes.unwrap_or((self.size.bytes + self.skipped_bytes) / (roots.len() as u64 + 1)),
             file_name: String::new(),
         };
         // A wrapping folder has no name, so it gets that of its only entry.
@@ -266,12 +341,24 @@ impl<'a> Upload<'a> {
             target: self.context.target.as_ref(),
             request: &request_of,
             request_key: self.params.request_key.clone(),
+            upload_key: &self.key,
             receivers: &receivers,
             min_copies: placement.min_destinations(),
         };
         let pinned = pinning.run(&roots, root).await;
+        let may_be_repeated = |error: &Error| error.code.is_retryable() || error.code == Code::OutcomeUnknown;
+        match &pinned {
+            Err(error) if may_be_repeated(error) && !self.key.is_empty() => return Err(error.clone()),
+            Err(_) => self.end_unfinished(&self.keeping).await,
+            // The receivers have learnt it with the pin.
+            Ok(_) => {
+                let is_other = |peer: &&PeerId| receivers.iter().all(|receiver| receiver.peer != **peer);
+                self.end_unfinished(&self.keeping.iter().filter(is_other).copied().collect::<Vec<_>>()).await;
+            }
+        }
         if let Some(meter) = &mut self.meter {
             // Without a pin, the blocks stay until their lease ends. The result of the pin is the more useful error.
+            meter.set_skipped(0);
             let state = if pinned.is_ok() { State::Ended } else { State::Kept };
             let _ = meter.report(self.size.bytes, state).await;
         }
@@ -289,98 +376,4 @@ impl<'a> Upload<'a> {
 
 fn with_messages(failed: Vec<(PeerId, Error)>) -> Vec<(PeerId, String)> {
     failed.into_iter().map(|(peer, error)| (peer, error.message)).collect()
-}
-
-/// The peers that receive the blocks and the pin of an upload.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Placement {
-    /// The peers to which the blocks are sent.
-    destinations: Vec<PeerId>,
-    /// The peers that will hold the pin.
-    holders: Vec<PeerId>,
-    is_everywhere: bool,
-    /// Minimum number of copies.
-    min_copies: usize,
-}
-
-impl Placement {
-    /// Sends the blocks to every holder.
-    fn on_all_holders(allocation: Allocation) -> Placement {
-        Placement { destinations: allocation.peers.clone(), ..Placement::of(allocation) }
-    }
-
-    /// Sends the blocks only to `own`. The other holders fetch them later.
-    fn on_one_peer(allocation: Allocation, own: PeerId) -> Placement {
-        Placement { destinations: vec![own], ..Placement::of(allocation) }
-    }
-
-    fn of(allocation: Allocation) -> Placement {
-        Placement {
-            destinations: Vec::new(),
-            holders: allocation.peers,
-            is_everywhere: allocation.everywhere,
-            min_copies: usize::try_from(allocation.replication_factor_min).unwrap_or(0),
-        }
-    }
-
-    /// Minimum number of destinations that must store all blocks. A local upload has only one.
-    fn min_destinations(&self) -> usize {
-        let wanted = if self.is_everywhere { MIN_COPIES_IF_EVERYWHERE } else { self.min_copies };
-        wanted.clamp(1, self.destinations.len().max(1))
-    }
-
-    /// The allocations of the pin: all holders that did not fail, or none for content that is pinned everywhere.
-    fn allocations(&self, failed: &[PeerId]) -> Vec<PeerId> {
-        if self.is_everywhere {
-            return Vec::new();
-        }
-        self.holders.iter().filter(|peer| !failed.contains(peer)).copied().collect()
-    }
-}
-
-/// Makes sure that `peer` is in the allocation, by replacing the last peer if necessary.
-fn with_peer(mut allocation: Allocation, peer: PeerId) -> Allocation {
-    if !allocation.peers.contains(&peer) {
-        allocation.peers.pop();
-        allocation.peers.push(peer);
-    }
-    allocation
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn allocation(peers: &[PeerId], min: i32) -> Allocation {
-        Allocation { peers: peers.to_vec(), everywhere: min < 0, replication_factor_min: min }
-    }
-
-    #[test]
-    fn failed_destinations_get_no_pin() {
-        let peers: Vec<PeerId> = (0..3).map(|_| PeerId::random()).collect();
-        let two = Placement::on_all_holders(allocation(&peers, 2));
-        assert_eq!(two.allocations(&[]), peers);
-        assert_eq!(two.allocations(&[peers[0]]), [peers[1], peers[2]]);
-        let everywhere = Placement::on_all_holders(allocation(&peers, -1));
-        assert_eq!(everywhere.destinations, peers);
-        assert!(everywhere.allocations(&[peers[0]]).is_empty());
-    }
-
-    #[test]
-    fn content_for_all_peers_needs_two_disks_if_there_are_two() {
-        let peers: Vec<PeerId> = (0..3).map(|_| PeerId::random()).collect();
-        let needed = |count: usize, min| Placement::on_all_holders(allocation(&peers[..count], min)).min_destinations();
-        assert_eq!([needed(1, -1), needed(2, -1), needed(3, -1), needed(3, 1), needed(3, 3)], [1, 2, 2, 1, 3]);
-        assert_eq!(Placement::on_one_peer(allocation(&peers, -1), peers[0]).min_destinations(), 1);
-    }
-
-    #[test]
-    fn a_local_upload_is_always_allocated_to_this_peer() {
-        let peers: Vec<PeerId> = (0..2).map(|_| PeerId::random()).collect();
-        let own = PeerId::random();
-        let forced = Placement::on_one_peer(with_peer(allocation(&peers, 1), own), own);
-        assert_eq!(forced.destinations, [own]);
-        assert_eq!(forced.allocations(&[]), [peers[0], own]);
-        assert_eq!(with_peer(allocation(&peers, 1), peers[0]).peers, peers);
-    }
 }

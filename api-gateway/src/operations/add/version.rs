@@ -27,6 +27,7 @@ pub async fn params(cluster: &Cluster, name: &Name) -> Result<AddParams> {
         [] => None,
         cid => cluster.get(cid.to_vec(), Consistency::Local).await?.pin,
     };
+    let previous = previous.unwrap_or_default();
     let pin = PinOptions {
         name: name.name.clone(),
         replication_factor_min: name.replication_factor_min,
@@ -38,7 +39,8 @@ pub async fn params(cluster: &Cluster, name: &Name) -> Result<AddParams> {
         profile: Profile::V1Of2025,
         chunker: Profile::V1Of2025.chunker("")?,
         holder: Some(holder(name)),
-        user_allocations: peers_from_bytes(&previous.unwrap_or_default().allocations)?,
+        preferred_peers: peers_from_bytes(&previous.allocations)?,
+        present_bytes: previous.size_bytes,
         ..AddParams::default()
     })
 }

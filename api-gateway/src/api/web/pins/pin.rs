@@ -21,6 +21,7 @@ use super::removed::{history, restore_button};
 use crate::api::web::Web;
 use crate::api::web::choices::{copies_field, expiry_field, name_field};
 use crate::api::web::controls::{Tone, button, tag, token};
+use crate::api::web::files::{changes_page, files_page};
 use crate::api::web::layout::{Content, Pace, Section};
 use crate::api::web::routes::ROOT;
 use crate::api::web::text::{count, sentence, short, size, time};
@@ -52,6 +53,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let options = entry.as_ref().and_then(|pin| pin.options.clone()).unwrap_or_default();
     let name = entry.as_ref().map_or("", pin::label);
     let title = if name.is_empty() { short(&cid.to_string()) } else { name.to_owned() };
+    let previous = previous_version(web, visitor, &cid, name).await;
     let now = Timestamp::now();
     let is_complete = peers.iter().all(|peer| status_of(peer) == TrackerStatus::Pinned);
     let markup = html! {
@@ -63,7 +65,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
                 (situation(&wanted(Some(pin), &peers)))
                 div.columns {
                     (copies_card(&peers, &options, now))
-                    (details(web, visitor, &cid, pin, &peers, now)?)
+                    (details(web, visitor, &cid, pin, &peers, previous.as_deref(), now)?)
                 }
             }
             None => {
@@ -93,6 +95,16 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     // progress of downloads.
     let pace = if is_complete { Pace::WithPins } else { Pace::Always };
     Ok(Content { title, section: Section::Pins, pace, markup })
+}
+
+/// The CID of the pin that the visitor has added under the same name before this one.
+async fn previous_version(web: &Web, visitor: &Visitor, cid: &Cid, name: &str) -> Option<String> {
+    if name.is_empty() {
+        return None;
+    }
+    let pins = web.operations.named(&visitor.user, name).await.ok()?;
+    let previous = pins.iter().skip_while(|pin| pin.cid != cid.to_bytes()).nth(1)?;
+    Some(pinfold_common::names::text::cid(&previous.cid))
 }
 
 /// Reads the status of each copy from this peer's index, because asking all peers would delay the page if one of them
@@ -231,6 +243,7 @@ fn details(
     cid: &Cid,
     pin: &types::Pin,
     peers: &[PeerStatus],
+    previous: Option<&str>,
     now: Timestamp,
 ) -> Result<Markup> {
     let options = pin.options.clone().unwrap_or_default();
@@ -243,6 +256,11 @@ fn details(
             dl {
                 dt { "Size" }
                 dd { (pin_size(pin)) }
+                dt { "Files" }
+                dd {
+                    a href=(files_page(&cid.to_string())) { "Browse" }
+                    @if let Some(previous) = previous { " · " a href=(changes_page(previous, &cid.to_string())) { "Changes" } }
+                }
                 @if !pin.file_name.is_empty() { dt { "Uploaded as" } dd { (pin.file_name) } }
                 dt { "Expires" }
                 dd {

@@ -166,7 +166,7 @@ impl Search {
             words(&self.text).into_iter().partition(|word| is_metadata(word));
         let entries = entries.iter().filter_map(|word| word.split_once('='));
         SearchQuery {
-            names: names.into_iter().map(NameMatch::Label).collect(),
+            names: names.into_iter().map(NameMatch::Part).collect(),
             metadata: entries.map(|(key, value)| KeyValue { key: key.to_owned(), value: value.to_owned() }).collect(),
             statuses: self.show.statuses(),
             peer: self.peer.map(|peer| peer.to_bytes()),
@@ -238,7 +238,7 @@ mod tests {
     fn words_with_an_equals_sign_search_metadata_and_all_others_the_name() {
         let search = parse("q=+summer+team%3Dweb++photos+&show=failed&until=5");
         let query = search.query();
-        assert_eq!(query.names, ["summer", "photos"].map(|word| NameMatch::Label(word.to_owned())));
+        assert_eq!(query.names, ["summer", "photos"].map(|word| NameMatch::Part(word.to_owned())));
         assert_eq!(query.metadata, [KeyValue { key: "team".to_owned(), value: "web".to_owned() }]);
         assert!(query.statuses.matches(TrackerStatus::PinError) && !query.statuses.matches(TrackerStatus::Pinned));
         assert_eq!(query.until, Some(5));
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn quotes_keep_words_together() {
         let query = parse("q=team%3D%22web+design%22+%22summer+photos%22+%22still+open").query();
-        assert_eq!(query.names, ["summer photos", "still open"].map(|text| NameMatch::Label(text.to_owned())));
+        assert_eq!(query.names, ["summer photos", "still open"].map(|text| NameMatch::Part(text.to_owned())));
         assert_eq!(query.metadata, [KeyValue { key: "team".to_owned(), value: "web design".to_owned() }]);
         assert!(parse("q=%22%22").is_everything());
     }

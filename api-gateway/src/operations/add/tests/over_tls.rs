@@ -11,9 +11,9 @@ use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
 use pinfold_common::server;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
-use pinfold_proto::connector::PinnedReply;
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
 use pinfold_proto::connector::{BlockReply, GetBlocks};
+use pinfold_proto::connector::{OfferCall, OfferReply, PinnedReply, UnfinishedUploadCall, UnfinishedUploadReply};
 use pinfold_proto::consensus::pins_server::{Pins, PinsServer};
 use pinfold_proto::consensus::*;
 use pinfold_proto::types;
@@ -55,6 +55,14 @@ impl Drop for OpenStream {
 #[tonic::async_trait]
 impl Blocks for Connector {
     type GetStream = stream::Empty<Result<BlockReply, Status>>;
+
+    async fn offer(&self, _: Request<OfferCall>) -> Result<Response<OfferReply>, Status> {
+        Err(Status::unimplemented("offers"))
+    }
+
+    async fn unfinished(&self, _: Request<UnfinishedUploadCall>) -> Result<Response<UnfinishedUploadReply>, Status> {
+        Err(Status::unimplemented("unfinished uploads"))
+    }
 
     async fn pinned(&self, _: Request<PinnedCall>) -> Result<Response<PinnedReply>, Status> {
         Ok(Response::new(PinnedReply {}))

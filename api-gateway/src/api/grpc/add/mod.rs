@@ -1,30 +1,26 @@
 //! Implements the gRPC service `pinfold.api.v1.Add`.
 
+mod messages;
+mod upload;
+
 use std::future::ready;
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use ipfs_unixfs::{Attributes, Layout, MAX_MODE, MAX_NANOSECONDS, Mtime, Profile};
-use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
-use pinfold_common::pin::{MAX_USER_ALLOCATIONS, PinOptions};
+use pinfold_common::ids::peers_to_bytes;
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::add_reply::Reply;
 use pinfold_proto::api::add_request::Part;
 use pinfold_proto::api::{self, add_server, entry};
-use pinfold_proto::types;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{check_key, user_of};
+use self::messages::{STALL_DEADLINE, attributes, done, params};
+use super::user_of;
 use crate::operations::Operations;
-use crate::operations::add::{
-    AddParams, Done, Event, Format, Input, LinkLimits, RunningUpload, WithoutRoots, clean_name,
-};
+use crate::operations::add::{Event, Input, RunningUpload, clean_name};
 
-/// Timeout for a client that sends no data.
-const STALL_DEADLINE: Duration = Duration::from_secs(120);
 /// Maximum size of the data in one message.
 const MAX_DATA_BYTES: usize = 1024 * 1024;
 
@@ -44,6 +40,16 @@ impl add_server::Add for AddApi {
         let params = params(options)?;
         Ok(Response::new(replies(self.0.start_add(user, ready(Ok(params)), |inputs| feed(parts, inputs)))))
     }
+
+    type UploadStream = upload::Replies;
+
+    async fn upload(
+        &self,
+        request: Request<Streaming<api::UploadRequest>>,
+    ) -> Result<Response<upload::Replies>, Status> {
+        let user = user_of(&request)?;
+        Ok(Response::new(upload::run(self.0.clone(), user, request.into_inner()).await?))
+    }
 }
 
 fn replies(running: RunningUpload) -> BoxStream<'static, Result<api::AddReply, Status>> {
@@ -52,8 +58,8 @@ fn replies(running: RunningUpload) -> BoxStream<'static, Result<api::AddReply, S
         if let Some(event) = running.events.recv().await {
             return Some((Ok(reply(reply_of_event(event))), Some(running)));
         }
-        let done = running.finish().await;
-        Some((done.map(|done| reply(reply_of_done(done))).map_err(Status::from), None))
+        let finished = running.finish().await;
+        Some((finished.map(|finished| reply(Reply::Done(done(finished)))).map_err(Status::from), None))
     });
     replies.boxed()
 }
@@ -72,80 +78,6 @@ fn reply_of_event(event: Event) -> Reply {
         }),
         Event::Progress { name, bytes } => Reply::Progress(api::Progress { name, bytes }),
     }
-}
-
-fn reply_of_done(done: Done) -> Reply {
-    let failed = done.failed.into_iter().map(|(peer, error)| api::FailedDestination { peer: peer.to_bytes(), error });
-    Reply::Done(api::Done { pin: done.pin.map(Into::into), root: done.root.to_bytes(), failed: failed.collect() })
-}
-
-fn params(options: api::AddOptions) -> Result<AddParams> {
-    check_key(&options.request_key)?;
-    if options.user_allocations.len() > MAX_USER_ALLOCATIONS {
-        return Err(Error::invalid(format!("user_allocations: more than {MAX_USER_ALLOCATIONS}")));
-    }
-    let (pin, kept) = pin_options(options.pin.unwrap_or_default())?;
-    let profile = Profile::parse(&options.profile)?;
-    Ok(AddParams {
-        holder: None,
-        expected_bytes: options.expected_bytes,
-        saved: Default::default(),
-        profile,
-        link_limits: LinkLimits {
-            file: options.max_file_links,
-            directory: options.max_directory_links,
-            hamt_fanout: options.max_hamt_fanout,
-        },
-        layout: Layout::parse(&options.layout)?,
-        chunker: profile.chunker(&options.chunker)?,
-        raw_leaves: options.raw_leaves_set.then_some(options.raw_leaves),
-        cid_version: options.cid_version,
-        hash: options.hash,
-        wrap_with_directory: options.wrap_with_directory,
-        preserve_mode: options.preserve_mode,
-        preserve_mtime: options.preserve_mtime,
-        attributes: attributes(options.mode, options.mtime)?,
-        skip_empty_directories: options.skip_empty_directories,
-        silent: false,
-        progress_has_paths: false,
-        only_hash: options.only_hash,
-        without_roots: WithoutRoots::PinTop,
-        no_pin: options.no_pin,
-        local: options.local,
-        progress: options.progress,
-        format: Format::parse(&options.format)?,
-        pin,
-        kept,
-        user_allocations: peers_from_bytes(&options.user_allocations)?,
-        request_key: options.request_key,
-    })
-}
-
-/// Converts the options of the root's pin. If the content is already pinned, options that are absent keep their current
-/// values.
-fn pin_options(options: api::RootPinOptions) -> Result<(PinOptions, types::Kept)> {
-    let kept = types::Kept {
-        // An upload is always pinned recursively.
-        max_depth: false,
-        inherit: false,
-        replication_factor_min: options.replication_factor_min.is_none(),
-        replication_factor_max: options.replication_factor_max.is_none(),
-        name: options.name.is_none(),
-        shard_size_bytes: true,
-        metadata: true,
-        expire_at: options.expire_at_seconds.is_none(),
-        origins: options.origins.is_empty() && !options.clear_origins,
-    };
-    let options = types::PinOptions {
-        replication_factor_min: options.replication_factor_min.unwrap_or_default(),
-        replication_factor_max: options.replication_factor_max.unwrap_or_default(),
-        name: options.name.unwrap_or_default(),
-        metadata: options.metadata,
-        expire_at_seconds: options.expire_at_seconds.unwrap_or_default(),
-        origins: options.origins,
-        ..types::PinOptions::default()
-    };
-    Ok((options.try_into()?, kept))
 }
 
 async fn next_part(parts: &mut Streaming<api::AddRequest>) -> Result<Option<Part>> {
@@ -243,22 +175,10 @@ fn exact_bytes(raw: &[u8], text: &str) -> Vec<u8> {
     if raw.is_empty() { text.as_bytes().to_vec() } else { raw.to_vec() }
 }
 
-fn attributes(mode: u32, mtime: Option<api::Mtime>) -> Result<Attributes> {
-    if mode > MAX_MODE {
-        return Err(Error::invalid(format!("mode: {mode:o}, at most {MAX_MODE:o} allowed")));
-    }
-    let mtime = mtime.map(|time| Mtime { seconds: time.seconds, nanoseconds: time.nanoseconds });
-    if let Some(time) = mtime.filter(|time| time.nanoseconds > MAX_NANOSECONDS) {
-        return Err(Error::invalid(format!(
-            "mtime: {} nanoseconds, at most {MAX_NANOSECONDS} allowed",
-            time.nanoseconds
-        )));
-    }
-    Ok(Attributes { mode: Some(mode).filter(|mode| *mode > 0), mtime })
-}
-
 #[cfg(test)]
 mod tests {
+    use ipfs_unixfs::{Attributes, Mtime};
+
     use super::*;
 
     fn entry(path: &str, kind: entry::Kind) -> Part {
