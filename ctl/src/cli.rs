@@ -122,15 +122,8 @@ impl std::fmt::Display for ContentPath {
     }
 }
 
-#[derive(Clone, Debug)]
-pub struct CidArg(pub Cid);
-
-impl std::str::FromStr for CidArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<CidArg, String> {
-        to_cid(text).map(CidArg).map_err(|error| error.message)
-    }
+pub fn cid(text: &str) -> Result<Cid, String> {
+    to_cid(text).map_err(|error| error.message)
 }
 
 pub fn duration(text: &str) -> Result<Duration, String> {

@@ -1,5 +1,6 @@
 //! Connects to the gateway's gRPC API, and maps failures to the exit codes of `ipfs-cluster-ctl`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -137,16 +138,25 @@ pub struct Client {
     pub host: String,
     channel: Channel,
     credentials: Credentials,
+    global: Arc<Global>,
 }
 
 impl Client {
     /// Connects to the first address that responds.
     pub async fn connect(global: &Global) -> Outcome<Client> {
-        let credentials = Credentials::read(global)?;
+        Client::connect_as(Arc::new(global.clone()), Credentials::read(global)?).await
+    }
+
+    /// Returns a new connection, which may lead to another one of the addresses.
+    pub async fn reconnect(&self) -> Outcome<Client> {
+        Client::connect_as(self.global.clone(), self.credentials.clone()).await
+    }
+
+    async fn connect_as(global: Arc<Global>, credentials: Credentials) -> Outcome<Client> {
         let mut problems = Vec::new();
         for host in &global.host {
-            match Client::connect_to(global, host).await {
-                Ok((host, channel)) => return Ok(Client { host, channel, credentials }),
+            match Client::connect_to(&global, host).await {
+                Ok((host, channel)) => return Ok(Client { host, channel, credentials, global }),
                 Err(Failure::Network(problem)) => problems.push(problem),
                 Err(failure) => return Err(failure),
             }

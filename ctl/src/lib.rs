@@ -7,6 +7,7 @@ pub mod client;
 pub mod commands;
 pub mod content;
 pub mod local;
+mod named;
 pub mod output;
 pub mod peer_names;
 mod program;

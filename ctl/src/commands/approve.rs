@@ -8,8 +8,8 @@ use pinfold_proto::types::HeldUnpin;
 use pinfold_proto::types::held_unpin::Cause;
 use serde_json::json;
 
-use crate::cli::CidArg;
 use crate::cli::Encoding;
+
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
 use crate::peer_names::PeerArg;
@@ -22,7 +22,8 @@ const MAX_CIDS_PER_REQUEST: usize = 1000;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Approve {
     /// Approve the removal of these CIDs. Without CIDs or --all, the command only lists the removals that need approval
-    pub cids: Vec<CidArg>,
+    #[arg(value_parser = crate::cli::cid)]
+    pub cids: Vec<pinfold_common::Cid>,
     /// Approve all unpin operations that need approval
     #[arg(long, conflicts_with = "cids")]
     pub all: bool,
@@ -36,7 +37,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Approve) -> Out
     if !arguments.all && arguments.cids.is_empty() {
         return list(client, encoding, peer).await;
     }
-    let cids: Vec<Vec<u8>> = arguments.cids.iter().map(|cid| cid.0.to_bytes()).collect();
+    let cids: Vec<Vec<u8>> = arguments.cids.iter().map(|cid| cid.to_bytes()).collect();
     let chunks: Vec<&[Vec<u8>]> = if arguments.all { vec![&[]] } else { cids.chunks(MAX_CIDS_PER_REQUEST).collect() };
     let mut totals: BTreeMap<(String, String), (u64, String)> = BTreeMap::new();
     for cids in chunks {

@@ -6,11 +6,12 @@ use futures::TryStreamExt as _;
 use ipfs_unixfs::EntityKind;
 use ipfs_unixfs::content::read_file;
 
-use crate::cli::ContentPath;
 use crate::client::{Client, Failure, Outcome};
 use crate::content::{ClusterBlocks, explain, resolve};
+use crate::named::ContentArg;
 
-pub async fn run(client: &Client, path: &ContentPath) -> Outcome {
+pub async fn run(client: &Client, named: &ContentArg) -> Outcome {
+    let path = &named.resolve(client).await?;
     let blocks = ClusterBlocks::new(client);
     let (_, entity) = resolve(&blocks, path).await?;
     let refused = |why: &str| Err(Failure::local(format!("reading {path}"), why));

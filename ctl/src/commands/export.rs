@@ -10,27 +10,29 @@ use pinfold_common::partial_file::PartialFile;
 use crate::cli::ContentPath;
 use crate::client::{Client, Failure, Outcome};
 use crate::content::{ClusterBlocks, explain, resolve};
+use crate::named::ContentArg;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Export {
-    /// CID of the content, or a path such as <cid>/photos
-    pub path: ContentPath,
+    /// CID or name of the content, or a path such as <cid>/photos
+    pub path: ContentArg,
     /// Write to this file instead of standard output. The file appears only when the export is complete
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
 }
 
 pub async fn run(client: &Client, arguments: Export) -> Outcome {
+    let path = arguments.path.resolve(client).await?;
     let Some(output) = &arguments.output else {
         let mut out = std::io::stdout().lock();
         if out.is_terminal() {
             return Err(Failure::local("exporting", "a CAR file is binary; use --output FILE, or redirect the output"));
         }
-        return write(client, &arguments.path, &mut out).await;
+        return write(client, &path, &mut out).await;
     };
     let failed = |error: std::io::Error| Failure::local(format!("writing {}", output.display()), error);
     let mut file = PartialFile::create(output).map_err(failed)?;
-    write(client, &arguments.path, &mut file).await?;
+    write(client, &path, &mut file).await?;
     file.finish().map_err(failed)
 }
 

@@ -8,6 +8,7 @@ mod completions;
 mod config;
 mod daemon;
 mod debug;
+mod diff;
 mod doctor;
 mod export;
 mod gateway;
@@ -76,6 +77,7 @@ pub async fn run(cli: Cli) -> u8 {
 fn stdout_of(command: &Command) -> Stdout {
     let has_content = match command {
         Command::Cat { .. } => true,
+        Command::Ls(arguments) => arguments.sha256,
         Command::Export(arguments) => arguments.output.is_none(),
         Command::State(State::Export(arguments)) => arguments.file.is_none(),
         _ => false,
@@ -142,7 +144,8 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Mirror(arguments) => mirror::run(&global, arguments).await,
         Command::Get(arguments) => get::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Cat { path } => cat::run(&Client::connect(&global).await?, &path).await,
-        Command::Ls { path } => ls::run(&Client::connect(&global).await?, encoding, &path).await,
+        Command::Ls(arguments) => ls::run(&Client::connect(&global).await?, encoding, arguments).await,
+        Command::Diff(arguments) => diff::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Export(arguments) => export::run(&Client::connect(&global).await?, arguments).await,
         Command::Pin(arguments) => {
             let command = arguments.command.unwrap_or(PinCommand::Add(arguments.add));
@@ -158,7 +161,7 @@ async fn dispatch(cli: Cli) -> Outcome {
                 PinCommand::Move(moving) => pin::relocate::run(&client, encoding, moving).await,
                 PinCommand::Ls(ls) => pin::ls::run(&client, encoding, *ls).await,
                 PinCommand::Explain(explain) => pin::explain::run(&client, encoding, explain).await,
-                PinCommand::Verify { cid } => pin::verify::run(&client, encoding, cid.0).await,
+                PinCommand::Verify(verify) => pin::verify::run(&client, encoding, verify).await,
             };
             if let Some(cid) = existing.filter(|_| done.is_err()) {
                 pin::note_other_version(&client, &cid).await;

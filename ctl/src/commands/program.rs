@@ -17,6 +17,7 @@ use super::backup::Backup;
 use super::config::Config;
 use super::daemon::Daemon;
 use super::debug::Debug;
+use super::diff::Diff;
 use super::export::Export;
 use super::get::Get;
 use super::health::HealthPage;
@@ -26,6 +27,7 @@ use super::install::Install;
 use super::ipfs::Ipfs;
 use super::join::Join;
 use super::log::Log;
+use super::ls::Ls;
 use super::migrate::arguments::Migrate;
 use super::mirror::Mirror;
 use super::name::NameCommand;
@@ -45,10 +47,10 @@ use super::up::Up;
 use super::user::User;
 use super::watch::Watch;
 use super::workers::Workers;
-use crate::cli::ContentPath;
 use crate::cli::DEFAULT_HOST;
 use crate::cli::Format;
 use crate::cli::Global;
+use crate::named::ContentArg;
 
 /// What `--version` prints after the name of the program. Scripts read the number, so it stays the second word.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (Pinfold)");
@@ -240,14 +242,16 @@ pub enum Command {
     Get(Get),
     /// Write the content of a file to standard output, as in `ctl cat <cid>/notes.txt | less`
     Cat {
-        /// CID of the file, or a path to it, such as <cid>/notes.txt
-        path: ContentPath,
+        /// CID or name of the file, or a path to it, such as <cid>/notes.txt
+        path: ContentArg,
     },
     /// List the files and subfolders of a folder, with their CIDs and sizes
-    Ls {
-        /// CID of the folder, or a path to it, such as <cid>/photos
-        path: ContentPath,
-    },
+    Ls(Ls),
+    /// List the files that differ between two versions, or between the cluster and a folder on this machine.
+    ///
+    /// `ctl diff letters@3 letters` shows what has changed since version 3. `ctl diff letters ./letters` compares every
+    /// byte, including hidden files. The exit code is 0 if both are equal, 3 if they differ, and 1 or 2 after a failure.
+    Diff(Diff),
     /// Export content as a CAR file, which `ctl add --format car` and other IPFS software can read
     Export(Export),
     /// Pin, unpin and list content; `ctl pin <cid>` is short for `ctl pin add <cid>`

@@ -2,15 +2,15 @@
 
 use pinfold_proto::api::{RecoverAllRequest, RecoverRequest};
 
-use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
+use crate::named::PinArg;
 use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Recover {
     /// CID whose failed operation to retry. If omitted, all failed operations are retried
-    pub cid: Option<CidArg>,
+    pub cid: Option<PinArg>,
     /// Retry only on the contacted peer
     #[arg(long)]
     pub local: bool,
@@ -19,7 +19,7 @@ pub struct Recover {
 pub async fn run(client: &Client, encoding: Encoding, arguments: Recover) -> Outcome {
     let local = arguments.local;
     if let Some(cid) = arguments.cid {
-        let request = RecoverRequest { cid: cid.0.to_bytes(), local };
+        let request = RecoverRequest { cid: cid.to_change(client).await?.to_bytes(), local };
         return output::print_status(encoding, &client.pins().recover(request).await?.into_inner());
     }
     let mut stream = client.pins().recover_all(RecoverAllRequest { local }).await?.into_inner();

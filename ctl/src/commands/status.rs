@@ -4,15 +4,15 @@ use pinfold_common::status::Filter;
 use pinfold_proto::api::{HeldRequest, StatusAllRequest, StatusRequest};
 
 use super::pin::note_other_version;
-use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::named::PinArg;
 use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Status {
-    /// CIDs to show. If omitted, all pins are listed
-    pub cids: Vec<CidArg>,
+    /// CIDs or names to show. If omitted, all pins are listed
+    pub cids: Vec<PinArg>,
     /// Ask only the contacted peer
     #[arg(long)]
     pub local: bool,
@@ -23,10 +23,14 @@ pub struct Status {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outcome {
-    if let [cid] = arguments.cids.as_slice() {
-        let request = StatusRequest { cid: cid.0.to_bytes(), local: arguments.local, former_holders: true };
+    let mut cids = Vec::new();
+    for named in &arguments.cids {
+        cids.push(named.to_read(client).await?);
+    }
+    if let [cid] = cids.as_slice() {
+        let request = StatusRequest { cid: cid.to_bytes(), local: arguments.local, former_holders: true };
         output::print_status(encoding, &client.pins().status(request).await?.into_inner())?;
-        note_other_version(client, &cid.0).await;
+        note_other_version(client, cid).await;
         return Ok(());
     }
     let filter =
@@ -36,7 +40,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
         limit: 0,
         filter: filter.0,
         local: arguments.local,
-        cids: arguments.cids.iter().map(|cid| cid.0.to_bytes()).collect(),
+        cids: cids.iter().map(|cid| cid.to_bytes()).collect(),
     };
     let mut stream = client.pins().status_all(request).await?.into_inner();
     let mut list = output::Statuses::new(encoding);
@@ -44,8 +48,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
         chunk.items.iter().try_for_each(|item| list.add(item))?;
     }
     list.finish()?;
-    for cid in &arguments.cids {
-        note_other_version(client, &cid.0).await;
+    for cid in &cids {
+        note_other_version(client, cid).await;
     }
     if arguments.cids.is_empty() {
         note_waiting_unpins(client).await?;

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use pinfold_common::phrases::count;
 use pinfold_common::text;
 
 use super::arguments::Files;
@@ -24,7 +25,52 @@ pub struct Found {
     pub path: PathBuf,
     /// The path below the argument of the command. Empty for the argument itself.
     pub below: PathBuf,
+    /// The number of names in `below`.
+    pub depth: usize,
     pub metadata: Metadata,
+}
+
+/// The entries that a walk has not visited. A folder counts once.
+#[derive(Clone, Debug, Default)]
+pub struct LeftOut {
+    hidden: u64,
+    ignored: u64,
+    /// Sockets, devices and pipes, and the first of them.
+    special: u64,
+    first_special: Option<PathBuf>,
+}
+
+impl LeftOut {
+    pub fn add(&mut self, other: LeftOut) {
+        self.hidden += other.hidden;
+        self.ignored += other.ignored;
+        self.special += other.special;
+        self.first_special = self.first_special.take().or(other.first_special);
+    }
+
+    /// Whether something is left out that the user has not named.
+    pub fn is_surprising(&self) -> bool {
+        self.hidden + self.special > 0
+    }
+
+    pub fn text(&self) -> Option<String> {
+        let mut parts = Vec::new();
+        if self.hidden > 0 {
+            parts.push(format!("{} (use -H)", count(self.hidden, "hidden entry")));
+        }
+        if self.ignored > 0 {
+            parts.push(count(self.ignored, "ignored entry"));
+        }
+        if let Some(first) = &self.first_special {
+            let others = if self.special > 1 {
+                format!(", and {} of this kind", count(self.special - 1, "other"))
+            } else {
+                String::new()
+            };
+            parts.push(format!("{}, which is neither a file, a folder nor a link{others}", first.display()));
+        }
+        (!parts.is_empty()).then(|| format!("left out {}", parts.join(", ")))
+    }
 }
 
 impl Walk {
@@ -40,36 +86,79 @@ impl Walk {
     }
 
     /// Visits `top` and everything below it, depth first and sorted by name. Follows `top` if it is a link.
-    pub fn visit(&self, top: &Path, mut visit: impl FnMut(&Found) -> Outcome) -> Outcome {
-        let mut todo = vec![(top.to_owned(), PathBuf::new())];
-        while let Some((path, below)) = todo.pop() {
-            let depth = below.components().count();
-            let is_followed = depth == 0 || self.options.dereference_symlinks;
-            let metadata = if is_followed { std::fs::metadata(&path) } else { std::fs::symlink_metadata(&path) };
-            let is_folder = metadata.as_ref().is_ok_and(Metadata::is_dir);
-            if depth > 0 && self.ignored.matched(&below, is_folder).is_ignore() {
+    pub fn visit(&self, top: &Path, mut visit: impl FnMut(&Found) -> Outcome) -> Outcome<LeftOut> {
+        let metadata = std::fs::metadata(top).map_err(|error| failed(top, error))?;
+        let mut left_out = LeftOut::default();
+        let mut found = Found { path: top.to_owned(), below: PathBuf::new(), depth: 0, metadata };
+        self.visit_below(&mut found, &mut visit, &mut left_out)?;
+        Ok(left_out)
+    }
+
+    /// Uses `found` for all entries, because there may be millions.
+    fn visit_below(
+        &self,
+        found: &mut Found,
+        visit: &mut dyn FnMut(&Found) -> Outcome,
+        left_out: &mut LeftOut,
+    ) -> Outcome {
+        if !found.metadata.is_dir() {
+            return visit(found);
+        }
+        if found.depth > MAX_DEPTH {
+            return Err(failed(&found.path, format!("folders are nested more than {MAX_DEPTH} levels deep")));
+        }
+        let names = sorted_names(&found.path).map_err(|error| failed(&found.path, error))?;
+        visit(found)?;
+
+        found.depth += 1;
+        for name in names {
+            if !self.options.hidden && name.as_bytes().starts_with(b".") {
+                let is_ignored =
+                    self.is_ignored(&found.below.join(&name), &std::fs::symlink_metadata(found.path.join(&name)));
+                *(if is_ignored { &mut left_out.ignored } else { &mut left_out.hidden }) += 1;
                 continue;
             }
-            if is_folder && depth > MAX_DEPTH {
-                return Err(failed(&path, format!("folders are nested more than {MAX_DEPTH} levels deep")));
+            found.path.push(&name);
+            found.below.push(&name);
+            if let Some(metadata) = self.examine(found, left_out)? {
+                found.metadata = metadata;
+                self.visit_below(found, visit, left_out)?;
             }
-            if is_folder {
-                let names = self.names(&path).map_err(|error| failed(&path, error))?;
-                todo.extend(names.iter().rev().map(|name| (path.join(name), below.join(name))));
-            }
-            let metadata = metadata.map_err(|error| failed(&path, error))?;
-            visit(&Found { path, below, metadata })?;
+            found.path.pop();
+            found.below.pop();
         }
+        found.depth -= 1;
         Ok(())
     }
 
-    fn names(&self, folder: &Path) -> io::Result<Vec<std::ffi::OsString>> {
-        let names = std::fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
-        let mut names: Vec<_> = names.collect::<io::Result<_>>()?;
-        names.retain(|name| self.options.hidden || !name.as_bytes().starts_with(b"."));
-        names.sort();
-        Ok(names)
+    /// Returns `None` for an entry that is left out.
+    fn examine(&self, found: &Found, left_out: &mut LeftOut) -> Outcome<Option<Metadata>> {
+        let path = &found.path;
+        let metadata =
+            if self.options.dereference_symlinks { std::fs::metadata(path) } else { std::fs::symlink_metadata(path) };
+        if self.is_ignored(&found.below, &metadata) {
+            left_out.ignored += 1;
+            return Ok(None);
+        }
+        let metadata = metadata.map_err(|error| failed(path, error))?;
+        if metadata.is_file() || metadata.is_dir() || metadata.is_symlink() {
+            return Ok(Some(metadata));
+        }
+        left_out.special += 1;
+        left_out.first_special.get_or_insert_with(|| path.clone());
+        Ok(None)
     }
+
+    fn is_ignored(&self, below: &Path, metadata: &io::Result<Metadata>) -> bool {
+        self.ignored.matched(below, metadata.as_ref().is_ok_and(Metadata::is_dir)).is_ignore()
+    }
+}
+
+fn sorted_names(folder: &Path) -> io::Result<Vec<std::ffi::OsString>> {
+    let names = std::fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
+    let mut names: Vec<_> = names.collect::<io::Result<_>>()?;
+    names.sort_unstable();
+    Ok(names)
 }
 
 pub fn failed(path: &Path, error: impl ToString) -> Failure {

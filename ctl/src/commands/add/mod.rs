@@ -1,22 +1,39 @@
-//! `ctl add <path or URL>…`: streams files, folders and URLs to the gateway, and shows the progress.
+//! `ctl add <path or URL>…`: turns files, folders and URLs into blocks, and sends those that the cluster lacks.
+//! `ctl publish` uses the same upload.
 
 pub mod arguments;
+pub mod as_files;
+pub mod attempt;
+mod backlog;
+mod build;
+pub mod content;
 pub mod folders;
+pub mod inputs;
+mod outbox;
+pub mod recipe;
+pub mod sending;
+pub mod steps;
+pub mod tally;
+pub mod unchanged;
 
-mod inputs;
+use std::collections::HashSet;
+use std::sync::Arc;
 
-use futures::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use ipfs_unixfs::Profile;
 use pinfold_common::json::AddedJson;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
-use pinfold_proto::api::{self, add_reply, add_request};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use pinfold_proto::api;
 
+use self::attempt::Uploaded;
+use self::content::{Content, Reading};
 use self::folders::Walk;
-use self::inputs::{inputs, read_all, total_size};
+use self::inputs::{Input, inputs, total_size};
+use self::recipe::Recipe;
+use self::sending::{Sending, Source, Summary};
+use self::steps::Step;
+use self::tally::Tally;
 use super::gateway;
 use super::pin::{options, request_key, user_allocations};
 use super::wait::{self, Target};
@@ -26,13 +43,19 @@ use crate::commands::add::arguments::Add;
 use crate::peer_names::Members;
 use crate::{output, progress};
 
-/// Maximum number of batches of messages waiting to be sent.
-const QUEUED_BATCHES: usize = 8;
-/// Maximum number of replies that are printed together.
-const REPLIES_AT_ONCE: usize = 256;
+/// Less content is sent at once, because offering it would take longer than sending it.
+const MIN_OFFERED_BYTES: u64 = 1024 * 1024;
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Add) -> Outcome {
-    let done = add(client, encoding, &arguments, |added| print_added(encoding, &arguments, added)).await?;
+    let client = &mut client.clone();
+    let (done, mut summary) =
+        add(client, encoding, &arguments, |added| print_added(encoding, &arguments, added)).await?;
+    summary.sizes = summary.sizes.filter(|sizes| sizes.present_bytes > 0);
+    let is_brief = arguments.quiet || arguments.quieter || encoding == Encoding::Json;
+    if let Some(text) = summary.text().filter(|_| !is_brief || summary.left_out.is_surprising()) {
+        output::note(text);
+    }
+
     let root = ids::cid_from_bytes(&done.root)?;
     // A pin without allocations belongs on every peer, including those that did not store the blocks.
     let is_everywhere = done.pin.as_ref().is_some_and(|pin| pin.allocations.is_empty());
@@ -50,130 +73,115 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Add) -> Outcome
     Ok(())
 }
 
-/// Adds the inputs, passes the results to `show` in batches, and waits if `--wait` is given.
+/// Adds the inputs, passes the results to `show` in batches, and waits if `--wait` is given. `client` is replaced if its
+/// connection fails.
 pub async fn add(
-    client: &Client,
+    client: &mut Client,
     encoding: Encoding,
     arguments: &Add,
     mut show: impl FnMut(&[api::Added]) -> Outcome,
-) -> Outcome<api::Done> {
+) -> Outcome<(api::Done, Summary)> {
     let inputs = inputs(arguments)?;
     let walk = Walk::new(&arguments.files)?;
     let total = total_size(&inputs, &walk)?;
+    let options = api::AddOptions { expected_bytes: total.unwrap_or(0), ..add_options(client, arguments).await? };
+    let recipe = if matches!(&*options.format, "" | "unixfs") { Some(Recipe::of(&options)?) } else { None };
+    let content = Arc::new(Content { inputs, walk, recipe, cache: None });
     let bar = progress::bytes(encoding, total);
     if arguments.quieter {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
-    let (sender, receiver) = mpsc::channel(QUEUED_BATCHES);
-    // Do not request progress events if no progress bar is visible.
-    let options = api::AddOptions {
-        progress: !bar.is_hidden(),
-        expected_bytes: total.unwrap_or(0),
-        ..add_options(client, arguments).await?
-    };
-    let first = api::AddRequest { part: Some(add_request::Part::Options(options)) };
-    let reading = read_all(inputs, walk, first, sender, bar.clone());
+
     let adding = async {
         let mut roots = Vec::new();
-        let show = |batch: &[api::Added]| {
+        let mut show = |batch: &[api::Added]| {
             // Every result of a CAR file is a root.
             if arguments.format == "car" {
                 roots.extend(batch.iter().map(|added| added.cid.clone()));
             }
             show(batch)
         };
-        let done = upload(reading, receive(client, receiver, &bar, show)).await?;
+        let as_blocks = as_blocks(client, &options, &content, total, &mut Tally::new(bar.clone(), &mut show)).await?;
+        let (done, summary) = match as_blocks {
+            Some(added) => added,
+            None => {
+                let (done, left_out) = as_files::run(client, options, content, &bar, show).await?;
+                (done, Summary { sizes: None, left_out })
+            }
+        };
         if arguments.wait && arguments.is_pinned() {
             for root in roots.iter().filter(|root| **root != done.root).chain([&done.root]) {
                 wait_for(client, &ids::cid_from_bytes(root)?, &done, arguments, &bar).await?;
             }
         }
-        Ok::<_, Failure>(done)
+        Ok::<_, Failure>((done, summary))
     };
     let done = adding.await;
     bar.finish_and_clear();
     done
 }
 
-/// Sends the upload and receives the replies concurrently. If an input cannot be read, the call is cancelled before its
-/// request stream ends. Otherwise, the gateway would take the truncated content for a complete upload, and pin it.
-pub async fn upload<S>(
-    reading: impl Future<Output = Result<(), (Failure, S)>>,
-    receiving: impl Future<Output = Outcome<api::Done>>,
-) -> Outcome<api::Done> {
-    let mut reading = std::pin::pin!(reading);
-    let mut receiving = Box::pin(receiving);
-    tokio::select! {
-        read = &mut reading => match read {
-            Ok(()) => receiving.await,
-            // The gateway ended the upload. Its reply contains the reason.
-            Err((Failure::Network(_), _)) => receiving.await,
-            Err((failure, sender)) => {
-                drop(receiving);
-                drop(sender);
-                Err(failure)
+/// Returns `None` if the content must be sent as files.
+async fn as_blocks(
+    client: &mut Client,
+    options: &api::AddOptions,
+    content: &Arc<Content>,
+    total: Option<u64>,
+    tally: &mut Tally<'_>,
+) -> Outcome<Option<(api::Done, Summary)>> {
+    let is_small = total.is_some_and(|bytes| bytes < MIN_OFFERED_BYTES);
+    let is_car = content.recipe.is_none();
+    let is_plain_car = !is_small && !options.no_pin && content.inputs.iter().all(is_file);
+    let can_be_built = if is_car { is_plain_car } else { have_plain_names(&content.inputs) };
+    if !can_be_built {
+        return Ok(None);
+    }
+    if options.only_hash {
+        return only_hash(content, tally).await.map(Some);
+    }
+
+    let folder_name = match &content.inputs[..] {
+        [Input::Path { path, name }] if path.is_dir() => name.to_string_lossy().into_owned(),
+        _ => String::new(),
+    };
+    let key = if is_small { Vec::new() } else { content.key().as_bytes().to_vec() };
+    let start = api::UploadStart { options: Some(options.clone()), key, folder_name, ..api::UploadStart::default() };
+    let sending = Sending { start, needs_check: is_car };
+    match sending.run(client, Source::Files(content.clone(), Reading::All), tally).await? {
+        Some((Uploaded::Pinned(done), summary)) => Ok(Some((done, summary))),
+        Some((Uploaded::Published(_), _)) => Err(Failure::local("reading the answer", "the pin is missing")),
+        None => Ok(None),
+    }
+}
+
+fn is_file(input: &Input) -> bool {
+    matches!(input, Input::Path { path, .. } if path.is_file())
+}
+
+/// Whether each input becomes an entry of its own.
+fn have_plain_names(inputs: &[Input]) -> bool {
+    let mut seen = HashSet::new();
+    inputs
+        .iter()
+        .map(Input::name)
+        .all(|name| !name.contains(&b'/') && !matches!(name, b"." | b"..") && seen.insert(name))
+}
+
+async fn only_hash(content: &Arc<Content>, tally: &mut Tally<'_>) -> Outcome<(api::Done, Summary)> {
+    tally.set_holders(Vec::new())?;
+    let mut steps = content.steps(Reading::All);
+    let built = loop {
+        match steps.next().await? {
+            Step::Batch(batch) => {
+                tally.bar.set_position(batch.read_bytes);
+                tally.show(batch.added)?;
             }
-        },
-        done = &mut receiving => done,
-    }
-}
-
-async fn receive(
-    client: &Client,
-    requests: mpsc::Receiver<Vec<api::AddRequest>>,
-    bar: &ProgressBar,
-    mut show: impl FnMut(&[api::Added]) -> Outcome,
-) -> Outcome<api::Done> {
-    let requests = ReceiverStream::new(requests).flat_map(stream::iter);
-    let mut replies = client.add().add(requests).await?.into_inner().ready_chunks(REPLIES_AT_ONCE);
-    let mut progress = UploadProgress { file: String::new(), finished_bytes: 0, file_bytes: 0 };
-    while let Some(batch) = replies.next().await {
-        let mut results = Vec::new();
-        let mut end = None;
-        for reply in batch {
-            match reply.map(|reply| reply.reply) {
-                Ok(Some(add_reply::Reply::Added(added))) => {
-                    progress.finish_file();
-                    results.push(added);
-                }
-                Ok(Some(add_reply::Reply::Progress(event))) => progress.update(&event),
-                Ok(Some(add_reply::Reply::Done(done))) => end = Some(Ok(done)),
-                Ok(None) => {}
-                Err(status) => end = Some(Err(status.into())),
-            }
+            Step::Done(built) => break built,
         }
-        bar.set_position(progress.finished_bytes + progress.file_bytes);
-        if !results.is_empty() {
-            bar.suspend(|| show(&results))?;
-        }
-        if let Some(end) = end {
-            return end;
-        }
-    }
-    Err(Failure::Network("the connection was lost: the content may or may not have been added".to_owned()))
-}
-
-/// Counts how many bytes the gateway has processed.
-struct UploadProgress {
-    file: String,
-    /// Total size of the completed files.
-    finished_bytes: u64,
-    /// Processed bytes of the current file.
-    file_bytes: u64,
-}
-
-impl UploadProgress {
-    fn update(&mut self, event: &api::Progress) {
-        if self.file != event.name || event.bytes < self.file_bytes {
-            self.finish_file();
-            self.file.clone_from(&event.name);
-        }
-        self.file_bytes = event.bytes;
-    }
-
-    fn finish_file(&mut self) {
-        self.finished_bytes += std::mem::take(&mut self.file_bytes);
-    }
+    };
+    tally.show(built.last)?;
+    let root = built.roots.into_iter().next_back().unwrap_or_default().cid;
+    Ok((api::Done { root, ..api::Done::default() }, Summary { sizes: None, left_out: built.left_out }))
 }
 
 fn print_added(encoding: Encoding, arguments: &Add, batch: &[api::Added]) -> Outcome {

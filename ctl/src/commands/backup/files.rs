@@ -54,6 +54,7 @@ async fn save(
         folder.to_owned()
     };
     let download = Download {
+        name: None,
         blocks: blocks.clone(),
         path,
         output: Some(output),

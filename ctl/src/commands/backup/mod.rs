@@ -1,5 +1,6 @@
 //! The commands `ctl backup …`.
 
+mod batch;
 mod files;
 mod pinset;
 mod push;

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::ProgressBar;
+use ipfs_unixfs::Block;
 use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::export::Entry;
 use pinfold_common::pin::Pin;
@@ -14,9 +15,8 @@ use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
 use prost::Message as _;
 use serde_json::json;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
+use super::batch::Batch;
 use super::{Choice, UNKNOWN_GAPS, failed, gaps_text};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -26,11 +26,9 @@ use crate::progress;
 /// Pins share an upload, and thus their peers, up to these limits.
 const BATCH_PINS: usize = 500;
 const BATCH_BYTES: u64 = 32 << 20;
-/// A message is sent when it has this size.
+/// Maximum size of the pins of one upload.
 const MESSAGE_BYTES: usize = 512 << 10;
 
-/// Maximum number of messages of an upload that wait to be sent.
-const QUEUED_MESSAGES: usize = 8;
 /// Number of pins whose statuses are read together, and that are then grouped into uploads.
 const WINDOW_PINS: usize = 1000;
 const ROOTS_PER_READ: usize = 256;
@@ -51,8 +49,8 @@ struct Group {
     holders: Vec<Vec<u8>>,
 }
 
-struct Restore<'a> {
-    client: &'a Client,
+struct Restore {
+    client: Client,
     reader: Reader,
     bar: ProgressBar,
     /// Whether the user has named the pins.
@@ -115,7 +113,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     }
 
     let mut restore = Restore {
-        client,
+        client: client.clone(),
         reader: Reader::open(&target, &snapshot).await.map_err(failed)?,
         bar: progress::bytes(encoding, Some(total)),
         is_chosen,
@@ -143,6 +141,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     restore.pins(window).await?;
     restore.bar.finish_and_clear();
 
+    let client = &restore.client;
     note_missing_peers(client, most_copies).await;
     restore.objects(&mut snapshot, &cids).await?;
     let mut users = 0;
@@ -158,11 +157,11 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     restore.report(encoding, &name, users)
 }
 
-impl Restore<'_> {
+impl Restore {
     /// Restores at most [`WINDOW_PINS`] pins. Content of an existing pin goes to its holders.
     async fn pins(&mut self, pins: Vec<Pin>) -> Outcome {
-        let statuses = statuses(self.client, pins.iter().map(|pin| pin.cid)).await?;
-        let served = if self.is_chosen { HashSet::new() } else { served_by_holders(self.client, &statuses).await };
+        let statuses = statuses(&self.client, pins.iter().map(|pin| pin.cid)).await?;
+        let served = if self.is_chosen { HashSet::new() } else { served_by_holders(&self.client, &statuses).await };
         let mut groups: BTreeMap<Group, Vec<Pin>> = BTreeMap::new();
         for pin in pins {
             let present = statuses.get(&pin.cid.to_bytes());
@@ -246,7 +245,7 @@ impl Restore<'_> {
     }
 
     async fn upload(&mut self, pins: Vec<Pin>, mut peers: Vec<Vec<u8>>) -> Outcome {
-        let Content { missing, unfinished, bytes: new_bytes, closest_pin, blocks: mut runs } =
+        let Content { missing, unfinished, bytes: new_bytes, closest_pin, blocks: runs } =
             self.reader.read(&pins).await.map_err(failed)?;
         self.lost_blocks += missing.blocks;
         self.gaps.merge(missing);
@@ -258,58 +257,22 @@ impl Restore<'_> {
         // Versions of the same content go to the same peers, where they share their space.
         if peers.is_empty()
             && shared_bytes > new_bytes
-            && let Some(info) = statuses(self.client, closest_pin).await?.into_values().next()
+            && let Some(info) = statuses(&self.client, closest_pin).await?.into_values().next()
         {
             peers = info.allocations;
             expected_bytes = new_bytes;
         }
         self.bar.inc(shared_bytes);
-        let mut message = api::RestorePinsRequest {
-            pins: pins.into_iter().map(Into::into).collect(),
-            peers,
-            expected_bytes,
-            blocks: Vec::new(),
-        };
-        let (sender, messages) = mpsc::channel(QUEUED_MESSAGES);
-        let sending = async {
-            let mut bytes = message.encoded_len();
-            while let Some(run) = runs.try_next().await.map_err(failed)? {
-                self.damaged_blocks += run.iter().filter(|block| block.is_none()).count() as u64;
-                for block in run.into_iter().flatten() {
-                    if bytes >= MESSAGE_BYTES {
-                        // If the peer has ended the call, its answer says why.
-                        if sender.send(std::mem::take(&mut message)).await.is_err() {
-                            return Ok(());
-                        }
-                        bytes = 0;
-                    }
-                    let cid = block.cid().to_bytes();
-                    let data = block.into_data();
-                    bytes += cid.len() + data.len();
-                    self.bytes += data.len() as u64;
-                    self.bar.inc(data.len() as u64);
-                    message.blocks.push(api::RestoredBlock { cid, data });
-                }
-            }
-            let _ = sender.send(message).await;
-            Ok::<_, Failure>(())
-        };
 
-        let mut state = self.client.state();
-        let mut storing = std::pin::pin!(state.restore_pins(ReceiverStream::new(messages)));
-        tokio::select! {
-            sent = sending => if let Err(failure) = sent {
-                // The end of the stream would mean that all blocks have been sent.
-                std::mem::forget(sender);
-                return Err(failure);
-            },
-            stored = &mut storing => {
-                stored?;
-                return Err(Failure::local("restoring", "the peer has answered too early"));
-            }
-        }
-        drop(sender);
-        storing.await?;
+        let runs = runs.map_err(failed).map_ok(|run| {
+            self.damaged_blocks += run.iter().filter(|block| block.is_none()).count() as u64;
+            self.bytes += run.iter().flatten().map(|block| block.data().len() as u64).sum::<u64>();
+            stream::iter(
+                run.into_iter().flatten().map(|block| Ok(Block { cid: *block.cid(), data: block.into_data() })),
+            )
+        });
+        let batch = Batch { pins, peers, expected_bytes, new_bytes };
+        batch.send(&mut self.client, runs.try_flatten().boxed(), &self.bar).await?;
         self.pins += count;
         Ok(())
     }

@@ -9,7 +9,7 @@ use pinfold_common::Cid;
 use pinfold_common::partial_file::PartialFile;
 
 use super::Get;
-use crate::cli::Encoding;
+use crate::cli::{ContentPath, Encoding};
 use crate::client::{Failure, Outcome};
 use crate::content::{ClusterBlocks, explain};
 use crate::progress;
@@ -18,6 +18,7 @@ use crate::progress;
 pub async fn save(
     blocks: ClusterBlocks,
     arguments: &Get,
+    asked: &ContentPath,
     name: String,
     cid: Cid,
     encoding: Encoding,
@@ -34,7 +35,7 @@ pub async fn save(
     if !arguments.force && path.symlink_metadata().is_ok() {
         return Err(failed(&"the file exists; use --force to replace it, or --output to save into another folder"));
     }
-    let unreadable = |error| explain(&arguments.path, error);
+    let unreadable = |error| explain(asked, error);
     let mut content = write_archive(blocks, name, cid, archive).await.map_err(unreadable)?;
     let file = std::fs::create_dir_all(folder).and_then(|()| PartialFile::create(&path));
     let mut file = file.map_err(|error| failed(&error))?;

@@ -4,7 +4,7 @@ mod archive;
 mod attributes;
 mod names;
 mod save;
-mod verify;
+pub mod verify;
 
 use std::path::{Path, PathBuf};
 
@@ -19,12 +19,13 @@ use self::save::{Saved, Saver};
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Failure, Outcome};
 use crate::content::{ClusterBlocks, explain, resolve};
+use crate::named::ContentArg;
 use crate::{output, progress};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Get {
-    /// CID of a file or a folder, or a path such as <cid>/photos/one.jpg
-    pub path: ContentPath,
+    /// CID or name of a file or a folder, or a path such as <cid>/photos/one.jpg or letters@3/1920
+    pub path: ContentArg,
     /// Destination: a file is saved as DIR/<name>, and a folder as DIR [default: ./<name>, where <name> is the last part
     /// of PATH]
     #[arg(short, long, value_name = "DIR")]
@@ -58,16 +59,22 @@ struct SavedJson {
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome {
     let blocks = ClusterBlocks::new(client);
-    let (resolved, entity) = resolve(&blocks, &arguments.path).await?;
+    let path = arguments.path.resolve(client).await?;
+    let (resolved, entity) = resolve(&blocks, &path).await?;
     let cid = resolved.cid;
+    let name = match arguments.path.name().filter(|_| path.segments.is_empty()) {
+        Some(name) => file_name(&ContentPath { root: cid, segments: vec![name.to_owned()] }, &cid).ok(),
+        None => None,
+    };
     if arguments.archive || arguments.compress {
-        let name = file_name(&arguments.path, &cid)?;
-        let (path, bytes) = archive::save(blocks, &arguments, name, cid, encoding).await?;
+        let name = name.map_or_else(|| file_name(&path, &cid), Ok)?;
+        let (path, bytes) = archive::save(blocks, &arguments, &path, name, cid, encoding).await?;
         return print(encoding, path, &cid, &Saved::file(bytes));
     }
     let download = Download {
         blocks,
-        path: &arguments.path,
+        path: &path,
+        name,
         output: arguments.output.clone(),
         conflict: if arguments.force { Conflict::Replace } else { Conflict::Refuse },
         links: if arguments.all_links { Links::All } else { Links::Inside },
@@ -91,6 +98,8 @@ pub fn file_name(path: &ContentPath, cid: &Cid) -> Outcome<String> {
 pub struct Download<'a, S> {
     pub blocks: S,
     pub path: &'a ContentPath,
+    /// What the content is saved as, if not as the last part of its path.
+    pub name: Option<String>,
     /// See [`Get::output`].
     pub output: Option<PathBuf>,
     pub conflict: Conflict,
@@ -102,8 +111,8 @@ pub struct Download<'a, S> {
 impl<S: BlockSource> Download<'_, S> {
     /// Prints the result, and returns the number of skipped entries. `entity` is the content of `cid`.
     pub async fn run(self, encoding: Encoding, cid: Cid, entity: Entity) -> Outcome<u64> {
-        let Download { blocks, path: asked, output, conflict, links, unreadable, explain } = self;
-        let name = file_name(asked, &cid)?;
+        let Download { blocks, path: asked, name, output, conflict, links, unreadable, explain } = self;
+        let name = name.map_or_else(|| file_name(asked, &cid), Ok)?;
         let (top, path, total) = match &entity.kind {
             // The size of a large folder is not known before all of it has been read.
             EntityKind::Shard(_) => folder(&name, output, None),

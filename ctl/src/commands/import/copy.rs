@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Planned;
 use super::kubo::Kubo;
 use crate::client::{Client, Failure, Outcome};
-use crate::commands::add::upload;
+use crate::commands::add::as_files::upload;
 use crate::commands::pin::bulk::{Bulk, complete_pins};
 use crate::commands::pin::request_key;
 use crate::output;

@@ -72,7 +72,7 @@ impl Waiting {
                 continue;
             }
 
-            let (complete, problem) = copies(client, &awaited.cid).await;
+            let (complete, problem) = copies(client, &awaited.cid).await.inspect_err(|_| bar.finish_and_clear())?;
             bar.set_position(complete);
             if !is_explained && let Some(problem) = problem {
                 is_explained = true;
@@ -85,16 +85,22 @@ impl Waiting {
     }
 }
 
-/// Returns the number of complete copies, and why a peer has failed.
-async fn copies(client: &Client, cid: &[u8]) -> (u64, Option<String>) {
+/// Returns the number of complete copies, and why a peer has failed. Fails if the version exceeds the quota.
+async fn copies(client: &Client, cid: &[u8]) -> Outcome<(u64, Option<String>)> {
     let request = StatusRequest { cid: cid.to_vec(), local: false, former_holders: false };
     let peers = client.pins().status(request).await.map(|info| info.into_inner().peers).unwrap_or_default();
     let with =
         |wanted: TrackerStatus| peers.iter().filter(move |peer| TrackerStatus::from_proto(peer.status) == wanted);
+    if let Some(peer) =
+        with(TrackerStatus::PinError).find(|peer| peer.reason() == pinfold_proto::types::Reason::OverQuota)
+    {
+        let why = format!("{}; the version stays pending until it fits, or another one replaces it", peer.error);
+        return Err(Failure::Api(pinfold_common::Error::new(pinfold_common::Code::OverQuota, why)));
+    }
     let failed = with(TrackerStatus::PinError).chain(with(TrackerStatus::ClusterError)).next();
     let problem = failed.map(|peer| {
         let why = explanation(TrackerStatus::from_proto(peer.status), peer.reason(), peer.next_try.is_some());
         format!("{}: {why}", peer.peername)
     });
-    (with(TrackerStatus::Pinned).count() as u64, problem)
+    Ok((with(TrackerStatus::Pinned).count() as u64, problem))
 }

@@ -122,7 +122,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Add, form: Outp
         }
         Ok(())
     };
-    let done = add::add(client, encoding, &Add { wait: false, ..arguments.clone() }, show).await?;
+    let client = &mut client.clone();
+    let (done, _) = add::add(client, encoding, &Add { wait: false, ..arguments.clone() }, show).await?;
     match encoding {
         Encoding::Json if form.is_buffered => output::print_json(&kept)?,
         Encoding::Json | Encoding::Text => kept.iter().try_for_each(|added| form.print(encoding, added))?,

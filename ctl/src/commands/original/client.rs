@@ -11,9 +11,10 @@ use pinfold_proto::api::{StatusAllRequest, StatusRequest};
 use super::definition::{Action, CTL};
 use super::flags::{Given, Position, parse};
 use super::{add, pins, words};
-use crate::cli::{CidArg, DEFAULT_HOST, Encoding, Format, Global};
+use crate::cli::{DEFAULT_HOST, Encoding, Format, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::{exit_code, health, id, ipfs, peers, pin, recover, version};
+use crate::named::PinArg;
 use crate::output::Stdout;
 use crate::output::{self, Style};
 
@@ -172,7 +173,7 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
         }
         Action::PinRm => pins::remove(&connect().await?, encoding, given).await,
         Action::PinLs => {
-            let cid = cids(given)?.into_iter().next().map(CidArg);
+            let cid = cids(given)?.into_iter().next().map(PinArg::Cid);
             // As in `ipfs-cluster-ctl`, an unknown type selects all pins.
             let filter = given.text("filter").filter(|text| PinType::parse_filter(text).is_ok()).unwrap_or("all");
             let arguments = pin::ls::PinLs {
@@ -193,7 +194,7 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
             status(&connect().await?, encoding, &cids, filter, local).await
         }
         Action::Recover => {
-            let cid = cids(given)?.into_iter().next().map(CidArg);
+            let cid = cids(given)?.into_iter().next().map(PinArg::Cid);
             recover::run(&connect().await?, encoding, recover::Recover { cid, local }).await
         }
         Action::Version => version::run(&connect().await?, encoding).await,

@@ -10,7 +10,7 @@ use pinfold_proto::{api, types};
 use super::bulk::{Bulk, Run};
 use super::list_file::{Entry, List};
 use super::options::{PinOptions, PinResult};
-use super::{change, find, parse_target, print_result, request_key};
+use super::{change, find, print_result, request_key};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::wait::Target;
@@ -55,7 +55,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
     }
     let target = arguments.target.ok_or_else(|| Failure::local("pinning", "a CID or a path is required"))?;
     let preferred = request.user_allocations.clone();
-    let item = submit(client, parse_target(&target)?, request).await?;
+    let item = submit(client, super::own_target(client, &target).await?, request).await?;
     if let Some(pin) = &item.pin
         && !pin.allocations.is_empty()
         && !output::is_original()

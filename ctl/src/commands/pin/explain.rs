@@ -12,9 +12,9 @@ use pinfold_proto::{api, types};
 use serde::Serialize;
 
 use super::outside::Outside;
-use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
+use crate::named::PinArg;
 use crate::output::{self, count, one_line, size_text};
 
 /// Maximum number of names whose last look-up is shown.
@@ -23,11 +23,11 @@ const MAX_NAMES: usize = 3;
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinExplain {
     /// CID of the pin
-    pub cid: CidArg,
+    pub cid: PinArg,
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinExplain) -> Outcome {
-    let cid = arguments.cid.0.to_bytes();
+    let cid = arguments.cid.to_read(client).await?.to_bytes();
     let request = api::StatusRequest { cid: cid.clone(), local: false, former_holders: true };
     let mut pins = client.pins();
     let (info, outside) = tokio::join!(pins.status(request), Outside::ask(client, cid.clone()));

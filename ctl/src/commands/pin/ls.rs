@@ -6,10 +6,10 @@ use pinfold_common::status::Filter;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::{api, types};
 
-use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::conditions::Conditions;
+use crate::named::PinArg;
 use crate::output;
 use crate::peer_names::PeerArg;
 
@@ -19,7 +19,7 @@ const PAGE: u32 = 1000;
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinLs {
     /// CID of the pin to show. If omitted, all pins are listed
-    pub cid: Option<CidArg>,
+    pub cid: Option<PinArg>,
     /// Types of pins to list: all, pin, meta-pin, clusterdag-pin, shard-pin
     #[arg(long, default_value = "all")]
     pub filter: String,
@@ -48,7 +48,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outco
         return super::removed::list(client, encoding).await;
     }
     if let Some(cid) = arguments.cid {
-        let request = api::GetRequest { cid: cid.0.to_bytes(), consistent: false };
+        let request = api::GetRequest { cid: cid.to_read(client).await?.to_bytes(), consistent: false };
         let pin = client.pins().get(request).await?.into_inner().pin;
         let pin = pin.ok_or_else(|| Failure::Api(pinfold_common::Error::not_in_pinset()))?;
         return output::print_pin(encoding, pin, PinSource::State);

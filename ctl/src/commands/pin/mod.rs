@@ -1,6 +1,7 @@
 //! The commands `ctl pin …`.
 
 pub mod add;
+mod audit;
 pub mod bulk;
 pub mod conditions;
 pub mod explain;
@@ -28,7 +29,6 @@ use pinfold_proto::{api, types};
 use rand::Rng as _;
 
 use super::wait::{self, Target};
-use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::add::PinAdd;
@@ -40,6 +40,7 @@ use crate::commands::pin::options::PinResult;
 use crate::commands::pin::rm::PinRm;
 use crate::commands::pin::set::PinSet;
 use crate::commands::pin::update::PinUpdate;
+use crate::named::own_pin;
 use crate::output;
 
 /// Delay between a change and the request for its status, if `--wait` is not given. Most changes complete within this
@@ -90,14 +91,11 @@ pub enum PinCommand {
     Ls(Box<PinLs>),
     /// Explain the status of a pin on each peer, and how to fix problems
     Explain(PinExplain),
-    /// Hash every block of a pin on every holder, and repair the copies.
+    /// Hash every block of one or many pins on every holder, and repair the copies.
     ///
     /// Blocks that are missing or damaged are fetched from other peers. If that fails, the command names the files that
     /// are affected. It exits with 1 unless every holder has a complete copy afterwards.
-    Verify {
-        /// CID of the pin
-        cid: CidArg,
-    },
+    Verify(verify::PinVerify),
 }
 
 impl PinCommand {
@@ -106,10 +104,11 @@ impl PinCommand {
         match self {
             PinCommand::Add(_) | PinCommand::Follow(_) | PinCommand::Set(_) | PinCommand::Restore(_) => None,
             PinCommand::Rm(rm) => to_cid(rm.target.as_deref()?).ok(),
-            PinCommand::Update(update) => Some(update.existing.0),
-            PinCommand::Move(relocation) => Some(relocation.cid.0),
-            PinCommand::Ls(ls) => ls.cid.as_ref().map(|cid| cid.0),
-            PinCommand::Explain(PinExplain { cid, .. }) | PinCommand::Verify { cid } => Some(cid.0),
+            PinCommand::Update(update) => update.existing.typed(),
+            PinCommand::Move(relocation) => relocation.cid.typed(),
+            PinCommand::Ls(ls) => ls.cid.as_ref()?.typed(),
+            PinCommand::Explain(PinExplain { cid, .. }) => cid.typed(),
+            PinCommand::Verify(verify) => verify.cid.as_ref()?.typed(),
         }
     }
 }
@@ -190,6 +189,21 @@ pub fn request_key() -> Vec<u8> {
 /// Whether the pin still exists after an unpin request, because other users have pinned the same content.
 pub fn is_kept(unpinned: &api::PinnedItem) -> bool {
     unpinned.pin.as_ref().is_some_and(|pin| pin.revision == unpinned.index)
+}
+
+/// Like [`parse_target`], but other text may be the name of one of the caller's pins.
+pub async fn own_target(client: &Client, target: &str) -> Outcome<Content> {
+    if Content::parse(target).is_err()
+        && let Some(cid) = own_pin(client, target).await?
+    {
+        return Ok(Content::Cid(cid));
+    }
+    parse_target(target).map_err(|failure| match failure {
+        Failure::Local { action, message } => {
+            Failure::local(action, format!("{message}; none of your pins has this name either"))
+        }
+        other => other,
+    })
 }
 
 pub fn parse_target(target: &str) -> Outcome<Content> {

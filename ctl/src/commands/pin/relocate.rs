@@ -6,15 +6,16 @@ use pinfold_proto::{api, types};
 
 use super::options::PinResult;
 use super::print_result;
-use crate::cli::{CidArg, Encoding};
+use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::commands::wait::Target;
+use crate::named::PinArg;
 use crate::peer_names::PeerArg;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinMove {
     /// CID of the pin
-    pub cid: CidArg,
+    pub cid: PinArg,
     /// The new holders, separated by commas. If they are fewer than the pin's minimum, some present holders stay
     #[arg(long, required = true, value_delimiter = ',', value_name = "PEER,…")]
     pub to: Vec<PeerArg>,
@@ -27,7 +28,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinMove) -> Out
     for peer in &arguments.to {
         peers.push(peer.id(client).await?.to_bytes());
     }
-    let pin = client.repin().r#move(types::MoveCall { cid: arguments.cid.0.to_bytes(), peers }).await?.into_inner();
+    let cid = arguments.cid.to_change(client).await?.to_bytes();
+    let pin = client.repin().r#move(types::MoveCall { cid, peers }).await?.into_inner();
     let item = api::PinnedItem { index: pin.revision, pin: Some(pin), ..api::PinnedItem::default() };
     let target = |pin: &Pin| Target::Pinned { minimum: i32::try_from(pin.allocations.len()).unwrap_or(i32::MAX) };
     print_result(client, encoding, item, &arguments.result, PinSource::State, target).await

@@ -11,7 +11,8 @@ use serde_json::json;
 use super::bulk::{Bulk, Run};
 use super::options::PinResult;
 use super::print_result;
-use crate::cli::{self, CidArg, Encoding};
+use crate::cli::{self, Encoding};
+
 use crate::client::{Client, Outcome};
 use crate::commands::wait::Target;
 use crate::output::{self, List};
@@ -22,8 +23,9 @@ use pinfold_common::pin_filter::Condition;
 pub struct PinRestore {
     /// CID of the removed pin
     #[arg(required_unless_present = "many", conflicts_with = "many")]
-    pub cid: Option<CidArg>,
-    /// Restore all removed pins that match name=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this
+    #[arg(value_parser = crate::cli::cid)]
+    pub cid: Option<pinfold_common::Cid>,
+    /// Restore all removed pins that match name=PATTERN, file=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this
     /// option is repeated, a pin must match every pattern
     #[arg(long, value_name = "FIELD=PATTERN", group = "many")]
     pub filter: Vec<Condition>,
@@ -114,7 +116,7 @@ fn print(list: &mut List, encoding: Encoding, removal: &Removal, content: Remove
 
 pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore) -> Outcome {
     if let Some(cid) = &arguments.cid {
-        let request = api::RestoreRequest { cid: cid.0.to_bytes(), force: arguments.force };
+        let request = api::RestoreRequest { cid: cid.to_bytes(), force: arguments.force };
         let item = client.pins().restore(request).await?.into_inner();
         if !item.warning.is_empty() {
             output::note(&item.warning);

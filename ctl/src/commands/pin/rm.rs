@@ -6,7 +6,7 @@ use pinfold_common::json::PinSource;
 use pinfold_proto::{api, types};
 
 use super::bulk::{Bulk, CidFile, Run, Selection};
-use super::{is_kept, parse_target, print_result, request_key};
+use super::{is_kept, own_target, print_result, request_key};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinResult;
@@ -16,10 +16,10 @@ use pinfold_common::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinRm {
-    /// Content to unpin: a CID, /ipfs/<cid>/a/b or /ipns/<name>
+    /// Content to unpin: a CID, the name of one of your pins, /ipfs/<cid>/a/b or /ipns/<name>
     #[arg(value_name = "CID|PATH", required_unless_present = "filter", conflicts_with = "filter")]
     pub target: Option<String>,
-    /// Unpin all pins that match name=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this option is
+    /// Unpin all pins that match name=PATTERN, file=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this option is
     /// repeated, a pin must match every pattern
     #[arg(long, value_name = "FIELD=PATTERN", conflicts_with_all = ["no_status", "wait"])]
     pub filter: Vec<Condition>,
@@ -49,7 +49,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outco
 /// Unpins a CID or a path.
 pub async fn submit(client: &Client, target: &str, purge: bool) -> Outcome<api::PinnedItem> {
     let request_key = request_key();
-    let item = match parse_target(target)? {
+    let item = match own_target(client, target).await? {
         Content::Cid(cid) => client.pins().unpin(api::UnpinRequest { cid: cid.to_bytes(), request_key, purge }).await?,
         Content::Path(path) => client.pins().unpin_path(api::UnpinPathRequest { path, request_key, purge }).await?,
     };

@@ -8,16 +8,16 @@ use pinfold_proto::api;
 use super::add::submit;
 use super::{expire_at, parse_target, print_result};
 
-use crate::cli::CidArg;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::commands::pin::options::{Expiry, PinResult};
 use crate::commands::wait::Target;
+use crate::named::PinArg;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinUpdate {
     /// CID of the existing pin, which stays pinned
-    pub existing: CidArg,
+    pub existing: PinArg,
     /// New content to pin: a CID, /ipfs/<cid>/a/b or /ipns/<name>
     #[arg(value_name = "CID|PATH")]
     pub target: String,
@@ -37,7 +37,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinUpdate) -> O
     let request = api::PinRequest {
         name: Some(arguments.name).filter(|name| !name.is_empty()),
         expire_at_seconds: expiry.map(|time| if time.is_unset() { 0 } else { time.seconds }),
-        pin_update: arguments.existing.0.to_bytes(),
+        pin_update: arguments.existing.to_change(client).await?.to_bytes(),
         ..api::PinRequest::default()
     };
     let item = submit(client, content, request).await?;

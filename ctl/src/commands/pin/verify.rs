@@ -3,20 +3,70 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::path::PathBuf;
 
 use serde::Serialize;
 
 use pinfold_common::phrases::count;
+use pinfold_common::pin_filter::Condition;
 use pinfold_common::size::size_text;
+use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api::{VerifyReply, VerifyRequest};
 
-use crate::cli::Encoding;
+use super::audit::Audit;
+use super::bulk::{CidFile, Selection};
+use crate::cli::{self, Encoding};
 use crate::client::{Client, Failure, Outcome};
+use crate::named::PinArg;
 use crate::output::{self, one_line};
 use crate::progress;
 
-pub async fn run(client: &Client, encoding: Encoding, cid: Cid) -> Outcome {
+#[derive(Clone, Debug, clap::Args)]
+pub struct PinVerify {
+    /// CID or name of the pin
+    #[arg(required_unless_present_any = ["all", "filter"], conflicts_with_all = ["all", "filter"])]
+    pub cid: Option<PinArg>,
+    /// Verify all pins
+    #[arg(long, conflicts_with = "filter")]
+    pub all: bool,
+    /// Verify all pins that match name=PATTERN, file=PATTERN or meta.<key>=PATTERN; repeatable
+    #[arg(long, value_name = "FIELD=PATTERN")]
+    pub filter: Vec<Condition>,
+    /// Write a CSV file with a row for each copy
+    #[arg(long, value_name = "FILE")]
+    pub report: Option<PathBuf>,
+    /// Do not read a pin again if the scrub or an earlier check has hashed all its copies since this time, such as
+    /// 2026-01-31, or 30d for 30 days ago
+    #[arg(long, value_parser = cli::start_time, value_name = "TIME")]
+    pub hashed_since: Option<Timestamp>,
+}
+
+pub async fn run(client: &Client, encoding: Encoding, arguments: PinVerify) -> Outcome {
+    let PinVerify { cid, filter, report, hashed_since, all: _ } = arguments;
+    let mut selected = CidFile::new()?;
+    if let Some(named) = cid {
+        let cid = named.to_read(client).await?;
+        if (report.is_none() && hashed_since.is_none()) || super::find(client, &cid).await?.is_none() {
+            return verify_one(client, encoding, cid).await;
+        }
+        selected.add(&cid.to_bytes())?;
+    } else {
+        let mut selection = Selection::new(client, &filter).await?;
+        while let Some(pins) = selection.next().await? {
+            pins.iter().try_for_each(|pin| selected.add(&pin.cid))?;
+        }
+        if selected.count() == 0 && !filter.is_empty() {
+            return Err(Failure::local(
+                "verifying",
+                "no pin matches --filter; a pin without a name needs file=PATTERN",
+            ));
+        }
+    }
+    Audit { client, encoding, hashed_since, report: report.as_deref() }.run(selected).await
+}
+
+async fn verify_one(client: &Client, encoding: Encoding, cid: Cid) -> Outcome {
     let mut replies = client.pins().verify(VerifyRequest { cid: cid.to_bytes() }).await?.into_inner();
     let bar = progress::bytes(encoding, None);
     let mut latest: BTreeMap<Vec<u8>, VerifyReply> = BTreeMap::new();

@@ -1,197 +1,127 @@
-//! Sends the blocks of a version that the current version lacks.
+//! Uploads a version. Only what the cluster lacks is sent, and only files that have changed are read.
 
-use std::collections::HashSet;
-use std::fs::File;
-use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use futures::StreamExt as _;
-use indicatif::ProgressBar;
-use ipfs_unixfs::Block;
-use ipfs_unixfs::content::inventory;
-use pinfold_common::Cid;
-use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::names::current;
-use pinfold_proto::api::{NameRequest, StatusRequest, UploadVersionRequest, VersionBlock};
-use pinfold_proto::types::{Name, PublishName, TrackerStatus};
-use prost::Message as _;
+use futures::{StreamExt as _, stream};
+use pinfold_proto::api::{self, UploadVersionRequest, VersionBlock};
+use pinfold_proto::types::{Name, PublishName};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::blocks::Builder;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
-use crate::commands::add::folders::Walk;
-use crate::content::ClusterBlocks;
+use crate::commands::add::attempt::Uploaded;
+use crate::commands::add::content::{Content, Reading};
+use crate::commands::add::folders::{Walk, failed};
+use crate::commands::add::inputs::{Input, total_size};
+use crate::commands::add::recipe::Recipe;
+use crate::commands::add::sending::{Sending, Sizes, Source, Summary};
+use crate::commands::add::steps::Step;
+use crate::commands::add::tally::Tally;
+use crate::commands::add::unchanged::CacheFile;
 use crate::progress;
-
-/// Maximum number of blocks that are remembered, with about 100 bytes each. Others are sent even if the cluster has them.
-const MAX_KNOWN_BLOCKS: usize = 4_000_000;
-/// A message is sent when it has this size.
-const MESSAGE_BYTES: usize = 512 * 1024;
-const QUEUED_MESSAGES: usize = 4;
-
-type Sender = mpsc::Sender<UploadVersionRequest>;
 
 pub struct LocalVersion {
     pub path: PathBuf,
-    pub is_car: bool,
+    /// `None` for a CAR file.
+    pub recipe: Option<Recipe>,
     pub walk: Walk,
+    pub reading: Reading,
 }
 
-/// Returns the name, and the number of bytes that were sent.
+/// `client` is replaced if its connection fails.
 pub async fn run(
-    client: &Client,
+    client: &mut Client,
     encoding: Encoding,
     publish: PublishName,
     version: LocalVersion,
-) -> Outcome<(Name, u64)> {
-    let mut total = 0;
-    version.walk.visit(&version.path, |found| {
-        if found.metadata.is_file() {
-            total += found.metadata.len();
-        }
-        Ok(())
-    })?;
-    let bar = progress::bytes(encoding, Some(total));
-    let known = known_blocks(client, &publish.name).await.unwrap_or_default();
-
-    let (sender, mut messages) = mpsc::channel(QUEUED_MESSAGES);
-    let reading = tokio::task::spawn_blocking({
-        let bar = bar.clone();
-        move || read(&version, known, &bar, &sender)
-    });
-    // The call begins with the first message, because the peer ends an upload that pauses. It also publishes nothing
-    // without the last one.
-    let uploaded = match messages.recv().await {
-        Some(first) => {
-            let first = futures::stream::iter([UploadVersionRequest { publish: Some(publish), ..first }]);
-            client.names().upload(first.chain(ReceiverStream::new(messages))).await.map_err(Failure::from)
-        }
-        None => Err(Failure::local("reading the files", "nothing to publish")),
+) -> Outcome<(Name, Summary)> {
+    let LocalVersion { path, recipe, walk, reading } = version;
+    if recipe.is_none() {
+        check_single_root(&path)?;
+    }
+    let input = Input::Path { path, name: publish.name.clone().into() };
+    let mut content = Content { inputs: vec![input], walk, recipe, cache: None };
+    content.cache = CacheFile::of(content.key());
+    // Adding up the sizes would take as long as the rest of a run without changes.
+    let total = match content.cache.as_ref().and_then(CacheFile::total_bytes) {
+        Some(bytes) => Some(bytes),
+        None => total_size(&content.inputs, &content.walk)?,
     };
-    bar.finish_and_clear();
 
-    let sent = reading.await.map_err(|error| Failure::local("reading the files", error))?;
-    match (uploaded, sent) {
-        (Ok(name), Ok(sent_bytes)) => Ok((name.into_inner(), sent_bytes)),
-        // If the peer has ended the upload, its answer says why.
-        (Err(failure), Ok(_) | Err(Failure::Network(_))) => Err(failure),
-        (_, Err(failure)) => Err(failure),
+    let start = api::UploadStart {
+        options: Some(api::AddOptions { expected_bytes: total.unwrap_or(0), ..api::AddOptions::default() }),
+        key: [content.key().as_bytes(), &short_hash(&publish.name)].concat(),
+        publish: Some(publish.clone()),
+        ..api::UploadStart::default()
+    };
+    let reading = if content.can_be_read_again() { reading } else { Reading::All };
+    let content = Arc::new(content);
+    let sending = Sending { start, needs_check: false };
+    let mut tally = Tally::without_results(progress::bytes(encoding, total));
+    let uploaded = match sending.run(client, Source::Files(content.clone(), reading), &mut tally).await {
+        Ok(Some((Uploaded::Published(name), summary))) => Ok((name, summary)),
+        Ok(Some((Uploaded::Pinned(_), _))) => Err(Failure::local("reading the answer", "the name is missing")),
+        Ok(None) => send_everything(client, publish, &content).await,
+        Err(failure) => Err(failure),
+    };
+    tally.bar.finish_and_clear();
+    uploaded
+}
+
+fn short_hash(text: &str) -> Vec<u8> {
+    ring::digest::digest(&ring::digest::SHA256, text.as_bytes()).as_ref().to_vec()
+}
+
+/// Reads only the header.
+fn check_single_root(path: &std::path::Path) -> Outcome {
+    const HEADER_BYTES: u64 = 1024 * 1024;
+
+    if !path.is_file() {
+        return Ok(());
+    }
+    let mut start = Vec::new();
+    let file = std::fs::File::open(path).map_err(|error| failed(path, error))?;
+    std::io::Read::read_to_end(&mut std::io::Read::take(file, HEADER_BYTES), &mut start)
+        .map_err(|error| failed(path, error))?;
+    let mut reader = ipfs_unixfs::car::CarReader::default();
+    reader.feed(&start);
+    let has_block = reader.next_block().map_err(|error| failed(path, error))?.is_some();
+    match reader.roots().len() {
+        1 => Ok(()),
+        0 if !has_block => Ok(()),
+        roots => Err(failed(path, format!("a name points to one root, but the CAR file names {roots}"))),
     }
 }
 
-/// The blocks of the current version, if a peer has all of them. With CID version 0, leaves look like other blocks, so
-/// listing them would download the content.
-async fn known_blocks(client: &Client, name: &str) -> Option<HashSet<Vec<u8>>> {
-    let name = client.names().get(NameRequest { name: name.to_owned() }).await.ok()?.into_inner();
-    let root = cid_from_bytes(current(&name)).ok()?;
-    if root.version() != cid::Version::V1 {
-        return None;
-    }
-    let request = StatusRequest { cid: root.to_bytes(), local: false, former_holders: false };
-    let status = client.pins().status(request).await.ok()?.into_inner();
-    let has_complete_copy = status.peers.iter().any(|peer| peer.status() == TrackerStatus::Pinned);
-    if !has_complete_copy {
-        return None;
-    }
-    inventory(&ClusterBlocks::new(client), root, MAX_KNOWN_BLOCKS).await.ok()
-}
-
-/// Turns a version into blocks, and sends the new ones. Returns their size.
-fn read(version: &LocalVersion, known: HashSet<Vec<u8>>, bar: &ProgressBar, sender: &Sender) -> Outcome<u64> {
-    let mut outbox = Outbox::new(known, sender)?;
-    let mut builder = Builder { emit: &mut |block| outbox.push(block), bar, buffer: Vec::new() };
-    let root =
-        if version.is_car { builder.car(&version.path)? } else { builder.files(&version.path, &version.walk)? };
-    outbox.finish(root, bar)
-}
-
-/// Collects the blocks that the cluster lacks in messages.
-struct Outbox<'a> {
-    sender: &'a Sender,
-    /// The binary CIDs of the blocks that the cluster has, or that are in a message already.
-    known: HashSet<Vec<u8>>,
-    /// Comparing a large folder can take long without finding any new block, so full messages wait in this temporary
-    /// file until all are known. `None` if there is nothing to compare with.
-    spool: Option<File>,
-    /// The message that is being filled.
-    message: UploadVersionRequest,
-    message_bytes: usize,
-    /// The size of all new blocks.
-    new_bytes: u64,
-}
-
-impl<'a> Outbox<'a> {
-    fn new(known: HashSet<Vec<u8>>, sender: &'a Sender) -> Outcome<Outbox<'a>> {
-        let spool = if known.is_empty() { None } else { Some(tempfile::tempfile().map_err(spool_failed)?) };
-        Ok(Outbox { sender, known, spool, message: UploadVersionRequest::default(), message_bytes: 0, new_bytes: 0 })
-    }
-
-    fn push(&mut self, block: Block) -> Outcome {
-        let cid = block.cid.to_bytes();
-        if self.known.contains(&cid) {
-            return Ok(());
-        }
-        if self.known.len() < MAX_KNOWN_BLOCKS {
-            self.known.insert(cid.clone());
-        }
-        self.message_bytes += cid.len() + block.data.len();
-        self.new_bytes += block.data.len() as u64;
-        self.message.blocks.push(VersionBlock { cid, data: block.data });
-        if self.message_bytes >= MESSAGE_BYTES {
-            self.flush()?;
-        }
-        Ok(())
-    }
-
-    fn flush(&mut self) -> Outcome {
-        let message = std::mem::take(&mut self.message);
-        self.message_bytes = 0;
-        match &mut self.spool {
-            Some(file) => write_spooled(file, &message).map_err(spool_failed),
-            None => send(self.sender, message),
-        }
-    }
-
-    /// Sends the spooled messages, and then the last one with the root. Returns the size of all new blocks.
-    fn finish(self, root: Cid, bar: &ProgressBar) -> Outcome<u64> {
-        if let Some(mut file) = self.spool {
-            file.rewind().map_err(spool_failed)?;
-            bar.set_position(0);
-            bar.set_length(self.new_bytes);
-            while let Some(message) = next_spooled(&mut file).map_err(spool_failed)? {
-                bar.inc(message.encoded_len() as u64);
-                send(self.sender, message)?;
-            }
-        }
-        send(self.sender, UploadVersionRequest { root: root.to_bytes(), ..self.message })?;
-        Ok(self.new_bytes)
-    }
-}
-
-fn send(sender: &Sender, message: UploadVersionRequest) -> Outcome {
-    sender.blocking_send(message).map_err(|_| Failure::Network("the peer has ended the upload".to_owned()))
-}
-
-fn spool_failed(error: io::Error) -> Failure {
-    Failure::local("keeping the changes in a temporary file; TMPDIR chooses its folder", error)
-}
-
-/// Appends the length of a message, and the message.
-fn write_spooled(file: &mut File, message: &UploadVersionRequest) -> io::Result<()> {
-    let encoded = message.encode_to_vec();
-    file.write_all(&encoded.len().to_be_bytes())?;
-    file.write_all(&encoded)
-}
-
-fn next_spooled(file: &mut File) -> io::Result<Option<UploadVersionRequest>> {
-    let mut length = [0; size_of::<usize>()];
-    match file.read_exact(&mut length) {
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        read => read?,
-    }
-    let mut bytes = vec![0; usize::from_be_bytes(length)];
-    file.read_exact(&mut bytes)?;
-    Ok(Some(UploadVersionRequest::decode(bytes::Bytes::from(bytes))?))
+/// For a peer with 0.3.0, which takes no offers.
+async fn send_everything(client: &Client, publish: PublishName, content: &Arc<Content>) -> Outcome<(Name, Summary)> {
+    let (sender, receiver) = mpsc::channel(1);
+    let first = UploadVersionRequest { publish: Some(publish), ..UploadVersionRequest::default() };
+    let uploading = async {
+        Ok::<_, Failure>(
+            client.names().upload(stream::iter([first]).chain(ReceiverStream::new(receiver))).await?.into_inner(),
+        )
+    };
+    // If the peer ends the upload, its answer says why. It publishes nothing without the root.
+    let reading = async move {
+        let mut steps = content.steps(Reading::All);
+        let mut sent_bytes = 0;
+        let built = loop {
+            let batch = match steps.next().await? {
+                Step::Batch(batch) => batch,
+                Step::Done(built) => break built,
+            };
+            sent_bytes += batch.blocks.iter().map(|block| block.data.len() as u64).sum::<u64>();
+            let blocks =
+                batch.blocks.into_iter().map(|block| VersionBlock { cid: block.cid.to_bytes(), data: block.data });
+            let _ =
+                sender.send(UploadVersionRequest { blocks: blocks.collect(), ..UploadVersionRequest::default() }).await;
+        };
+        let root = built.roots.first().ok_or_else(|| Failure::local("reading the CAR file", "it names no root"))?;
+        let _ = sender.send(UploadVersionRequest { root: root.cid.clone(), ..UploadVersionRequest::default() }).await;
+        Ok(Summary { sizes: Some(Sizes { sent_bytes, present_bytes: 0 }), left_out: built.left_out })
+    };
+    tokio::try_join!(uploading, reading)
 }

@@ -1,0 +1,156 @@
+//! `ctl diff <old> <new>`: lists the files that have been added, changed or removed.
+
+mod local;
+
+use std::path::{Path, PathBuf};
+
+use bstr::BString;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use ipfs_unixfs::content::{Entry, EntryKind, changes};
+use pinfold_common::Error;
+use pinfold_proto::api::StatusRequest;
+use pinfold_proto::types::TrackerStatus;
+use serde::Serialize;
+
+use super::add::arguments::Files;
+use super::add::folders::Walk;
+use crate::cli::{ContentPath, Encoding};
+use crate::client::{Client, Failure, Outcome};
+use crate::content::{ClusterBlocks, explain, resolve};
+use crate::named::ContentArg;
+use crate::output;
+
+/// 1 and 2 mean that the command has failed.
+const EXIT_DIFFERENT: u8 = 3;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Diff {
+    /// A CID, a name such as letters or letters@3, a path below one of them, or a path on this machine such as ./letters
+    pub old: PathBuf,
+    /// The same; only one of the two can be on this machine
+    pub new: PathBuf,
+    /// Leave out the files on this machine that match this rule, as in .gitignore; repeatable
+    #[arg(long, value_name = "RULE")]
+    pub ignore: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Kind {
+    Added,
+    Changed,
+    Removed,
+}
+
+struct Difference {
+    /// The names below the top.
+    path: Vec<BString>,
+    kind: Kind,
+    is_folder: bool,
+}
+
+#[derive(Serialize)]
+struct DifferenceJson {
+    change: Kind,
+    path: String,
+    folder: bool,
+}
+
+#[expect(clippy::large_enum_variant, reason = "there are two for each command")]
+enum Side {
+    Cluster(ContentPath, Entry),
+    Local(PathBuf),
+}
+
+impl Side {
+    /// A name has precedence over a folder of the same name, which can be written with `./`.
+    async fn of(client: &Client, path: &Path) -> Outcome<Side> {
+        let text = path.to_str().filter(|_| !path.starts_with(".") && !path.starts_with(".."));
+        let named = text.filter(|text| !text.starts_with('/') || !path.exists()).map(str::parse::<ContentArg>);
+        let Some(named) = named else { return Ok(Side::Local(path.to_owned())) };
+        let named = named.map_err(|why| Failure::local(format!("reading {}", path.display()), why))?;
+        let found = match named.find(client).await? {
+            Some(found) => found,
+            None if path.exists() || path.is_absolute() => return Ok(Side::Local(path.to_owned())),
+            None => named.resolve(client).await?,
+        };
+        let (resolved, entity) = resolve(&ClusterBlocks::new(client), &found).await?;
+        Ok(Side::Cluster(found, Entry::new(resolved.cid, &entity.kind)))
+    }
+}
+
+pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcome {
+    let blocks = ClusterBlocks::new(client);
+    let walk = Walk::new(&Files { hidden: true, ignore: arguments.ignore, ..Files::default() })?;
+    let (stored, top, folder, of_local) =
+        match (Side::of(client, &arguments.old).await?, Side::of(client, &arguments.new).await?) {
+            (Side::Cluster(_, old), Side::Cluster(path, new)) => {
+                let found = changes(blocks, Some(old), Some(new)).map_err(|error| explain(&path, error));
+                let difference = |change: ipfs_unixfs::content::Change| {
+                    let kind = match (&change.old, &change.new) {
+                        (None, _) => Kind::Added,
+                        (_, None) => Kind::Removed,
+                        (Some(_), Some(_)) => Kind::Changed,
+                    };
+                    let is_folder = change.new.or(change.old).is_some_and(|entry| entry.kind == EntryKind::Folder);
+                    Difference { path: change.path, kind, is_folder }
+                };
+                return print_all(encoding, found.map_ok(difference)).await;
+            }
+            (Side::Cluster(stored, top), Side::Local(folder)) => (stored, top, folder, Kind::Added),
+            (Side::Local(folder), Side::Cluster(stored, top)) => (stored, top, folder, Kind::Removed),
+            (Side::Local(_), Side::Local(_)) => {
+                return Err(Failure::local("comparing", "both paths are on this machine; one must be a CID or a name"));
+            }
+        };
+    check_stored(client, &stored).await?;
+    print_all(encoding, local::compare(blocks, stored, top, folder, walk, of_local)).await
+}
+
+/// The comparison uses the hashes of the blocks, which says nothing about whether the cluster still has them.
+async fn check_stored(client: &Client, path: &ContentPath) -> Outcome {
+    let root = path.root;
+    if super::pin::find(client, &root).await?.is_none() {
+        output::note(format_args!("warning: {root} is not pinned, so the cluster may lack some of its content"));
+        return Ok(());
+    }
+    let status =
+        client.pins().status(StatusRequest { cid: root.to_bytes(), local: false, former_holders: false }).await?;
+    if status.into_inner().peers.iter().any(|peer| peer.status() == TrackerStatus::Pinned) {
+        return Ok(());
+    }
+    Err(Failure::Api(Error::unavailable(format!(
+        "no peer has a complete copy of {root}; see `ctl pin explain {root}`"
+    ))))
+}
+
+async fn print_all(encoding: Encoding, differences: impl Stream<Item = Outcome<Difference>>) -> Outcome {
+    let mut differences = std::pin::pin!(differences);
+    let mut is_equal = true;
+    while let Some(Difference { path, kind, is_folder }) = differences.next().await.transpose()? {
+        is_equal = false;
+        let path = if path.is_empty() { ".".to_owned() } else { BString::from(bstr::join("/", path)).to_string() };
+        let printed = if encoding == Encoding::Json {
+            output::print_json(&DifferenceJson { change: kind, path, folder: is_folder })
+        } else {
+            let word = match kind {
+                Kind::Added => "added",
+                Kind::Changed => "changed",
+                Kind::Removed => "removed",
+            };
+            output::print(&format!("{word:<7} {}{}\n", output::one_line(&path), if is_folder { "/" } else { "" }))
+        };
+        match printed {
+            // The reader has closed the pipe.
+            Err(Failure::Exit(0)) => break,
+            printed => printed?,
+        }
+    }
+    if !is_equal {
+        return Err(Failure::Exit(EXIT_DIFFERENT));
+    }
+    if encoding == Encoding::Text {
+        output::note("no differences");
+    }
+    Ok(())
+}

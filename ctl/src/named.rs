@@ -1,0 +1,197 @@
+//! Arguments that are a CID, or a name that stands for one.
+//!
+//! Text that parses as a CID is a CID. Otherwise, commands that read try a published name, and then the caller's own
+//! pins. Commands that change something take only the latter.
+
+use pinfold_common::content_address::to_cid;
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::names::check_name;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Cid, Code};
+use pinfold_proto::api::{NameRequest, NamedRequest};
+use pinfold_proto::types::Pin;
+
+use crate::cli::ContentPath;
+use crate::client::{Client, Failure, Outcome};
+
+/// Maximum number of the parts of a path that are tried as the name of a pin.
+const MAX_NAME_PARTS: usize = 8;
+const MAX_LISTED_PINS: usize = 10;
+
+/// Text that is no CID.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unresolved {
+    text: String,
+    why_no_cid: String,
+}
+
+/// A CID, or the name of a pin.
+#[derive(Clone, Debug)]
+pub enum PinArg {
+    Cid(Cid),
+    Name(Unresolved),
+}
+
+/// A path below a CID or a name.
+#[derive(Clone, Debug)]
+pub enum ContentArg {
+    Path(ContentPath),
+    Name(Unresolved),
+}
+
+/// An address of content is never a name.
+fn unresolved(text: &str, why_no_cid: String) -> Result<Unresolved, String> {
+    let is_address =
+        text.is_empty() || text.starts_with("/ipfs/") || text.starts_with("/ipns/") || text.contains("://");
+    if is_address { Err(why_no_cid) } else { Ok(Unresolved { text: text.to_owned(), why_no_cid }) }
+}
+
+impl std::str::FromStr for PinArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<PinArg, String> {
+        to_cid(text).map(PinArg::Cid).or_else(|error| unresolved(text, error.message).map(PinArg::Name))
+    }
+}
+
+impl std::str::FromStr for ContentArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<ContentArg, String> {
+        text.parse().map(ContentArg::Path).or_else(|why| unresolved(text, why).map(ContentArg::Name))
+    }
+}
+
+impl PinArg {
+    /// The CID, if the user has typed one.
+    pub fn typed(&self) -> Option<Cid> {
+        match self {
+            PinArg::Cid(cid) => Some(*cid),
+            PinArg::Name(_) => None,
+        }
+    }
+
+    pub async fn to_read(&self, client: &Client) -> Outcome<Cid> {
+        match self {
+            PinArg::Cid(cid) => Ok(*cid),
+            PinArg::Name(name) => match published(client, &name.text).await? {
+                Some(cid) => Ok(cid),
+                None => own_pin(client, &name.text).await?.ok_or_else(|| name.not_found()),
+            },
+        }
+    }
+
+    pub async fn to_change(&self, client: &Client) -> Outcome<Cid> {
+        match self {
+            PinArg::Cid(cid) => Ok(*cid),
+            PinArg::Name(name) => own_pin(client, &name.text).await?.ok_or_else(|| name.not_owned()),
+        }
+    }
+}
+
+impl ContentArg {
+    /// Returns `None` if there is no such name.
+    pub async fn find(&self, client: &Client) -> Outcome<Option<ContentPath>> {
+        let name = match self {
+            ContentArg::Path(path) => return Ok(Some(path.clone())),
+            ContentArg::Name(name) => name,
+        };
+        let parts: Vec<&str> = name.text.split('/').collect();
+        let path = |root: Cid, name_parts: usize| {
+            let segments = parts[name_parts..].iter().filter(|part| !part.is_empty()).map(|part| (*part).to_owned());
+            ContentPath { root, segments: segments.collect() }
+        };
+        if let Some(root) = published(client, parts[0]).await? {
+            return Ok(Some(path(root, 1)));
+        }
+
+        // The name of a pin may contain slashes too.
+        let mut found: Option<(String, ContentPath)> = None;
+        for count in 1..=parts.len().min(MAX_NAME_PARTS) {
+            let label = parts[..count].join("/");
+            let Some(root) = own_pin(client, &label).await? else { continue };
+            if let Some((other, _)) = found.replace((label.clone(), path(root, count))) {
+                return Err(name.failure(format!("it may begin with your pin {other:?} or with {label:?}; use a CID")));
+            }
+        }
+        Ok(found.map(|(_, path)| path))
+    }
+
+    pub async fn resolve(&self, client: &Client) -> Outcome<ContentPath> {
+        match self {
+            ContentArg::Path(path) => Ok(path.clone()),
+            ContentArg::Name(name) => self.find(client).await?.ok_or_else(|| name.not_found()),
+        }
+    }
+
+    /// The name by which a whole file or folder was asked for.
+    pub fn name(&self) -> Option<&str> {
+        let ContentArg::Name(name) = self else { return None };
+        name.text.rsplit('/').find(|part| !part.is_empty())
+    }
+}
+
+impl Unresolved {
+    fn failure(&self, why: String) -> Failure {
+        Failure::local(format!("looking up {:?}", self.text), why)
+    }
+
+    fn not_found(&self) -> Failure {
+        let lists = "`ctl name ls` and `ctl pin ls` list them";
+        self.failure(format!(
+            "no published name and none of your pins has this name ({lists}), and it is no CID: {}",
+            self.why_no_cid
+        ))
+    }
+
+    fn not_owned(&self) -> Failure {
+        self.failure(format!(
+            "none of your pins has this name (`ctl pin ls` lists them), and it is no CID: {}",
+            self.why_no_cid
+        ))
+    }
+}
+
+/// `text` is a name, or `<name>@<version>`.
+async fn published(client: &Client, text: &str) -> Outcome<Option<Cid>> {
+    let numbered = text.rsplit_once('@').and_then(|(label, number)| Some((label, Some(number.parse::<u64>().ok()?))));
+    let (label, number) = numbered.unwrap_or((text, None));
+    if check_name(label).is_err() {
+        return Ok(None);
+    }
+    let name = match client.names().get(NameRequest { name: label.to_owned() }).await.map_err(Failure::from) {
+        Ok(name) => name.into_inner(),
+        Err(Failure::Api(error)) if error.code == Code::NotFound => return Ok(None),
+        Err(failure) => return Err(failure),
+    };
+
+    let version = match number {
+        None => name.versions.first(),
+        Some(number) => name.versions.iter().chain(&name.pending).find(|version| version.number == number),
+    };
+    let why = format!("the name has no such version; see `ctl name history {label}`");
+    let version = version.ok_or_else(|| Failure::local(format!("looking up {text:?}"), why))?;
+    Ok(Some(cid_from_bytes(&version.cid)?))
+}
+
+/// Returns the caller's pin with this name. Fails if there are several.
+pub async fn own_pin(client: &Client, name: &str) -> Outcome<Option<Cid>> {
+    let pins = match client.pins().named(NamedRequest { name: name.to_owned() }).await {
+        // A peer with 0.3.0 knows no such names, and no pin has one that is too long.
+        Err(status) if matches!(status.code(), tonic::Code::Unimplemented | tonic::Code::InvalidArgument) => Vec::new(),
+        reply => reply?.into_inner().pins,
+    };
+    match &pins[..] {
+        [] => Ok(None),
+        [pin] => Ok(Some(cid_from_bytes(&pin.cid)?)),
+        several => {
+            let lines: Vec<String> = several.iter().take(MAX_LISTED_PINS).map(line).collect::<Outcome<_>>()?;
+            let why = format!("several of your pins have this name; use a CID, such as:\n{}", lines.join("\n"));
+            Err(Failure::local(format!("looking up {name:?}"), why))
+        }
+    }
+}
+
+fn line(pin: &Pin) -> Outcome<String> {
+    Ok(format!("  {}  {}", cid_from_bytes(&pin.cid)?, Timestamp::from(pin.timestamp.unwrap_or_default())))
+}
