@@ -17,21 +17,55 @@ use crate::report::Report;
 use crate::rest::BenchError;
 use crate::store::{MIB, at_most, timed, write_files};
 
-pub async fn run(report: &mut Report, files: u64, mebibytes: usize) -> Result<(), BenchError> {
-    node::run(Command::new("restic").arg("version")).await.map_err(|_| "this benchmark needs `restic` on the PATH")?;
-    for is_large in [true, false] {
-        let folder = tempfile::Builder::new().prefix("pinfold-bench-backup-").tempdir()?;
+/// The files that both programs store.
+#[derive(Clone, Copy)]
+pub enum Shape {
+    Small { files: u64 },
+    Large { mebibytes: usize },
+}
+
+impl Shape {
+    pub fn name(self) -> &'static str {
+        match self {
+            Shape::Small { .. } => "small",
+            Shape::Large { .. } => "large",
+        }
+    }
+
+    /// Returns a folder that has the files below `source`. Fails at once without restic.
+    pub async fn write(self) -> Result<tempfile::TempDir, BenchError> {
+        node::run(Command::new("restic").arg("version"))
+            .await
+            .map_err(|_| "this benchmark needs `restic` on the PATH")?;
+        let folder = tempfile::Builder::new().prefix("pinfold-bench-restic-").tempdir()?;
         let source = folder.path().join("source");
         std::fs::create_dir(&source)?;
-        if is_large {
-            report.section(&format!("Backup of a file of {mebibytes} MiB"));
-            let mut file = std::fs::File::create(source.join("large"))?;
-            (0..mebibytes as u64).try_for_each(|seed| file.write_all(&content::bytes(seed, MIB)))?;
-        } else {
-            report.section(&format!("Backup of {files} files of 1.5 kB"));
-            write_files(&source, 0..files)?;
+        match self {
+            Shape::Small { files } => drop(write_files(&source, 0..files)?),
+            Shape::Large { mebibytes } => {
+                let mut file = std::fs::File::create(source.join("large"))?;
+                (0..mebibytes as u64).try_for_each(|seed| file.write_all(&content::bytes(seed, MIB)))?;
+                file.sync_all()?;
+            }
         }
-        compare(report, if is_large { "backup.large" } else { "backup.small" }, folder.path()).await?;
+        Ok(folder)
+    }
+}
+
+impl std::fmt::Display for Shape {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Shape::Small { files } => write!(out, "{files} files of 1.5 kB"),
+            Shape::Large { mebibytes } => write!(out, "a file of {mebibytes} MiB"),
+        }
+    }
+}
+
+pub async fn run(report: &mut Report, files: u64, mebibytes: usize) -> Result<(), BenchError> {
+    for shape in [Shape::Large { mebibytes }, Shape::Small { files }] {
+        report.section(&format!("Backup of {shape}"));
+        let folder = shape.write().await?;
+        compare(report, &format!("backup.{}", shape.name()), folder.path()).await?;
     }
     Ok(())
 }
@@ -67,16 +101,17 @@ async fn compare(report: &mut Report, name: &str, folder: &Path) -> Result<(), B
 }
 
 /// Returns the seconds.
-async fn restic(folder: &Path, arguments: &[&str]) -> Result<f64, BenchError> {
+pub async fn restic(folder: &Path, arguments: &[&str]) -> Result<f64, BenchError> {
     let mut command = Command::new("restic");
     command.current_dir(folder).env("RESTIC_PASSWORD", "bench").args(["--repo", "restic", "--cache-dir", "cache"]);
     Ok(timed(node::run(command.args(arguments))).await?.1)
 }
 
 /// Returns the peak memory of the command in bytes.
-async fn ctl(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Result<u64, BenchError> {
+pub async fn ctl(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Result<u64, BenchError> {
     let mut command = Command::new(cluster.options.programs.path("ctl")?);
     command.current_dir(folder).args(["--host", &cluster.peers[0].api]).args(arguments);
+    command.env("XDG_CACHE_HOME", folder.join("cache"));
     let mut child = command.stdout(Stdio::null()).kill_on_drop(true).spawn()?;
     let watching = async {
         let mut peak = 0;

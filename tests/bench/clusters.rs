@@ -41,6 +41,7 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
         | Part::Bitswap
         | Part::Sweep
         | Part::Backup
+        | Part::Collection
         | Part::Distance
         | Part::Objects
         | Part::Read
@@ -97,6 +98,9 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
     }
     if arguments.wants(Part::Backup) {
         backup::run(report, arguments.files, arguments.add_kubo_mib).await?;
+    }
+    if arguments.wants(Part::Collection) {
+        crate::collection::run(report, arguments.files, arguments.add_kubo_mib).await?;
     }
     if arguments.wants(Part::Distance) {
         distance::run(report).await?;

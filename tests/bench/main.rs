@@ -5,6 +5,7 @@ mod add;
 mod backup;
 mod bitswap;
 mod clusters;
+mod collection;
 mod consensus;
 mod delay;
 mod disk;
@@ -66,7 +67,7 @@ struct Arguments {
     /// Size in MiB of the file to add and to copy in the comparisons with Kubo and restic
     #[arg(long, default_value_t = 1024)]
     add_kubo_mib: usize,
-    /// Number of small files in the benchmarks of the block store and of backups
+    /// Number of small files in the benchmarks of the block store, of backups and of collections
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     files: u64,
     /// Number of keys to announce
@@ -155,6 +156,8 @@ enum Part {
     Sweep,
     /// Backups with content and their restore, compared with restic
     Backup,
+    /// The first import of a folder and its updates, compared with restic
+    Collection,
     /// Peers on slow and distant lines; needs root
     Distance,
 }

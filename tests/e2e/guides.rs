@@ -131,6 +131,7 @@ async fn the_guides_show_what_the_programs_print() {
             .current_dir(folder.path())
             .env("PINFOLD_HOST", &cluster.peer(0).api)
             .env("IPFS_CLUSTER_PATH", &cluster.peer(0).folder)
+            .env("XDG_CACHE_HOME", folder.path().join("cache"))
             .stdin(Stdio::null())
             .output();
         let printed = String::from_utf8(output.await.unwrap().stdout).unwrap();

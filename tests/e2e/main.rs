@@ -5,6 +5,7 @@ mod backups;
 mod bad_inputs;
 mod browser;
 mod bulk;
+mod collections;
 mod command_line;
 mod compatibility;
 mod configuration;

@@ -222,6 +222,7 @@ impl TestCluster {
     pub async fn run_ctl(&self, at: usize, arguments: &[&str]) -> (i32, String, String) {
         let mut command = tokio::process::Command::new(TestCluster::ctl());
         command.args(["--host", &self.peer(at).api]).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+        command.env("XDG_CACHE_HOME", self.peer(0).folder.with_file_name("cache"));
         let output =
             tokio::time::timeout(TIMEOUT, command.output()).await.expect("ctl ends in time").expect("ctl runs");
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");

@@ -61,6 +61,12 @@ pub fn has_all(peer: &Peer, pieces: &[u64]) -> bool {
     pieces.iter().map(|piece| file(&[*piece])).all(|wanted| stored.iter().any(|(_, data)| *data == wanted))
 }
 
+/// The size of the files in which an embedded node keeps its large blocks.
+pub fn bytes_of_blocks(peer: &Peer) -> u64 {
+    let paths = files_below(&peer.folder.join("ipfs/blocks"));
+    paths.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
+}
+
 /// The paths and contents of all blocks that have the size of a piece.
 fn pieces_of(peer: &Peer) -> Vec<(PathBuf, Vec<u8>)> {
     let paths = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| files_below(&peer.folder.join(blocks)));

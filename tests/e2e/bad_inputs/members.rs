@@ -56,8 +56,8 @@ fn bad_requests() -> Vec<Row> {
     let item =
         || monitor::Item { cid: cid(), replication_factor_min: 1, replication_factor_max: 2, ..Default::default() };
     let put = |cid, data: Vec<u8>| connector::PutBlocks {
-        roots: Vec::new(),
         blocks: vec![connector::Block { cid, data: data.into() }],
+        ..Default::default()
     };
     let unpin = |cid, request_key| consensus::UnpinCall { cid, request_key, ..Default::default() };
     let pin = || types::PinRequest { cid: cid(), ..Default::default() };

@@ -1,11 +1,14 @@
-//! Tests invalid requests to the gRPC methods for searches, events, blocks, approvals, peers, users and tokens.
+//! Tests invalid requests to the gRPC methods for searches, events, uploads, blocks, approvals, peers, users and tokens.
 
 use pinfold_common::ids::{parse_cid, parse_peer_id};
 use pinfold_proto::api::accounts_client::AccountsClient;
+use pinfold_proto::api::add_client::AddClient;
 use pinfold_proto::api::content_client::ContentClient;
+use pinfold_proto::api::upload_request::Part;
 use pinfold_proto::types::Role;
 use pinfold_proto::{api, types};
 use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::content::absent_cid;
 use tonic::Code;
 
 use super::RefusalChecks;
@@ -29,6 +32,7 @@ async fn invalid_calls_of_every_grpc_service_are_refused_and_change_nothing() {
     search(&cluster, &mut checks).await;
     approve(&cluster, &mut checks).await;
     read_blocks(&cluster, &mut checks).await;
+    upload_blocks(&cluster, &mut checks).await;
     manage(&cluster, &mut checks).await;
     change_accounts(&cluster, &mut checks).await;
     checks.finish(40).await;
@@ -73,6 +77,38 @@ async fn approve(cluster: &TestCluster, checks: &mut RefusalChecks<'_>) {
     let held = |peer: Vec<u8>| api::HeldRequest { peer, only_count: false };
     checks.record("unpins of an invalid peer", refusal(pins.held(held(vec![9; 9])).await, INVALID, "", "peer ID"));
     checks.record("unpins of a stranger", refusal(pins.held(held(stranger())).await, MISSING, "", "not a member"));
+}
+
+async fn upload_blocks(cluster: &TestCluster, checks: &mut RefusalChecks<'_>) {
+    let start = |key: Vec<u8>| Part::Start(api::UploadStart { key, ..Default::default() });
+    let offer = |blocks: Vec<Vec<u8>>| Part::Offer(api::Offer { blocks, subtrees: Vec::new() });
+    let absent = absent_cid(1).to_bytes();
+    let wrong = api::UploadBlock { cid: absent.clone(), data: "other bytes".into() };
+    let blocks = Part::Blocks(api::UploadBlocks { blocks: vec![wrong] });
+    let end = |cids: &[Vec<u8>]| {
+        let roots = cids.iter().map(|cid| api::UploadRoot { cid: cid.clone(), file_name: String::new() });
+        Part::End(api::UploadEnd { roots: roots.collect() })
+    };
+    for (what, parts, message) in [
+        ("no start", vec![offer(Vec::new())], "must be start"),
+        ("two starts", vec![start(vec![1]), start(vec![1])], "only in the first message"),
+        ("a long key", vec![start(vec![1; 65])], "at most 64 bytes"),
+        ("an invalid offer", vec![start(vec![2]), offer(vec![vec![1]])], "offer"),
+        ("a long offer", vec![start(vec![3]), offer(vec![absent.clone(); 4097])], "at most 4096"),
+        ("no end", vec![start(vec![4])], "nothing was pinned"),
+        ("no roots", vec![start(vec![5]), end(&[])], "roots"),
+        ("a wrong block", vec![start(vec![6]), blocks, end(std::slice::from_ref(&absent))], ""),
+        ("a root that was not sent", vec![start(vec![7]), end(std::slice::from_ref(&absent))], ""),
+    ] {
+        let requests = futures::stream::iter(parts.into_iter().map(|part| api::UploadRequest { part: Some(part) }));
+        let answer = async {
+            let mut replies = AddClient::new(cluster.peer(0).channel().unwrap()).upload(requests).await?.into_inner();
+            while replies.message().await?.is_some() {}
+            Ok(tonic::Response::new(()))
+        };
+        let codes = &[Code::InvalidArgument, Code::FailedPrecondition, Code::NotFound];
+        checks.record(&format!("upload with {what}"), refusal(answer.await, codes, "", message));
+    }
 }
 
 async fn read_blocks(cluster: &TestCluster, checks: &mut RefusalChecks<'_>) {

@@ -33,6 +33,16 @@ async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
             .await;
     }
     person.look("name").await;
+    person.tab.click("changes").await;
+    person.tab.wait_for_text("pages/about.html").await;
+    person.look("changes").await;
+    person.open("names/blog").await;
+    person.tab.click("Browse the files").await;
+    person.tab.wait_for_text("index.html").await;
+    person.look("files").await;
+    person.tab.click("pages/").await;
+    person.tab.wait_for_text("about.html").await;
+    person.open("names/blog").await;
     person.tab.click("Go back").await;
     person.tab.wait_for_text("as the current one").await;
     person.open("names").await;

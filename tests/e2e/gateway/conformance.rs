@@ -109,7 +109,7 @@ async fn load_fixtures(cluster: &TestCluster, folder: &Path) {
         }
     }
     assert!(!blocks.is_empty());
-    cluster.blocks(0).put(stream::iter([PutBlocks { roots: Vec::new(), blocks }])).await.unwrap();
+    cluster.blocks(0).put(stream::iter([PutBlocks { blocks, ..PutBlocks::default() }])).await.unwrap();
 }
 
 // guarantees: K2

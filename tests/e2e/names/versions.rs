@@ -57,7 +57,8 @@ async fn a_name_waits_for_the_copies_and_releases_only_its_own_pins() {
     serves(&cluster, 1, "blog.localhost", "2").await;
 }
 
-async fn only_changes_are_sent(ipfs: Ipfs) {
+/// `sent` is what the three uploads report.
+async fn versions_are_published(ipfs: Ipfs, sent: [&str; 3]) {
     let cluster = TestCluster::start_with(3, ipfs, vec![("ipfs.gateway.with_kubo", json!(true))]).await;
     let (folder, mut large) = (tempfile::tempdir().unwrap(), content::bytes(0, 5_000_000));
     let site = folder.path().to_str().unwrap();
@@ -66,13 +67,13 @@ async fn only_changes_are_sent(ipfs: Ipfs) {
     for number in 1..100 {
         std::fs::write(folder.path().join(format!("pages/{number}")), content::bytes(number, 50_000)).unwrap();
     }
-    for expected in ["sent 10", "sent 1.0 MB"] {
+    for expected in &sent[..2] {
         large[2_000_000] ^= 1;
         std::fs::write(folder.path().join("large"), &large).unwrap();
         let (code, out, err) = cluster.run_ctl(0, &["publish", "blog", site]).await;
         assert!(code == 0 && err.contains(expected), "{out}{err}");
     }
-    assert!(cluster.run_ctl(0, &["publish", "blog", site]).await.2.contains("sent 0 B"));
+    assert!(cluster.run_ctl(0, &["publish", "blog", site]).await.2.contains(sent[2]));
     let name = state(&cluster, 0, "blog").await;
     let cid = name["cid"].as_str().unwrap();
     assert_eq!(name["versions"].as_array().unwrap().len(), 2);
@@ -100,12 +101,12 @@ async fn only_changes_are_sent(ipfs: Ipfs) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_changes_are_sent_to_embedded_nodes() {
-    only_changes_are_sent(Ipfs::Embedded { gateways: Vec::new() }).await;
+    versions_are_published(Ipfs::Embedded { gateways: Vec::new() }, ["sent 10", "sent 1.0 MB", "sent 0 B"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_changes_are_sent_to_kubo() {
-    if are_met("only_changes_are_sent_to_kubo", &[Need::Kubo]) {
-        only_changes_are_sent(Ipfs::StartKubo).await;
+async fn every_version_is_sent_whole_to_kubo() {
+    if are_met("every_version_is_sent_whole_to_kubo", &[Need::Kubo]) {
+        versions_are_published(Ipfs::StartKubo, ["sent 10"; 3]).await;
     }
 }

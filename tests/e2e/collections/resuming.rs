@@ -1,0 +1,112 @@
+//! An upload does not start again from zero.
+
+use pinfold_test_http::Request;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::stored;
+
+use super::{Keeper, MB};
+use crate::users::{self, as_ann};
+
+const ADD: &str = "ctl add -rQ --wait --rmin=2 --rmax=2 box";
+
+// guarantees: P11
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_survives_a_broken_connection_and_a_restart_of_its_peer() {
+    let cluster = TestCluster::start(3).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.fill("box", 0..100);
+    keeper.line.stop_after(40 * MB);
+    let disturbing = async {
+        keeper.line.until_stopped().await;
+        keeper.line.reset();
+        keeper.line.stop_after(50 * MB);
+        keeper.line.until_stopped().await;
+        cluster.peer(0).kill().await;
+        keeper.line.reset();
+        cluster.peer(0).resume().await;
+    };
+    let (added, ()) = tokio::join!(keeper.ok("ctl add -r --wait box"), disturbing);
+    // Beginning again from zero would take 190 MB.
+    assert!(added.sent_bytes < 160 * MB, "{added:?}");
+    assert_eq!(added.out, keeper.ok("ctl add -r --only-hash box").await.out, "each result is printed once");
+    keeper.assert_reads_back("box", "box").await;
+}
+
+// guarantees: P11
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_command_continues_on_the_same_peers_even_after_a_restart_and_a_collection() {
+    let cluster = TestCluster::start(4).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.fill("box", 0..40);
+    keeper.interrupt(ADD, 36 * MB).await;
+    assert!(cluster.rest(0).allocations().await.is_empty());
+
+    let cid = keeper.ok("ctl add -Q --only-hash box/034").await.out;
+    eventually("the blocks on the disks", || async {
+        let holders = (0..4).filter(|peer| stored::bytes_of_blocks(cluster.peer(*peer)) >= 35 * MB);
+        (holders.count() == 2).then_some(())
+    })
+    .await;
+    for peer in 0..4 {
+        let request = Request::line(&format!("GET /ipfs/{cid}"));
+        assert_eq!(request.send(&cluster.port(peer, "ipfs.gateway")).await.unwrap().status, 404);
+        let connector = cluster.peer(peer).service(pinfold_common::tls::ServiceKind::Connector).unwrap();
+        connector.kill().await;
+        connector.resume().await;
+        cluster.peer(peer).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    }
+    eventually("a collection on all peers", || async { (keeper.run("ctl ipfs gc").await.code == 0).then_some(()) })
+        .await;
+
+    let added = keeper.ok(ADD).await;
+    assert!(added.sent_bytes <= 6 * MB, "{added:?}");
+    keeper.assert_reads_back(&added.out, "box").await;
+    let request = Request::line(&format!("GET /ipfs/{cid}"));
+    assert_eq!(request.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_upload_counts_towards_the_quota_until_it_is_finished() {
+    let cluster = users::start(1).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "30MB"], "").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    bob.fill("box", 0..24);
+    bob.fill("other", 100..116);
+    bob.fill("small", 200..204);
+    bob.interrupt("ctl add -r box", 22 * MB).await;
+    bob.fails("ctl add -r other", "quota exceeded").await;
+    assert!(bob.ok("ctl add -r box").await.sent_bytes < 6 * MB);
+    bob.ok("ctl add -r small").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_upload_gives_way_when_the_disk_needs_the_room() {
+    let settings = vec![("ipfs.embedded.storage_max_bytes", serde_json::json!(50 * MB))];
+    let cluster = TestCluster::start_with(1, crate::space::EMBEDDED, settings).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.fill("box", 0..35);
+    keeper.fill("other", 100..130);
+    keeper.interrupt("ctl add -r box", 30 * MB).await;
+    let has_arrived = || async { (stored::bytes_of_blocks(cluster.peer(0)) >= 28 * MB).then_some(()) };
+    eventually("the end of the first upload", has_arrived).await;
+    let cid = keeper.ok("ctl add -rQ --wait other").await.out;
+    keeper.assert_reads_back(&cid, "other").await;
+}
+
+// guarantees: P11
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_restore_continues() {
+    let cluster = TestCluster::start(1).await;
+    let first = Keeper::new(&cluster).await;
+    first.fill("box", 0..30);
+    let cid = first.ok("ctl add -rQ --wait box").await.out;
+    first.ok("ctl backup push target").await;
+    drop(cluster);
+
+    let cluster = TestCluster::start(1).await;
+    let keeper = Keeper { folder: first.folder, ..Keeper::new(&cluster).await };
+    keeper.interrupt("ctl backup restore target", 27 * MB).await;
+    let restored = keeper.ok("ctl backup restore target").await;
+    assert!(restored.sent_bytes < 10 * MB, "{restored:?}");
+    keeper.assert_reads_back(&cid, "box").await;
+}
