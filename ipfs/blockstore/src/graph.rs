@@ -26,8 +26,8 @@ const UNKNOWN_CODEC: i64 = NODES_PER_BLOCK - 1;
 pub const PURGED_AT: i64 = -1;
 /// The value of `released_at` for blocks that a rebuild has found, until a pin has needed and released them.
 pub const RESCUED_AT: i64 = 1;
-/// Approximate number of rows that one transaction changes to settle nodes.
-const SETTLED_AT_ONCE: u64 = 32 * 1024;
+/// Approximate number of rows that one transaction changes to settle nodes, in each direction.
+const SETTLED_AT_ONCE: u64 = 16 * 1024;
 /// Number of statements after which a transaction begins to count the rows.
 const UNCOUNTED_STATEMENTS: u64 = 3;
 
@@ -173,21 +173,34 @@ macro_rules! settle_some {
 /// some work remains for another transaction.
 ///
 /// Nothing is released before everything has been acquired, so a block that passes from one holder to another is never
-/// garbage in between.
+/// garbage in between. Each direction has its own limit, and the newest nodes are judged first, so that a large removal
+/// does not hold up new pins.
 pub async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
-    const STEPS: [&str; 3] = [
+    const DOWNWARDS: [&str; 2] = [
         settle_some!("needed = 1", "to_acquire WHERE refs > 0 AND NOT needed", "parent"),
         // Garbage must be hashed again before it can be part of a complete copy.
         settle_some!("needed = 0, state = iif(state = 2, 1, state)", "to_release WHERE refs = 0 AND needed", "parent"),
-        settle_some!("whole = (state = 2 AND lacks = 0)", "to_judge WHERE whole != (state = 2 AND lacks = 0)", "child"),
     ];
+    const UPWARDS: [&str; 1] = [settle_some!(
+        "whole = (state = 2 AND lacks = 0)",
+        "to_judge WHERE whole != (state = 2 AND lacks = 0) ORDER BY id DESC",
+        "child"
+    )];
+
+    let is_settled_downwards = repeat_each(connection, &DOWNWARDS).await?;
+    let is_settled_upwards = repeat_each(connection, &UPWARDS).await?;
+    Ok(is_settled_downwards && is_settled_upwards)
+}
+
+/// Repeats each statement until it changes nothing. Returns false if they reach [`SETTLED_AT_ONCE`] before.
+async fn repeat_each(connection: &mut SqliteConnection, steps: &[&'static str]) -> sqlx::Result<bool> {
     /// The cost of a statement, in rows. It limits the time for a DAG that is one long chain.
     const STATEMENT_COST: u64 = 16;
 
     let mut statements = 0;
     let mut first_total = None;
-    for step in STEPS {
-        while sqlx::query(step).execute(&mut *connection).await?.rows_affected() > 0 {
+    for step in steps {
+        while sqlx::query(*step).execute(&mut *connection).await?.rows_affected() > 0 {
             statements += 1;
             if statements < UNCOUNTED_STATEMENTS {
                 continue;

@@ -65,21 +65,14 @@ impl EmbeddedNode {
                 None => stored.push(*root),
             }
         }
-        if !self.are_whole(&stored).await? {
-            store.settle().await?;
-            if !self.are_whole(&stored).await? {
-                return Ok(Received::Incomplete);
-            }
+        if !store.become_whole(&stored).await? {
+            return Ok(Received::Incomplete);
         }
 
         let [root] = roots else { return Ok(Received::Complete { bytes: None }) };
         let max_links = if measuring == Measuring::Always { u64::MAX } else { QUICK_LINKS };
         let contents = store.contents_below(root, max_links).await?;
         Ok(Received::Complete { bytes: contents.map(|contents| contents.bytes) })
-    }
-
-    async fn are_whole(&self, cids: &[Cid]) -> Result<bool> {
-        Ok(self.0.store.presence(cids).await?.iter().all(|presence| *presence == Presence::Whole))
     }
 }
 

@@ -3,7 +3,7 @@
 use pinfold_base::key_set::KeySet;
 use pinfold_base::{Cid, PinMode};
 
-use super::Store;
+use super::{Presence, Store};
 use crate::graph::{NODES_PER_BLOCK, Node, list};
 use crate::{Result, StoreError};
 
@@ -109,6 +109,18 @@ impl Store {
             serde_json::from_str(&links).map_err(|error| sqlx::Error::Decode(error.into()))
         };
         self.shared.run("describe a pin", work).await
+    }
+
+    /// Whether the DAGs below these roots are whole and held. Waits for pending changes only until they are.
+    pub async fn become_whole(&self, roots: &[Cid]) -> Result<bool> {
+        let mut is_settled = false;
+        loop {
+            let are_whole = self.presence(roots).await?.iter().all(|presence| *presence == Presence::Whole);
+            if are_whole || is_settled {
+                return Ok(are_whole);
+            }
+            is_settled = self.shared.settle_some().await?;
+        }
     }
 
     /// Whether all blocks of a finished or unfinished pin count as intact. This does not visit them.

@@ -250,16 +250,17 @@ impl Shared {
     }
 
     async fn settle(&self) -> Result<()> {
-        loop {
-            let work = async {
-                let writing = self.begin().await?;
-                self.commit(writing).await
-            };
-            let is_settled = self.run("count links", work).await?;
-            if is_settled {
-                return Ok(());
-            }
-        }
+        while !self.settle_some().await? {}
+        Ok(())
+    }
+
+    /// Returns whether nothing is left.
+    async fn settle_some(&self) -> Result<bool> {
+        let work = async {
+            let writing = self.begin().await?;
+            self.commit(writing).await
+        };
+        self.run("count links", work).await
     }
 
     async fn blocking<T, F>(self: &Arc<Self>, work: F) -> sqlx::Result<T>

@@ -223,6 +223,23 @@ async fn a_wide_dag_is_described_and_released_in_steps() {
 }
 
 #[tokio::test]
+async fn a_new_block_becomes_whole_while_a_large_dag_is_released() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    pin(&store, &wide_tree()).await;
+    pin(&store, &[leaf(u32::MAX, 10)]).await;
+    store.settle().await.unwrap();
+
+    let mut writing = store.shared.begin().await.unwrap();
+    let changes =
+        "DELETE FROM links WHERE parent = -1; UPDATE nodes SET whole = 0 WHERE id = (SELECT max(id) FROM nodes)";
+    sqlx::raw_sql(changes).execute(&mut *writing).await.unwrap();
+    assert!(!crate::graph::settle(&mut writing).await.unwrap());
+    let is_whole = sqlx::query_scalar("SELECT whole FROM nodes ORDER BY id DESC LIMIT 1");
+    assert_eq!(is_whole.fetch_one(&mut *writing).await.ok(), Some(true));
+}
+
+#[tokio::test]
 async fn hashing_continues_after_a_crash_but_skips_no_damaged_block_and_no_parent() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder).await;
