@@ -48,6 +48,8 @@ pub struct Attempt<'a, 'b, 's> {
     tally: &'a mut Tally<'s>,
     /// Whether the peers must be able to check that the content is complete.
     pub needs_check: bool,
+    /// Whether unchanged files are left out, which needs peers that take offers.
+    pub skips_files: bool,
     /// Whether the backlog still begins with the first batch.
     has_beginning: bool,
     pub started: Option<api::UploadStarted>,
@@ -71,6 +73,7 @@ impl<'a, 'b, 's> Attempt<'a, 'b, 's> {
             backlog,
             tally,
             needs_check: false,
+            skips_files: false,
             started: None,
             offered: 0,
             answers: VecDeque::new(),
@@ -129,6 +132,7 @@ impl<'a, 'b, 's> Attempt<'a, 'b, 's> {
         Ok(match reply {
             None => None,
             Some(Reply::Started(started)) if self.needs_check && !started.can_continue => Some(Ended::Unsupported),
+            Some(Reply::Started(started)) if self.skips_files && !started.can_continue => Some(Ended::NeedsAllFiles),
             Some(Reply::Started(started)) => {
                 let lacks_beginning = !self.has_beginning && !started.is_continued;
                 self.tally.set_holders(started.allocations.clone())?;

@@ -83,6 +83,7 @@ impl Sending {
         loop {
             let mut attempt = Attempt::new(&self.start, &mut backlog, tally);
             attempt.needs_check = self.needs_check;
+            attempt.skips_files = rereadable.is_some() && reading == Reading::Changed;
             let ended = attempt.run(client).await;
             can_continue = attempt.started.map(|started| started.can_continue).or(can_continue);
             may_be_pinned |= attempt.has_sent_end;
