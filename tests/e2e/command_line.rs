@@ -100,7 +100,8 @@ async fn control_characters_in_names_do_not_reach_the_terminal() {
         command.args(["--host", &cluster.peer(0).api]).args(arguments).env("NO_COLOR", "1");
         terminal::run(command).unwrap()
     };
-    for arguments in [&["pin", "ls"][..], &["status"], &["pin", "explain", &cid], &["pin", "rm", NAME]] {
+    let unknown = format!("{NAME} 2");
+    for arguments in [&["pin", "ls"][..], &["status"], &["pin", "explain", &cid], &["pin", "rm", &unknown]] {
         let shown = on_terminal(arguments);
         assert!(shown.contains("\\u{1b}"), "{arguments:?}: {shown:?}");
         assert!(!shown.contains(['\u{1b}', '\u{9b}']) && !shown.contains("\nfake"), "{arguments:?}: {shown:?}");

@@ -358,6 +358,6 @@ mod tests {
             };
             assert_eq!(add.target.as_deref(), Some(cid));
         }
-        assert!(Cli::try_parse_from(["ctl", "status", "nonsense"]).is_err());
+        assert!(Cli::try_parse_from(["ctl", "status", "/ipfs/nonsense"]).is_err());
     }
 }

@@ -58,7 +58,10 @@ impl Target {
 
 async fn add_folder(cluster: &TestCluster, folder: &Path) -> String {
     let arguments = ["add", "-r", "-Q", "--wait", "--name", "site", "--metadata", "team=web", folder.to_str().unwrap()];
-    cluster.ctl_prints(0, &arguments).await.trim().to_owned()
+    let cid = cluster.ctl_prints(0, &arguments).await.trim().to_owned();
+    let is_measured = |pin: &Value| pin["cid"] == cid.as_str() && pin["size"].is_number();
+    eventually("the size of the pin", || async { pins(cluster).await.iter().any(is_measured).then_some(()) }).await;
+    cid
 }
 
 async fn cat(cluster: &TestCluster, at: usize, path: &str) -> Vec<u8> {
