@@ -46,7 +46,8 @@ pub fn outgoing_versions(names: &Names, owner: &str, successor: &[u8]) -> Vec<Ve
     }
     let staying = kept.len().min((name.keep as usize).saturating_sub(1));
     let pending = name.pending.iter().map(|version| &version.cid);
-    let released = name.released.iter().map(|version| &version.cid);
+    // Earlier ones do not wait for their delay, if there is a quota.
+    let released = name.released.last().map(|version| &version.cid);
     let others = pending.chain(released).filter(|cid| *cid != successor && !kept.contains(cid));
     others.chain(kept[staying..].iter().copied()).cloned().collect()
 }

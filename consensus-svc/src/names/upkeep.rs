@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::{Registry, decide};
 use crate::cluster::{Origin, unreadable};
+use crate::coordinator::quotas::limited;
 use crate::copies;
 
 /// Time for which a released version stays pinned, for running downloads and for peers that lag.
@@ -59,7 +60,7 @@ impl Registry {
 
     /// Unpins the released versions that are due. Unless `is_verified`, also pins the versions that are missing.
     async fn update_pins(&self, term: u64, name: &Name, is_verified: bool) -> Result<()> {
-        if name.released.iter().any(|released| is_due(name, released)) {
+        if name.released.iter().any(|released| self.is_due(name, released)) {
             let _turn = self.turn.lock().await;
             self.release(term, &name.name).await?;
         }
@@ -75,7 +76,7 @@ impl Registry {
     pub(super) async fn release(&self, term: u64, label: &str) -> Result<u64> {
         let Some(mut name) = self.names().get(label).map(|name| name.as_ref().clone()) else { return Ok(0) };
         let (due, waiting): (Vec<_>, Vec<_>) =
-            name.released.iter().cloned().partition(|released| is_due(&name, released));
+            name.released.iter().cloned().partition(|released| self.is_due(&name, released));
         name.released = waiting;
         for released in due {
             let call = UnpinCall { cid: released.cid, requester: Some(holder(&name)), ..UnpinCall::default() };
@@ -124,9 +125,14 @@ impl Registry {
         }
         Ok(())
     }
-}
 
-/// A time in the future counts too, because the clock of an earlier leader may have been wrong.
-fn is_due(name: &Name, released: &ReleasedVersion) -> bool {
-    name.removed || Timestamp::now().seconds.abs_diff(released.since_seconds) >= RELEASE_DELAY_SECONDS
+    /// With a quota, only one version waits, and only until there is a further one, because it does not count.
+    fn is_due(&self, name: &Name, released: &ReleasedVersion) -> bool {
+        let has_quota =
+            limited(&self.cluster.state.facts().accounts, &name.owner).is_some_and(|user| user.quota_bytes.is_some());
+        let is_overtaken = name.pending.is_some() || name.released.last() != Some(released);
+        // A time in the future counts too, because the clock of an earlier leader may have been wrong.
+        let has_waited = Timestamp::now().seconds.abs_diff(released.since_seconds) >= RELEASE_DELAY_SECONDS;
+        name.removed || has_waited || (has_quota && is_overtaken)
+    }
 }

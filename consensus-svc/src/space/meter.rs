@@ -70,6 +70,16 @@ impl Unpinned {
         self.running.values().chain(&self.kept).map(|(_, bytes)| *bytes).chain(unfinished).fold(0, u64::saturating_add)
     }
 
+    /// Adds the charge that no list of pins shows to the error about a quota.
+    fn explain(&self, error: Error) -> Error {
+        let bytes = self.unfinished.values().map(|upload| upload.charged).fold(0, u64::saturating_add);
+        if bytes == 0 {
+            return error;
+        }
+        let hint = "belong to unfinished uploads, which count for 24 hours unless the same command finishes them";
+        Error::new(error.code, format!("{}; {} {hint}", error.message, size_text(bytes)))
+    }
+
     fn keep(&mut self, bytes: u64) {
         match self.kept.back_mut().filter(|(stored, _)| stored.elapsed() < GRAIN) {
             Some((_, sum)) => *sum = sum.saturating_add(bytes),
@@ -155,7 +165,7 @@ impl Meter {
         *of_attempt = report.bytes.max(*of_attempt);
         let needed = sent.values().copied().fold(0, u64::saturating_add).saturating_mul(copies);
         let Some(left) = quota.checked_sub(used.saturating_add(needed)) else {
-            return Err(over_quota(&report.user, quota, used, needed));
+            return Err(unpinned.explain(over_quota(&report.user, quota, used, needed)));
         };
         if sent.len().max(unpinned.unfinished.len()) > MAX_UNFINISHED {
             let why = format!(

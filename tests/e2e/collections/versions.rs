@@ -2,6 +2,7 @@
 
 use pinfold_test_http::Request;
 use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::content;
 use serde_json::json;
 
 use super::{Keeper, MB};
@@ -43,6 +44,19 @@ async fn the_version_that_goes_does_not_count_against_its_successor() {
     bob.fill("box", 6..11);
     bob.fails("ctl publish --keep 1 letters box", "quota exceeded").await;
     assert_eq!(bob.ok("ctl cat letters/note").await.out, "three");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_in_quick_succession_do_not_pile_up_beyond_a_quota() {
+    let cluster = users::start(1).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "3MB"], "").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    for seed in 0..6 {
+        bob.write("box/file", content::bytes(seed, 2 * MB as usize));
+        bob.ok("ctl publish --keep 1 letters box").await;
+    }
+    let pins = bob.ok("ctl pin ls").await.out;
+    assert!(pins.lines().count() <= 3, "{pins}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
