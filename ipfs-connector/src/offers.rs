@@ -7,6 +7,7 @@ use ipfs_node::Upload;
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::names::payer;
+use pinfold_common::pin::PinMode;
 use pinfold_proto::connector::{OfferCall, OfferReply};
 use pinfold_proto::types::Pin;
 use prost::Message as _;
@@ -55,11 +56,18 @@ async fn vouch(upload: &Upload, blocks: &[Cid], positions: Vec<usize>, reply: &m
     Ok(())
 }
 
-/// Whether the pin is in the pinset, and the user or one of its names owns it. `None` stands for an administrator.
+/// Whether the pin is in the pinset, and the user or one of its names has asked for all of its content. `None` stands for
+/// an administrator.
 fn belongs_to(item: &Item, user: Option<&str>) -> bool {
-    let is_owner =
-        |user| Pin::decode(item.pin.as_slice()).is_ok_and(|pin| pin.owners.iter().any(|own| payer(own) == user));
+    let is_owner = |user| Pin::decode(item.pin.as_slice()).is_ok_and(|pin| has_recursive_request(&pin, user));
     item.assignment != Assignment::Removed && user.is_none_or(is_owner)
+}
+
+fn has_recursive_request(pin: &Pin, user: &str) -> bool {
+    pin.owners.iter().filter(|owner| payer(owner) == user).any(|owner| {
+        let own = pin.owner_options.iter().find(|request| !request.for_objects && request.user == *owner);
+        PinMode::of_depth(own.map_or(pin.max_depth, |request| request.max_depth)) == PinMode::Recursive
+    })
 }
 
 async fn select(tracker: &Tracker, pins: Vec<Cid>, is_wanted: impl Fn(&Item) -> bool) -> Result<HashSet<Cid>> {

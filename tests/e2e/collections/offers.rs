@@ -23,6 +23,19 @@ async fn only_administrators_skip_the_blocks_of_others() {
 
 // guarantees: P12
 #[tokio::test(flavor = "multi_thread")]
+async fn a_direct_pin_does_not_let_its_user_skip_the_blocks_below_it() {
+    let cluster = users::start(1).await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    let eve = Keeper::named(&cluster, "eve").await;
+    bob.fill("box", 0..4);
+    eve.fill("box", 0..4);
+    let cid = bob.ok("ctl add -rQ --wait box").await.out;
+    eve.ok(&format!("ctl pin add --wait --mode direct {cid}")).await;
+    assert!(eve.ok("ctl add -r box").await.sent_bytes > 4 * MB);
+}
+
+// guarantees: P12
+#[tokio::test(flavor = "multi_thread")]
 async fn an_offer_reveals_nothing_and_content_with_a_gap_is_not_pinned() {
     let cluster = users::start(1).await;
     let bob = Keeper::named(&cluster, "bob").await;
