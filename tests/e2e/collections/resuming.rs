@@ -74,9 +74,22 @@ async fn an_interrupted_upload_counts_towards_the_quota_until_it_is_finished() {
     bob.fill("other", 100..116);
     bob.fill("small", 200..204);
     bob.interrupt("ctl add -r box", 22 * MB).await;
-    bob.fails("ctl add -r other", "quota exceeded").await;
+    bob.fails("ctl add -r other", "belong to unfinished uploads").await;
     assert!(bob.ok("ctl add -r box").await.sent_bytes < 6 * MB);
     bob.ok("ctl add -r small").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_upload_does_not_block_the_same_command_with_other_content() {
+    let cluster = users::start(1).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "30MB"], "").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    bob.fill("box", 0..24);
+    bob.interrupt("ctl add -r box", 22 * MB).await;
+    bob.ok("rm box/*").await;
+    bob.fill("box", 100..124);
+    let cid = bob.ok("ctl add -rQ --wait box").await.out;
+    bob.assert_reads_back(&cid, "box").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

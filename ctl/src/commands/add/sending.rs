@@ -80,11 +80,15 @@ impl Sending {
         let mut can_continue = None;
         let mut may_be_pinned = false;
         let mut has_begun_again = false;
+        // Whether the peers keep blocks of an earlier command, which may have had other content.
+        let mut has_leftovers = false;
         loop {
             let mut attempt = Attempt::new(&self.start, &mut backlog, tally);
             attempt.needs_check = self.needs_check;
             attempt.skips_files = rereadable.is_some() && reading == Reading::Changed;
             let ended = attempt.run(client).await;
+            has_leftovers |=
+                can_continue.is_none() && attempt.started.as_ref().is_some_and(|started| started.is_continued);
             can_continue = attempt.started.map(|started| started.can_continue).or(can_continue);
             may_be_pinned |= attempt.has_sent_end;
             let heard_at = attempt.heard_at;
@@ -108,6 +112,10 @@ impl Sending {
                     let why =
                         "the peers have lost a part of the upload; nothing is pinned yet, so run the command again";
                     return Err(Failure::Api(Error::unavailable(why)));
+                }
+                // The peers have discarded the upload with its leftovers.
+                (Err(Failure::Api(error)), _) if error.code == Code::OverQuota && has_leftovers => {
+                    has_leftovers = false
                 }
                 (Err(failure), _) if can_continue.is_none() || !may_pass(&failure) => return Err(failure),
                 (Err(failure), _) => {
