@@ -1,6 +1,6 @@
 //! Names in place of CIDs, lists, comparisons and the report of an audit.
 
-use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::cluster::{TestCluster, eventually};
 use pinfold_tests::stored::{self, Damage, PIECE_ARGUMENTS};
 
 use super::Keeper;
@@ -59,6 +59,13 @@ async fn files_are_listed_hashed_and_compared() {
     keeper.ok("ctl get letters@1/1921/d.tif; grep -q 1921 d.tif").await;
     keeper.fails("ctl diff letters ./absent", "absent").await;
     keeper.fails("ctl diff letters bills", "bills").await;
+    keeper.ok("mkdir letters").await;
+    keeper.fails("ctl diff letters letters", "write ./letters").await;
+    keeper.fails("ctl diff letters@1 letters/", "write ./letters/").await;
+
+    let direct = keeper.ok("ctl add -rQ --no-pin box/1920").await.out;
+    let compared = keeper.ok(&format!("ctl pin add --wait --mode direct {direct}; ctl diff {direct} ./box/1920")).await;
+    assert!(compared.errors.contains("may lack some of its content"), "{compared:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,4 +95,18 @@ async fn the_report_has_a_row_for_each_copy() {
     assert_eq!(report("--all --hashed-since 1h").await, (0, all_complete.to_owned()));
     assert_eq!(report("--filter 'name==*'").await, (0, "'=1+1 complete; '=1+1 repaired".to_owned()));
     assert_eq!(report("1920").await, (1, "'1920 incomplete; '1920 incomplete".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_fails_if_a_pin_has_too_few_holders() {
+    let cluster = TestCluster::start(2).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.ok("echo text > file; ctl add --wait --rmin=2 --rmax=2 file").await;
+    keeper.ok(&format!("ctl peers rm --force {}", cluster.peer(1).peer_id)).await;
+    eventually("the missing copy in the report", || async {
+        let audit = keeper.run("ctl pin verify --all --report audit.csv").await;
+        (audit.code == 1 && audit.out.contains("needs at least 2 copies")).then_some(())
+    })
+    .await;
+    assert_eq!(keeper.ok("cut -d, -f5 audit.csv").await.out, "result\ncomplete\nmissing");
 }

@@ -8,6 +8,7 @@ use bstr::BString;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::content::{Entry, EntryKind, changes};
 use pinfold_common::Error;
+use pinfold_common::pin::PinMode;
 use pinfold_proto::api::StatusRequest;
 use pinfold_proto::types::TrackerStatus;
 use serde::Serialize;
@@ -85,6 +86,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcom
     let (stored, top, folder, of_local) =
         match (Side::of(client, &arguments.old).await?, Side::of(client, &arguments.new).await?) {
             (Side::Cluster(_, old), Side::Cluster(path, new)) => {
+                check_not_local(&arguments.old, &arguments.new)?;
+                check_not_local(&arguments.new, &arguments.old)?;
                 let found = changes(blocks, Some(old), Some(new)).map_err(|error| explain(&path, error));
                 let difference = |change: ipfs_unixfs::content::Change| {
                     let kind = match (&change.old, &change.new) {
@@ -107,11 +110,25 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcom
     print_all(encoding, local::compare(blocks, stored, top, folder, walk, of_local)).await
 }
 
+/// Fails if a name probably stands for the local folder: it is on both sides, or a shell has completed it with a slash.
+/// Otherwise, the user would believe that this folder is in the cluster.
+fn check_not_local(name: &Path, other: &Path) -> Outcome {
+    let text = name.to_string_lossy();
+    if name.exists() && (name == other || text.ends_with('/')) {
+        let why = format!("{text} is both in the cluster and on this machine; for the latter, write ./{text}");
+        return Err(Failure::local("comparing", why));
+    }
+    Ok(())
+}
+
 /// The comparison uses the hashes of the blocks, which says nothing about whether the cluster still has them.
 async fn check_stored(client: &Client, path: &ContentPath) -> Outcome {
     let root = path.root;
-    if super::pin::find(client, &root).await?.is_none() {
-        output::note(format_args!("warning: {root} is not pinned, so the cluster may lack some of its content"));
+    let pin = super::pin::find(client, &root).await?;
+    if pin.is_none_or(|pin| PinMode::of_depth(pin.max_depth) == PinMode::Direct) {
+        output::note(format_args!(
+            "warning: {root} is not pinned recursively, so the cluster may lack some of its content"
+        ));
         return Ok(());
     }
     let status =

@@ -30,6 +30,8 @@ enum Verdict {
     Repaired,
     Incomplete,
     NotVerified,
+    /// The pin has fewer holders than its minimum.
+    Missing,
 }
 
 /// One copy. The fields are the columns of the report.
@@ -135,6 +137,10 @@ impl Audit<'_> {
             Ok(rows) if rows.is_empty() => Ok(vec![unverified]),
             Ok(mut rows) => {
                 rows.sort_by(|one, other| one.peer.cmp(&other.peer));
+                let minimum = pin.options.as_ref().map_or(0, |options| options.replication_factor_min);
+                let minimum = usize::try_from(minimum).unwrap_or(0);
+                let detail = format!("missing: the pin needs at least {}; see `ctl health`", count(minimum, "copy"));
+                rows.resize(minimum.max(rows.len()), Row { result: Verdict::Missing, detail, ..unverified });
                 Ok(rows)
             }
             Err(Failure::Api(error)) if error.code != Code::Unauthenticated => {
