@@ -13,6 +13,7 @@ use pinfold_proto::types::Pin;
 
 use crate::cli::ContentPath;
 use crate::client::{Client, Failure, Outcome};
+use crate::output;
 
 /// Maximum number of the parts of a path that are tried as the name of a pin.
 const MAX_NAME_PARTS: usize = 8;
@@ -177,8 +178,12 @@ async fn published(client: &Client, text: &str) -> Outcome<Option<Cid>> {
 /// Returns the caller's pin with this name. Fails if there are several.
 pub async fn own_pin(client: &Client, name: &str) -> Outcome<Option<Cid>> {
     let pins = match client.pins().named(NamedRequest { name: name.to_owned() }).await {
-        // A peer with 0.3.0 knows no such names, and no pin has one that is too long.
-        Err(status) if matches!(status.code(), tonic::Code::Unimplemented | tonic::Code::InvalidArgument) => Vec::new(),
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            output::note("this peer cannot look up the names of pins, because its release is older than 0.4.0");
+            Vec::new()
+        }
+        // No pin has a name that is too long.
+        Err(status) if status.code() == tonic::Code::InvalidArgument => Vec::new(),
         reply => reply?.into_inner().pins,
     };
     match &pins[..] {

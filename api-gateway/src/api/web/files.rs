@@ -119,6 +119,10 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str, query: &Query<'_>) -
 fn entry_link(root: &Cid, folder: &[String], name: &str, entry: &Entry, gateway: Option<&str>) -> Markup {
     html! {
         @match (&entry.kind, gateway) {
+            // A name that is not UTF-8 cannot be part of a path.
+            (EntryKind::Folder, _) if name.contains(char::REPLACEMENT_CHARACTER) => {
+                a href=(files_page(&entry.cid.to_string())) { (name) "/" }
+            }
             (EntryKind::Folder, _) => a href=(folder_page(root, &[folder, &[name.to_owned()]].concat())) { (name) "/" },
             (EntryKind::File { .. }, Some(gateway)) => {
                 a href={ (gateway.trim_end_matches('/')) "/ipfs/" (entry.cid) "?filename=" (encoded(name)) } { (name) }

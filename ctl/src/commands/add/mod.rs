@@ -101,7 +101,12 @@ pub async fn add(
             }
             show(batch)
         };
-        let as_blocks = as_blocks(client, &options, &content, total, &mut Tally::new(bar.clone(), &mut show)).await?;
+        // The JSON names the peers that would get the content, which only the cluster knows.
+        let as_blocks = if options.only_hash && encoding == Encoding::Json {
+            None
+        } else {
+            as_blocks(client, &options, &content, total, &mut Tally::new(bar.clone(), &mut show)).await?
+        };
         let (done, summary) = match as_blocks {
             Some(added) => added,
             None => {
