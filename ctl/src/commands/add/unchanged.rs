@@ -77,7 +77,12 @@ pub struct CacheFile(PathBuf);
 
 /// The records of the previous run.
 #[derive(Default)]
-pub struct Known(Vec<Record>);
+pub struct Known {
+    /// Sorted by their stamps.
+    records: Vec<Record>,
+    /// For each value of the first two bytes, the number of records up to it. This saves most steps of a search.
+    ends: Vec<usize>,
+}
 
 /// The records of this run. They replace the old ones when the upload has succeeded.
 pub struct Recorder {
@@ -108,7 +113,9 @@ impl CacheFile {
         };
         let mut records = File::open(&self.0).ok().and_then(read).unwrap_or_default();
         records.sort_unstable_by_key(stamp_of);
-        Known(records)
+        let end_of = |prefix| records.partition_point(|record| prefix_of(record) <= prefix);
+        let ends = (0..=usize::from(u16::MAX)).map(end_of).collect();
+        Known { records, ends }
     }
 
     pub fn recorder(&self) -> Recorder {
@@ -137,6 +144,10 @@ fn stamp_of(record: &Record) -> u128 {
     u128::from_be_bytes(record.first_chunk().copied().unwrap_or_default())
 }
 
+fn prefix_of(stamp: &[u8]) -> usize {
+    u16::from_be_bytes([stamp[0], stamp[1]]).into()
+}
+
 /// The last byte of a record makes its sum zero, so that a damaged size is not built into a folder.
 fn sum(record: &Record) -> u8 {
     record.iter().fold(0, |sum, byte| sum.wrapping_add(*byte))
@@ -145,12 +156,16 @@ fn sum(record: &Record) -> u8 {
 impl Known {
     /// Returns the number of a record.
     pub fn find(&self, stamp: Stamp) -> Option<usize> {
-        self.0.binary_search_by_key(&u128::from_be_bytes(stamp.0), stamp_of).ok()
+        let prefix = prefix_of(&stamp.0);
+        let end = *self.ends.get(prefix)?;
+        let start = if prefix == 0 { 0 } else { self.ends[prefix - 1] };
+        let found = self.records[start..end].binary_search_by_key(&u128::from_be_bytes(stamp.0), stamp_of).ok()?;
+        Some(start + found)
     }
 
     /// `None` if the record is damaged.
     pub fn node(&self, number: usize) -> Option<Node> {
-        let record = self.0.get(number).filter(|record| sum(record) == 0)?;
+        let record = self.records.get(number).filter(|record| sum(record) == 0)?;
         let dag_bytes = u64::from_be_bytes(*record[STAMP_BYTES..].first_chunk()?);
         Some(Node { cid: Cid::read_bytes(&record[CID_AT..]).ok()?, content_bytes: 0, dag_bytes })
     }
