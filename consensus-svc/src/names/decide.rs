@@ -15,6 +15,8 @@ use crate::pinset::names::Names;
 use crate::pinset::owners::{name_of, restricted_user};
 
 const MAX_NAMES: usize = 1000;
+/// A user gets another name only if at least this many are free for each one that the user has.
+const FREE_NAMES_PER_OWN: usize = 4;
 /// Maximum number of versions that wait to be unpinned.
 const MAX_RELEASED: usize = 1000;
 const MAX_PROBLEM_BYTES: usize = 300;
@@ -84,12 +86,25 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
         (Some(name), Existence::Any | Existence::MustExist) => Ok(name.as_ref().clone()),
         (None, Existence::MustExist) => Err(no_such_name(label)),
         (None, Existence::Any | Existence::MustBeNew) => {
-            if context.names.len() >= MAX_NAMES {
-                return Err(Error::rejected(format!("there are {MAX_NAMES} names already, which is the maximum")));
-            }
+            check_room(context)?;
             settings::new_name(label, name_of(context.requester), context.new_key)
         }
     }
+}
+
+/// The share of a user shrinks as the names fill up, so that later users still get some.
+fn check_room(context: &Context) -> Result<()> {
+    let free = MAX_NAMES.saturating_sub(context.names.len());
+    if free == 0 {
+        return Err(Error::rejected(format!("there are {MAX_NAMES} names already, which is the maximum")));
+    }
+    let Some(user) = restricted_user(context.requester) else { return Ok(()) };
+    let own = context.names.values().filter(|name| name.owner == user).count();
+    if own * FREE_NAMES_PER_OWN >= free {
+        let why = format!("{user} has {own} names, and the other {free} are kept for other users; remove one first");
+        return Err(Error::rejected(why));
+    }
+    Ok(())
 }
 
 fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {

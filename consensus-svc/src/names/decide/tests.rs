@@ -111,6 +111,19 @@ fn only_the_owner_and_administrators_change_a_name() {
 }
 
 #[test]
+fn no_user_can_take_all_names() {
+    let mut world = World::default();
+    let mut take_names = |user: &str, is_admin: bool| {
+        world.user = Some(Requester { user: user.to_owned(), is_admin });
+        let request = |number| ConfigureName { name: format!("{user}{number}"), ..ConfigureName::default() };
+        (0..).take_while(|number| world.change(Change::Configure(request(*number))).is_ok()).count()
+    };
+    assert_eq!(take_names("bob", false), 200);
+    assert_eq!(take_names("eve", false), 160);
+    assert_eq!(take_names("ann", true), MAX_NAMES - 360);
+}
+
+#[test]
 fn a_failed_look_up_or_an_older_record_unpins_nothing() {
     let mut world = World::default();
     let following = Some(Following { path: FOLLOWED.to_owned(), ..Following::default() });
