@@ -2,12 +2,16 @@
 
 use pinfold_proto::types::Pin;
 
+use crate::pin_owner::payer;
+
 /// A condition that a pin must meet. `*` in a pattern stands for any characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     Name(String),
     /// The name of the uploaded file or folder.
     File(String),
+    /// A user who has asked for the pin, also through a name. Requests of the Pinning Service API do not count.
+    Owner(String),
     Metadata {
         key: String,
         value: String,
@@ -21,13 +25,14 @@ impl std::str::FromStr for Condition {
         match text.split_once('=') {
             Some(("name", pattern)) => Ok(Condition::Name(pattern.to_owned())),
             Some(("file", pattern)) => Ok(Condition::File(pattern.to_owned())),
+            Some(("owner", pattern)) => Ok(Condition::Owner(pattern.to_owned())),
             Some((field, pattern)) => match field.strip_prefix("meta.") {
                 Some(key) if !key.is_empty() => {
                     Ok(Condition::Metadata { key: key.to_owned(), value: pattern.to_owned() })
                 }
-                Some(_) | None => Err(format!("{field:?} is neither name, file nor meta.<key>")),
+                Some(_) | None => Err(format!("{field:?} is neither name, file, owner nor meta.<key>")),
             },
-            None => Err("must be name=PATTERN, file=PATTERN or meta.<key>=PATTERN".to_owned()),
+            None => Err("must be name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN".to_owned()),
         }
     }
 }
@@ -38,6 +43,7 @@ impl Condition {
         match self {
             Condition::Name(pattern) => matches(pattern, &options.name),
             Condition::File(pattern) => !pin.file_name.is_empty() && matches(pattern, &pin.file_name),
+            Condition::Owner(pattern) => pin.owners.iter().any(|owner| matches(pattern, payer(owner))),
             Condition::Metadata { key, value } => {
                 options.metadata.iter().any(|entry| entry.key == *key && matches(value, &entry.value))
             }
@@ -77,6 +83,15 @@ mod tests {
             assert!(!matches(pattern, other), "{pattern} {other}");
         }
         assert!(matches("*", "") && matches("*", "anything"));
+    }
+
+    #[test]
+    fn an_owner_matches_through_its_names_too() {
+        let owners = vec!["ann".to_owned(), "bob:blog".to_owned()];
+        let pin = Pin { options: Some(PinOptions::default()), owners, ..Pin::default() };
+        let matches = |text: &str| text.parse::<Condition>().unwrap().matches(&pin);
+        assert!(matches("owner=ann") && matches("owner=bob") && matches("owner=a*"));
+        assert!(!matches("owner=eve") && !matches("owner=blog"));
     }
 
     #[test]

@@ -13,7 +13,8 @@ use crate::output;
 pub struct Share {
     /// Name of the list. If it exists, it gets the new filters and keeps its link
     pub name: String,
-    /// List only pins with name=PATTERN, file=PATTERN or meta.<key>=PATTERN, where * stands for any text; repeatable
+    /// List only pins with name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for any
+    /// text; repeatable
     #[arg(long, value_name = "CONDITION", value_parser = checked)]
     pub filter: Vec<String>,
 }

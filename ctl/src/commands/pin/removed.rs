@@ -25,8 +25,8 @@ pub struct PinRestore {
     #[arg(required_unless_present = "many", conflicts_with = "many")]
     #[arg(value_parser = crate::cli::cid)]
     pub cid: Option<pinfold_common::Cid>,
-    /// Restore all removed pins that match name=PATTERN, file=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this
-    /// option is repeated, a pin must match every pattern
+    /// Restore all removed pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where *
+    /// stands for any text. If this option is repeated, a pin must match every pattern
     #[arg(long, value_name = "FIELD=PATTERN", group = "many")]
     pub filter: Vec<Condition>,
     /// Restore all pins that were removed since this time, such as 2h or 2026-03-01

@@ -19,8 +19,8 @@ pub struct PinRm {
     /// Content to unpin: a CID, the name of one of your pins, /ipfs/<cid>/a/b or /ipns/<name>
     #[arg(value_name = "CID|PATH", required_unless_present = "filter", conflicts_with = "filter")]
     pub target: Option<String>,
-    /// Unpin all pins that match name=PATTERN, file=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this option is
-    /// repeated, a pin must match every pattern
+    /// Unpin all pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for
+    /// any text. If this option is repeated, a pin must match every pattern
     #[arg(long, value_name = "FIELD=PATTERN", conflicts_with_all = ["no_status", "wait"])]
     pub filter: Vec<Condition>,
     /// With --filter: list what would be unpinned, without changing anything

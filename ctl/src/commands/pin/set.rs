@@ -11,8 +11,8 @@ use pinfold_common::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinSet {
-    /// Change all pins that match name=PATTERN, file=PATTERN or meta.<key>=PATTERN, where * stands for any text. If this option is
-    /// repeated, a pin must match every pattern
+    /// Change all pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for
+    /// any text. If this option is repeated, a pin must match every pattern
     #[arg(long, value_name = "FIELD=PATTERN", required = true)]
     pub filter: Vec<Condition>,
     /// List the matching pins, without changing anything

@@ -30,7 +30,7 @@ pub struct PinVerify {
     /// Verify all pins
     #[arg(long, conflicts_with = "filter")]
     pub all: bool,
-    /// Verify all pins that match name=PATTERN, file=PATTERN or meta.<key>=PATTERN; repeatable
+    /// Verify all pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN; repeatable
     #[arg(long, value_name = "FIELD=PATTERN")]
     pub filter: Vec<Condition>,
     /// Write a CSV file with a row for each copy
