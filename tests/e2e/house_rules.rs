@@ -178,7 +178,7 @@ fn modules_of_the_gateway_depend_downwards() {
 fn operations_that_change_something_are_in_the_audit_log() {
     const RESTRICTED: [&str; 3] =
         ["require(Permission::Pin)?", "require(Permission::Admin)?", "require_admin_or_self("];
-    const READING: [&str; 4] = ["users", "tokens", "usage", "may_touch_key"];
+    const READING: [&str; 5] = ["users", "tokens", "usage", "may_touch_key", "may_end_domains"];
     let mut recorded = 0;
     for (file, text) in rust_files("api-gateway/src/operations").iter().filter(|(file, _)| !file.contains("tests")) {
         for function in code_of(file, text).split("fn ").skip(1) {

@@ -36,6 +36,7 @@ pub use crate::index::{NameMatch, Query as SearchQuery};
 pub use content::{ClusterBlocks, follow};
 pub use health::{Shortage, report_readiness};
 pub use ipfs_path::check_path;
+pub use names::DEFAULT_KEY;
 pub use objects::{ListObjects, ObjectList, ObjectStatus};
 pub use pins::{ListRequest, PinChunk};
 pub use removals::IfGone;

@@ -10,7 +10,7 @@ use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{ReadNamesCall, UnpinCall};
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{ConfigureName, Name, PublishName};
+use pinfold_proto::types::{ConfigureName, Name, PublishName, Role};
 use tokio::time::{Instant, timeout_at};
 
 use super::add::AddParams;
@@ -18,6 +18,10 @@ use super::add::version::{self, Piece};
 use super::{MAX_WAIT, Operations, Permission, audit};
 use crate::auth::User;
 use crate::cluster::RESOLVE_DEADLINE;
+
+/// The key that Kubo uses by default.
+pub const DEFAULT_KEY: &str = "self";
+const USER_HASH_BYTES: usize = 6;
 
 impl Operations {
     /// Returns all names, each with only its current version.
@@ -48,31 +52,56 @@ impl Operations {
     pub async fn configure_name(&self, user: &User, request: ConfigureName) -> Result<Name> {
         names::check_name(&request.name)?;
         if request.key.is_some() && request.existence() != Existence::MustBeNew {
-            self.check_may_end_key(user, &request.name).await?;
+            self.check_may_end(user, &request.name, "replace the key of a name", may_end_key).await?;
+        }
+        if !request.remove_domains.is_empty() {
+            self.check_may_end(user, &request.name, "remove a domain", may_end_domains).await?;
         }
         let operation = if request.key.is_some() { "set the key of a name" } else { "configure a name" };
         self.change_name(user, operation, request.name.clone(), Change::Configure(request)).await
     }
 
-    /// Whoever replaces or deletes a key takes the IPNS name away, so a token for deployments is not enough.
-    async fn check_may_end_key(&self, user: &User, name: &str) -> Result<()> {
+    /// A token for deployments must not take away what it could not bring back.
+    async fn check_may_end(
+        &self,
+        user: &User,
+        name: &str,
+        operation: &'static str,
+        may_end: fn(&User, &Name) -> Result<()>,
+    ) -> Result<()> {
         user.require(Permission::Pin)?;
         let allowed = match self.cluster.name(name, false).await {
-            Ok(name) if name.following.is_none() => may_touch_key(user, &name),
-            Err(error) if error.code != Code::NotFound => return Err(error),
-            _ => Ok(()),
+            Ok(name) => may_end(user, &name),
+            Err(error) if error.code == Code::NotFound => Ok(()),
+            Err(error) => return Err(error),
         };
         if allowed.is_err() {
-            audit::record(user, "replace or delete the key of a name", &name, &allowed);
+            audit::record(user, operation, &name, &allowed);
         }
         allowed
     }
 
     pub async fn remove_name(&self, user: &User, name: &str) -> Result<()> {
         names::check_name(name)?;
-        self.check_may_end_key(user, name).await?;
+        let may_end = |user: &User, name: &Name| may_end_key(user, name).and_then(|()| may_end_domains(user, name));
+        self.check_may_end(user, name, "remove a name", may_end).await?;
         self.change_name(user, "remove a name", name.to_owned(), Change::Remove(name.to_owned())).await?;
         Ok(())
+    }
+
+    /// Returns the name that stands for Kubo's default key. Administrators share one, and each other user has their own.
+    /// Whoever owns the name `self` keeps it.
+    pub async fn default_key(&self, user: &User) -> Result<String> {
+        let owner = self.names(user).await?.into_iter().find(|name| name.name == DEFAULT_KEY).map(|name| name.owner);
+        let accounts = self.accounts.list().map(|known| known.users).unwrap_or_default();
+        let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
+        let is_shared = owner.as_deref().is_none_or(|owner| !is_restricted(owner)) && !is_restricted(user.name());
+        if is_shared || owner.as_deref() == Some(user.name()) {
+            return Ok(DEFAULT_KEY.to_owned());
+        }
+        // The names of users have characters that other names cannot have.
+        let hash = ring::digest::digest(&ring::digest::SHA256, user.name().as_bytes());
+        Ok(format!("{DEFAULT_KEY}-{}", hex::encode(&hash.as_ref()[..USER_HASH_BYTES])))
     }
 
     pub async fn export_key(&self, user: &User, name: &str) -> Result<Vec<u8>> {
@@ -177,6 +206,19 @@ impl Operations {
             call("resolve the name", RESOLVE_DEADLINE, self.cluster.node().look_up(ResolveCall { path })).await?;
         Ok(reply.path)
     }
+}
+
+/// A followed name has no key.
+fn may_end_key(user: &User, name: &Name) -> Result<()> {
+    if name.following.is_some() { Ok(()) } else { may_touch_key(user, name) }
+}
+
+fn may_end_domains(user: &User, name: &Name) -> Result<()> {
+    if name.domains.is_empty() {
+        return Ok(());
+    }
+    let only = "only administrators, and the owner with a password, can remove a domain";
+    user.require_admin_or_self(&name.owner).map_err(|error| error.context(only))
 }
 
 fn may_touch_key(user: &User, name: &Name) -> Result<()> {

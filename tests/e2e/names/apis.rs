@@ -50,6 +50,9 @@ async fn users_publish_over_rest_within_their_quotas() {
     let create = ["token", "create", "--owner", "bob", "--role", "pin", "--name", "ci"];
     let bearer = format!("Bearer {}", as_ann(&cluster, 0, &create, "").await.trim());
     assert_eq!(send(&bearer, Request::line("DELETE /names/blog")).await.status, 403, "this would delete the key");
+    let removal = || Request::line("POST /names/blog/settings?remove-domain=blog.example");
+    assert_eq!(send(&bearer, removal()).await.status, 403, "only an administrator could add it again");
+    assert_eq!(send(BOB, removal()).await.status, 200);
     assert_eq!(send(BOB, Request::line("DELETE /names/blog")).await.status, 204);
     assert_eq!(send(BOB, Request::line("GET /names")).await.json(), json!({"names": []}));
 }
@@ -72,6 +75,28 @@ async fn the_proxy_treats_names_as_keys() {
     assert!(call(&format!("name/publish?arg={cid}&key=other")).await.text().contains("no key by the given name"));
     assert_eq!(call(&format!("name/publish?arg={cid}")).await.status, 200);
     assert_eq!(call("name/resolve").await.json()["Path"], format!("/ipfs/{cid}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_user_has_a_default_key_of_their_own() {
+    let cluster = start(1).await;
+    let call = async |user: &str, call: &str| {
+        let request = Request::line(&format!("POST /api/v0/{call}")).header("Authorization", user);
+        request.send(&cluster.port(0, "api.ipfsproxy")).await.unwrap().json()
+    };
+    let mut published = Vec::new();
+    for user in [BOB, ANN, EVE] {
+        let path = format!("/ipfs/{}", pinfold_tests::content::identity_cid(user));
+        let reply = call(user, &format!("name/publish?arg={path}")).await;
+        assert_eq!(reply["Value"], path.as_str(), "{reply}");
+        published.push((user, path, reply["Name"].clone()));
+    }
+    for (user, path, id) in published {
+        assert_eq!(call(user, "name/resolve").await["Path"], path.as_str());
+        let keys = call(user, "key/list").await;
+        let defaults: Vec<_> = keys["Keys"].as_array().unwrap().iter().filter(|key| key["Name"] == "self").collect();
+        assert_eq!(defaults, [&json!({"Name": "self", "Id": id})]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,10 +13,7 @@ use serde_json::{Value, json};
 use super::Call;
 use super::cid_text::base_of_name;
 use super::respond::{self, Answer};
-use crate::operations::MAX_WAIT;
-
-/// The key that Kubo uses by default.
-const DEFAULT_KEY: &str = "self";
+use crate::operations::{DEFAULT_KEY, MAX_WAIT};
 
 impl Call<'_> {
     pub(super) async fn key_gen(&self) -> Result<Answer> {
@@ -36,7 +33,12 @@ impl Call<'_> {
     }
 
     pub(super) async fn key_list(&self) -> Result<Answer> {
-        let names = self.operations.names(&self.user).await?;
+        let own_default = self.operations.default_key(&self.user).await?;
+        let mut names = self.operations.names(&self.user).await?;
+        names.retain(|name| name.name != DEFAULT_KEY || name.name == own_default);
+        if let Some(own) = names.iter_mut().find(|name| name.name == own_default) {
+            own.name = DEFAULT_KEY.to_owned();
+        }
         let keys =
             names.iter().filter(|name| name.has_key).map(|name| self.key_json(name)).collect::<Result<Vec<_>>>()?;
         Ok(respond::json(&json!({ "Keys": keys })))
@@ -76,7 +78,10 @@ impl Call<'_> {
             return Err(Error::invalid("parameter recursive: the cluster always resolves a name to its content"));
         }
         let name = match self.arguments.as_slice() {
-            [] => text::link(&self.operations.name(&self.user, DEFAULT_KEY).await?).unwrap_or_default(),
+            [] => {
+                let label = self.operations.default_key(&self.user).await?;
+                text::link(&self.operations.name(&self.user, &label).await?).unwrap_or_default()
+            }
             _ => self.argument()?.to_owned(),
         };
         let path = if name.contains('/') { name } else { format!("/ipns/{name}") };
@@ -87,7 +92,7 @@ impl Call<'_> {
     async fn name_of_key(&self) -> Result<String> {
         let key = self.query.get("key");
         if matches!(key, "" | DEFAULT_KEY) {
-            return Ok(DEFAULT_KEY.to_owned());
+            return self.operations.default_key(&self.user).await;
         }
         let id = pinfold_common::ids::parse_peer_id(key).ok().map(|id| id.to_bytes());
         let names = self.operations.names(&self.user).await?;
