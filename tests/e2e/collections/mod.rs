@@ -10,8 +10,8 @@ mod versions;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use pinfold_tests::cluster::{TIMEOUT, TestCluster};
-use pinfold_tests::content;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::{content, stored};
 use tokio::process::Command;
 
 use self::line::Line;
@@ -89,11 +89,13 @@ impl Keeper {
         assert!(matches!(ran.code, 1 | 2) && (ran.errors.contains(why) || ran.out.contains(why)), "{line}: {ran:?}");
     }
 
-    /// Kills a command when it has sent so much.
-    async fn interrupt(&self, line: &str, bytes: u64) {
+    /// Kills a command when it has sent so much, and a peer has stored nearly all of it.
+    async fn interrupt(&self, cluster: &TestCluster, line: &str, bytes: u64) {
         self.line.stop_after(bytes);
         let mut running = self.shell(&format!("exec {line}")).stdout(Stdio::null()).spawn().unwrap();
         self.line.until_stopped().await;
+        let has_stored = |peer| stored::bytes_of_blocks(cluster.peer(peer)) >= bytes - 4 * MB;
+        eventually("the blocks that were sent", || async { (0..cluster.len()).any(has_stored).then_some(()) }).await;
         running.kill().await.unwrap();
         self.line.reset();
     }

@@ -38,15 +38,17 @@ async fn the_same_command_continues_on_the_same_peers_even_after_a_restart_and_a
     let cluster = TestCluster::start(4).await;
     let keeper = Keeper::new(&cluster).await;
     keeper.fill("box", 0..40);
-    keeper.interrupt(ADD, 36 * MB).await;
+    keeper.interrupt(&cluster, ADD, 36 * MB).await;
     assert!(cluster.rest(0).allocations().await.is_empty());
 
-    let cid = keeper.ok("ctl add -Q --only-hash box/034").await.out;
+    let cid = keeper.ok("ctl add -Q --only-hash box/020").await.out;
     eventually("the blocks on the disks", || async {
         let holders = (0..4).filter(|peer| stored::bytes_of_blocks(cluster.peer(*peer)) >= 35 * MB);
         (holders.count() == 2).then_some(())
     })
     .await;
+    // This also waits until the index has the files that are on the disks.
+    keeper.ok("ctl ipfs gc").await;
     for peer in 0..4 {
         let request = Request::line(&format!("GET /ipfs/{cid}"));
         assert_eq!(request.send(&cluster.port(peer, "ipfs.gateway")).await.unwrap().status, 404);
@@ -73,7 +75,7 @@ async fn an_interrupted_upload_counts_towards_the_quota_until_it_is_finished() {
     bob.fill("box", 0..24);
     bob.fill("other", 100..116);
     bob.fill("small", 200..204);
-    bob.interrupt("ctl add -r box", 22 * MB).await;
+    bob.interrupt(&cluster, "ctl add -r box", 22 * MB).await;
     bob.fails("ctl add -r other", "belong to unfinished uploads").await;
     assert!(bob.ok("ctl add -r box").await.sent_bytes < 6 * MB);
     bob.ok("ctl add -r small").await;
@@ -85,7 +87,7 @@ async fn an_interrupted_upload_does_not_block_the_same_command_with_other_conten
     as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "30MB"], "").await;
     let bob = Keeper::named(&cluster, "bob").await;
     bob.fill("box", 0..24);
-    bob.interrupt("ctl add -r box", 22 * MB).await;
+    bob.interrupt(&cluster, "ctl add -r box", 22 * MB).await;
     bob.ok("rm box/*").await;
     bob.fill("box", 100..124);
     let cid = bob.ok("ctl add -rQ --wait box").await.out;
@@ -99,9 +101,7 @@ async fn an_interrupted_upload_gives_way_when_the_disk_needs_the_room() {
     let keeper = Keeper::new(&cluster).await;
     keeper.fill("box", 0..35);
     keeper.fill("other", 100..130);
-    keeper.interrupt("ctl add -r box", 30 * MB).await;
-    let has_arrived = || async { (stored::bytes_of_blocks(cluster.peer(0)) >= 28 * MB).then_some(()) };
-    eventually("the end of the first upload", has_arrived).await;
+    keeper.interrupt(&cluster, "ctl add -r box", 30 * MB).await;
     let cid = keeper.ok("ctl add -rQ --wait other").await.out;
     keeper.assert_reads_back(&cid, "other").await;
 }
@@ -118,7 +118,7 @@ async fn an_interrupted_restore_continues() {
 
     let cluster = TestCluster::start(1).await;
     let keeper = Keeper { folder: first.folder, ..Keeper::new(&cluster).await };
-    keeper.interrupt("ctl backup restore target", 27 * MB).await;
+    keeper.interrupt(&cluster, "ctl backup restore target", 27 * MB).await;
     let restored = keeper.ok("ctl backup restore target").await;
     assert!(restored.sent_bytes < 10 * MB, "{restored:?}");
     keeper.assert_reads_back(&cid, "box").await;
