@@ -93,7 +93,7 @@ impl Operations {
     /// Whoever owns the name `self` keeps it.
     pub async fn default_key(&self, user: &User) -> Result<String> {
         let owner = self.names(user).await?.into_iter().find(|name| name.name == DEFAULT_KEY).map(|name| name.owner);
-        let accounts = self.accounts.list().map(|known| known.users).unwrap_or_default();
+        let accounts = self.accounts.list()?.users;
         let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
         let is_shared = owner.as_deref().is_none_or(|owner| !is_restricted(owner)) && !is_restricted(user.name());
         if is_shared || owner.as_deref() == Some(user.name()) {
