@@ -397,7 +397,7 @@ impl Scheduler {
     /// Removes an operation that has ended. If its row has changed, the row is read again.
     fn forget(&mut self, cid: Vec<u8>, is_outdated: bool) {
         if let Some(ended) = self.in_flight.remove(&cid) {
-            self.queues.remove_started(ended.queue);
+            self.queues.remove_started(ended.queue, &cid);
         }
         if is_outdated {
             self.queues.rescan();

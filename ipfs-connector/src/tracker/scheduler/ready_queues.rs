@@ -158,12 +158,15 @@ impl ReadyQueues {
         let state = self.state(queue);
         state.ready.retain(|known| known != cid);
         state.waiting -= 1;
-        state.in_flight -= 1;
+        self.remove_started(queue, cid);
     }
 
-    /// Counts the end of an operation that was taken from `queue`.
-    pub fn remove_started(&mut self, queue: ReadyQueue) {
+    /// Counts the end of an operation that was taken from `queue`. Pending reads may have seen its row as it was before.
+    pub fn remove_started(&mut self, queue: ReadyQueue, cid: &[u8]) {
         self.state(queue).in_flight -= 1;
+        for read in [&mut self.pins.pending, &mut self.unpins.pending].into_iter().flatten() {
+            read.changed.insert(cid.to_vec());
+        }
     }
 
     /// Returns the next CID to start. If the next queue in `START_ORDER` is empty, takes the CID from another queue.

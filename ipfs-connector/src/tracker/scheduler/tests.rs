@@ -315,6 +315,28 @@ fn rows_that_change_while_they_are_read_are_read_again() {
     assert_eq!(simulation.running(), [2]);
 }
 
+#[test]
+fn an_operation_that_ends_while_its_row_is_read_is_not_repeated() {
+    let mut simulation = Simulation::with(PriorityClass::New, [claimed(1), item(2)]);
+    simulation.run();
+    simulation.hold_reads = true;
+    simulation.now += RESCAN_INTERVAL;
+    simulation.run();
+    let (operation, read) = *simulation.reads.iter().find(|(operation, _)| *operation == Operation::Pin).unwrap();
+    let outdated = simulation.read(read);
+    assert_eq!(outdated.len(), 2);
+
+    simulation.end(&cid(1), Some(Outcome::Pinned));
+    simulation.run();
+    // The node had the second pin already.
+    simulation.table.clear();
+    simulation.preparing.clear();
+    simulation.handle(Event::Prepared(vec![not_ready(&cid(2))]));
+    simulation.handle(Event::RowsRead(operation, Some(outdated)));
+    simulation.run();
+    assert_eq!((simulation.started.len(), simulation.preparing.len()), (1, 0));
+}
+
 /// If only one priority class has pending operations, it gets all concurrency slots.
 #[test]
 fn each_priority_class_has_its_share_of_the_slots() {
