@@ -45,6 +45,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pinfold.storage.v1.Put.object")
         .boxed(".pinfold.storage.v1.Put.replaced")
         .boxed(".pinfold.storage.v1.Put.predecessor")
+        .boxed(".pinfold.storage.v1.Put.ending")
         .compile_fds(set)?;
     Ok(())
 }
