@@ -3,16 +3,18 @@
 
 use std::io::Read;
 
-use pinfold_proto::types::PinObject;
+use pinfold_proto::types::{OwnerOptions, PinObject};
+use prost::Message as _;
 
 use crate::factors::Factors;
 use crate::json::PinJson;
 use crate::json_objects::Objects;
-use crate::pin::{MAX_NAME_BYTES, MAX_OWNERS, Pin, PinOptions, PinType, check_depth, is_owner};
+use crate::pin::{MAX_NAME_BYTES, MAX_OWNERS, MAX_USER_ALLOCATIONS, Pin, PinOptions, PinType, check_depth, is_owner};
+use crate::requests::{self, MAX_SAVED_REQUEST_BYTES};
 use crate::{Error, Result};
 
-/// Maximum size of one JSON object in an export. A valid pin is much smaller.
-const MAX_OBJECT_BYTES: u64 = 1 << 20;
+/// Maximum size of one JSON object in an export. It is enough for a pin that all users have asked for.
+const MAX_OBJECT_BYTES: u64 = 16 << 20;
 
 /// A JSON object of an export.
 pub enum Entry {
@@ -89,7 +91,7 @@ pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
     if pin.file_name.len() > MAX_NAME_BYTES {
         return Err(Error::invalid("file_name: too long"));
     }
-    if pin.owner_options.len() > MAX_OWNERS + 2 {
+    if pin.owner_options.len() > 2 * (MAX_OWNERS + 1) {
         return Err(Error::invalid("owner_options: too many"));
     }
     for entry in &mut pin.owner_options {
@@ -99,11 +101,24 @@ pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
         entry.replication_factor_min = factors.min;
         entry.replication_factor_max = factors.max;
         check_depth(pin.kind, entry.max_depth).map_err(|error| error.context("owner_options"))?;
+        check_request(entry).map_err(|error| error.context("owner_options"))?;
+    }
+    if pin.owner_options.iter().map(OwnerOptions::encoded_len).sum::<usize>() > MAX_SAVED_REQUEST_BYTES {
+        return Err(Error::invalid("owner_options: too large"));
     }
 
     // Check the limits that apply to every stored pin.
     PinOptions::try_from(pinfold_proto::types::PinOptions::from(pin.options.clone()))?;
     Ok(pin)
+}
+
+fn check_request(request: &OwnerOptions) -> Result<()> {
+    let file_name = request.labels.as_ref().map_or("", |labels| &labels.file_name);
+    if file_name.len() > MAX_NAME_BYTES || request.chosen_peers.len() > MAX_USER_ALLOCATIONS {
+        return Err(Error::invalid("a file name is too long, or too many peers are chosen"));
+    }
+    PinOptions::try_from(requests::options_of(request))?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -167,7 +182,7 @@ mod tests {
             assert!(error.message.starts_with(&format!("line {line}: ")), "{bad}: {error}");
             assert!(error.message.contains(says), "{bad}: {error}");
         }
-        let long = object(&format!(r#","name":"{}""#, "x".repeat(2 << 20)));
+        let long = object(&format!(r#","name":"{}""#, "x".repeat(17 << 20)));
         let error = read(&format!("{good}\n{long}")).unwrap_err();
         assert!(error.message.starts_with("line 2: ") && error.message.contains("more than"), "{error}");
         let name = object(&format!(r#","name":"{}""#, "x".repeat(2000)));

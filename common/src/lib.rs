@@ -34,6 +34,7 @@ pub mod pin_object;
 mod pin_owner;
 pub mod process;
 pub mod readiness;
+pub mod requests;
 pub mod rotating_file;
 pub mod runtime;
 pub mod secret;
@@ -46,6 +47,7 @@ pub mod telemetry;
 pub mod terminal;
 pub mod tls;
 pub mod trace;
+pub mod viewer;
 pub mod wire_version;
 
 pub mod workers;

@@ -214,6 +214,8 @@ pub struct PinRequest {
     pub cause: Cause,
     /// A pin from a backup, which is added with its owners unless the CID is pinned.
     pub saved: Option<Box<types::Pin>>,
+    /// Whether the requests of `saved` are added even if the CID is pinned.
+    pub is_undo: bool,
 }
 
 impl PinRequest {
@@ -232,6 +234,7 @@ impl PinRequest {
             object: None,
             cause: Cause::default(),
             saved: None,
+            is_undo: false,
         }
     }
 }
@@ -349,6 +352,7 @@ impl From<Pin> for types::Pin {
             file_name: pin.file_name,
             metered: false,
             objects: 0,
+            root_bytes: None,
         }
     }
 }
@@ -392,6 +396,7 @@ impl From<PinRequest> for types::PinRequest {
             object: request.object,
             upload: request.upload,
             saved: request.saved.map(|pin| *pin),
+            is_undo: request.is_undo,
         }
     }
 }
@@ -420,6 +425,7 @@ impl TryFrom<types::PinRequest> for PinRequest {
             object: request.object,
             upload: request.upload,
             saved: request.saved.map(Box::new),
+            is_undo: request.is_undo,
         })
     }
 }
@@ -484,6 +490,7 @@ impl TryFrom<api::PinRequest> for PinRequest {
             object: None,
             upload: None,
             saved: None,
+            is_undo: false,
         };
         whole.try_into()
     }

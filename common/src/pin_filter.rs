@@ -2,7 +2,8 @@
 
 use pinfold_proto::types::Pin;
 
-use crate::pin_owner::payer;
+use crate::requests::Requests;
+use crate::viewer::parts_by_user;
 
 /// A condition that a pin must meet. `*` in a pattern stands for any characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,7 +11,7 @@ pub enum Condition {
     Name(String),
     /// The name of the uploaded file or folder.
     File(String),
-    /// A user who has asked for the pin, also through a name. Requests of the Pinning Service API do not count.
+    /// A user who has asked for the pin, also through a name or the Pinning Service API.
     Owner(String),
     Metadata {
         key: String,
@@ -43,12 +44,31 @@ impl Condition {
         match self {
             Condition::Name(pattern) => matches(pattern, &options.name),
             Condition::File(pattern) => !pin.file_name.is_empty() && matches(pattern, &pin.file_name),
-            Condition::Owner(pattern) => pin.owners.iter().any(|owner| matches(pattern, payer(owner))),
+            Condition::Owner(pattern) => Requests::without_labels(pin).users().any(|user| matches(pattern, user)),
             Condition::Metadata { key, value } => {
                 options.metadata.iter().any(|entry| entry.key == *key && matches(value, &entry.value))
             }
         }
     }
+}
+
+/// Whether the conditions select the requests of certain users, and not whole pins.
+pub fn names_owners(conditions: &[Condition]) -> bool {
+    conditions.iter().any(|condition| matches!(condition, Condition::Owner(_)))
+}
+
+/// Returns the users whose own part of a pin meets all conditions, each with that part.
+pub fn matching_parts(conditions: &[Condition], pin: &Pin) -> Vec<(String, Pin)> {
+    let is_selected = |(_, part): &(String, Pin)| conditions.iter().all(|condition| condition.matches(part));
+    parts_by_user(pin).into_iter().filter(is_selected).collect()
+}
+
+/// With a condition for the owner, the other conditions apply to the labels of that owner.
+pub fn selects(conditions: &[Condition], pin: &Pin) -> bool {
+    if names_owners(conditions) {
+        return !matching_parts(conditions, pin).is_empty();
+    }
+    conditions.iter().all(|condition| condition.matches(pin))
 }
 
 fn matches(pattern: &str, text: &str) -> bool {

@@ -80,12 +80,16 @@ pub fn name_for(followed: &str) -> String {
 
 /// The owner of the pins of a name's versions.
 pub fn holder(name: &Name) -> Requester {
-    Requester { user: of_name(&name.owner, &name.name), is_admin: false }
+    Requester { user: of_name(&name.owner, &name.name), ..Requester::default() }
+}
+
+pub fn no_such_name(name: &str) -> Error {
+    Error::not_found(format!("there is no name {:?}; see `ctl name ls`", crate::ids::shorten(name)))
 }
 
 /// The owner of the pins that a mirror has chosen.
 pub fn part_holder(name: &Name) -> Requester {
-    Requester { user: holder(name).user + PART_SUFFIX, is_admin: false }
+    Requester { user: holder(name).user + PART_SUFFIX, ..Requester::default() }
 }
 
 /// The CIDs that a name keeps pinned. Some may be listed twice.

@@ -69,6 +69,15 @@ pub fn has_problem(name: &Name) -> bool {
 pub fn warnings(name: &Name) -> Vec<String> {
     let label = &name.name;
     let mut warnings = Vec::new();
+    if name.orphaned {
+        warnings.push(format!(
+            "Its owner has been removed, so it gets no new versions by itself. Run `ctl name rm {label}`, or `ctl name \
+             set {label} --give-back` for a new user {}.",
+            name.owner
+        ));
+    } else if name.paused {
+        warnings.push("It is not looked up while its owner is suspended.".to_owned());
+    }
     if !name.id.is_empty() && !name.has_key {
         warnings.push(format!(
             "The IPNS key is missing, because the backup had no keys. Run `ctl name key import {label} <file>`, or `ctl \
