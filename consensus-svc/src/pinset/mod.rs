@@ -13,6 +13,7 @@ mod objects;
 mod outcome;
 pub mod owners;
 mod peers;
+pub mod removals;
 pub mod tally;
 #[cfg(test)]
 mod tests;
@@ -88,7 +89,7 @@ pub struct Dirty {
     pub objects: BTreeMap<i64, Option<types::PinObject>>,
     /// Changed request keys. If `View::keys` has `None` for a key, its stored row must be deleted.
     pub keys: BTreeSet<Vec<u8>>,
-    /// The pins that have ended, in log order.
+    /// The requests that have ended, in log order.
     pub removals: Vec<types::Removal>,
     /// The changes for clients that follow the pinset, in log order.
     pub changes: Vec<Change>,
@@ -150,21 +151,7 @@ impl View {
         let index = entry.index;
         let cid = unpin.cid.as_slice();
         let before = self.pins.insert(cid.to_vec(), None).flatten()?;
-        let expire_at = before.options.as_ref().map_or(0, |options| options.expire_at_seconds);
-        // A purge also removes the name and the other options, so only the CID is remembered.
-        let remembered = if unpin.purge {
-            types::Pin { cid: cid.to_vec(), ..types::Pin::default() }
-        } else {
-            before.as_ref().clone()
-        };
-        self.dirty.removals.push(types::Removal {
-            pin: Some(remembered),
-            time: Some(types::Time { seconds: entry.at_seconds, nanos: 0 }),
-            user: unpin.user.clone(),
-            expired: expire_at > 0 && expire_at <= entry.at_seconds,
-            purged: unpin.purge,
-            index,
-        });
+        self.dirty.removals.extend(removals::between(&before, None, unpin, entry.moment()));
         self.pin_count = self.pin_count.saturating_sub(1);
         self.dirty.pins.insert(cid.to_vec());
         self.dirty.changes.push(Change::Removed { index, cid: cid.to_vec() });
@@ -284,6 +271,12 @@ struct Entry {
     at_nanos: u32,
 }
 
+impl Entry {
+    fn moment(&self) -> removals::Moment {
+        removals::Moment { index: self.index, seconds: self.at_seconds }
+    }
+}
+
 /// Applies the changes of a command in order. Each change concerns one pin.
 fn apply_items<T>(
     view: &mut View,
@@ -355,6 +348,12 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
         return Ok(ItemOutcome::Stale(Stale::Moved));
     }
     view.put(entry.index, pin.clone(), &put.cause);
+    if let Some((ending, before)) = put.ending.as_deref().zip(existing) {
+        view.dirty.removals.extend(removals::between(&before, Some(pin), ending, entry.moment()));
+        if ending.object != 0 {
+            objects::delete(view, ending.object);
+        }
+    }
     if let Some(object) = &put.object {
         objects::add(view, entry, object.as_ref().clone());
     }
@@ -436,13 +435,18 @@ fn mark_stored(view: &mut View, entry: &Entry, change: &storage::Stored) -> Resu
     let Some(existing) = row(view, &change.cid).filter(|pin| pin.revision == change.expected_revision) else {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     };
-    let mut pin = types::Pin { stored: existing.stored || !change.unfinished, ..existing.as_ref().clone() };
-    if !pin.measured {
-        pin.size_bytes = if change.measured { change.size_bytes } else { pin.size_bytes.max(change.size_bytes) };
-        pin.measured = change.measured;
+    let mut pin = existing.as_ref().clone();
+    if change.root_bytes.is_some() {
+        pin.root_bytes = change.root_bytes;
+    } else {
+        pin.stored |= !change.unfinished;
+        if !pin.measured {
+            pin.size_bytes = if change.measured { change.size_bytes } else { pin.size_bytes.max(change.size_bytes) };
+            pin.measured = change.measured;
+        }
     }
     let pin = Arc::new(pin);
-    if pin.measured && !existing.measured {
+    if pin.measured != existing.measured || pin.root_bytes != existing.root_bytes {
         view.dirty.changes.push(Change::Put { index: entry.index, pin: pin.clone(), cause: Vec::new() });
     }
     view.pins.insert(change.cid.clone(), Some(pin));
@@ -469,6 +473,9 @@ fn set_accounts(view: &mut View, index: u64, change: &storage::SetAccounts) -> O
     let accounts = change.accounts.clone().unwrap_or_default();
     view.accounts = Arc::new(types::Accounts { revision: index, ..accounts });
     view.dirty.accounts = true;
+    if !change.orphaning.is_empty() {
+        names::orphan(view, index, &change.orphaning);
+    }
     Outcome::Done
 }
 

@@ -33,6 +33,14 @@ pub(super) fn set(view: &mut View, index: u64, change: &SetName) -> Outcome {
     Outcome::Done
 }
 
+/// Takes the names of a removed user out of the reach of a later user with the same name.
+pub(super) fn orphan(view: &mut View, index: u64, user: &str) {
+    for name in Arc::make_mut(&mut view.names).values_mut().filter(|name| name.owner == user) {
+        *name = Arc::new(Name { orphaned: true, revision: index, ..name.as_ref().clone() });
+        view.dirty.names.insert(name.name.clone());
+    }
+}
+
 /// Returns the name behind the owner of a pin, if it needs the pin as one of its versions.
 pub fn needing<'a>(names: &'a Names, owner: &str, cid: &[u8]) -> Option<&'a Name> {
     let name = names.get(holding_name(owner)?)?;

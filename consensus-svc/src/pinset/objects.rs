@@ -1,5 +1,5 @@
-//! Adds and removes the pin objects of the Pinning Service API. A pin stores only the number of its objects. The
-//! objects have rows of their own, so that a pin with many objects stays small.
+//! Adds and removes the pin objects of the Pinning Service API. A pin stores only how many objects each user has.
+//! The objects have rows of their own, so that a pin with many objects stays small.
 
 use pinfold_proto::{storage, types};
 
@@ -19,16 +19,18 @@ pub(super) fn add(view: &mut View, entry: &Entry, object: types::PinObject) {
         .insert(view.last_object, Some(types::PinObject { id: view.last_object, revision: entry.index, ..object }));
 }
 
-/// Removes an object. Also removes its pin if nobody else needs the pin.
-pub(super) fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> ItemOutcome {
-    let cid = unpin.cid.as_slice();
-    let id = unpin.object;
-    let Some(existing) = row(view, cid) else { return ItemOutcome::Absent };
+pub(super) fn delete(view: &mut View, id: i64) {
     match view.dirty.objects.get(&id) {
         // The object was added in the same transaction, so there is no stored row to delete.
         Some(Some(_)) => view.dirty.objects.remove(&id),
         Some(None) | None => view.dirty.objects.insert(id, None),
     };
+}
+
+/// Removes an object. Also removes its pin if nobody else needs the pin.
+pub(super) fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> ItemOutcome {
+    let Some(existing) = row(view, &unpin.cid) else { return ItemOutcome::Absent };
+    delete(view, unpin.object);
     let pin = types::Pin { objects: existing.objects.saturating_sub(1), ..existing.as_ref().clone() };
     if pin.objects == 0 && pin.owners.is_empty() {
         view.remove(entry, unpin);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use pinfold_common::names::payer;
 use pinfold_common::pin::known_size;
+use pinfold_common::requests::{Requests, is_direct, is_unattributed};
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::Pin;
-
-use super::owners::Requests;
 
 /// A higher maximum number of copies counts as this one, so that sums do not overflow.
 const MAX_COUNTED_COPIES: u64 = 10_000;
@@ -60,7 +60,7 @@ impl Tallies {
         self.0.get(subject).copied().unwrap_or_default()
     }
 
-    /// Counts a pin for everything that it concerns. `object_users` are the users of its pin objects.
+    /// Counts a pin for everything that it concerns. See [`charges`] for `object_users`.
     pub fn count(&mut self, sign: Sign, pin: &Pin, object_users: &[String]) {
         let is_everywhere = pin.options.as_ref().is_some_and(|options| options.replication_factor_max == -1);
         let copies = if is_everywhere { -1 } else { pin.allocations.len() as i32 };
@@ -71,8 +71,8 @@ impl Tallies {
                 self.change(Subject::Peer(peer.clone()), sign, tally(pin, 1));
             }
         }
-        for (user, copies) in Requests::of(pin).copies_by_user(object_users) {
-            self.change(Subject::User(user), sign, tally(pin, copies));
+        for (user, charge) in charges(pin, &Requests::without_labels(pin), object_users) {
+            self.change(Subject::User(user), sign, charge.tally(pin));
         }
     }
 
@@ -92,6 +92,43 @@ impl Tallies {
         }
         changed
     }
+}
+
+/// What a user pays for of one pin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Charge {
+    /// The maximum number of copies that the user has asked for, or -1 for all peers.
+    pub copies: i32,
+    /// The pin is recursive, but the user needs only its root block.
+    pub is_only_root: bool,
+}
+
+impl Charge {
+    pub fn tally(self, pin: &Pin) -> Tally {
+        if !self.is_only_root {
+            return tally(pin, self.copies);
+        }
+        let root =
+            Pin { size_bytes: pin.root_bytes.unwrap_or(0), measured: pin.root_bytes.is_some(), ..Pin::default() };
+        tally(&root, self.copies)
+    }
+}
+
+/// The charges of the users behind these requests. `object_users` are the users of the pin's objects, if the pin does
+/// not list them.
+pub fn charges(pin: &Pin, requests: &Requests, object_users: &[String]) -> BTreeMap<String, Charge> {
+    let mut charges: BTreeMap<String, Charge> = BTreeMap::new();
+    for request in &requests.0 {
+        let owners = if is_unattributed(request) { object_users } else { std::slice::from_ref(&request.user) };
+        let copies = request.replication_factor_max;
+        let is_only_root = is_direct(request.max_depth) && !is_direct(pin.max_depth);
+        for owner in owners {
+            let own = charges.entry(payer(owner).to_owned()).or_insert(Charge { copies, is_only_root });
+            own.copies = if own.copies == -1 || copies == -1 { -1 } else { copies.max(own.copies) };
+            own.is_only_root &= is_only_root;
+        }
+    }
+    charges
 }
 
 /// The size of all copies, in a cluster in which `storing` peers store content.

@@ -446,7 +446,11 @@ fn users_change_only_if_they_are_as_the_leader_has_read_them() {
         Some(types::Accounts { users: vec![user], ..types::Accounts::default() })
     };
     let set = |name: &str, expected_revision: u64| {
-        Kind::SetAccounts(storage::SetAccounts { accounts: accounts(name), expected_revision })
+        Kind::SetAccounts(storage::SetAccounts {
+            accounts: accounts(name),
+            expected_revision,
+            orphaning: String::new(),
+        })
     };
     assert_eq!(run(&mut view, 5, set("ann", 0)), Outcome::Done);
     assert_eq!(run(&mut view, 6, set("bob", 0)), Outcome::Refused(Refusal::AccountsChanged));

@@ -38,6 +38,31 @@ pub const CONTENT: u32 = 2;
 /// Minor version of `Put.keeps_absent_holders`.
 pub const ABSENT_HOLDERS: u32 = 3;
 
+/// Minor version of the fields of `OwnerOptions` from `labels` on, `Pin.root_bytes`, `Put.ending`,
+/// `Unpin.spares_others`, tenants, suspended users, tokens for names, and orphaned names.
+pub const OWN_REQUESTS: u32 = 3;
+
+fn has_request_fields(put: &storage::Put) -> bool {
+    let is_new_entry = |entry: &types::OwnerOptions| {
+        entry.labels.is_some()
+            || entry.changed_seconds != 0
+            || entry.objects > 0
+            || entry.needs_own_successor
+            || !entry.chosen_peers.is_empty()
+    };
+    let is_new = |pin: &types::Pin| pin.root_bytes.is_some() || pin.owner_options.iter().any(is_new_entry);
+    put.ending.is_some() || put.pin.iter().chain(put.predecessor.as_deref()).any(is_new)
+}
+
+fn has_access_fields(change: &storage::SetAccounts) -> bool {
+    let tenant = types::Role::Tenant;
+    let is_new = |accounts: &types::Accounts| {
+        accounts.users.iter().any(|user| user.suspended || user.role() == tenant)
+            || accounts.tokens.iter().any(|token| !token.names.is_empty() || token.role() == tenant)
+    };
+    !change.orphaning.is_empty() || change.accounts.as_ref().is_some_and(is_new)
+}
+
 fn has_content_fields(put: &storage::Put) -> bool {
     let is_new = |pin: &types::Pin| {
         pin.stored
@@ -66,6 +91,13 @@ pub fn needed_by(command: &Kind) -> u32 {
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.keeps_absent_holders) => {
             ABSENT_HOLDERS
         }
+        Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_request_fields) => OWN_REQUESTS,
+        Kind::UnpinMany(many) | Kind::RemoveObjects(many) if many.unpins.iter().any(|unpin| unpin.spares_others) => {
+            OWN_REQUESTS
+        }
+        Kind::MarkStored(marks) if marks.pins.iter().any(|mark| mark.root_bytes.is_some()) => OWN_REQUESTS,
+        Kind::SetName(change) if change.value.as_ref().is_some_and(|name| name.orphaned) => OWN_REQUESTS,
+        Kind::SetAccounts(change) if has_access_fields(change) => OWN_REQUESTS,
         Kind::MarkStored(_) | Kind::SetName(_) => CONTENT,
         Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| peer.witness) => CONTENT,
         Kind::SetAccounts(change) if change.accounts.as_ref().is_some_and(has_user_limits) => CONTENT,

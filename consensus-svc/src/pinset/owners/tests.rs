@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pinfold_common::requests::as_request;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -31,10 +32,11 @@ fn history(users: usize, length: usize) -> impl Strategy<Value = Vec<(OwnerOptio
 fn change(pin: &mut Option<Pin>, request: &OwnerOptions, is_unpin: bool) -> bool {
     let mut requests = pin.as_ref().map(Requests::of).unwrap_or_default();
     let mut changed = pin.clone().unwrap_or_default();
-    let requester = Requester { user: request.user.clone(), is_admin: false };
+    let requester = Requester { user: request.user.clone(), is_admin: false, is_tenant: false };
+    let call = UnpinCall { requester: Some(requester), ..UnpinCall::default() };
     if !is_unpin {
-        requests.set(request.clone());
-    } else if requests.unpin(&changed, Some(&requester), &[], &Default::default()).is_err() {
+        set(&mut requests, request.clone());
+    } else if unpin(&mut requests, &changed, &call, &Default::default()).is_err() {
         return false;
     }
     requests.apply_to(&mut changed);
@@ -96,10 +98,10 @@ proptest! {
 fn replacing_an_object_leaves_a_lasting_request_of_the_same_user() {
     let own = OwnerOptions { user: "ann".to_owned(), expire_at_seconds: 365 * 24 * 3600, ..OwnerOptions::default() };
     let mut requests = Requests::default();
-    requests.set(own.clone());
-    requests.add_object(OwnerOptions::default());
-    requests.keep_for_successor("ann", b"new", 0);
-    assert_eq!(requests.of_user("ann"), Some(&own));
-    requests.keep_for_successor("ann", b"new", own.expire_at_seconds - 60);
-    assert_eq!(requests.of_user("ann").unwrap().successor, b"new");
+    set(&mut requests, own.clone());
+    add_object(&mut requests, own.clone());
+    keep_for_successor(&mut requests, "ann", "ann", b"new", 0);
+    assert_eq!(requests.of_owner("ann"), Some(&own));
+    keep_for_successor(&mut requests, "ann", "ann", b"new", own.expire_at_seconds - 60);
+    assert_eq!(requests.of_owner("ann").unwrap().successor, b"new");
 }

@@ -287,7 +287,10 @@ impl State {
         let mut rows = rows.map_err(|error| error.in_file(&path))?;
         let mut tallies = Tallies::default();
         match mode {
-            Mode::Commit => tallies = rows.load_tallies(view.pin_count).await.map_err(|error| error.in_file(&path))?,
+            Mode::Commit => {
+                rows.split_whole_removals().await.map_err(|error| error.in_file(&path))?;
+                tallies = rows.load_tallies(view.pin_count).await.map_err(|error| error.in_file(&path))?;
+            }
             Mode::DryRun => rows.start_dry_run(),
         }
         let applied = meta.applied.map_or(0, |id| id.index);

@@ -161,7 +161,7 @@ impl State {
         Ok(row.map(|row| (row.get::<i64, _>(0).max(0) as u64, row.get(1))))
     }
 
-    /// Returns pins that expire at `until_seconds` or earlier, ordered by expiry time.
+    /// Returns pins with a request that expires at `until_seconds` or earlier, ordered by expiry time.
     pub async fn expiring(&self, until_seconds: i64, limit: usize) -> Result<Vec<types::Pin>> {
         let mut reader = self.reader().await?;
         let rows = sqlx::query("SELECT v, sum FROM pins WHERE expire_at <= ? ORDER BY expire_at LIMIT +?")
@@ -173,7 +173,7 @@ impl State {
         rows.iter().map(pin_in).collect()
     }
 
-    /// Returns the Unix time at which the next pin expires.
+    /// Returns the Unix time at which the next request expires.
     pub async fn next_expiry(&self) -> Result<Option<i64>> {
         let mut reader = self.reader().await?;
         let row = sqlx::query("SELECT min(expire_at) FROM pins WHERE expire_at IS NOT NULL")

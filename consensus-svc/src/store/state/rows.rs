@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use pinfold_common::requests::Requests;
 use pinfold_proto::{storage, types};
 use pinfold_sqlite::{IN_HEADER, Schema, Step};
 use prost::Message;
@@ -20,9 +21,30 @@ use crate::store::error::{Error, Result};
 use crate::store::record::{LogId, Membership};
 use crate::store::sqlite::{BatchStatement, MAX_ROWS, field};
 
-pub const VERSION: i64 = 6;
+pub const VERSION: i64 = 7;
 
 macro_rules! create_removals {
+    () => {
+        "
+    CREATE TABLE removed_requests (
+        id INTEGER PRIMARY KEY,
+        cid BLOB NOT NULL,
+        owner TEXT NOT NULL,
+        for_objects INTEGER NOT NULL,
+        user TEXT NOT NULL,
+        at_seconds INTEGER NOT NULL,
+        purged_index INTEGER,
+        v BLOB NOT NULL,
+        sum INTEGER,
+        UNIQUE (cid, owner, for_objects)
+    );
+    CREATE INDEX removed_requests_by_user ON removed_requests (user);
+    CREATE INDEX removed_requests_purged ON removed_requests (purged_index) WHERE purged_index IS NOT NULL;
+    PRAGMA user_version = 7;
+    "
+    };
+}
+macro_rules! create_whole_removals {
     () => {
         "
     CREATE TABLE removals (
@@ -55,7 +77,7 @@ macro_rules! create_tallies {
 /// - `allocations` finds the pins of a peer, including those of which the peer is a former holder. `holders` maps each
 ///   peer to a short number.
 /// - [`super::objects`] describes `pin_objects` and its indexes.
-/// - [`super::removals`] describes `removals`, and [`super::tallies`] `tallies`.
+/// - [`super::removals`] describes `removed_requests`, and [`super::tallies`] `tallies`.
 /// - Each row has a checksum of its contents. `pins_sum` is the sum of the checksums of all pins, so that missing rows
 ///   are detected.
 pub const TABLES: &str = concat!(
@@ -103,8 +125,8 @@ pub const TABLES: &str = concat!(
     CREATE TABLE accounts (id INTEGER PRIMARY KEY CHECK (id = 1), v BLOB NOT NULL, sum INTEGER);
     ",
     create_pin_objects!(),
-    create_removals!(),
-    create_tallies!()
+    create_tallies!(),
+    create_removals!()
 );
 
 /// Migrates from format 1 to 2, which adds checksums. An existing row gets its checksum when it is next written.
@@ -134,7 +156,10 @@ const MIGRATE_FROM_3: &str = concat!(
 "
 );
 /// Migrates from format 4 to 5, which remembers removed pins.
-const MIGRATE_FROM_4: &str = concat!(create_removals!(), "PRAGMA user_version = 5;");
+const MIGRATE_FROM_4: &str = concat!(create_whole_removals!(), "PRAGMA user_version = 5;");
+/// Migrates from format 6 to 7, which charges, expires and remembers each request by itself. The rest needs the decoded
+/// rows: see [`Rows::split_whole_removals`] and [`Rows::load_tallies`].
+const MIGRATE_FROM_6: &str = concat!("DELETE FROM tallies;", create_removals!());
 pub const SCHEMA: Schema = Schema {
     version: VERSION,
     version_query: IN_HEADER,
@@ -145,6 +170,7 @@ pub const SCHEMA: Schema = Schema {
         Step { from: 3, statements: MIGRATE_FROM_3 },
         Step { from: 4, statements: MIGRATE_FROM_4 },
         Step { from: 5, statements: create_tallies!() },
+        Step { from: 6, statements: MIGRATE_FROM_6 },
     ],
 };
 
@@ -678,8 +704,13 @@ fn status_sum(applied: &[u8], membership: &[u8], cluster_id: &[u8], numbers: &[i
     checksum::of(&[applied, membership, cluster_id, &numbers])
 }
 
-/// Returns the expiry time of a pin, or `None` if it never expires.
+/// Returns the time at which the next request of a pin expires, or `None` if none does.
 pub fn expire_at(pin: &types::Pin) -> Option<i64> {
+    if pin.owner_options.is_empty() { last_expiry(pin) } else { Requests::without_labels(pin).first_expiry() }
+}
+
+/// What the column `expire_at` contains up to format 6.
+pub fn last_expiry(pin: &types::Pin) -> Option<i64> {
     pin.options.as_ref().map(|options| options.expire_at_seconds).filter(|at| *at != 0)
 }
 

@@ -12,7 +12,8 @@ use sqlx::sqlite::SqliteConnection;
 use super::State;
 use super::objects::cid_key;
 use super::read::{CHUNK_ROWS, chunk};
-use super::rows::{ExistingRow, Rows, decode, decode_pin};
+use super::rows::{ExistingRow, Rows, decode, decode_pin, expire_at, last_expiry};
+use crate::pinset::owners::{UserObjects, has_unattributed_objects};
 use crate::pinset::tally::{Sign, Subject, Tallies};
 use crate::pinset::{Dirty, View};
 use crate::store::checksum;
@@ -22,14 +23,15 @@ use crate::store::sqlite::field;
 const READING: &str = "read the sizes of the pins";
 const ROWS_PER_STATEMENT: usize = 8;
 
-/// The users of the pin objects of some CIDs.
+/// The users of the pin objects of some pins that do not list them.
 #[derive(Debug, Default)]
 pub struct ObjectUsers(HashMap<i64, Vec<String>>);
 
 impl ObjectUsers {
     /// Takes one step in the index for each user, however many objects there are.
     async fn read(connection: &mut SqliteConnection, pins: Vec<&Pin>) -> Result<ObjectUsers> {
-        let keys: BTreeSet<i64> = pins.iter().filter(|pin| pin.objects > 0).map(|pin| cid_key(&pin.cid)).collect();
+        let unattributed = pins.iter().filter(|pin| has_unattributed_objects(pin));
+        let keys: BTreeSet<i64> = unattributed.map(|pin| cid_key(&pin.cid)).collect();
         let mut users = ObjectUsers::default();
         if keys.is_empty() {
             return Ok(users);
@@ -111,7 +113,8 @@ impl Rows {
         Ok(())
     }
 
-    /// Reads the sums. A state that was just built or migrated has none, so they are computed from all pins.
+    /// Reads the sums. A state that was just built or migrated has none, so they are computed from all pins. This
+    /// also corrects the expiry times of format 6.
     pub async fn load_tallies(&mut self, pin_count: u64) -> Result<Tallies> {
         let rows = sqlx::query("SELECT name, v, sum FROM tallies").fetch_all(&mut self.connection).await;
         let mut tallies = Tallies::default();
@@ -123,8 +126,16 @@ impl Rows {
             tallies.0.insert(subject, decode(bytes, "a sum of sizes")?);
         }
         if tallies.0.is_empty() && pin_count > 0 {
-            tallies = count_all(&mut self.connection).await?;
+            let expiries;
+            (tallies, expiries) = count_all(&mut self.connection).await?;
             self.begin().await?;
+            for (cid, seconds) in expiries {
+                self.write("UPDATE pins SET expire_at = ? WHERE cid = ?", 1, |arguments| {
+                    arguments.add(seconds)?;
+                    arguments.add(cid)
+                })
+                .await?;
+            }
             self.put_tallies(&tallies).await?;
             self.write("COMMIT", 0, |_| Ok(())).await?;
             self.flush().await?;
@@ -133,7 +144,11 @@ impl Rows {
     }
 }
 
-async fn count_all(connection: &mut SqliteConnection) -> Result<Tallies> {
+/// The CIDs of the pins whose requests expire at different times, each with the first time.
+type Expiries = Vec<(Vec<u8>, Option<i64>)>;
+
+async fn count_all(connection: &mut SqliteConnection) -> Result<(Tallies, Expiries)> {
+    let mut expiries = Expiries::new();
     let mut tallies = Tallies::default();
     let mut next = Some(Vec::new());
     while let Some(after) = next {
@@ -142,10 +157,13 @@ async fn count_all(connection: &mut SqliteConnection) -> Result<Tallies> {
         let users = ObjectUsers::read(connection, pins.iter().collect()).await?;
         for pin in &pins {
             tallies.count(Sign::Add, pin, users.of(pin));
+            if expire_at(pin) != last_expiry(pin) {
+                expiries.push((pin.cid.clone(), expire_at(pin)));
+            }
         }
         next = read.next;
     }
-    Ok(tallies)
+    Ok((tallies, expiries))
 }
 
 impl State {
@@ -157,9 +175,24 @@ impl State {
         ObjectUsers::read(&mut *self.reader().await?, pins).await
     }
 
+    /// Counts the pin objects of a CID by their users. The user with the oldest object comes first.
+    pub async fn objects_by_user(&self, cid: &[u8]) -> Result<Vec<UserObjects>> {
+        let sql = "SELECT min(id), count(*) FROM pin_objects WHERE cid = ? GROUP BY user ORDER BY 1";
+        let rows = sqlx::query(sql).bind(cid_key(cid)).fetch_all(&mut *self.reader().await?).await;
+        let rows = rows.map_err(|error| self.unreadable(error))?;
+        let ids = rows.iter().map(|row| field(row, 0)).collect::<Result<Vec<i64>>>()?;
+        let mut objects = self.objects_by_id(&ids).await?;
+        let mut counted = Vec::new();
+        for (row, id) in rows.iter().zip(ids) {
+            let count = field::<i64>(row, 1)?.cast_unsigned();
+            counted.extend(objects.remove(&id).map(|oldest| UserObjects { oldest, count }));
+        }
+        Ok(counted)
+    }
+
     /// Computes the sums from all pins.
     #[cfg(test)]
     pub async fn count_all(&self) -> Result<Tallies> {
-        count_all(&mut *self.reader_for_scan().await?).await
+        Ok(count_all(&mut *self.reader_for_scan().await?).await?.0)
     }
 }

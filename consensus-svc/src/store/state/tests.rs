@@ -1,4 +1,5 @@
 mod objects;
+mod requests;
 
 use std::sync::Arc;
 
@@ -540,7 +541,7 @@ async fn a_snapshot_of_an_older_format_is_migrated_and_a_newer_one_refused() {
     let newer = receive(features).await.map(drop);
     assert!(matches!(newer, Err(Error::Newer(_))), "{newer:?}");
 
-    let format_3 = "DROP TABLE names; DROP TABLE removals; DROP TABLE tallies; \
+    let format_3 = "DROP TABLE names; DROP TABLE removed_requests; DROP TABLE tallies; \
                     DROP TABLE pin_objects; DROP TABLE pin_object_words; DROP TABLE pin_object_counts; \
                     UPDATE status SET sum = NULL; ALTER TABLE status DROP COLUMN last_object; PRAGMA user_version = 3";
     target.install(receive(format_3).await.unwrap()).await.unwrap();

@@ -9,7 +9,7 @@ use sqlx::sqlite::{SqliteConnection, SqliteRow};
 
 use super::columns::{JoinedNumbers, mismatch, split_bytes};
 use super::objects;
-use super::rows::{decode_pin, expire_at, holder_numbers};
+use super::rows::{decode_pin, expire_at, holder_numbers, last_expiry};
 use crate::store::checksum;
 use crate::store::error::{Error, Result};
 use crate::store::sqlite::{self, field};
@@ -139,7 +139,8 @@ impl Totals {
             let sum = sums.optional()?;
             checksum::check(&[value], sum, "a pin")?;
             let pin = decode_pin(value)?;
-            if cid != pin.cid || kind != i64::from(pin.r#type) || expiry != expire_at(&pin) {
+            let has_its_expiry = expiry == expire_at(&pin) || expiry == last_expiry(&pin);
+            if cid != pin.cid || kind != i64::from(pin.r#type) || !has_its_expiry {
                 return Err(Error::damaged("a pin does not match the columns of its row"));
             }
             self.count += 1;

@@ -376,6 +376,7 @@ impl Writer {
         let (view, meta) = rows::load_status(&mut connection).await?;
         let checkpointer = Checkpointer::background(&path, &shared.failure, STATE_WAL_BYTES)?;
         let mut rows = Rows::open(connection, statements, checkpointer).await?;
+        rows.split_whole_removals().await?;
         let tallies = rows.load_tallies(view.pin_count).await?;
         *shared.tallies.lock() = Arc::new(tallies);
         let before = std::mem::replace(&mut *shared.generation.write(), Arc::new(Generation::open(&path)));

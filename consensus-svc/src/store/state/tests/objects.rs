@@ -235,7 +235,7 @@ async fn a_state_of_an_older_format_is_read_and_migrated() {
         DROP TRIGGER pin_object_added;
         DROP TRIGGER pin_object_removed;
         DROP TABLE names;
-        DROP TABLE removals;
+        DROP TABLE removed_requests;
         DROP TABLE tallies;
         DROP TABLE pin_objects;
         DROP TABLE pin_object_words;

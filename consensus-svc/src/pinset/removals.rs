@@ -1,0 +1,54 @@
+//! Describes the requests that have ended, so that their users can restore them. Pure functions.
+
+use std::collections::HashSet;
+
+use pinfold_common::requests::{Requests, is_unattributed};
+use pinfold_proto::storage::Unpin;
+use pinfold_proto::types::{OwnerOptions, Pin, Removal, Time};
+
+/// When requests were removed.
+#[derive(Clone, Copy)]
+pub struct Moment {
+    pub index: u64,
+    pub seconds: i64,
+}
+
+/// Returns a removal for each request of `before` that the pin no longer has.
+pub fn between(before: &Pin, after: Option<&Pin>, unpin: &Unpin, moment: Moment) -> Vec<Removal> {
+    let after = after.map(Requests::without_labels).unwrap_or_default();
+    let staying: HashSet<(&str, bool)> =
+        after.0.iter().map(|request| (request.user.as_str(), request.for_objects)).collect();
+    let ended = Requests::of(before).without(|request| staying.contains(&(request.user.as_str(), request.for_objects)));
+    ended.0.into_iter().map(|request| removal(before, request, unpin, moment)).collect()
+}
+
+fn removal(pin: &Pin, request: OwnerOptions, unpin: &Unpin, moment: Moment) -> Removal {
+    let expire_at = request.expire_at_seconds;
+    let for_objects = request.for_objects;
+    // Only its own user or an administrator can remove a pin object.
+    let owner = if is_unattributed(&request) { unpin.user.clone() } else { request.user.clone() };
+    // A purge also removes the name and the other options, so only the CID is remembered.
+    let remembered =
+        if unpin.purge { Pin { cid: pin.cid.clone(), ..Pin::default() } } else { Requests(vec![request]).part_of(pin) };
+    Removal {
+        pin: Some(remembered),
+        time: Some(Time { seconds: moment.seconds, nanos: 0 }),
+        user: unpin.user.clone(),
+        expired: expire_at > 0 && expire_at <= moment.seconds,
+        purged: unpin.purge,
+        index: moment.index,
+        owner,
+        for_objects,
+        spares_others: unpin.spares_others,
+    }
+}
+
+/// Splits the removal of a whole pin, as 0.3.0 has stored it.
+pub fn split(whole: Removal) -> Vec<Removal> {
+    if whole.purged {
+        return vec![Removal { owner: whole.user.clone(), ..whole }];
+    }
+    let unpin = Unpin { user: whole.user, ..Unpin::default() };
+    let moment = Moment { index: whole.index, seconds: whole.time.unwrap_or_default().seconds };
+    between(&whole.pin.unwrap_or_default(), None, &unpin, moment)
+}
