@@ -1,29 +1,33 @@
 //! Acts on pins whose content has arrived, on the leader. It records the size of a pin, and that the cluster has had its
-//! content, so that a pin without copies can later be reported as lost. It also removes pins that were only waiting for
-//! their successors.
+//! content, so that a pin without copies can later be reported as lost. It also removes requests that were only waiting for
+//! their successors, and adds the users of pin objects to the pins of earlier releases.
 //!
 //! The leader reads the whole pinset in rounds, so a new leader needs nothing from the old one.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::Result;
+use pinfold_common::names::payer;
 use pinfold_common::pin::known_size;
+use pinfold_common::requests::{Requests, is_direct};
 use pinfold_common::shutdown::Shutdown;
-
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use tokio::time::{Instant, sleep};
 
-use crate::changes;
 use crate::cluster::{Cluster, unreadable};
 use crate::coordinator::Draft;
-use crate::copies::{self, is_holder};
-use crate::holdings;
-use crate::pinset::owners::Requests;
+use crate::coordinator::proposal::{self, Proposal};
+use crate::copies::{self, Awaited, is_holder};
+use crate::holdings::{self, Extent};
+use crate::pinset::owners::{self, Successor};
 use crate::pinset::{PeerTable, versions};
 use crate::repin::plan::Holders;
+use crate::store::Facts;
+use crate::successions::successors;
+use crate::{changes, object_users};
 
 /// Number of pins read at once.
 const PAGE: usize = 500;
@@ -54,6 +58,7 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
             let mut round = Round {
                 cluster: &cluster,
                 term,
+                facts: &facts,
                 peers: &facts.peers,
                 holders: Holders::new(&facts.peers, &Default::default()),
                 silent: HashSet::new(),
@@ -84,6 +89,7 @@ enum CopySize {
 struct Round<'a> {
     cluster: &'a Cluster,
     term: u64,
+    facts: &'a Facts,
     peers: &'a PeerTable,
     holders: Holders,
     /// Peers whose connectors did not answer. They are not asked again in this round.
@@ -107,6 +113,8 @@ impl Round<'_> {
 
             let unmarked = pins.iter().filter(|pin| needs_mark(pin)).collect();
             self.mark_stored(unmarked).await?;
+            self.mark_roots(&pins).await?;
+            self.attribute_objects(&pins).await?;
             let predecessors = pins.into_iter().filter(|pin| successors(pin).next().is_some()).collect();
             self.end_predecessors(predecessors).await?;
 
@@ -119,17 +127,47 @@ impl Round<'_> {
     /// Records which of these pins have a complete copy, and their sizes.
     async fn mark_stored(&mut self, pins: Vec<&types::Pin>) -> Result<()> {
         self.has_work |= !pins.is_empty();
-        let sizes = self.ask_for_sizes(&pins).await;
-        let marks: Vec<storage::Stored> =
-            pins.into_iter().zip(sizes).filter_map(|(pin, size)| mark(pin, size)).collect();
+        let sizes = self.ask_for_sizes(&pins, Extent::Whole).await;
+        self.propose_marks(pins.into_iter().zip(sizes).filter_map(|(pin, size)| mark(pin, size)).collect()).await
+    }
+
+    /// Records the sizes of the root blocks that direct requests are charged with.
+    async fn mark_roots(&mut self, pins: &[types::Pin]) -> Result<()> {
+        if versions::check_members(&self.facts.settings, self.peers, versions::OWN_REQUESTS).is_err() {
+            return Ok(());
+        }
+        let pins: Vec<&types::Pin> = pins.iter().filter(|pin| needs_root_size(pin)).collect();
+        self.has_work |= !pins.is_empty();
+        let sizes = self.ask_for_sizes(&pins, Extent::Root).await;
+        self.propose_marks(pins.into_iter().zip(sizes).filter_map(|(pin, size)| root_mark(pin, size)).collect()).await
+    }
+
+    async fn propose_marks(&self, marks: Vec<storage::Stored>) -> Result<()> {
         if !marks.is_empty() {
             self.cluster.propose(self.term, Kind::MarkStored(storage::MarkStored { pins: marks })).await?;
         }
         Ok(())
     }
 
+    async fn propose(&self, proposals: Vec<Proposal>) -> Result<()> {
+        for command in proposal::commands(proposals.into_iter()) {
+            self.cluster.propose(self.term, command).await?;
+        }
+        Ok(())
+    }
+
+    async fn attribute_objects(&self, pins: &[types::Pin]) -> Result<()> {
+        let mut proposals = Vec::new();
+        for pin in pins {
+            if let Some(changed) = object_users::attributed(self.cluster, self.facts, pin).await.map_err(unreadable)? {
+                proposals.push(Proposal::Put(Box::new(Draft::new(changed, Some(Arc::new(pin.clone())), self.peers))));
+            }
+        }
+        self.propose(proposals).await
+    }
+
     /// Asks one holder after the other for the size of its copy. Returns one result per pin, in order.
-    async fn ask_for_sizes(&mut self, pins: &[&types::Pin]) -> Vec<CopySize> {
+    async fn ask_for_sizes(&mut self, pins: &[&types::Pin], extent: Extent) -> Vec<CopySize> {
         let mut found = vec![CopySize::Unknown; pins.len()];
         for peer in self.peers.storing().map(|row| &row.peer_id) {
             let open: Vec<usize> =
@@ -138,7 +176,7 @@ impl Round<'_> {
                 continue;
             }
             let about: Vec<&types::Pin> = open.iter().map(|at| pins[*at]).collect();
-            let Ok(sizes) = holdings::measure(self.cluster, self.peers, peer, &about).await else {
+            let Ok(sizes) = holdings::measure(self.cluster, self.peers, peer, &about, extent).await else {
                 self.silent.insert(peer.clone());
                 continue;
             };
@@ -158,34 +196,65 @@ impl Round<'_> {
         !self.silent.contains(peer) && self.holders.state_of(peer).has_copies()
     }
 
-    /// Removes the owners whose successors are complete.
+    /// Removes the requests whose successors are complete.
     async fn end_predecessors(&mut self, pins: Vec<types::Pin>) -> Result<()> {
         if pins.is_empty() {
             return Ok(());
         }
         self.has_work = true;
-        for pin in &pins {
-            successors(pin).for_each(|successor| self.cluster.successions.note(&pin.cid, successor));
-        }
-        let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
-        let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
-        let found: BTreeMap<Vec<u8>, types::Pin> = found.into_iter().collect();
+        pins.iter().for_each(|pin| self.cluster.successions.note_all(pin));
+        let states = self.successor_states(&pins).await?;
 
-        let mut complete = HashSet::new();
-        for group in found.values().collect::<Vec<_>>().chunks(PAGE) {
-            let confirmed = copies::with_minimum(self.cluster, self.peers, group.to_vec(), &mut self.silent).await;
-            complete.extend(confirmed.into_iter().map(|pin| pin.cid.as_slice()));
-        }
-
+        let mut proposals = Vec::new();
         for pin in pins {
-            let mut requests = Requests::of(&pin);
-            requests.end_succeeded(|cid| complete.contains(cid));
-            requests.forget_successors(|cid| !found.contains_key(cid));
-            if requests != Requests::of(&pin) {
-                self.cluster.propose(self.term, command(pin, &requests, self.peers)).await?;
+            let before = Requests::of(&pin);
+            let mut requests = before.clone();
+            owners::follow_successors(&mut requests, |request| states[&Waiter::of(request)]);
+            if requests != before {
+                proposals.push(proposal::leave(Arc::new(pin), &requests, storage::Unpin::default(), self.facts));
             }
         }
-        Ok(())
+        self.propose(proposals).await
+    }
+
+    async fn successor_states(&mut self, pins: &[types::Pin]) -> Result<HashMap<Waiter, Successor>> {
+        let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
+        let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
+        let requests = pins.iter().flat_map(|pin| &pin.owner_options).filter(|request| !request.successor.is_empty());
+        let mut states: HashMap<Waiter, Successor> =
+            requests.map(|request| (Waiter::of(request), Successor::Removed)).collect();
+
+        let waiting =
+            states.keys().filter_map(|waiter| Some((waiter.clone(), waiter.awaits(found.get(&waiter.cid)?)?)));
+        let (waiters, awaited): (Vec<Waiter>, Vec<Awaited>) = waiting.unzip();
+        for (waiters, awaited) in waiters.chunks(PAGE).zip(awaited.chunks(PAGE)) {
+            let complete = copies::have_minimum(self.cluster, self.peers, awaited, &mut self.silent).await;
+            for (waiter, is_complete) in waiters.iter().zip(complete) {
+                states.insert(waiter.clone(), if is_complete { Successor::Complete } else { Successor::Unfinished });
+            }
+        }
+        Ok(states)
+    }
+}
+
+/// A user who waits for the pin with this CID.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Waiter {
+    cid: Vec<u8>,
+    user: String,
+    needs_own_request: bool,
+}
+
+impl Waiter {
+    fn of(request: &types::OwnerOptions) -> Waiter {
+        let user = payer(&request.user).to_owned();
+        Waiter { cid: request.successor.clone(), user, needs_own_request: request.needs_own_successor }
+    }
+
+    /// `None` if only others keep the pin.
+    fn awaits<'a>(&self, pin: &'a types::Pin) -> Option<Awaited<'a>> {
+        let is_removed = self.needs_own_request && Requests::without_labels(pin).shown_to(&self.user).is_none();
+        (!is_removed).then(|| Awaited::by(&self.user, pin))
     }
 }
 
@@ -207,21 +276,22 @@ fn mark(pin: &types::Pin, size: CopySize) -> Option<storage::Stored> {
         expected_revision: pin.revision,
         size_bytes: bytes.unwrap_or(0),
         measured: bytes.is_some(),
-        unfinished: false,
+        ..storage::Stored::default()
     })
 }
 
-fn successors(pin: &types::Pin) -> impl Iterator<Item = &Vec<u8>> {
-    pin.owner_options.iter().map(|entry| &entry.successor).filter(|cid| !cid.is_empty())
+fn needs_root_size(pin: &types::Pin) -> bool {
+    let has_direct_request = pin.owner_options.iter().any(|request| is_direct(request.max_depth));
+    has_direct_request && !is_direct(pin.max_depth) && pin.root_bytes.is_none()
 }
 
-/// Returns the command that leaves only these requests of a pin. It has no effect if the pin has changed.
-fn command(pin: types::Pin, requests: &Requests, peers: &PeerTable) -> Kind {
-    let expected_revision = pin.revision;
-    if requests.is_empty() {
-        let unpin = storage::Unpin { cid: pin.cid, expected_revision, ..storage::Unpin::default() };
-        return Kind::UnpinMany(storage::UnpinMany { unpins: vec![unpin] });
-    }
-    let pin = Some(Draft::with_requests(Arc::new(pin), requests, peers).pin);
-    Kind::PutMany(storage::PutMany { puts: vec![storage::Put { pin, expected_revision, ..storage::Put::default() }] })
+fn root_mark(pin: &types::Pin, size: CopySize) -> Option<storage::Stored> {
+    let CopySize::Measured(bytes) = size else { return None };
+    let cid = pin.cid.clone();
+    Some(storage::Stored {
+        cid,
+        expected_revision: pin.revision,
+        root_bytes: Some(bytes),
+        ..storage::Stored::default()
+    })
 }

@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 
+use pinfold_common::requests::{Requests, strongest};
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::types::Pin;
 
 use crate::cluster::Cluster;
-use crate::holdings::{self, Proof};
+use crate::holdings::{self, Extent, Proof};
 use crate::pinset::PeerTable;
 use crate::repin::plan::{Holders, factors};
 
@@ -17,17 +18,36 @@ pub fn is_holder(pin: &Pin, peer: &Vec<u8>) -> bool {
     factors(pin).is_none() || pin.allocations.contains(peer) || pin.leaving.contains(peer)
 }
 
-/// Returns the pins that have their minimum of complete copies. Asks one holder after the other, except for those in
-/// `silent`, to which it adds the ones that do not answer.
-pub async fn with_minimum<'p>(
+/// A pin with the minimum number of copies that somebody waits for, or -1 for all peers.
+#[derive(Clone, Copy)]
+pub struct Awaited<'a> {
+    pub pin: &'a Pin,
+    pub min_copies: i32,
+}
+
+impl<'a> Awaited<'a> {
+    /// An owner waits only for the copies of its own request, and without one for those of the whole pin.
+    pub fn by(owner: &str, pin: &'a Pin) -> Awaited<'a> {
+        let requests = Requests::without_labels(pin);
+        let own = requests.of_owner(owner).cloned().or_else(|| strongest(requests.of_user(owner)));
+        let of_pin = pin.options.as_ref().map_or(-1, |options| options.replication_factor_min);
+        Awaited { pin, min_copies: own.map_or(of_pin, |own| own.replication_factor_min) }
+    }
+}
+
+/// Says for each pin whether it has the awaited number of complete copies. Asks one holder after the other, except for
+/// those in `silent`, to which it adds the ones that do not answer.
+pub async fn have_minimum(
     cluster: &Cluster,
     peers: &PeerTable,
-    pins: Vec<&'p Pin>,
+    awaited: &[Awaited<'_>],
     silent: &mut HashSet<Vec<u8>>,
-) -> Vec<&'p Pin> {
+) -> Vec<bool> {
     let holders = Holders::new(peers, &Default::default());
     let everywhere = holders.live().count().clamp(1, COPIES_IF_EVERYWHERE);
-    let mut missing: Vec<usize> = pins.iter().map(|pin| factors(pin).map_or(everywhere, |(min, _)| min)).collect();
+    let minimum = |awaited: &Awaited| usize::try_from(awaited.min_copies).ok().filter(|min| *min > 0);
+    let mut missing: Vec<usize> = awaited.iter().map(|awaited| minimum(awaited).unwrap_or(everywhere)).collect();
+    let pins: Vec<&Pin> = awaited.iter().map(|awaited| awaited.pin).collect();
     for peer in peers.storing().map(|row| &row.peer_id) {
         let open: Vec<usize> = (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at], peer)).collect();
         if open.is_empty() || silent.contains(peer) || !holders.state_of(peer).has_copies() {
@@ -44,7 +64,7 @@ pub async fn with_minimum<'p>(
             }
         }
     }
-    pins.into_iter().zip(missing).filter_map(|(pin, missing)| (missing == 0).then_some(pin)).collect()
+    missing.into_iter().map(|missing| missing == 0).collect()
 }
 
 /// Asks the holders for the size of a complete pin. `None` if none of them knows it yet.
@@ -54,7 +74,7 @@ pub async fn size_of(cluster: &Cluster, peers: &PeerTable, pin: &Pin, silent: &H
         if is_holder(pin, peer)
             && !silent.contains(peer)
             && holders.state_of(peer).has_copies()
-            && let Ok(sizes) = holdings::measure(cluster, peers, peer, &[pin]).await
+            && let Ok(sizes) = holdings::measure(cluster, peers, peer, &[pin], Extent::Whole).await
             && let Some(size) = sizes.first().filter(|size| size.pending || size.bytes.is_some())
         {
             return size.bytes;

@@ -34,6 +34,13 @@ pub enum Proof {
     HashedSince(u64),
 }
 
+/// What is measured of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    Whole,
+    Root,
+}
+
 fn client(cluster: &Cluster, peers: &PeerTable, peer: &[u8]) -> Result<HoldingsClient<Channel>> {
     let row = peers.member(peer).ok_or_else(|| Error::unavailable("not a member"))?;
     let address = row.addresses.as_ref().map(|addresses| addresses.connector.as_str()).unwrap_or_default();
@@ -140,11 +147,17 @@ pub async fn ask(
 }
 
 /// Asks a peer for the sizes of its copies. Returns one answer per pin, in order.
-pub async fn measure(cluster: &Cluster, peers: &PeerTable, peer: &[u8], about: &[&types::Pin]) -> Result<Vec<Size>> {
+pub async fn measure(
+    cluster: &Cluster,
+    peers: &PeerTable,
+    peer: &[u8],
+    about: &[&types::Pin],
+    extent: Extent,
+) -> Result<Vec<Size>> {
     let mut client = client(cluster, peers, peer)?;
     let items =
         about.iter().map(|pin| Held { cid: pin.cid.clone(), revision: pin.revision, hashed_since: 0 }).collect();
-    let asked = client.measure(MeasureCall { items });
+    let asked = client.measure(MeasureCall { items, only_roots: extent == Extent::Root });
     let reply = call("ask the connector for the sizes of its copies", ANSWER_DEADLINE, asked).await?;
     check_count(reply.sizes.len(), about.len())?;
     Ok(reply.sizes)

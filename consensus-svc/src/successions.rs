@@ -4,9 +4,14 @@
 use std::collections::{HashMap, VecDeque};
 
 use parking_lot::Mutex;
+use pinfold_proto::types::Pin;
 
 const MAX_SUCCESSORS: usize = 100_000;
 const MAX_PREDECESSORS: usize = 16;
+
+pub fn successors(pin: &Pin) -> impl Iterator<Item = &Vec<u8>> {
+    pin.owner_options.iter().map(|entry| &entry.successor).filter(|cid| !cid.is_empty())
+}
 
 #[derive(Default)]
 pub struct Successions(Mutex<Table>);
@@ -18,7 +23,12 @@ struct Table {
 }
 
 impl Successions {
-    pub fn note(&self, predecessor: &[u8], successor: &[u8]) {
+    /// Notes the successors of all requests of a pin.
+    pub fn note_all(&self, pin: &Pin) {
+        successors(pin).for_each(|successor| self.note(&pin.cid, successor));
+    }
+
+    fn note(&self, predecessor: &[u8], successor: &[u8]) {
         let table = &mut *self.0.lock();
         let known = table.predecessors.entry(successor.to_vec()).or_default();
         if known.is_empty() {

@@ -6,7 +6,6 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::types;
 use prost::Message as _;
 
-use super::draft::Draft;
 use super::job::Job;
 use crate::raft::ProposeError;
 
@@ -51,21 +50,6 @@ impl OpenJob {
         }
         self.proposal_error = Some(error.clone());
     }
-}
-
-/// The change that is proposed for one operation.
-pub enum Proposal {
-    Put(Box<Draft>),
-    /// The CIDs to remove, and the expected revision of the first CID's pin. If `object` is not 0, only the pin object
-    /// with this ID is removed.
-    Unpin {
-        cids: Vec<Vec<u8>>,
-        revision: u64,
-        object: i64,
-        /// Who has asked for it, if all members can record that.
-        user: String,
-        purge: bool,
-    },
 }
 
 pub fn settle(open: &mut [OpenJob], item: &Item, index: u64, result: Result<types::Pin>) {

@@ -17,16 +17,16 @@ use pinfold_proto::{monitor, storage, types};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Proposal, Retries, finish, settle};
-use super::draft::Draft;
+use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Retries, finish, settle};
+use super::proposal::{self, Proposal, Rows};
 use super::quotas::{self, Ledger};
 use super::rules::{self, RuleContext};
 use super::{Job, Work, propose};
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, unreadable};
-use crate::pinset::owners::{self, Requests};
-use crate::pinset::{self, versions};
-use crate::store::{Facts, ObjectUsers};
+use crate::object_users;
+use crate::pinset::{self, owners};
+use crate::store::{self, Facts, ObjectUsers};
 
 /// Maximum total size of the pins in the answer to one job, so that the answer fits in a message.
 const MAX_ANSWER_BYTES: usize = 6 << 20;
@@ -112,8 +112,8 @@ impl Decider {
         if quota_turn.is_some() {
             cids.extend(outgoing_versions(open, &items, &facts));
         }
-        let existing: HashMap<Vec<u8>, Arc<types::Pin>> = match self.cluster.state.get_many(&cids).await {
-            Ok(rows) => rows.into_iter().map(|(cid, pin)| (cid, Arc::new(pin))).collect(),
+        let existing = match self.read_pins(&cids, &facts).await {
+            Ok(pins) => pins,
             Err(error) => return Err((unreadable(error), items)),
         };
         // Read the objects after the pins. If an object changes in between, its pin gets a new revision, and the result
@@ -141,10 +141,14 @@ impl Decider {
         for item in items {
             let job = &open[item.job].job;
             let checked = check_key(&self.cluster, job, rows, now).await;
+            let context = RuleContext { defaults: self.cluster.config.factors, now, peers: &facts.peers };
             let proposal =
-                checked.and_then(|()| propose_item(&self.cluster, job, item.offset, rows, &facts, &mut ledger, now));
+                checked.and_then(|()| proposal::of(&job.work, item.offset, rows, &facts, &mut ledger, context));
             match proposal {
                 Ok(Proposal::Put(draft)) => {
+                    std::iter::once(&draft.pin)
+                        .chain(&draft.predecessor)
+                        .for_each(|pin| self.cluster.successions.note_all(pin));
                     let job = &mut open[item.job];
                     job.answer_bytes += draft.pin.encoded_len();
                     if job.answer_bytes > MAX_ANSWER_BYTES {
@@ -206,6 +210,16 @@ impl Decider {
         };
         self.expect_new_items.store(known * 8 < count, Ordering::Relaxed);
         Ok(undecided)
+    }
+
+    /// Returns the pins with the users of their objects, even if these are not stored with them yet.
+    async fn read_pins(&self, cids: &[Vec<u8>], facts: &Facts) -> store::Result<HashMap<Vec<u8>, Arc<types::Pin>>> {
+        let mut pins = HashMap::new();
+        for (cid, pin) in self.cluster.state.get_many(cids).await? {
+            let attributed = object_users::attributed(&self.cluster, facts, &pin).await?;
+            pins.insert(cid, Arc::new(attributed.unwrap_or(pin)));
+        }
+        Ok(pins)
     }
 
     /// Requests all missing allocations in one call. An operation fails if there are not enough peers for its pin.
@@ -296,7 +310,7 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
                 }
                 cids.extend(rules::other_cids(request));
             }
-            Work::Unpin { cid, .. } => cids.push(cid.clone()),
+            Work::Unpin(call) => cids.push(call.cid.clone()),
         }
     }
     cids
@@ -306,7 +320,7 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
 fn outgoing_versions(open: &[OpenJob], items: &[Item], facts: &Facts) -> Vec<Vec<u8>> {
     let requests = items.iter().filter_map(|item| match &open[item.job].job.work {
         Work::Pin(requests) => Some(&requests[item.offset]),
-        Work::Unpin { .. } => None,
+        Work::Unpin(_) => None,
     });
     let outgoing = |request: &PinRequest| {
         quotas::outgoing_versions(&facts.names, owners::name_of(request.requester.as_ref()), &request.cid.to_bytes())
@@ -321,188 +335,16 @@ fn named_objects(open: &[OpenJob], items: &[Item]) -> Vec<i64> {
             Some(object) => object.saved.as_ref().map_or(object.replaced_id, |saved| saved.id),
             None => 0,
         },
-        Work::Unpin { object, .. } => *object,
+        Work::Unpin(call) => call.object,
     });
     named.filter(|id| *id != 0).collect()
-}
-
-/// What was read for a batch.
-#[derive(Clone, Copy)]
-struct Rows<'a> {
-    pins: &'a HashMap<Vec<u8>, Arc<types::Pin>>,
-    objects: &'a HashMap<i64, types::PinObject>,
-    object_users: &'a ObjectUsers,
-}
-
-impl Rows<'_> {
-    /// Returns the pin that an object belongs to. Fails if the requester may not remove the object.
-    fn pin_of_object(&self, id: i64, cid: &[u8], requester: Option<&types::Requester>) -> Result<&Arc<types::Pin>> {
-        owners::check_object(self.objects.get(&id), cid, requester)?;
-        // The pin may have been removed after the object was read.
-        self.pins.get(cid).ok_or_else(owners::no_such_object)
-    }
-}
-
-/// Applies the rules to one operation.
-fn propose_item(
-    cluster: &Cluster,
-    job: &Job,
-    offset: usize,
-    rows: Rows,
-    facts: &Facts,
-    ledger: &mut Ledger,
-    now: Timestamp,
-) -> Result<Proposal> {
-    if job.work.requester(offset).is_none() && !facts.accounts.users.is_empty() {
-        // The peer that accepted the request did not know yet that the cluster has users.
-        return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
-    }
-    if job.work.changes_objects(offset) {
-        // Check the versions of the members here, so that only this operation fails. Otherwise, the whole batch would
-        // be refused later.
-        versions::check_members(&facts.settings, &facts.peers, versions::PIN_OBJECTS)?;
-    }
-
-    let has_new_fields = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT);
-    let user = |requester: &Option<types::Requester>| match requester {
-        Some(requester) if has_new_fields.is_ok() => requester.user.clone(),
-        Some(_) | None => String::new(),
-    };
-    let put = |mut draft: Draft| {
-        if has_new_fields.is_err() {
-            draft.without_new_fields();
-        }
-        Ok(Proposal::Put(Box::new(draft)))
-    };
-
-    match &job.work {
-        Work::Pin(requests) => {
-            let request = &requests[offset];
-            if is_restore(request) {
-                has_new_fields.clone()?;
-            }
-            let context = RuleContext { defaults: cluster.config.factors, now, peers: &facts.peers };
-            let draft = draft_pin(request, rows, facts, ledger, context)?;
-            if let Some(predecessor) = &draft.predecessor {
-                cluster.successions.note(&predecessor.cid, &draft.pin.cid);
-            }
-            put(draft)
-        }
-        Work::Unpin { cid, requester, object, .. } if *object != 0 => {
-            let pin = rows.pin_of_object(*object, cid, requester.as_ref())?;
-            Ok(Proposal::Unpin {
-                cids: vec![cid.clone()],
-                revision: pin.revision,
-                object: *object,
-                user: user(requester),
-                purge: false,
-            })
-        }
-        Work::Unpin { cid, requester, object: _, successor, purge } => {
-            if !successor.is_empty() || *purge {
-                has_new_fields.clone()?;
-            }
-            let existing_pin = rows.pins.get(cid).ok_or_else(Error::not_in_pinset)?;
-            let cids = rules::unpin(existing_pin)?;
-            let mut requests = Requests::of(existing_pin);
-            requests.unpin(existing_pin, requester.as_ref(), successor, &facts.names)?;
-            if !successor.is_empty() {
-                cluster.successions.note(cid, successor);
-            }
-            if requests.is_empty() {
-                return Ok(Proposal::Unpin {
-                    cids,
-                    revision: existing_pin.revision,
-                    object: 0,
-                    user: user(requester),
-                    purge: *purge,
-                });
-            }
-            put(Draft::with_requests(existing_pin.clone(), &requests, &facts.peers))
-        }
-    }
-}
-
-/// Whether the request brings back a saved pin or pin object.
-fn is_restore(request: &PinRequest) -> bool {
-    request.saved.is_some() || request.object.as_ref().is_some_and(|object| object.saved.is_some())
-}
-
-/// Applies the rules to a pin request, and counts it against the quota of its user.
-fn draft_pin(
-    request: &PinRequest,
-    rows: Rows,
-    facts: &Facts,
-    ledger: &mut Ledger,
-    context: RuleContext,
-) -> Result<Draft> {
-    let existing_pin = rows.pins.get(&request.cid.to_bytes()).cloned();
-    let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
-    if let Some(saved) = request.object.as_ref().and_then(|object| object.saved.as_ref()) {
-        let pin = existing_pin.clone().ok_or_else(Error::not_in_pinset)?;
-        let is_restored_already = rows.objects.get(&saved.id).is_some_and(|object| object.cid == saved.cid);
-        if is_restored_already {
-            return Ok(Draft::new(pin.as_ref().clone(), Some(pin), &facts.peers));
-        }
-    }
-
-    let requester = request.requester.as_ref();
-    let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
-    if let Some(object) = &request.object
-        && object.replaced_id != 0
-    {
-        let cid = &object.replaced_cid;
-        let pin = rows.pin_of_object(object.replaced_id, cid, requester)?;
-        let user = rows.objects.get(&object.replaced_id).map_or("", |object| object.user.as_str());
-        draft.predecessor = rules::predecessor(pin, user, &draft.pin.cid, context.now.seconds);
-        draft.replaced = Some(storage::Unpin {
-            cid: cid.clone(),
-            expected_revision: pin.revision,
-            object: object.replaced_id,
-            ..storage::Unpin::default()
-        });
-    }
-
-    let knows_absent_holders =
-        || versions::check_members(&facts.settings, &facts.peers, versions::ABSENT_HOLDERS).is_ok();
-    if is_restore(request) && (draft.existing.is_some() || knows_absent_holders()) {
-        let saved = request.saved.as_ref().map_or(&[][..], |pin| &pin.allocations);
-        draft.allow_too_few_peers(saved, &facts.peers);
-    }
-
-    // A user who brings back a removed pin is charged like for a new one.
-    let is_charged = !is_restore(request) || (owners::restricted_user(requester).is_some() && request.object.is_none());
-    if is_charged {
-        let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
-        let owner = owners::name_of(requester);
-        let freed_bytes = freed_by(&draft, owner, rows, facts, ledger.storing);
-        ledger.admit(payer(owner), &mut draft, object_users, freed_bytes)?;
-        if draft.pin.objects == 0 && pinset::names::size_limit(&facts.names, &draft.pin.owners).is_some() {
-            draft.pin.metered = true;
-        }
-    }
-    Ok(draft)
-}
-
-/// The charge for what an owner lets go as soon as the pin of this draft is complete.
-fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64) -> u64 {
-    let freed = |pin: &types::Pin, object_users: &[String]| {
-        quotas::freed_bytes(pin, payer(owner), |entry| entry.user == owner, object_users, storing)
-    };
-    // While it has other objects, the user may need it for one of them.
-    if let Some(predecessor) = draft.predecessor.as_ref().filter(|pin| pin.objects == 1) {
-        return freed(predecessor, &[]);
-    }
-    let versions = quotas::outgoing_versions(&facts.names, owner, &draft.pin.cid);
-    let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
-    pins.map(|pin| freed(pin, rows.object_users.of(pin))).fold(0, u64::saturating_add)
 }
 
 /// Fails if a large pin is to be removed with a key whose stored results are too large already. The removed pin would
 /// become one of these results.
 async fn check_key(cluster: &Cluster, job: &Job, rows: Rows<'_>, now: Timestamp) -> Result<()> {
-    let Work::Unpin { cid, .. } = &job.work else { return Ok(()) };
-    let is_large = rows.pins.get(cid).is_some_and(|pin| pin.encoded_len() > SMALL_PIN_BYTES);
+    let Work::Unpin(call) = &job.work else { return Ok(()) };
+    let is_large = rows.pins.get(&call.cid).is_some_and(|pin| pin.encoded_len() > SMALL_PIN_BYTES);
     if job.key.is_empty() || !is_large {
         return Ok(());
     }
@@ -535,7 +377,7 @@ async fn first_result(cluster: &Cluster, job: &Job, offset: usize, now: Timestam
     }
     let cid = match &job.work {
         Work::Pin(requests) => requests[offset].cid.to_bytes(),
-        Work::Unpin { cid, .. } => cid.clone(),
+        Work::Unpin(call) => call.cid.clone(),
     };
     // A key for removing a pin object has only one result. Do not compare its CID, because the request may lack the
     // CID.
@@ -553,7 +395,7 @@ async fn first_result(cluster: &Cluster, job: &Job, offset: usize, now: Timestam
             };
             let is_final = match &job.work {
                 // If others still need the pin, unpinning does not remove it, but writes a new version.
-                Work::Unpin { .. } => true,
+                Work::Unpin(_) => true,
                 Work::Pin(requests) => requests[offset].object.is_some() || existing_pin.revision == revision,
             };
             is_final.then_some(Ok(types::Pin { revision, ..existing_pin }))

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use pinfold_common::factors::Factors;
 use pinfold_common::pin::PinMode;
+use pinfold_common::requests::{Requests, is_direct, is_unattributed};
 use pinfold_proto::{monitor, storage, types};
 
-use crate::pinset::PeerTable;
-use crate::pinset::owners::Requests;
+use super::holders;
+use crate::pinset::{PeerTable, owners};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
@@ -23,11 +24,13 @@ pub struct Draft {
     pub replaced: Option<storage::Unpin>,
     /// The new version of the pin in `replaced`.
     pub predecessor: Option<types::Pin>,
+    /// Who has removed the requests that the pin no longer has.
+    pub ending: Option<storage::Unpin>,
     /// Peers that hold the existing pin.
     holders: Vec<Vec<u8>>,
     /// Members that have received the blocks of an upload.
     pub receivers: Vec<Vec<u8>>,
-    /// The allocations of a restored pin if the allocator finds too few peers.
+    /// The allocations if the allocator finds too few peers.
     pub fallback: Option<Vec<Vec<u8>>>,
     /// Whether the pin is allocated to peers that cannot take it.
     pub keeps_absent_holders: bool,
@@ -55,6 +58,7 @@ impl Draft {
             object: None,
             replaced: None,
             predecessor: None,
+            ending: None,
             holders,
             receivers: Vec::new(),
             fallback: None,
@@ -96,34 +100,90 @@ impl Draft {
         true
     }
 
-    /// Changes an existing pin after some of its owners have left. If the others need fewer copies, the pin leaves some
-    /// of its peers. This needs no allocator, so it works even if all disks are full.
+    /// Changes an existing pin after some of its requests have ended. If the others need fewer copies, the pin leaves
+    /// some of its peers. This needs no allocator, so it works even if all disks are full.
     pub fn with_requests(existing: Arc<types::Pin>, requests: &Requests, peers: &PeerTable) -> Draft {
         let mut pin = types::Pin { revision: 0, ..existing.as_ref().clone() };
+        if !requests.0.iter().any(is_unattributed) {
+            pin.objects = requests.0.iter().map(|request| request.objects).sum();
+        }
         requests.apply_to(&mut pin);
         let before = factors_of(&existing);
-        let factors = factors_of(&pin);
+        let was_everywhere = is_everywhere(&existing);
         let mut draft = Draft::new(pin, Some(existing), peers);
-        if factors == before {
+        let Some((min, max)) = counts(factors_of(&draft.pin)) else { return draft };
+        if !was_everywhere && draft.holders.len() <= max {
             return draft;
         }
-        let Some((min, max)) = counts(factors) else { return draft };
 
-        let mut staying = eligible(draft.holders.clone(), peers);
-        if staying.len() < min {
+        let mut candidates = eligible(draft.holders.clone(), peers);
+        if candidates.len() < min {
             // Keep all copies while so few peers are available.
             let options = draft.pin.options.get_or_insert_default();
             options.replication_factor_min = before.min;
             options.replication_factor_max = before.max;
-            requests.record_in(&mut draft.pin);
-            return draft;
+        } else {
+            if was_everywhere {
+                // The end of a CID is random, so such pins are spread over the peers.
+                let first = usize::from(draft.pin.cid.last().copied().unwrap_or(0)) % candidates.len();
+                candidates.rotate_left(first);
+            }
+            let staying = holders::needed(requests, &candidates);
+            holders::make_room(&mut draft.pin, staying.len());
+            draft.set_allocations(staying);
         }
-        // The end of a CID is random, so such pins are spread over the peers.
-        let first = usize::from(draft.pin.cid.last().copied().unwrap_or(0)) % staying.len();
-        staying.rotate_left(first);
-        staying.truncate(max);
-        draft.set_allocations(staying);
+        requests.record_in(&mut draft.pin);
         draft
+    }
+
+    /// Places a pin that has several requests. Each keeps its holders, and `chosen` are added for the new one. `preset`
+    /// are peers that have the blocks; without them, the allocator chooses further peers.
+    pub fn share(&mut self, requests: &Requests, chosen: &[Vec<u8>], preset: Vec<Vec<u8>>, peers: &PeerTable) {
+        let added = chosen.iter().filter(|peer| !self.holders.contains(peer));
+        let candidates = eligible(self.holders.iter().chain(added).cloned().collect(), peers);
+        let mut needed = holders::needed(requests, &candidates);
+        holders::make_room(&mut self.pin, needed.len());
+        requests.record_in(&mut self.pin);
+
+        if preset.is_empty() {
+            let mut current = self.holders.clone();
+            current.retain(|peer| needed.contains(peer) || !peers.can_take(peer));
+            self.allocate = Some(self.question(current, chosen.to_vec(), monitor::item::Growth::ToMax, peers));
+            return;
+        }
+        // The holders of a direct pin have only the root block.
+        if self.existing.as_ref().is_some_and(|pin| is_direct(pin.max_depth)) {
+            needed.retain(|peer| requests.0.iter().any(|request| request.chosen_peers.contains(peer)));
+        }
+        let others: Vec<Vec<u8>> = preset.into_iter().filter(|peer| !needed.contains(peer)).collect();
+        self.use_preset([needed, others].concat(), Holders::Move, peers);
+    }
+
+    /// Lets a request succeed if the present holders satisfy it, even if there are too few peers for other requests.
+    pub fn be_content_with(&mut self, min_copies: i32, peers: &PeerTable) {
+        let available = eligible(self.holders.clone(), peers).len();
+        if usize::try_from(min_copies).is_ok_and(|min| min <= available) {
+            self.fallback = self.existing.as_ref().map(|pin| pin.allocations.clone());
+        }
+    }
+
+    pub fn to_put(&self) -> storage::Put {
+        let mut pin = self.pin.clone();
+        let mut predecessor = self.predecessor.clone();
+        // These pins no longer count the replaced object, but `apply` subtracts it.
+        for changed in std::iter::once(&mut pin).chain(&mut predecessor) {
+            changed.objects += u64::from(self.replaced.as_ref().is_some_and(|replaced| replaced.cid == changed.cid));
+        }
+        storage::Put {
+            pin: Some(pin),
+            expected_revision: self.expected_revision(),
+            object: self.object.clone().map(Box::new),
+            replaced: self.replaced.clone().map(Box::new),
+            predecessor: predecessor.map(Box::new),
+            ending: self.ending.clone().map(Box::new),
+            keeps_absent_holders: self.keeps_absent_holders,
+            ..storage::Put::default()
+        }
     }
 
     /// The revision that the existing pin must have when the new one is applied. 0: the CID must not be pinned yet.
@@ -135,6 +195,11 @@ impl Draft {
     /// until the new holders have the content.
     pub fn set_allocations(&mut self, allocations: Vec<Vec<u8>>) {
         self.pin.allocations = allocations;
+        if self.pin.owners.len() as u64 + self.pin.objects > 1 {
+            // The oldest holders come first, because they stay when later requests end.
+            let age = |peer: &Vec<u8>| self.holders.iter().position(|holder| holder == peer).unwrap_or(usize::MAX);
+            self.pin.allocations.sort_by_key(age);
+        }
         self.pin.leaving = Vec::new();
         if is_everywhere(&self.pin) {
             return;
@@ -205,8 +270,14 @@ impl Draft {
         }
     }
 
-    /// Removes the fields that members with an older release do not know. All owners then inherit the pin's options.
-    pub fn without_new_fields(&mut self) {
+    /// Removes the fields that 0.3.0 does not know. All requests then inherit the labels of the pin.
+    pub fn without_own_labels(&mut self) {
+        std::iter::once(&mut self.pin).chain(&mut self.predecessor).for_each(owners::without_own_labels);
+        self.ending = None;
+    }
+
+    /// Removes the further fields that 0.2.0 does not know. All owners then inherit the pin's options.
+    pub fn without_content_fields(&mut self) {
         self.pin.stored = false;
         self.pin.measured = false;
         self.pin.metered = false;

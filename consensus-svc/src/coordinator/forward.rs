@@ -21,7 +21,7 @@ pub(super) fn give_keys(jobs: &mut [Job]) {
     for job in jobs.iter_mut().filter(|job| job.key.is_empty()) {
         job.key = match job.work {
             Work::Pin(_) => pin_key.clone(),
-            Work::Unpin { .. } => random_key(),
+            Work::Unpin(_) => random_key(),
         };
     }
 }
@@ -139,15 +139,8 @@ fn group(jobs: Vec<Job>) -> Vec<Vec<Job>> {
 
 async fn send(cluster: &Cluster, leader: &PeerId, jobs: &[Job]) -> Result<Answer> {
     let key = jobs[0].key.clone();
-    if let Work::Unpin { cid, requester, object, successor, purge } = &jobs[0].work {
-        let request = UnpinCall {
-            cid: cid.clone(),
-            request_key: key,
-            requester: requester.clone(),
-            object: *object,
-            successor: successor.clone(),
-            purge: *purge,
-        };
+    if let Work::Unpin(call) = &jobs[0].work {
+        let request = UnpinCall { request_key: key, ..call.clone() };
         let reply = cluster.forward(leader, request).await?;
         let results = vec![Ok(reply.pin.unwrap_or_default())];
         return Ok(Answer { results, index: reply.index, is_partial: false });
@@ -179,7 +172,7 @@ async fn send(cluster: &Cluster, leader: &PeerId, jobs: &[Job]) -> Result<Answer
 fn open_requests(job: &Job) -> Vec<types::PinRequest> {
     match &job.work {
         Work::Pin(requests) => job.open_items().into_iter().map(|offset| requests[offset].clone().into()).collect(),
-        Work::Unpin { .. } => Vec::new(),
+        Work::Unpin(_) => Vec::new(),
     }
 }
 
@@ -220,8 +213,7 @@ mod tests {
     /// one.
     #[tokio::test]
     async fn only_pin_requests_share_a_random_key() {
-        let unpin =
-            || job_of(Work::Unpin { cid: vec![1], requester: None, object: 0, successor: Vec::new(), purge: false });
+        let unpin = || job_of(Work::Unpin(UnpinCall { cid: vec![1], ..UnpinCall::default() }));
         let (mut jobs, _answers): (Vec<Job>, Vec<_>) = [job(&[1]), job(&[2]), unpin(), unpin()].into_iter().unzip();
         give_keys(&mut jobs);
         assert!(jobs[0].key == jobs[1].key && !jobs[0].key.is_empty());

@@ -7,7 +7,8 @@
 //! - `decide` processes a batch on the leader, and `propose` writes it to the log.
 //! - `forward` sends a batch from another peer to the leader.
 //! - `job` keeps the result of each operation.
-//! - [`rules`] has the rules for changing a pin.
+//! - [`proposal`] decides about one operation. [`rules`] has the rules for changing a pin, and `holders` those for
+//!   the peers of a shared one.
 //! - [`quotas`] checks the limits of users.
 //! - `upload` chooses peers for uploads, and handles content that is uploaded again.
 
@@ -15,8 +16,10 @@ mod batch;
 mod decide;
 mod draft;
 mod forward;
+mod holders;
 mod job;
 mod pending;
+pub mod proposal;
 mod propose;
 mod queue;
 pub mod quotas;
@@ -61,15 +64,15 @@ pub(crate) enum Work {
     /// The pins to add or change. There is at least one, and no CID appears twice.
     Pin(Vec<PinRequest>),
     /// Removes a pin. If others still need the pin, removes only one of its owners. If `object` is not 0, removes only
-    /// the pin object with this ID.
-    Unpin { cid: Vec<u8>, requester: Option<types::Requester>, object: i64, successor: Vec<u8>, purge: bool },
+    /// the pin object with this ID. The job has the request key.
+    Unpin(consensus::UnpinCall),
 }
 
 impl Work {
     fn len(&self) -> usize {
         match self {
             Work::Pin(requests) => requests.len(),
-            Work::Unpin { .. } => 1,
+            Work::Unpin(_) => 1,
         }
     }
 
@@ -77,7 +80,7 @@ impl Work {
     fn requester(&self, offset: usize) -> Option<&types::Requester> {
         match self {
             Work::Pin(requests) => requests[offset].requester.as_ref(),
-            Work::Unpin { requester, .. } => requester.as_ref(),
+            Work::Unpin(call) => call.requester.as_ref(),
         }
     }
 
@@ -85,15 +88,15 @@ impl Work {
     fn changes_objects(&self, offset: usize) -> bool {
         match self {
             Work::Pin(requests) => requests[offset].object.is_some(),
-            Work::Unpin { object, .. } => *object != 0,
+            Work::Unpin(call) => call.object != 0,
         }
     }
 
     /// The ID of the pin object that the request removes. `None` for other kinds of requests.
     fn removed_object(&self) -> Option<i64> {
         match self {
-            Work::Unpin { object, .. } if *object != 0 => Some(*object),
-            Work::Unpin { .. } | Work::Pin(_) => None,
+            Work::Unpin(call) if call.object != 0 => Some(call.object),
+            Work::Unpin(_) | Work::Pin(_) => None,
         }
     }
 
@@ -101,7 +104,7 @@ impl Work {
     fn cause(&self, offset: usize) -> Cause {
         match self {
             Work::Pin(requests) => requests[offset].cause,
-            Work::Unpin { .. } => Cause::default(),
+            Work::Unpin(_) => Cause::default(),
         }
     }
 
@@ -112,7 +115,7 @@ impl Work {
                 .iter()
                 .flat_map(|request| std::iter::once(request.cid.to_bytes()).chain(rules::other_cids(request)))
                 .collect(),
-            Work::Unpin { cid, .. } => vec![cid.clone()],
+            Work::Unpin(call) => vec![call.cid.clone()],
         }
     }
 }
@@ -191,18 +194,18 @@ impl Coordinator {
 
     /// Unpins one CID. Returns the removed pin and the log index of its removal. If other users or pin objects still
     /// need the pin, returns its new version.
-    pub async fn unpin(&self, call: consensus::UnpinCall, origin: Origin) -> Result<(types::Pin, u64)> {
+    pub async fn unpin(&self, mut call: consensus::UnpinCall, origin: Origin) -> Result<(types::Pin, u64)> {
         self.check_writable()?;
-        let consensus::UnpinCall { cid, request_key, requester, object, successor, purge } = call;
-        pinfold_common::ids::optional_cid(&successor)?;
+        let request_key = std::mem::take(&mut call.request_key);
+        pinfold_common::ids::optional_cid(&call.successor)?;
         // If the first attempt has already removed the pin object, a retry does not know its CID.
-        let may_lack_cid = object != 0 && !request_key.is_empty();
-        if !(cid.is_empty() && may_lack_cid) {
-            pinfold_common::ids::cid_from_bytes(&cid)?;
+        let may_lack_cid = call.object != 0 && !request_key.is_empty();
+        if !(call.cid.is_empty() && may_lack_cid) {
+            pinfold_common::ids::cid_from_bytes(&call.cid)?;
         }
-        let size_bytes = cid.len();
-        let work = Work::Unpin { requester: check_requester(requester)?, cid, object, successor, purge };
-        let answer = self.submit(work, request_key, origin, size_bytes).await?;
+        call.requester = check_requester(call.requester)?;
+        let size_bytes = call.encoded_len();
+        let answer = self.submit(Work::Unpin(call), request_key, origin, size_bytes).await?;
         single(answer)
     }
 
@@ -263,3 +266,6 @@ pub fn single(answer: Answer) -> Result<(types::Pin, u64)> {
         None => Err(Error::internal("the coordinator returned no result for the operation")),
     }
 }
+
+#[cfg(test)]
+mod tenant_tests;

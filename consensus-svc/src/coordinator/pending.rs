@@ -59,7 +59,7 @@ impl PendingJobs {
         let number = self.next_number;
         self.next_number += 1;
         let mut cids = job.work.cids();
-        if matches!(job.work, Work::Unpin { .. }) && !job.key.is_empty() {
+        if matches!(job.work, Work::Unpin(_)) && !job.key.is_empty() {
             cids.push(job.stored_key());
         }
         cids.sort_unstable();

@@ -12,8 +12,9 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::Work;
-use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Proposal, settle};
+use super::batch::{Item, MAX_ATTEMPTS, OpenJob, settle};
 use super::draft::Draft;
+use super::proposal::Proposal;
 use crate::cluster::Cluster;
 use crate::pinset::{ItemOutcome, Outcome, Stale};
 use crate::raft::ProposeError;
@@ -85,18 +86,8 @@ fn log_entries(open: &[OpenJob], proposals: Vec<(Item, Proposal)>) -> (Vec<Puts>
         let request_key = open[item.job].job.stored_key();
         match proposal {
             Proposal::Put(draft) => {
-                let expected_revision = draft.expected_revision();
                 let cause = open[item.job].job.work.cause(item.offset).to_bytes();
-                let put = storage::Put {
-                    pin: Some(draft.pin.clone()),
-                    expected_revision,
-                    request_key,
-                    cause,
-                    object: draft.object.clone().map(Box::new),
-                    replaced: draft.replaced.clone().map(Box::new),
-                    predecessor: draft.predecessor.clone().map(Box::new),
-                    keeps_absent_holders: draft.keeps_absent_holders,
-                };
+                let put = storage::Put { request_key, cause, ..draft.to_put() };
                 let size_bytes = put.encoded_len();
                 if batches.last().is_none_or(|batch| batch.size_bytes + size_bytes > MAX_ENTRY_BYTES) {
                     batches.push(Puts::default());
@@ -107,20 +98,15 @@ fn log_entries(open: &[OpenJob], proposals: Vec<(Item, Proposal)>) -> (Vec<Puts>
                     batch.size_bytes += size_bytes;
                 }
             }
-            Proposal::Unpin { cids, revision, object, user, purge } => {
+            Proposal::Unpin { unpin, cluster_dag } => {
+                let unpin = storage::Unpin { request_key, ..unpin };
                 // Check only the revision of the requested pin, not that of its cluster DAG.
-                let mut own = Some(item);
-                for (cid, expected_revision) in cids.into_iter().zip([revision, 0]) {
-                    let request_key = request_key.clone();
-                    unpins.unpins.push(storage::Unpin {
-                        cid,
-                        expected_revision,
-                        request_key,
-                        object,
-                        user: user.clone(),
-                        purge,
-                    });
-                    unpins.items.push(own.take());
+                let second = cluster_dag.map(|cid| storage::Unpin { cid, expected_revision: 0, ..unpin.clone() });
+                unpins.unpins.push(unpin);
+                unpins.items.push(Some(item));
+                if let Some(second) = second {
+                    unpins.unpins.push(second);
+                    unpins.items.push(None);
                 }
             }
         }
@@ -198,8 +184,8 @@ async fn settle_unpins(
     for (item, outcome) in items.into_iter().zip(outcomes) {
         let Some(item) = item else { continue };
         let cid_of_object = match &open[item.job].job.work {
-            Work::Unpin { cid, object, .. } if *object != 0 => Some(cid.clone()),
-            Work::Unpin { .. } | Work::Pin(_) => None,
+            Work::Unpin(call) if call.object != 0 => Some(call.cid.clone()),
+            Work::Unpin(_) | Work::Pin(_) => None,
         };
         match outcome {
             ItemOutcome::Removed(pin) => settle(open, &item, index, Ok(pin.as_ref().clone())),

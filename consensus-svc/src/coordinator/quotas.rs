@@ -2,22 +2,42 @@
 
 use pinfold_common::names::{holder, holding_name, payer};
 use pinfold_common::pin::known_size;
+use pinfold_common::requests::{Requests, is_unattributed};
 use pinfold_common::size::{number_text, size_text};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::{Accounts, OwnerOptions, Pin, User};
 
 use super::draft::Draft;
-use crate::pinset::names::Names;
-use crate::pinset::owners::Requests;
-use crate::pinset::tally::{Sign, Subject, Tallies, charged_bytes, combine, tally};
+use crate::pinset::names::{Names, size_limit};
+use crate::pinset::tally::{Sign, Subject, Tallies, charged_bytes, charges, combine};
+
+pub fn account<'a>(accounts: &'a Accounts, name: &str) -> Option<&'a User> {
+    let at = accounts.users.binary_search_by(|user| user.name.as_str().cmp(name)).ok()?;
+    Some(&accounts.users[at])
+}
 
 /// Returns the user with this name, if the user has a limit.
 pub fn limited<'a>(accounts: &'a Accounts, name: &str) -> Option<&'a User> {
-    let at = accounts.users.binary_search_by(|user| user.name.as_str().cmp(name)).ok()?;
-    let user = &accounts.users[at];
-    let has_limit = user.quota_bytes.is_some() || user.max_pins.is_some();
-    has_limit.then_some(user)
+    account(accounts, name).filter(|user| user.quota_bytes.is_some() || user.max_pins.is_some())
+}
+
+/// Decides whether the peers report how much they fetch of a pin. They do not if somebody needs the content without a
+/// limit. `requester` is the user who has changed the pin.
+pub fn meter(draft: &mut Draft, requester: Option<&str>, accounts: &Accounts, names: &Names) {
+    let pin = &mut draft.pin;
+    let was_metered = draft.existing.as_ref().is_some_and(|pin| pin.metered);
+    let has_quota = |request: &OwnerOptions| match account(accounts, payer(&request.user)) {
+        Some(user) => user.quota_bytes.is_some(),
+        None if is_unattributed(request) => was_metered,
+        // A user with a quota has been removed.
+        None => was_metered && requester != Some(payer(&request.user)),
+    };
+    let requests = Requests::without_labels(pin);
+    let mut needing_all = requests.0.iter().filter(|request| request.max_depth == pin.max_depth);
+    let has_unknown_size = known_size(pin).is_none() && !pin.stored;
+    let has_size_limit = pin.objects == 0 && size_limit(names, &pin.owners).is_some();
+    pin.metered = has_size_limit || ((has_unknown_size || was_metered) && needing_all.all(has_quota));
 }
 
 /// The error for a request that needs `needed` more bytes. 0 stands for an unknown size.
@@ -60,12 +80,13 @@ pub fn freed_bytes(
     object_users: &[String],
     storing: u64,
 ) -> u64 {
-    let charge = |requests: Requests| {
-        let copies = requests.copies_by_user(object_users).remove(user);
-        copies.map_or(0, |copies| charged_bytes(tally(pin, copies), storing))
+    let charge = |requests: &Requests| {
+        let own = charges(pin, requests, object_users).remove(user);
+        own.map_or(0, |own| charged_bytes(own.tally(pin), storing))
     };
-    let staying = Requests::of(pin).without(|entry| payer(&entry.user) == user && is_leaving(entry));
-    charge(Requests::of(pin)).saturating_sub(charge(staying))
+    let all = Requests::without_labels(pin);
+    let staying = all.clone().without(|entry| !entry.for_objects && payer(&entry.user) == user && is_leaving(entry));
+    charge(&all).saturating_sub(charge(&staying))
 }
 
 /// The usage of users while the leader decides about one batch.
@@ -82,23 +103,14 @@ impl Ledger<'_> {
     /// Counts a request of the user `name`, or refuses it. Requests that need no more than before always pass.
     /// `object_users` are the users of the existing pin's objects. `freed_bytes` is the charge for the versions that go
     /// when this pin is complete.
-    pub fn admit(&mut self, name: &str, draft: &mut Draft, object_users: &[String], freed_bytes: u64) -> Result<()> {
-        let user = limited(self.accounts, name);
-        let was_metered = draft.existing.as_ref().is_none_or(|pin| pin.metered);
-        let has_quota = user.is_some_and(|user| user.quota_bytes.is_some());
-        let has_unknown_size = known_size(&draft.pin).is_none() && !draft.pin.stored;
-        // A pin that somebody else needs without a quota is fetched in any case.
-        draft.pin.metered = has_quota && was_metered && (has_unknown_size || draft.existing.is_some());
-        let Some(user) = user else { return Ok(()) };
-
-        let share = |pin: &Pin, has_object: bool| {
-            let own = has_object.then(|| name.to_owned());
-            let copies = Requests::of(pin).copies_by_user(own.as_slice()).remove(name);
-            copies.map_or(Tally::default(), |copies| tally(pin, copies))
-        };
-        let had_object = object_users.iter().any(|user| user == name);
-        let old = draft.existing.as_deref().map_or(Tally::default(), |pin| share(pin, had_object));
-        let new = share(&draft.pin, had_object || draft.object.is_some());
+    pub fn admit(&mut self, name: &str, draft: &Draft, object_users: &[String], freed_bytes: u64) -> Result<()> {
+        let Some(user) = limited(self.accounts, name) else { return Ok(()) };
+        let charge = |pin: &Pin| charges(pin, &Requests::without_labels(pin), object_users).remove(name);
+        let share = |pin: &Pin| charge(pin).map_or(Tally::default(), |own| own.tally(pin));
+        let old = draft.existing.as_deref().map_or(Tally::default(), share);
+        let new = share(&draft.pin);
+        let is_stored = draft.pin.stored && charge(&draft.pin).is_some_and(|own| !own.is_only_root);
+        let has_unknown_size = new.unmeasured > 0 && !is_stored;
         let subject = Subject::User(name.to_owned());
         let used = combine(self.before.of(&subject), Sign::Add, self.added.of(&subject));
 

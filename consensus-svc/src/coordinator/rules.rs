@@ -9,14 +9,21 @@ use std::sync::Arc;
 use pinfold_common::export::check_saved;
 use pinfold_common::factors::Factors;
 use pinfold_common::ids::peers_to_bytes;
+use pinfold_common::names::holding_name;
 use pinfold_common::pin::{MAX_NAME_BYTES, Pin, PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata};
+use pinfold_common::requests::{self, NOBODY, Requests, as_request, is_direct};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::{self, OwnerOptions};
+use prost::Message as _;
 
 use super::draft::{Draft, Holders, is_everywhere};
-use crate::pinset::PeerTable;
-use crate::pinset::owners::{self, Requests};
+use super::holders::{self, derive};
+use crate::pinset::{PeerTable, owners};
+
+/// A pin must fit into a log entry. If its requests are larger than this together, only small ones are added.
+const MAX_REQUESTS_BYTES: usize = 512 << 10;
+const SMALL_REQUEST_BYTES: usize = 640;
 
 /// The context of a decision.
 #[derive(Clone, Copy)]
@@ -45,27 +52,49 @@ fn may_override(request: &PinRequest) -> bool {
     owners::restricted_user(request.requester.as_ref()).is_none() && !is_upload && request.object.is_none()
 }
 
-/// Returns what a user has asked for, unless that has expired.
+/// Returns what an owner has asked for, unless that has expired.
 fn earlier_request<'a>(requests: &'a Requests, user: &str, now: Timestamp) -> Option<&'a OwnerOptions> {
-    requests.of_user(user).filter(|own| own.expire_at_seconds == 0 || own.expire_at_seconds > now.seconds)
+    requests.of_owner(user).filter(|own| own.expire_at_seconds == 0 || own.expire_at_seconds > now.seconds)
 }
 
-/// Adds the options that the request keeps from the existing pin. Mode, expiry and copies are kept from `own`, the
-/// earlier request of the same user, because a request must not depend on the pins of others.
-fn with_kept_options<'a>(
-    request: &'a PinRequest,
-    existing: Option<&types::Pin>,
-    own: Option<&OwnerOptions>,
-) -> Result<Cow<'a, PinRequest>> {
+/// The requests from which a new one takes the options that it leaves out. They are those of other users only on
+/// demand, and for administrators, who change a pin as a whole.
+struct Precedents<'a> {
+    mode_and_expiry: Option<&'a OwnerOptions>,
+    factors: Option<&'a OwnerOptions>,
+    labels: Option<&'a OwnerOptions>,
+}
+
+impl<'a> Precedents<'a> {
+    /// `whole` stands for the existing pin.
+    fn new(
+        request: &PinRequest,
+        requests: &'a Requests,
+        earlier: Option<&'a OwnerOptions>,
+        whole: Option<&'a OwnerOptions>,
+    ) -> Precedents<'a> {
+        let requester = request.requester.as_ref();
+        let inherits = request.kept.inherit && !owners::is_tenant(requester);
+        let own = if inherits { earlier.or(whole) } else { earlier };
+        if may_override(request) {
+            return Precedents { mode_and_expiry: own, factors: whole, labels: own.or(whole) };
+        }
+        let is_admin = owners::restricted_user(requester).is_none();
+        let anonymous = requests.of_owner(NOBODY).filter(|_| is_admin);
+        Precedents { mode_and_expiry: own, factors: own, labels: own.or(anonymous) }
+    }
+}
+
+/// Adds the options that the request keeps.
+fn with_kept_options<'a>(request: &'a PinRequest, precedents: &Precedents) -> Result<Cow<'a, PinRequest>> {
     let kept = request.kept;
-    let Some(existing) = existing.filter(|_| kept != types::Kept::default()) else { return Ok(Cow::Borrowed(request)) };
-    let old = PinOptions::try_from(existing.options.clone().unwrap_or_default())?;
-    let whole = owners::as_request(existing, "");
-    let own = if own.is_none() && kept.inherit { Some(&whole) } else { own };
+    if kept == types::Kept::default() {
+        return Ok(Cow::Borrowed(request));
+    }
 
     let mut complete = request.clone();
     let options = &mut complete.options;
-    if let Some(own) = own {
+    if let Some(own) = precedents.mode_and_expiry {
         if kept.max_depth {
             complete.max_depth = own.max_depth;
         }
@@ -73,9 +102,7 @@ fn with_kept_options<'a>(
             options.expire_at = Timestamp::from_seconds(own.expire_at_seconds);
         }
     }
-    // Administrators change the pin as a whole, so a factor that they leave out stays as it is.
-    let factors = if may_override(request) { Some(&whole) } else { own };
-    if let Some(factors) = factors {
+    if let Some(factors) = precedents.factors {
         if kept.replication_factor_min {
             options.replication_factor_min = factors.replication_factor_min;
         }
@@ -83,6 +110,8 @@ fn with_kept_options<'a>(
             options.replication_factor_max = factors.replication_factor_max;
         }
     }
+    let Some(labelled) = precedents.labels else { return Ok(Cow::Owned(complete)) };
+    let old = PinOptions::try_from(requests::options_of(labelled))?;
     if kept.name {
         options.name = old.name;
     }
@@ -124,145 +153,171 @@ pub fn pin(
     };
     let mut requests = existing.as_deref().filter(|pin| !takes_over(pin)).map(Requests::of).unwrap_or_default();
     let earlier = if asked.object.is_none() { earlier_request(&requests, user, context.now).cloned() } else { None };
-    let request = &*with_kept_options(asked, existing.as_deref(), earlier.as_ref())?;
+    let whole = existing.as_deref().map(|pin| as_request(pin, NOBODY));
+    let precedents = Precedents::new(asked, &requests, earlier.as_ref(), whole.as_ref());
+    let request = &*with_kept_options(asked, &precedents)?;
     check_depth(request.kind, request.max_depth)?;
-
-    let mut options = types::PinOptions::from(request.options.clone());
-    options.pin_update = Vec::new();
-    let wanted = Factors::new(options.replication_factor_min, options.replication_factor_max, context.defaults)?;
-    options.replication_factor_min = wanted.min;
-    options.replication_factor_max = wanted.max;
-    check_expiry(request, context.now)?;
-
-    let object =
-        request.object.as_ref().map(|object| object.saved.clone().unwrap_or_else(|| new_object(request, &options)));
-    let mut pin = types::Pin {
-        cid: request.cid.to_bytes(),
-        r#type: request.kind.to_proto() as i32,
-        max_depth: request.max_depth,
-        options: Some(options),
-        timestamp: Some(context.now.into()),
-        objects: existing.as_ref().map_or(0, |pin| pin.objects) + u64::from(object.is_some()),
-        ..types::Pin::default()
-    };
-
-    let own = owners::as_request(&pin, user);
-    // Users cannot make their own recursive pin direct, and administrators not that of anybody.
-    let depth_before = if may_override(request) && !request.kept.max_depth {
-        existing.as_ref().map(|pin| pin.max_depth)
-    } else {
-        earlier.map(|own| own.max_depth)
-    };
-    check_repin(&pin, existing.as_deref(), depth_before)?;
-    check_type(&pin)?;
-
-    if object.is_some() {
-        pin.options = pin.options.map(|asked| owners::options_with_object(asked, existing.as_deref()));
-        requests.add_object(own);
-    } else {
-        keep_labels_of_others(&mut pin, request, existing.as_deref(), &requests);
-        override_others(&mut requests, request, &own);
-        requests.set(own);
+    let mut own = own_request(request, file_name(request, precedents.labels), context)?;
+    if let Some(earlier) = earlier.as_ref().filter(|_| own.chosen_peers.is_empty()) {
+        own.chosen_peers.clone_from(&earlier.chosen_peers);
     }
-    requests.apply_to(&mut pin);
-    describe_content(&mut pin, existing.as_deref(), request.upload.as_ref());
+
+    let kind = request.kind.to_proto() as i32;
+    // Users cannot make their own recursive pin direct, and administrators not that of anybody.
+    let replaced = if may_override(request) && !request.kept.max_depth { &whole } else { &earlier };
+    check_repin(kind, &own, existing.as_deref(), replaced.as_ref())?;
+    let mut pin = types::Pin { r#type: kind, reference: Vec::new(), ..base(request, existing.as_deref(), context.now) };
+    check_type(&pin, own.max_depth)?;
+    check_size(&requests, &own)?;
+
+    let min_copies = own.replication_factor_min;
+    let object =
+        request.object.as_ref().map(|object| object.saved.clone().unwrap_or_else(|| new_object(request, &own)));
+    if let Some(object) = &object {
+        pin.objects += 1;
+        let labels = Some(owners::labels_of_object(object.clone()));
+        owners::add_object(&mut requests, OwnerOptions { user: object.user.clone(), labels, ..own });
+    } else {
+        override_others(&mut requests, request, &own);
+        owners::set(&mut requests, own);
+    }
+    derive(&mut pin, &requests);
+    if let Some(upload) = &request.upload {
+        describe_upload(&mut pin, upload, &requests);
+    }
 
     let mut draft = Draft::new(pin, existing, context.peers);
     draft.object = object;
     draft.receivers = receivers(request, context.peers)?;
     choose_peers(&mut draft, request, &requests, context.peers);
+    if requests.0.len() > 1 {
+        draft.be_content_with(min_copies, context.peers);
+    }
     Ok(draft)
+}
+
+/// The pin that a request starts from: it has the holders of the existing pin, and what is known about its content.
+fn base(request: &PinRequest, existing: Option<&types::Pin>, now: Timestamp) -> types::Pin {
+    let timestamp = Some(now.into());
+    match existing {
+        Some(existing) => types::Pin { revision: 0, timestamp, ..existing.clone() },
+        None => types::Pin { cid: request.cid.to_bytes(), timestamp, ..types::Pin::default() },
+    }
+}
+
+/// Returns a request as it is stored, with the defaults of the cluster.
+fn own_request(request: &PinRequest, file_name: String, context: RuleContext) -> Result<OwnerOptions> {
+    let user = owners::name_of(request.requester.as_ref());
+    let options = types::PinOptions { pin_update: Vec::new(), ..request.options.clone().into() };
+    let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, context.defaults)?;
+    check_expiry(request, context.now)?;
+    // A name only prefers the holders of its previous version.
+    let is_name = holding_name(user).is_some();
+    Ok(OwnerOptions {
+        user: user.to_owned(),
+        replication_factor_min: factors.min,
+        replication_factor_max: factors.max,
+        max_depth: request.max_depth,
+        expire_at_seconds: options.expire_at_seconds,
+        changed_seconds: context.now.seconds,
+        chosen_peers: if is_name { Vec::new() } else { peers_to_bytes(&request.user_allocations) },
+        labels: Some(requests::labels(options, file_name)),
+        ..OwnerOptions::default()
+    })
+}
+
+/// The name of the first upload stays.
+fn file_name(request: &PinRequest, earlier: Option<&OwnerOptions>) -> String {
+    let known = earlier.and_then(|earlier| earlier.labels.as_ref()).map(|labels| &labels.file_name);
+    let uploaded = request.upload.as_ref().map(|upload| &upload.file_name).filter(|name| name.len() <= MAX_NAME_BYTES);
+    known.filter(|name| !name.is_empty()).or(uploaded).cloned().unwrap_or_default()
 }
 
 /// Gives a pin the peers that were chosen for its upload, or leaves the choice to the allocator.
 fn choose_peers(draft: &mut Draft, request: &PinRequest, requests: &Requests, peers: &PeerTable) {
+    let chosen = peers_to_bytes(&request.user_allocations);
+    let preset =
+        if request.allocations.is_empty() { draft.receivers.clone() } else { peers_to_bytes(&request.allocations) };
     if is_everywhere(&draft.pin) || request.kind == PinType::Meta {
         draft.set_allocations(Vec::new());
-    } else if request.allocations.is_empty() && draft.receivers.is_empty() {
-        draft.ask_allocator(peers_to_bytes(&request.user_allocations), peers);
+    } else if requests.0.len() > 1 {
+        draft.share(requests, &chosen, preset, peers);
+    } else if preset.is_empty() {
+        draft.ask_allocator(chosen, peers);
     } else {
-        let user = owners::name_of(request.requester.as_ref());
-        let may_move = !request.user_allocations.is_empty() && !requests.has_others(user);
-        let holders = if may_move { Holders::Move } else { Holders::Stay };
-        let preset =
-            if request.allocations.is_empty() { draft.receivers.clone() } else { peers_to_bytes(&request.allocations) };
+        let holders = if chosen.is_empty() { Holders::Stay } else { Holders::Move };
         draft.use_preset(preset, holders, peers);
     }
 }
 
-/// Name, metadata and origins exist once for each pin. If others need the pin too, only administrators can change them.
-fn keep_labels_of_others(
-    pin: &mut types::Pin,
-    request: &PinRequest,
-    existing: Option<&types::Pin>,
-    requests: &Requests,
-) {
-    if let Some(existing) = existing
-        && let Some(user) = owners::restricted_user(request.requester.as_ref())
-        && requests.has_others(user)
-    {
-        pin.options.clone_from(&existing.options);
-    }
-}
-
-/// Applies the options that an administrator has named to the requests of all users.
+/// Applies the copies and the expiry that an administrator has named to the requests of all users. The labels apply
+/// only to what belongs to nobody.
 fn override_others(requests: &mut Requests, request: &PinRequest, own: &OwnerOptions) {
     if !may_override(request) {
         return;
     }
+    // The administrator's own request is replaced as a whole.
+    let earlier = requests.of_owner(&own.user).cloned();
     if !(request.kept.replication_factor_min && request.kept.replication_factor_max) {
-        requests.override_factors(own.replication_factor_min, own.replication_factor_max);
+        owners::override_factors(requests, own.replication_factor_min, own.replication_factor_max);
     }
     if !request.kept.expire_at {
-        requests.override_expiry(own.expire_at_seconds);
+        owners::override_expiry(requests, own.expire_at_seconds);
+    }
+    for other in requests.0.iter_mut().filter(|other| !other.for_objects) {
+        match &earlier {
+            Some(earlier) if other.user == own.user => other.clone_from(earlier),
+            Some(_) | None if other.user == NOBODY => other.labels.clone_from(&own.labels),
+            Some(_) | None => {}
+        }
     }
 }
 
-/// Sets what is known about the content of a pin, from its earlier version and from an upload.
-fn describe_content(pin: &mut types::Pin, existing: Option<&types::Pin>, upload: Option<&types::Upload>) {
-    if let Some(old) = existing {
-        // A direct pin had only the root block.
-        let is_same = old.max_depth == pin.max_depth;
-        pin.stored = old.stored && (is_same || PinMode::of_depth(pin.max_depth) == PinMode::Direct);
-        pin.size_bytes = if is_same { old.size_bytes } else { 0 };
-        pin.measured = is_same && old.measured;
-        pin.metered = old.metered;
-        pin.file_name.clone_from(&old.file_name);
-    }
-    let Some(upload) = upload else { return };
+/// Records what an upload has shown about the content of a pin.
+fn describe_upload(pin: &mut types::Pin, upload: &types::Upload, requests: &Requests) {
     pin.stored |= upload.complete;
-    if !pin.measured {
+    // Blocks that may not belong to the pin must not raise the charge of others.
+    let is_reliable = upload.complete || upload.measured || requests.0.len() == 1;
+    if !pin.measured && is_reliable {
         pin.size_bytes = if upload.measured { upload.size_bytes } else { pin.size_bytes.max(upload.size_bytes) };
         pin.measured = upload.measured;
     }
-    if pin.file_name.is_empty() && upload.file_name.len() <= MAX_NAME_BYTES {
-        pin.file_name.clone_from(&upload.file_name);
-    }
 }
 
-/// Adds a removed pin, or one from a backup whose blocks have just been stored. A pin that exists keeps its options and
-/// its holders.
+/// Adds a removed pin, or one from a backup whose blocks have just been stored. A pin that exists keeps its requests and
+/// its holders. Only the undoing of a removal adds further requests to it.
 fn restore(
     request: &PinRequest,
     saved: &types::Pin,
     existing: Option<Arc<types::Pin>>,
     context: RuleContext,
 ) -> Result<Draft> {
-    let pin = match existing.as_deref() {
-        Some(existing) => types::Pin { revision: 0, ..existing.clone() },
-        None => {
-            let mut pin = types::Pin::from(check_saved(Pin::try_from(saved.clone())?, context.defaults)?);
-            pin.cid = request.cid.to_bytes();
-            pin.revision = 0;
-            pin.owner_options.retain(|entry| !entry.for_objects);
-            // A successor may be restored later or never, and its absence would end this pin.
-            for entry in &mut pin.owner_options {
-                entry.successor = Vec::new();
-                entry.was_object = false;
+    let mut restored = types::Pin::from(check_saved(Pin::try_from(saved.clone())?, context.defaults)?);
+    restored.cid = request.cid.to_bytes();
+    let mut requests = Requests::of(&restored);
+    // A successor may be restored later or never, and its absence would end this pin.
+    for request in &mut requests.0 {
+        request.successor = Vec::new();
+        request.was_object = false;
+        request.needs_own_successor = false;
+    }
+    let chosen: Vec<Vec<u8>> = requests.0.iter().flat_map(|request| request.chosen_peers.clone()).collect();
+
+    let mut pin = types::Pin { revision: 0, ..existing.as_deref().unwrap_or(&restored).clone() };
+    let joins = existing.is_some() && request.is_undo;
+    if existing.is_none() {
+        requests.record_in(&mut pin);
+    } else if joins {
+        let returning = std::mem::replace(&mut requests, Requests::of(&pin));
+        for own in returning.0 {
+            if requests.of_owner(&own.user).is_none() {
+                check_size(&requests, &own)?;
+                owners::set(&mut requests, own);
             }
-            pin
         }
-    };
+        derive(&mut pin, &requests);
+        keep_former_size(&mut pin, &restored);
+    }
 
     let mut draft = Draft::new(pin, existing, context.peers);
     draft.receivers = receivers(request, context.peers)?;
@@ -270,6 +325,9 @@ fn restore(
         draft.set_allocations(Vec::new());
     } else if request.upload.is_some() {
         draft.use_preset(draft.receivers.clone(), Holders::Stay, context.peers);
+    } else if joins {
+        draft.add_former_holders(saved, context.peers);
+        draft.share(&requests, &chosen, peers_to_bytes(&request.user_allocations), context.peers);
     } else if draft.existing.is_some() {
         draft.use_preset(Vec::new(), Holders::Stay, context.peers);
     } else {
@@ -277,6 +335,21 @@ fn restore(
         draft.use_preset(peers_to_bytes(&request.user_allocations), Holders::Move, context.peers);
     }
     Ok(draft)
+}
+
+/// Takes over what a removed request has known about the content, so that its quota is checked against that.
+fn keep_former_size(pin: &mut types::Pin, removed: &types::Pin) {
+    if pin.max_depth != removed.max_depth {
+        if is_direct(removed.max_depth) && removed.measured {
+            pin.root_bytes = Some(removed.size_bytes);
+        }
+        return;
+    }
+    pin.stored |= removed.stored;
+    if !pin.measured {
+        pin.size_bytes = if removed.measured { removed.size_bytes } else { pin.size_bytes.max(removed.size_bytes) };
+        pin.measured = removed.measured;
+    }
 }
 
 /// Returns the members that have received the blocks of an upload. Fails if all receivers have left the cluster.
@@ -293,27 +366,24 @@ fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<Vec<u8>>> {
     Ok(members)
 }
 
-/// Returns the new version of a pin whose object `user` replaces with one for the CID `successor`. It keeps the old
-/// content until the new one is complete. `None` if the pin needs no change.
-pub fn predecessor(existing: &types::Pin, user: &str, successor: &[u8], now_seconds: i64) -> Option<types::Pin> {
-    let mut pin = existing.clone();
-    let mut requests = Requests::of(existing);
-    requests.keep_for_successor(user, successor, now_seconds);
-    requests.apply_to(&mut pin);
-    (existing.cid != successor && pin != *existing).then_some(pin)
+/// Removes an object that a new one replaces from its pin. If the new object has another CID, its user keeps the old
+/// content until the new one is complete.
+pub fn replace_object(pin: &mut types::Pin, old: &types::PinObject, new: &types::PinObject, now_seconds: i64) {
+    let mut requests = Requests::of(pin);
+    if new.cid != old.cid {
+        owners::keep_for_successor(&mut requests, &old.user, &new.user, &new.cid, now_seconds);
+    }
+    owners::remove_object(&mut requests, &old.user);
+    pin.objects = pin.objects.saturating_sub(1);
+    let requests = requests.without(|request| request.for_objects && pin.objects == 0);
+    derive(pin, &requests);
 }
 
 /// Returns the pin object that a request adds.
-fn new_object(request: &PinRequest, options: &types::PinOptions) -> types::PinObject {
-    types::PinObject {
-        id: 0,
-        user: request.requester.as_ref().map(|requester| requester.user.clone()).unwrap_or_default(),
-        cid: request.cid.to_bytes(),
-        name: options.name.clone(),
-        meta: options.metadata.clone(),
-        origins: options.origins.clone(),
-        revision: 0,
-    }
+fn new_object(request: &PinRequest, own: &OwnerOptions) -> types::PinObject {
+    let types::Labels { name, metadata, origins, .. } = own.labels.clone().unwrap_or_default();
+    let cid = request.cid.to_bytes();
+    types::PinObject { id: 0, user: own.user.clone(), cid, name, meta: metadata, origins, revision: 0 }
 }
 
 /// Creates the pin for a request with `pin_update`: a copy of the existing pin `source` with a new CID. The request can
@@ -327,55 +397,77 @@ fn update(
     source: &types::Pin,
     context: RuleContext,
 ) -> Result<Draft> {
+    let requester = request.requester.as_ref();
+    let user = owners::name_of(requester);
+    // If several users share the source, copy what this user has asked for.
+    let of_source = Requests::of(source);
+    let copied = match earlier_request(&of_source, user, context.now) {
+        Some(own) => own.clone(),
+        None if owners::is_tenant(requester) => of_source.shown_to(user).ok_or_else(Error::not_in_pinset)?.clone(),
+        None => as_request(source, user),
+    };
     if PinType::from_proto(source.r#type) != PinType::Data {
         return Err(Error::rejected("this pin type cannot be updated"));
     }
     check_expiry(request, context.now)?;
-    let user = owners::name_of(request.requester.as_ref());
-    // If several users share the source, copy what this user has asked for.
-    let copied = earlier_request(&Requests::of(source), user, context.now).cloned();
-    let mut own = OwnerOptions {
-        successor: Vec::new(),
-        was_object: false,
-        ..copied.unwrap_or_else(|| owners::as_request(source, user))
-    };
-    if request.options.expire_at >= context.now {
-        own.expire_at_seconds = request.options.expire_at.seconds;
-    }
-
-    let mut pin = types::Pin {
-        cid: request.cid.to_bytes(),
-        r#type: source.r#type,
-        max_depth: own.max_depth,
-        options: source.options.clone(),
-        reference: source.reference.clone(),
-        timestamp: Some(context.now.into()),
-        objects: existing.as_ref().map_or(0, |pin| pin.objects),
-        ..types::Pin::default()
-    };
-    let options = pin.options.get_or_insert_default();
-    options.pin_update = source.cid.clone();
-    if !request.options.name.is_empty() {
-        options.name = request.options.name.clone();
-    }
 
     let mut requests = existing.as_deref().map(Requests::of).unwrap_or_default();
-    let depth_before = earlier_request(&requests, user, context.now).map(|own| own.max_depth);
-    check_repin(&pin, existing.as_deref(), depth_before)?;
-    check_type(&pin)?;
-    keep_labels_of_others(&mut pin, request, existing.as_deref(), &requests);
-    requests.set(own);
-    requests.apply_to(&mut pin);
-    describe_content(&mut pin, existing.as_deref(), None);
+    let earlier = earlier_request(&requests, user, context.now);
+    let mut labels = types::Labels {
+        pin_update: source.cid.clone(),
+        file_name: file_name(request, earlier),
+        ..copied.labels.unwrap_or_default()
+    };
+    if !request.options.name.is_empty() {
+        labels.name.clone_from(&request.options.name);
+    }
+    let has_new_expiry = request.options.expire_at >= context.now;
+    let own = OwnerOptions {
+        user: user.to_owned(),
+        replication_factor_min: copied.replication_factor_min,
+        replication_factor_max: copied.replication_factor_max,
+        max_depth: copied.max_depth,
+        expire_at_seconds: if has_new_expiry { request.options.expire_at.seconds } else { copied.expire_at_seconds },
+        labels: Some(labels),
+        changed_seconds: context.now.seconds,
+        chosen_peers: copied.chosen_peers,
+        ..OwnerOptions::default()
+    };
+
+    check_repin(source.r#type, &own, existing.as_deref(), earlier)?;
+    let reference = source.reference.clone();
+    let mut pin = types::Pin { r#type: source.r#type, reference, ..base(request, existing.as_deref(), context.now) };
+    check_type(&pin, own.max_depth)?;
+    check_size(&requests, &own)?;
+    let preset = holders::needed(&Requests(vec![own.clone()]), &source.allocations);
+    let min_copies = own.replication_factor_min;
+    let chosen = own.chosen_peers.clone();
+    owners::set(&mut requests, own);
+    derive(&mut pin, &requests);
 
     let mut draft = Draft::new(pin, existing, context.peers);
     if is_everywhere(&draft.pin) {
         draft.set_allocations(Vec::new());
+    } else if requests.0.len() > 1 {
+        draft.share(&requests, &chosen, preset, context.peers);
+        draft.be_content_with(min_copies, context.peers);
     } else {
-        let holders = if requests.has_others(user) { Holders::Stay } else { Holders::Move };
-        draft.use_preset(source.allocations.clone(), holders, context.peers);
+        draft.use_preset(preset, Holders::Move, context.peers);
     }
     Ok(draft)
+}
+
+/// Small requests always fit, so that nobody can keep others from pinning a CID.
+fn check_size(requests: &Requests, own: &OwnerOptions) -> Result<()> {
+    let size = own.encoded_len();
+    let earlier = requests.of_owner(&own.user).map_or(0, OwnerOptions::encoded_len);
+    let total = || requests.0.iter().map(OwnerOptions::encoded_len).sum::<usize>() - earlier + size;
+    if size > SMALL_REQUEST_BYTES.max(earlier) && total() > MAX_REQUESTS_BYTES {
+        return Err(Error::rejected(
+            "this CID has no room for so long a name, metadata and origins; use at most 500 bytes for them together",
+        ));
+    }
+    Ok(())
 }
 
 fn check_expiry(request: &PinRequest, now: Timestamp) -> Result<()> {
@@ -385,10 +477,15 @@ fn check_expiry(request: &PinRequest, now: Timestamp) -> Result<()> {
     Ok(())
 }
 
-/// `depth_before` is the depth of the request that the new one replaces.
-fn check_repin(new: &types::Pin, existing: Option<&types::Pin>, depth_before: Option<i32>) -> Result<()> {
+/// `replaced` is the request that `new` replaces.
+fn check_repin(
+    kind: i32,
+    new: &OwnerOptions,
+    existing: Option<&types::Pin>,
+    replaced: Option<&OwnerOptions>,
+) -> Result<()> {
     let Some(existing) = existing else { return Ok(()) };
-    let new_type = PinType::from_proto(new.r#type);
+    let new_type = PinType::from_proto(kind);
     let old_type = PinType::from_proto(existing.r#type);
     if new_type != old_type {
         return Err(Error::rejected(format!(
@@ -398,7 +495,7 @@ fn check_repin(new: &types::Pin, existing: Option<&types::Pin>, depth_before: Op
         )));
     }
     let new_mode = PinMode::of_depth(new.max_depth);
-    if depth_before.map(PinMode::of_depth) == Some(PinMode::Recursive) && new_mode != PinMode::Recursive {
+    if replaced.is_some_and(|old| !is_direct(old.max_depth)) && new_mode != PinMode::Recursive {
         return Err(Error::rejected(format!(
             "cannot repin a CID which is already pinned in recursive mode (new pin is pinned as {}). Unpin it first.",
             new_mode.name()
@@ -409,14 +506,13 @@ fn check_repin(new: &types::Pin, existing: Option<&types::Pin>, depth_before: Op
 
 /// Checks the requirements of the pin's type. Types that need a reference to another pin are always refused, because a
 /// request cannot contain a reference.
-fn check_type(pin: &types::Pin) -> Result<()> {
+fn check_type(pin: &types::Pin, max_depth: i32) -> Result<()> {
     let referenced = !pin.reference.is_empty();
     let wrong = match PinType::from_proto(pin.r#type) {
         PinType::Data if referenced => "data pins should not reference other pins",
-        PinType::Shard if !(1..=2).contains(&pin.max_depth) => "must pin shards go depth 1",
-        PinType::ClusterDag if pin.max_depth != 0 => "must pin roots directly",
+        PinType::Shard if !(1..=2).contains(&max_depth) => "must pin shards go depth 1",
+        PinType::ClusterDag if max_depth != 0 => "must pin roots directly",
         PinType::ClusterDag if !referenced => "clusterDAG pins should reference a Meta pin",
-        PinType::Meta if !pin.allocations.is_empty() => "meta pin should not specify allocations",
         PinType::Meta if !referenced => "metaPins should reference a ClusterDAG",
         PinType::Bad => "unrecognized pin type",
         PinType::Data | PinType::Shard | PinType::ClusterDag | PinType::Meta => return Ok(()),
@@ -442,4 +538,4 @@ pub fn unpin(existing: &types::Pin) -> Result<Vec<Vec<u8>>> {
 #[cfg(test)]
 mod shared_tests;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

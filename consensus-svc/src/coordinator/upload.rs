@@ -8,7 +8,7 @@ use pinfold_proto::{monitor, types};
 
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, Origin, Retry};
-use crate::pinset::versions;
+use crate::pinset::{owners, versions};
 
 /// Chooses the peers that receive the blocks of an upload. A follower forwards the request to the leader.
 pub(super) async fn allocate(
@@ -58,6 +58,12 @@ async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall)
 /// Removes from a pin request what a leader with an older release would refuse.
 pub(super) async fn adapt_to_older_members(cluster: &Cluster, request: &mut PinRequest) {
     let facts = cluster.state.facts();
+    if request.saved.is_some()
+        && versions::check_members(&facts.settings, &facts.peers, versions::OWN_REQUESTS).is_err()
+    {
+        request.is_undo = false;
+        request.saved.as_deref_mut().into_iter().for_each(owners::without_own_labels);
+    }
     let has_new_fields = request.upload.is_some() || request.kept.inherit;
     if !has_new_fields || versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok() {
         return;

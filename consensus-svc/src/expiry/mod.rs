@@ -1,4 +1,4 @@
-//! Removes expired pins in batches, on the leader. `plan` decides which pins have expired. It compares the clocks of
+//! Removes expired requests in batches, on the leader. `plan` decides which pins have expired. It compares the clocks of
 //! the leader and of the other voters.
 
 pub mod plan;
@@ -7,19 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::channel::call;
+use pinfold_common::requests::Requests;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
-use prost::Message as _;
 use tokio::time::Instant;
 
 use self::plan::{Blocked, Clocks};
-use crate::changes;
 use crate::cluster::Cluster;
+use crate::coordinator::proposal;
 use crate::pinset::{ItemOutcome, Outcome};
 use crate::raft::ProposeError;
+use crate::store::Facts;
 
 /// Interval between searches for expired pins.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -89,7 +90,7 @@ async fn remove_expired(cluster: &Cluster, term: u64) -> Result<(), Blocked> {
         if expired.is_empty() {
             return Ok(());
         }
-        if let Err(error) = remove(cluster, term, &expired).await {
+        if let Err(error) = remove(cluster, term, expired, until).await {
             tracing::debug!(%error, "cannot remove expired pins; trying again at the next interval");
             return Ok(());
         }
@@ -98,9 +99,9 @@ async fn remove_expired(cluster: &Cluster, term: u64) -> Result<(), Blocked> {
     }
 }
 
-/// Removes these pins, except those that have changed since they were read.
-async fn remove(cluster: &Cluster, term: u64, expired: &[types::Pin]) -> Result<(), ProposeError> {
-    for command in commands(expired) {
+/// Removes the expired requests of these pins, except for the pins that have changed since they were read.
+async fn remove(cluster: &Cluster, term: u64, expired: Vec<types::Pin>, until: i64) -> Result<(), ProposeError> {
+    for command in commands(expired, until, &cluster.state.facts()) {
         let (_, outcome) = cluster.propose(term, command).await?;
         let expired = match outcome {
             Outcome::Items(items) => items.iter().filter(|item| is_done(item)).count(),
@@ -111,31 +112,14 @@ async fn remove(cluster: &Cluster, term: u64, expired: &[types::Pin]) -> Result<
     Ok(())
 }
 
-/// Returns the commands that remove these pins. A pin with pin objects stays, because objects never expire. It loses
-/// only its owners and its expiry time.
-fn commands(expired: &[types::Pin]) -> Vec<Kind> {
-    let (kept, removed): (Vec<&types::Pin>, Vec<&types::Pin>) = expired.iter().partition(|pin| pin.objects > 0);
-    let puts = kept.into_iter().map(|pin| {
-        let options = types::PinOptions { expire_at_seconds: 0, ..pin.options.clone().unwrap_or_default() };
-        let mut without_owners = types::Pin { owners: Vec::new(), options: Some(options), ..pin.clone() };
-        without_owners.owner_options.retain(|entry| entry.for_objects);
-        let put =
-            storage::Put { pin: Some(without_owners), expected_revision: pin.revision, ..storage::Put::default() };
-        (put.encoded_len(), put)
-    });
-    // Divide the pins among several commands, because each log entry must fit in a message.
-    let entries = changes::group_by_size(puts).into_iter().filter(|puts| !puts.is_empty());
-    let mut commands: Vec<Kind> = entries.map(|puts| Kind::PutMany(storage::PutMany { puts })).collect();
-    let unpins = removed.into_iter().map(|pin| storage::Unpin {
-        cid: pin.cid.clone(),
-        expected_revision: pin.revision,
-        ..storage::Unpin::default()
-    });
-    let unpins: Vec<storage::Unpin> = unpins.collect();
-    if !unpins.is_empty() {
-        commands.push(Kind::UnpinMany(storage::UnpinMany { unpins }));
-    }
-    commands
+/// Returns the commands that remove the requests that expire at the Unix time `until` or earlier.
+fn commands(expired: Vec<types::Pin>, until: i64, facts: &Facts) -> Vec<Kind> {
+    let leave = |pin: types::Pin| {
+        let staying =
+            Requests::of(&pin).without(|request| request.expire_at_seconds != 0 && request.expire_at_seconds <= until);
+        proposal::leave(Arc::new(pin), &staying, storage::Unpin::default(), facts)
+    };
+    proposal::commands(expired.into_iter().map(leave))
 }
 
 fn is_done(item: &ItemOutcome) -> bool {
@@ -176,6 +160,8 @@ async fn clocks(cluster: &Cluster, leader: i64) -> Clocks {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+
     use super::*;
     use crate::pinset::cids_of;
 
@@ -185,14 +171,16 @@ mod tests {
         const LARGE_PINS: u8 = 30;
         const MAX_ENTRY_BYTES: usize = 2 << 20;
         let large = |cid: u8| {
-            let options = types::PinOptions { name: "n".repeat(300_000), ..types::PinOptions::default() };
-            types::Pin { cid: vec![cid], objects: 1, options: Some(options), ..types::Pin::default() }
+            let options = types::PinOptions { name: "n".repeat(300_000), expire_at_seconds: 1, ..Default::default() };
+            let owners = vec!["ann".to_owned()];
+            types::Pin { cid: vec![cid], owners, objects: 1, options: Some(options), ..types::Pin::default() }
         };
-        let removed = types::Pin { cid: vec![LARGE_PINS], ..types::Pin::default() };
-        assert_eq!(commands(std::slice::from_ref(&removed)).len(), 1);
+        let removed = types::Pin { objects: 0, ..large(LARGE_PINS) };
+        let commands = |expired| commands(expired, 1, &Facts::default());
+        assert_eq!(commands(vec![removed.clone()]).len(), 1);
         let expired: Vec<types::Pin> = (0..LARGE_PINS).map(large).chain([removed]).collect();
         let mut cids: Vec<Vec<u8>> = Vec::new();
-        for kind in commands(&expired) {
+        for kind in commands(expired) {
             let command = storage::Command { command: Some(kind), ..storage::Command::default() };
             assert!(command.encoded_len() < MAX_ENTRY_BYTES, "{} bytes", command.encoded_len());
             cids.extend(cids_of(&command).into_iter().map(<[u8]>::to_vec));

@@ -83,10 +83,12 @@ impl Pins for Services {
     }
 
     async fn removals(&self, request: Request<RemovalsCall>) -> Result<Response<RemovalsReply>, Status> {
-        let RemovalsCall { selection, min_index } = request.into_inner();
-        let selection = selection.ok_or_else(|| Error::invalid("selection: missing"))?;
-        self.wait_for_unless_stale(Consistency::Local, min_index).await?;
-        Ok(Response::new(self.cluster.state.removals(selection, Timestamp::now().seconds).await.map_err(unreadable)?))
+        let call = request.into_inner();
+        if call.selection.is_none() {
+            return Err(Error::invalid("selection: missing").into());
+        }
+        self.wait_for_unless_stale(Consistency::Local, call.min_index).await?;
+        Ok(Response::new(self.cluster.state.removals(call, Timestamp::now().seconds).await.map_err(unreadable)?))
     }
 
     async fn position(&self, request: Request<PositionCall>) -> Result<Response<Cursor>, Status> {

@@ -12,6 +12,7 @@ use pinfold_common::{Code, Error, Result};
 
 use pinfold_common::names::{holder, payer};
 use pinfold_common::pin::known_size;
+use pinfold_common::requests::Requests;
 use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
 use pinfold_proto::storage::command::Command as Kind;
@@ -19,10 +20,9 @@ use pinfold_proto::storage::{MarkStored, Stored};
 use pinfold_proto::types::OwnerOptions;
 
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
-use crate::coordinator::quotas::{freed_bytes, limited, outgoing_versions, over_quota};
+use crate::coordinator::quotas::{account, freed_bytes, limited, outgoing_versions, over_quota};
 use crate::pinset::names::size_limit;
-use crate::pinset::owners::Requests;
-use crate::pinset::tally::{Subject, charged_bytes, counted_copies};
+use crate::pinset::tally::{Subject, charged_bytes, charges, counted_copies};
 
 /// A transfer reports at least this often. Concurrent transfers can exceed a quota by this much each.
 const STEP_BYTES: u64 = 8 << 20;
@@ -207,9 +207,20 @@ impl Meter {
         let bytes = report.bytes.max(pin.size_bytes);
         let growth = report.bytes.saturating_sub(pin.size_bytes);
 
+        let size_limit = if pin.objects == 0 { size_limit(&facts.names, &pin.owners) } else { None };
         let mut verdict = None;
-        for (name, copies) in Requests::of(&pin).copies_by_user(object_users.of(&pin)) {
-            let copies = counted_copies(copies, storing);
+        // The largest size that one of the users can afford.
+        let mut affordable = 0;
+        for (name, charge) in charges(&pin, &Requests::without_labels(&pin), object_users.of(&pin)) {
+            if charge.is_only_root {
+                continue;
+            }
+            if account(&facts.accounts, &name).is_none() && size_limit.is_none() {
+                let why = format!("quota exceeded: {name} has been removed, and gets no further content");
+                verdict.get_or_insert(Err(Error::new(Code::OverQuota, why)));
+                continue;
+            }
+            let copies = counted_copies(charge.copies, storing);
             if let Some(unpinned) = self.0.lock().get_mut(&name) {
                 unpinned.take_kept(growth.saturating_mul(copies));
             }
@@ -223,6 +234,7 @@ impl Meter {
             let staying = charged.saturating_sub(predecessors.max(versions));
             let used = staying.saturating_sub(pin.size_bytes.saturating_mul(copies));
             let needed = bytes.saturating_mul(copies);
+            affordable = (quota.saturating_sub(used) / copies).max(affordable);
             match quota.checked_sub(used.saturating_add(needed)) {
                 Some(left) => verdict = Some(Ok(allowance(bytes, left, copies))),
                 None if verdict.is_none() => verdict = Some(Err(over_quota(&name, quota, used, needed))),
@@ -230,21 +242,21 @@ impl Meter {
             }
         }
         let mut verdict = verdict.unwrap_or(Ok(UNLIMITED));
-        if pin.objects == 0
-            && let Some(limit) = size_limit(&facts.names, &pin.owners)
-        {
+        if let Some(limit) = size_limit {
             verdict = verdict.and_then(|allowed| within_limit(allowed, bytes, limit));
         }
 
-        // What a refused fetch has stored counts too, until its pin is removed.
+        // What a refused fetch has stored counts too, until its pin is removed. A pin protects no more than that, so it
+        // is limited like a transfer.
         let measured = report.complete && verdict.is_ok();
         if measured || growth > 0 {
             let mark = Stored {
                 cid: report.cid,
                 expected_revision: pin.revision,
-                size_bytes: report.bytes,
+                size_bytes: report.bytes.min(affordable.saturating_add(STEP_BYTES)),
                 measured,
                 unfinished: !measured,
+                root_bytes: None,
             };
             cluster.propose(term, Kind::MarkStored(MarkStored { pins: vec![mark] })).await?;
         }

@@ -47,6 +47,7 @@ async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageR
             content_bytes: tally.bytes,
             charged_bytes: charged_bytes(tally, storing).saturating_add(unpinned_bytes),
             unpinned_bytes,
+            unmeasured: tally.unmeasured,
             quota_bytes: limits.and_then(|user| user.quota_bytes),
             max_pins: limits.and_then(|user| user.max_pins),
         }

@@ -1,11 +1,14 @@
 //! Tests the rules for pins that several users share, and for uploads of content that is pinned already.
 
 use pinfold_common::PeerId;
+use pinfold_common::viewer::Viewer;
+use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::types::{Kept, ObjectRequest, PinObject, Requester, Upload};
 
 use super::tests::{A, B, NOW, cid, peer, peers};
 use super::*;
+use crate::pinset::owners::Successor;
 
 const SOON: i64 = NOW.seconds + 45;
 /// What `ctl` keeps if it gets no options.
@@ -27,7 +30,7 @@ fn table() -> PeerTable {
 }
 
 fn requester(user: &str) -> Option<Requester> {
-    Some(Requester { user: user.to_owned(), is_admin: user == "admin" })
+    Some(Requester { user: user.to_owned(), is_admin: user == "admin", is_tenant: false })
 }
 
 /// A request that names no option.
@@ -88,7 +91,8 @@ fn after(requests: &[PinRequest]) -> types::Pin {
 /// Returns what is left of a pin after a user has unpinned it.
 fn unpinned(pin: types::Pin, user: &str) -> Result<Option<types::Pin>> {
     let mut requests = Requests::of(&pin);
-    requests.unpin(&pin, requester(user).as_ref(), &[], &Default::default())?;
+    let call = UnpinCall { requester: requester(user), ..UnpinCall::default() };
+    owners::unpin(&mut requests, &pin, &call, &Default::default())?;
     Ok((!requests.is_empty()).then(|| Draft::with_requests(Arc::new(pin), &requests, &table()).pin))
 }
 
@@ -142,7 +146,7 @@ fn neither_an_upload_nor_an_update_takes_copies_from_another_user() {
             let mut upload = uploaded(copies(plain(user), 1), &[4]);
             upload.user_allocations = vec![peer(4)];
             let pin = decided(&upload, Some(bob.clone()), None).unwrap();
-            assert_eq!((numbers(&pin.allocations), numbers(&pin.leaving)), (vec![1, 2, 3], vec![4]));
+            assert_eq!((numbers(&pin.allocations), numbers(&pin.leaving)), (vec![1, 2, 3, 4], vec![]));
             let source = after(&[PinRequest { cid: cid(B), ..expiring(copies(plain(user), 1)) }]);
             let mut update = plain(user);
             update.options.pin_update = Some(cid(B));
@@ -182,7 +186,7 @@ fn owners_of_earlier_releases_have_asked_for_the_options_of_the_pin() {
 }
 
 #[test]
-fn users_change_neither_the_name_of_a_shared_pin_nor_the_requests_of_others() {
+fn each_user_has_a_name_for_a_shared_pin_and_cannot_remove_the_requests_of_others() {
     let named = |user, name: &str| {
         let mut request = plain(user);
         (request.options.name, request.kept.name) = (name.to_owned(), false);
@@ -192,7 +196,9 @@ fn users_change_neither_the_name_of_a_shared_pin_nor_the_requests_of_others() {
     assert_eq!(name(&[named("ann", "a"), named("ann", "b")]), "b");
     assert_eq!(name(&[named("ann", "a"), named("bob", "b")]), "a");
     assert_eq!(name(&[named("ann", "a"), object(named("bob", "b"))]), "a");
-    assert_eq!(name(&[named("ann", "a"), named("admin", "b")]), "b");
+    let shared = after(&[named("ann", "a"), named("bob", "b"), named("admin", "c")]);
+    let seen_by = |user: &str| Viewer::User(user.to_owned()).show(shared.clone()).unwrap().options.unwrap().name;
+    assert_eq!(["ann", "bob", "admin", "eve"].map(seen_by), ["a", "b", "c", "a"]);
     let anonymous = after(&[PinRequest::new(cid(A))]);
     assert!(anonymous.owners.is_empty());
     for pin in [after(&[plain("ann")]), anonymous, after(&[object(plain("bob"))])] {
@@ -237,21 +243,22 @@ fn a_replaced_pin_stays_until_its_successor_is_complete_or_it_is_pinned_again() 
     let successor = cid(B).to_bytes();
     let mut updated = after(&[plain("ann")]);
     let mut requests = Requests::of(&updated);
-    requests.unpin(&updated, requester("ann").as_ref(), &successor, &Default::default()).unwrap();
+    let call = UnpinCall { requester: requester("ann"), successor: successor.clone(), ..UnpinCall::default() };
+    owners::unpin(&mut requests, &updated, &call, &Default::default()).unwrap();
     requests.apply_to(&mut updated);
-    let replaced = predecessor(&after(&[object(plain("ann"))]), "ann", &successor, 0).unwrap();
-    for (pin, survives_its_successor) in [(updated, true), (types::Pin { objects: 0, ..replaced }, false)] {
-        let mut requests = Requests::of(&pin);
-        requests.forget_successors(|cid| cid == successor);
-        requests.end_succeeded(|_| true);
-        assert_eq!(!requests.is_empty(), survives_its_successor);
-        let is_gone = |pin: &types::Pin, is_complete: bool| {
-            let mut requests = Requests::of(pin);
-            requests.end_succeeded(|cid| is_complete && cid == successor);
-            requests.is_empty()
-        };
-        assert!(is_gone(&pin, true) && !is_gone(&pin, false));
-        assert!(!is_gone(&decided(&plain("ann"), Some(pin), None).unwrap(), true));
+    let mut replaced = after(&[object(plain("ann"))]);
+    let old = PinObject { user: "ann".to_owned(), cid: replaced.cid.clone(), ..PinObject::default() };
+    replace_object(&mut replaced, &old, &PinObject { cid: successor, ..old.clone() }, 0);
+
+    let is_gone = |pin: &types::Pin, state: Successor| {
+        let mut requests = Requests::of(pin);
+        owners::follow_successors(&mut requests, |_| state);
+        requests.is_empty()
+    };
+    for (pin, survives_its_successor) in [(updated, true), (replaced, false)] {
+        assert_eq!(is_gone(&pin, Successor::Removed), !survives_its_successor);
+        assert!(is_gone(&pin, Successor::Complete) && !is_gone(&pin, Successor::Unfinished));
+        assert!(!is_gone(&decided(&plain("ann"), Some(pin), None).unwrap(), Successor::Complete));
     }
 }
 

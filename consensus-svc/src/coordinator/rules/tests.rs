@@ -8,14 +8,14 @@ use super::*;
 
 pub(super) const A: &str = "bafkqabiaaebagba";
 pub(super) const B: &str = "bafkqabyaaebagbafa4";
-pub(super) const NOW: Timestamp = Timestamp { seconds: 1_790_000_000, nanos: 7 };
+pub const NOW: Timestamp = Timestamp { seconds: 1_790_000_000, nanos: 7 };
 const DEFAULTS: Factors = Factors { min: -1, max: -1 };
 
 pub(super) fn cid(text: &str) -> Cid {
     Cid::from_str(text).unwrap()
 }
 
-pub(super) fn peer(number: u8) -> PeerId {
+pub fn peer(number: u8) -> PeerId {
     let key = [number; 32];
     libp2p_key(&key)
 }
@@ -27,7 +27,7 @@ fn libp2p_key(key: &[u8; 32]) -> PeerId {
     PeerId::from_bytes(&bytes).unwrap()
 }
 
-pub(super) fn peers(states: &[State]) -> PeerTable {
+pub fn peers(states: &[State]) -> PeerTable {
     let mut table = PeerTable::default();
     for (number, state) in (1..).zip(states) {
         let mut row =
@@ -169,7 +169,7 @@ fn the_allocations_of_an_upload_are_kept_except_for_peers_that_are_away() {
 fn uploads_and_updates_do_not_reduce_the_copies_of_other_users() {
     let holders = [peer(1), peer(2)];
     let there = types::Pin { owners: vec!["ann".to_owned()], ..stored(&with_factors(2, 2), &holders) };
-    let requester = Some(types::Requester { user: "bob".to_owned(), is_admin: false });
+    let requester = Some(types::Requester { user: "bob".to_owned(), is_admin: false, is_tenant: false });
     let added = PinRequest { allocations: vec![peer(2)], requester: requester.clone(), ..with_factors(1, 1) };
     let from_b = request(|request| (request.options.pin_update, request.requester) = (Some(cid(B)), requester));
     let source = types::Pin { cid: cid(B).to_bytes(), ..stored(&with_factors(1, 1), &[peer(2)]) };

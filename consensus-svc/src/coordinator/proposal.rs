@@ -1,0 +1,239 @@
+//! Turns one operation into the change that the leader proposes: applies the rules and the quotas, and leaves out what
+//! members with an older release do not know. Contains only pure functions.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use pinfold_common::names::payer;
+use pinfold_common::pin::PinRequest;
+use pinfold_common::requests::{Requests, is_unattributed};
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::consensus::UnpinCall;
+use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::{storage, types};
+use prost::Message as _;
+
+use super::Work;
+use super::draft::Draft;
+use super::quotas::{self, Ledger};
+use super::rules::{self, RuleContext};
+use crate::changes;
+use crate::pinset::{owners, versions};
+use crate::store::{Facts, ObjectUsers};
+
+pub enum Proposal {
+    Put(Box<Draft>),
+    /// Removes a pin or one of its objects. Sharded content has a second pin, which is removed too.
+    Unpin {
+        unpin: storage::Unpin,
+        cluster_dag: Option<Vec<u8>>,
+    },
+}
+
+/// What was read for a batch.
+#[derive(Clone, Copy)]
+pub struct Rows<'a> {
+    pub pins: &'a HashMap<Vec<u8>, Arc<types::Pin>>,
+    pub objects: &'a HashMap<i64, types::PinObject>,
+    pub object_users: &'a ObjectUsers,
+}
+
+impl Rows<'_> {
+    /// Returns an object with its pin. Fails if the requester may not remove the object.
+    fn object(
+        &self,
+        id: i64,
+        cid: &[u8],
+        requester: Option<&types::Requester>,
+    ) -> Result<(&types::PinObject, &Arc<types::Pin>)> {
+        owners::check_object(self.objects.get(&id), cid, requester)?;
+        // The pin may have been removed after the object was read.
+        self.objects.get(&id).zip(self.pins.get(cid)).ok_or_else(owners::no_such_object)
+    }
+}
+
+fn check_members(facts: &Facts, minor: u32) -> Result<()> {
+    versions::check_members(&facts.settings, &facts.peers, minor)
+}
+
+pub(super) fn of(
+    work: &Work,
+    offset: usize,
+    rows: Rows,
+    facts: &Facts,
+    ledger: &mut Ledger,
+    context: RuleContext,
+) -> Result<Proposal> {
+    if work.requester(offset).is_none() && !facts.accounts.users.is_empty() {
+        // The peer that accepted the request did not know yet that the cluster has users.
+        return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
+    }
+    if work.changes_objects(offset) {
+        // Check the versions of the members here, so that only this operation fails. Otherwise, the whole batch would
+        // be refused later.
+        check_members(facts, versions::PIN_OBJECTS)?;
+    }
+    match work {
+        Work::Pin(requests) => Ok(put(draft_pin(&requests[offset], rows, facts, ledger, context)?, facts)),
+        Work::Unpin(call) if call.object != 0 => remove_object(call, rows, facts),
+        Work::Unpin(call) => unpin(call, rows, facts),
+    }
+}
+
+fn put(mut draft: Draft, facts: &Facts) -> Proposal {
+    if check_members(facts, versions::OWN_REQUESTS).is_err() {
+        draft.without_own_labels();
+    }
+    if check_members(facts, versions::CONTENT).is_err() {
+        draft.without_content_fields();
+    }
+    Proposal::Put(Box::new(draft))
+}
+
+/// Describes who removes something of a pin, as far as all members can record that.
+fn ending(call: &UnpinCall, pin: &types::Pin, facts: &Facts) -> storage::Unpin {
+    let requester = call.requester.as_ref();
+    let knows_users = check_members(facts, versions::CONTENT).is_ok();
+    let is_for_one_user = owners::restricted_user(requester).is_some() || call.owner.is_some();
+    storage::Unpin {
+        cid: pin.cid.clone(),
+        expected_revision: pin.revision,
+        object: call.object,
+        user: if knows_users { owners::name_of(requester).to_owned() } else { String::new() },
+        purge: call.purge,
+        spares_others: call.purge && is_for_one_user && check_members(facts, versions::OWN_REQUESTS).is_ok(),
+        request_key: Vec::new(),
+    }
+}
+
+fn unpin(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {
+    if !call.successor.is_empty() || call.purge {
+        check_members(facts, versions::CONTENT)?;
+    }
+    let pin = rows.pins.get(&call.cid).ok_or_else(Error::not_in_pinset)?;
+    let cids = rules::unpin(pin)?;
+    let mut requests = Requests::of(pin);
+    owners::unpin(&mut requests, pin, call, &facts.names)?;
+    Ok(match leave(pin.clone(), &requests, ending(call, pin, facts), facts) {
+        Proposal::Unpin { unpin, .. } => Proposal::Unpin { unpin, cluster_dag: cids.into_iter().nth(1) },
+        Proposal::Put(draft) => Proposal::Put(draft),
+    })
+}
+
+fn remove_object(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {
+    let (object, pin) = rows.object(call.object, &call.cid, call.requester.as_ref())?;
+    let unpin = ending(call, pin, facts);
+    let mut requests = Requests::of(pin);
+    if requests.0.iter().any(is_unattributed) {
+        return Ok(Proposal::Unpin { unpin, cluster_dag: None });
+    }
+    owners::remove_object(&mut requests, &object.user);
+    Ok(leave(pin.clone(), &requests, unpin, facts))
+}
+
+/// Returns the change after which a pin has only these requests.
+pub fn leave(pin: Arc<types::Pin>, requests: &Requests, ending: storage::Unpin, facts: &Facts) -> Proposal {
+    if requests.is_empty() {
+        let unpin = storage::Unpin { cid: pin.cid.clone(), expected_revision: pin.revision, ..ending };
+        return Proposal::Unpin { unpin, cluster_dag: None };
+    }
+    let mut draft = Draft::with_requests(pin, requests, &facts.peers);
+    draft.ending = Some(ending);
+    quotas::meter(&mut draft, None, &facts.accounts, &facts.names);
+    put(draft, facts)
+}
+
+/// Returns the commands for changes that no client waits for. Each of them fits into a message.
+pub fn commands(proposals: impl Iterator<Item = Proposal>) -> Vec<Kind> {
+    let mut puts = Vec::new();
+    let mut unpins = Vec::new();
+    for proposal in proposals {
+        match proposal {
+            Proposal::Put(draft) => puts.push(draft.to_put()),
+            Proposal::Unpin { unpin, .. } => unpins.push(unpin),
+        }
+    }
+    let groups = changes::group_by_size(puts.into_iter().map(|put| (put.encoded_len(), put)));
+    let groups = groups.into_iter().filter(|puts| !puts.is_empty());
+    let mut commands: Vec<Kind> = groups.map(|puts| Kind::PutMany(storage::PutMany { puts })).collect();
+    if !unpins.is_empty() {
+        commands.push(Kind::UnpinMany(storage::UnpinMany { unpins }));
+    }
+    commands
+}
+
+/// Whether the request brings back a saved pin or pin object.
+fn is_restore(request: &PinRequest) -> bool {
+    request.saved.is_some() || request.object.as_ref().is_some_and(|object| object.saved.is_some())
+}
+
+/// Applies the rules to a pin request, and counts it against the quota of its user.
+fn draft_pin(
+    request: &PinRequest,
+    rows: Rows,
+    facts: &Facts,
+    ledger: &mut Ledger,
+    context: RuleContext,
+) -> Result<Draft> {
+    if is_restore(request) {
+        check_members(facts, versions::CONTENT)?;
+    }
+    let existing_pin = rows.pins.get(&request.cid.to_bytes()).cloned();
+    let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
+    if let Some(saved) = request.object.as_ref().and_then(|object| object.saved.as_ref()) {
+        let pin = existing_pin.clone().ok_or_else(Error::not_in_pinset)?;
+        let is_restored_already = rows.objects.get(&saved.id).is_some_and(|object| object.cid == saved.cid);
+        if is_restored_already {
+            return Ok(Draft::new(pin.as_ref().clone(), Some(pin), &facts.peers));
+        }
+    }
+
+    let requester = request.requester.as_ref();
+    let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
+    if let Some(replacing) = request.object.as_ref().filter(|object| object.replaced_id != 0) {
+        let (old, pin) = rows.object(replacing.replaced_id, &replacing.replaced_cid, requester)?;
+        replace(&mut draft, old, pin, context.now.seconds);
+    }
+
+    if is_restore(request) && (draft.existing.is_some() || check_members(facts, versions::ABSENT_HOLDERS).is_ok()) {
+        let saved = request.saved.as_ref().map_or(&[][..], |pin| &pin.allocations);
+        draft.allow_too_few_peers(saved, &facts.peers);
+    }
+
+    // A user who brings back a removed pin is charged like for a new one.
+    let is_charged = !is_restore(request) || (owners::restricted_user(requester).is_some() && request.object.is_none());
+    if is_charged {
+        let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
+        let owner = owners::name_of(requester);
+        let freed_bytes = freed_by(&draft, owner, rows, facts, ledger.storing);
+        ledger.admit(payer(owner), &draft, object_users, freed_bytes)?;
+        quotas::meter(&mut draft, Some(payer(owner)), &facts.accounts, &facts.names);
+    }
+    Ok(draft)
+}
+
+/// Lets the object of a draft replace `old`, which belongs to `pin`.
+fn replace(draft: &mut Draft, old: &types::PinObject, pin: &types::Pin, now_seconds: i64) {
+    let new = draft.object.clone().unwrap_or_default();
+    let changed = if pin.cid == draft.pin.cid { &mut draft.pin } else { draft.predecessor.insert(pin.clone()) };
+    rules::replace_object(changed, old, &new, now_seconds);
+    draft.replaced = Some(storage::Unpin {
+        cid: pin.cid.clone(),
+        expected_revision: pin.revision,
+        object: old.id,
+        ..storage::Unpin::default()
+    });
+}
+
+/// The charge for what an owner lets go as soon as the pin of this draft is complete.
+fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64) -> u64 {
+    let freed = |pin: &types::Pin, is_leaving: &dyn Fn(&types::OwnerOptions) -> bool| {
+        quotas::freed_bytes(pin, payer(owner), is_leaving, rows.object_users.of(pin), storing)
+    };
+    if let Some(predecessor) = &draft.predecessor {
+        return freed(predecessor, &|entry| entry.successor == draft.pin.cid);
+    }
+    let versions = quotas::outgoing_versions(&facts.names, owner, &draft.pin.cid);
+    let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
+    pins.map(|pin| freed(pin, &|entry| entry.user == owner)).fold(0, u64::saturating_add)
+}
