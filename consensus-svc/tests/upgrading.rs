@@ -12,7 +12,7 @@ const OLD_VERSION: &str = "1.0";
 
 /// Returns a request that needs a log command which peers with [`OLD_VERSION`] do not know.
 fn new_request(number: u32) -> types::PinRequest {
-    let requester = types::Requester { user: "ann".to_owned(), is_admin: false };
+    let requester = types::Requester { user: "ann".to_owned(), is_admin: false, is_tenant: false };
     let object = Some(types::ObjectRequest::default());
     types::PinRequest { requester: Some(requester), object, ..request(number) }
 }

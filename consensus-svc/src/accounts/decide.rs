@@ -7,13 +7,20 @@ use pinfold_common::pin::MAX_USER_BYTES;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
-use pinfold_proto::types::{Accounts, EndedSession, Role, Token, User};
+use pinfold_proto::types::{AccessChange, Accounts, EndedSession, Role, Token, User};
+
+use crate::share;
 
 /// These limits ensure that all users, tokens and ended sessions together fit in one log entry.
 const MAX_USERS: usize = 1000;
 const MAX_TOKENS: usize = 5000;
 const MAX_ENDED_SESSIONS: usize = 1000;
 const MAX_TOKEN_NAME_BYTES: usize = 64;
+/// Maximum number of names of one token.
+const MAX_NAMES_PER_TOKEN: usize = 8;
+/// Each change writes all tokens to the log, so users who manage their own get few.
+const MAX_OWN_TOKENS: usize = 50;
+const NO_ROLE: &str = "role: missing; choose read, pin, tenant or admin";
 
 /// Returns the users and tokens after a change, without expired tokens and sessions. `new_key` becomes the session key
 /// if a change asks for one and there is none yet.
@@ -28,6 +35,11 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
         }
         Change::RemoveUser(name) => remove_user(&mut accounts, &name)?,
         Change::AddToken(token) => add_token(&mut accounts, Token { created: Some(now.into()), ..token }, now)?,
+        Change::AddOwnToken(token) => {
+            check_token_share(&accounts, &token.owner)?;
+            add_token(&mut accounts, Token { created: Some(now.into()), ..token }, now)?;
+        }
+        Change::SetAccess(access) => set_access(&mut accounts, &access)?,
         Change::RemoveToken(id) => {
             let count = accounts.tokens.len();
             accounts.tokens.retain(|token| token.id != id);
@@ -65,10 +77,11 @@ pub fn has_taken_effect(accounts: &Accounts, change: &Change) -> bool {
             accounts.users.iter().any(|user| user.name == new.name && user.password_hash == new.password_hash)
         }
         Change::RemoveUser(name) => accounts.users.iter().all(|user| user.name != *name),
-        Change::AddToken(new) => accounts.tokens.iter().any(|token| token.id == new.id),
+        Change::AddToken(new) | Change::AddOwnToken(new) => accounts.tokens.iter().any(|token| token.id == new.id),
         Change::RemoveToken(id) => accounts.tokens.iter().all(|token| token.id != *id),
         Change::Restore(saved) => accounts.users == saved.users,
         Change::SetLimits(_)
+        | Change::SetAccess(_)
         | Change::SetPassword(_)
         | Change::ResetAdmin(_)
         | Change::CreateSessionKey(_)
@@ -105,13 +118,13 @@ fn add_user(accounts: &mut Accounts, mut user: User) -> Result<()> {
     let is_first = accounts.users.is_empty();
     match user.role() {
         Role::Unspecified | Role::Admin if is_first => user.set_role(Role::Admin),
-        Role::Read | Role::Pin if is_first => {
+        Role::Read | Role::Pin | Role::Tenant if is_first => {
             return Err(Error::rejected(
                 "the first user must be an administrator, because only administrators can add further users",
             ));
         }
-        Role::Unspecified => return Err(Error::invalid("role: missing; choose read, pin or admin")),
-        Role::Read | Role::Pin | Role::Admin => {}
+        Role::Unspecified => return Err(Error::invalid(NO_ROLE)),
+        Role::Read | Role::Pin | Role::Tenant | Role::Admin => {}
     }
     accounts.users.push(user);
     Ok(())
@@ -137,11 +150,60 @@ fn restore(accounts: &mut Accounts, mut saved: Accounts, now: Timestamp) -> Resu
 fn remove_user(accounts: &mut Accounts, name: &str) -> Result<()> {
     find_user(accounts, name)?;
     accounts.users.retain(|user| user.name != name);
-    if !accounts.users.iter().any(|user| user.role() == Role::Admin) {
-        return Err(Error::rejected(format!("{name:?} is the last administrator; add another one first")));
-    }
+    check_has_admin(accounts, name)?;
     accounts.tokens.retain(|token| token.owner != name);
     Ok(())
+}
+
+/// `changed` is the user who may have been the last one.
+fn check_has_admin(accounts: &Accounts, changed: &str) -> Result<()> {
+    if !accounts.users.iter().any(|user| user.role() == Role::Admin && !user.suspended) {
+        return Err(Error::rejected(format!("{changed:?} is the last administrator; add another one first")));
+    }
+    Ok(())
+}
+
+/// A tenant may change as much as the role `pin`. The tokens of a tenant see only what the tenant sees.
+fn rank(role: Role) -> u8 {
+    match role {
+        Role::Unspecified => 0,
+        Role::Read => 1,
+        Role::Pin | Role::Tenant => 2,
+        Role::Admin => 3,
+    }
+}
+
+fn set_access(accounts: &mut Accounts, change: &AccessChange) -> Result<()> {
+    let role = Role::try_from(change.role).map_err(|_| Error::invalid("role: unknown"))?;
+    let user = find_user(accounts, &change.name)?;
+    user.suspended = change.suspended.unwrap_or(user.suspended);
+    if role != Role::Unspecified {
+        user.set_role(role);
+        let own_tokens = accounts.tokens.iter_mut().filter(|token| token.owner == change.name);
+        own_tokens.filter(|token| rank(token.role()) > rank(role)).for_each(|token| token.set_role(role));
+    }
+    check_has_admin(accounts, &change.name)
+}
+
+fn check_token_share(accounts: &Accounts, owner: &str) -> Result<()> {
+    let own = accounts.tokens.iter().filter(|token| token.owner == owner).count();
+    if own >= MAX_OWN_TOKENS || !share::has_room(own, MAX_TOKENS.saturating_sub(accounts.tokens.len())) {
+        return Err(Error::rejected(format!("{owner} has {own} tokens, and cannot have more; revoke one first")));
+    }
+    Ok(())
+}
+
+fn check_token_names(token: &Token) -> Result<()> {
+    if token.names.len() > MAX_NAMES_PER_TOKEN {
+        return Err(Error::invalid(format!(
+            "names: {} given, at most {MAX_NAMES_PER_TOKEN} allowed",
+            token.names.len()
+        )));
+    }
+    if !token.names.is_empty() && token.role() == Role::Admin {
+        return Err(Error::invalid("role: a token that is limited to names cannot have the role admin"));
+    }
+    token.names.iter().try_for_each(|name| pinfold_common::names::check_name(name))
 }
 
 fn add_token(accounts: &mut Accounts, token: Token, now: Timestamp) -> Result<()> {
@@ -151,9 +213,9 @@ fn add_token(accounts: &mut Accounts, token: Token, now: Timestamp) -> Result<()
         Error::rejected(format!("owner: {owner:?} is not a user of the cluster; add it first: ctl user add"))
     })?;
     if token.role() == Role::Unspecified {
-        return Err(Error::invalid("role: missing; choose read, pin or admin"));
+        return Err(Error::invalid(NO_ROLE));
     }
-    if token.role > owner.role {
+    if rank(token.role()) > rank(owner.role()) {
         return Err(Error::rejected(format!("role: a token cannot have more rights than its owner {:?}", owner.name)));
     }
     if token.name.len() > MAX_TOKEN_NAME_BYTES || token.name.chars().any(char::is_control) {
@@ -161,6 +223,7 @@ fn add_token(accounts: &mut Accounts, token: Token, now: Timestamp) -> Result<()
             "name: must have at most {MAX_TOKEN_NAME_BYTES} bytes and no control characters"
         )));
     }
+    check_token_names(&token)?;
     if token.expire_at_seconds != 0 && token.expire_at_seconds <= now.seconds {
         return Err(Error::invalid("expire_at_seconds: in the past"));
     }
@@ -171,10 +234,11 @@ fn add_token(accounts: &mut Accounts, token: Token, now: Timestamp) -> Result<()
     Ok(())
 }
 
-/// Ends a session. If the list of ended sessions is full, ends all sessions of the user, because that takes only one
+/// Ends a session. If the user's share of the list is full, ends all sessions of the user, because that takes only one
 /// entry.
 fn end_session(accounts: &mut Accounts, session: EndedSession, now: Timestamp) {
-    if accounts.ended_sessions.len() < MAX_ENDED_SESSIONS {
+    let own = accounts.ended_sessions.iter().filter(|ended| ended.user == session.user).count();
+    if share::has_room(own, MAX_ENDED_SESSIONS.saturating_sub(accounts.ended_sessions.len())) {
         accounts.ended_sessions.push(session);
         return;
     }
@@ -196,6 +260,7 @@ fn reset_admin(accounts: &mut Accounts, user: User, now: Timestamp) -> Result<()
         name: user.name,
         role: Role::Admin.into(),
         password_hash: user.password_hash,
+        suspended: false,
         ..before
     });
     Ok(())
@@ -209,14 +274,7 @@ mod tests {
     const KEY: [u8; 32] = [7; 32];
 
     fn user(name: &str, role: Role) -> User {
-        User {
-            name: name.to_owned(),
-            role: role.into(),
-            password_hash: "hash".to_owned(),
-            created: None,
-            max_pins: None,
-            quota_bytes: None,
-        }
+        User { name: name.to_owned(), role: role.into(), password_hash: "hash".to_owned(), ..User::default() }
     }
 
     fn token(owner: &str, role: Role) -> Token {
@@ -270,6 +328,47 @@ mod tests {
         assert!(changed(&with_token, Change::RemoveToken("t2".to_owned())).is_err());
         assert!(changed(&with_token, Change::RemoveToken("t1".to_owned())).unwrap().tokens.is_empty());
         assert!(changed(&with_token, Change::RemoveUser("bob".to_owned())).unwrap().tokens.is_empty());
+    }
+
+    #[test]
+    fn a_new_role_limits_the_tokens_and_leaves_an_active_administrator() {
+        let access = |name: &str, role: Role, suspended| {
+            Change::SetAccess(AccessChange { name: name.to_owned(), role: role.into(), suspended })
+        };
+        let accounts = changed(&two_users(), Change::AddToken(token("bob", Role::Pin))).unwrap();
+        let tenant = changed(&accounts, access("bob", Role::Tenant, Some(true))).unwrap();
+        assert_eq!(
+            (tenant.users[1].role(), tenant.users[1].suspended, tenant.tokens[0].role()),
+            (Role::Tenant, true, Role::Pin)
+        );
+        assert!(changed(&tenant, Change::AddToken(token("bob", Role::Admin))).is_err());
+        let reader = changed(&tenant, access("bob", Role::Read, None)).unwrap();
+        assert_eq!((reader.users[1].suspended, reader.tokens[0].role()), (true, Role::Read));
+
+        let suspended_admin = changed(&tenant, access("bob", Role::Admin, None)).unwrap();
+        assert!(changed(&suspended_admin, access("ann", Role::Pin, None)).is_err());
+        assert!(changed(&suspended_admin, access("ann", Role::Unspecified, Some(true))).is_err());
+    }
+
+    #[test]
+    fn one_user_can_take_neither_all_tokens_nor_the_list_of_ended_sessions() {
+        let mut accounts = two_users();
+        while let Ok(more) = changed(&accounts, Change::AddOwnToken(token("bob", Role::Pin))) {
+            accounts = more;
+        }
+        assert_eq!(accounts.tokens.len(), MAX_OWN_TOKENS);
+
+        let session = |user: &str, id: usize| {
+            Change::EndSession(EndedSession {
+                user: user.to_owned(),
+                id: id.to_string(),
+                end_seconds: NOW.seconds + 10,
+            })
+        };
+        for id in 0..MAX_ENDED_SESSIONS {
+            accounts = changed(&accounts, session("bob", id)).unwrap();
+        }
+        assert_eq!(changed(&accounts, session("ann", 1)).unwrap().ended_sessions.last().unwrap().id, "1");
     }
 
     #[test]

@@ -7,18 +7,21 @@ mod reset;
 
 use std::time::Duration;
 
+use pinfold_common::phrases::count;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{ChangeAccountsCall, ChangeAccountsReply, WatchAccountsReply};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::types::Role;
 use rand::RngCore as _;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::cluster::{Cluster, Origin, Retry};
-use crate::pinset::{Outcome, Refusal};
+use crate::pinset::tally::Subject;
+use crate::pinset::{Outcome, Refusal, versions};
 use crate::store::Facts;
 
 pub use decide::check_name;
@@ -47,7 +50,8 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
     let mut new_key = [0; 32];
     rand::rng().fill_bytes(&mut new_key);
     for _ in 0..MAX_ATTEMPTS {
-        let before = cluster.state.facts().accounts.clone();
+        let facts = cluster.state.facts();
+        let before = facts.accounts.clone();
         // Write the session key even if it exists. The peer that asks for it may have lost it by rebuilding its state
         // from a backup, because backups do not contain the key.
         let must_write = matches!(change, Change::CreateSessionKey(_));
@@ -59,7 +63,9 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
                 return refused_or_unchanged.map(|_| before.revision);
             }
         };
-        let command = storage::SetAccounts { accounts: Some(after), expected_revision: before.revision };
+        check_inheritance(cluster, change)?;
+        let orphaning = orphaning(change, &facts);
+        let command = storage::SetAccounts { accounts: Some(after), expected_revision: before.revision, orphaning };
         let (index, outcome) = cluster.propose(term, Kind::SetAccounts(command)).await?;
         match outcome {
             Outcome::Done => return Ok(index),
@@ -70,6 +76,30 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
         }
     }
     Err(Error::unavailable(format!("the accounts kept changing; gave up after {MAX_ATTEMPTS} attempts")))
+}
+
+/// The user whose names a change leaves without an owner, if all members can record that.
+fn orphaning(change: &Change, facts: &Facts) -> String {
+    let is_supported = versions::check_members(&facts.settings, &facts.peers, versions::OWN_REQUESTS).is_ok();
+    match change {
+        Change::RemoveUser(name) if is_supported => name.clone(),
+        _ => String::new(),
+    }
+}
+
+/// A new user owns the pins of a removed one with the same name. For a tenant, these may be the pins of a stranger.
+fn check_inheritance(cluster: &Cluster, change: &Change) -> Result<()> {
+    let Change::AddUser(user) = change else { return Ok(()) };
+    let name = &user.name;
+    let pins = cluster.state.tallies().of(&Subject::User(name.clone())).pins;
+    if user.role() != Role::Tenant || pins == 0 {
+        return Ok(());
+    }
+    Err(Error::rejected(format!(
+        "a removed user {name} still has {}; choose another name, or run `ctl user rm --remove-pins {name}` first. To \
+         hand the pins over, add the user with the role pin, and then change the role",
+        count(pins, "pin")
+    )))
 }
 
 /// Sends all users and tokens, first immediately and then after each change, with heartbeats in between.

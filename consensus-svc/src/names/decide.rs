@@ -1,7 +1,7 @@
 //! Decides how a request changes a name. Contains only pure functions.
 
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
-use pinfold_common::names::{self, current, pinned};
+use pinfold_common::names::{self, current, no_such_name, pinned};
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
@@ -13,10 +13,9 @@ use pinfold_proto::types::{MirrorPart, Name, NameVersion, PublishName, ReleasedV
 use super::settings::{self, MAX_VERSIONS};
 use crate::pinset::names::Names;
 use crate::pinset::owners::{name_of, restricted_user};
+use crate::share;
 
 const MAX_NAMES: usize = 1000;
-/// A user gets another name only if at least this many are free for each one that the user has.
-const FREE_NAMES_PER_OWN: usize = 4;
 /// Maximum number of versions that wait to be unpinned.
 const MAX_RELEASED: usize = 1000;
 const MAX_PROBLEM_BYTES: usize = 300;
@@ -42,16 +41,12 @@ pub fn subject(change: &Change) -> &str {
     }
 }
 
-pub fn no_such_name(name: &str) -> Error {
-    Error::not_found(format!("there is no name {name:?}; see `ctl name ls`"))
-}
-
 /// Returns the name as it is after the change.
 pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     let label = subject(change);
     names::check_name(label)?;
     let mut name = name_to_change(change, context)?;
-    if restricted_user(context.requester).is_some_and(|user| user != name.owner) {
+    if restricted_user(context.requester).is_some_and(|user| user != name.owner || name.orphaned) {
         let why = format!("the name {label} belongs to another user; only they or an administrator can change it");
         return Err(Error::new(Code::PermissionDenied, why));
     }
@@ -92,15 +87,14 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
     }
 }
 
-/// The share of a user shrinks as the names fill up, so that later users still get some.
 fn check_room(context: &Context) -> Result<()> {
     let free = MAX_NAMES.saturating_sub(context.names.len());
     if free == 0 {
         return Err(Error::rejected(format!("there are {MAX_NAMES} names already, which is the maximum")));
     }
     let Some(user) = restricted_user(context.requester) else { return Ok(()) };
-    let own = context.names.values().filter(|name| name.owner == user).count();
-    if own * FREE_NAMES_PER_OWN >= free {
+    let own = context.names.values().filter(|name| name.owner == user && !name.orphaned).count();
+    if !share::has_room(own, free) {
         let why = format!("{user} has {own} names, and the other {free} are kept for other users; remove one first");
         return Err(Error::rejected(why));
     }
@@ -137,6 +131,7 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
                 name.sequence = next_sequence(saved.sequence, now);
             }
         }
+        Change::Checked(_) if name.orphaned => {}
         Change::Checked(report) => checked(name, report, now)?,
         Change::Outranked(Outranked { own_sequence, found_sequence, .. }) => {
             if *own_sequence == name.sequence {
@@ -247,6 +242,11 @@ pub fn refused(before: &Name, now: Timestamp) -> Name {
         following.problem = too_large_text(following.max_size_bytes);
     }
     with_releases(before, name, now)
+}
+
+/// Returns a followed name without the version that it was fetching for a user who has been removed.
+pub fn abandoned(before: &Name, now: Timestamp) -> Name {
+    with_releases(before, Name { pending: None, ..before.clone() }, now)
 }
 
 /// Returns a name after its pending version has become the current one.

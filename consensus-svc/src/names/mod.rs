@@ -4,6 +4,7 @@
 //! [`decide`] and [`settings`] compute the new state of a name, and [`upkeep`] moves names on the leader.
 
 mod decide;
+mod pace;
 mod settings;
 mod upkeep;
 
@@ -11,8 +12,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::ids::{cid_from_bytes, shorten};
-use pinfold_common::names::{current, holder, key, pinned};
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::names::{current, holder, key, no_such_name, pinned};
 use pinfold_common::pin::{PinOptions, PinRequest, check_requester};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
@@ -22,7 +23,7 @@ use pinfold_proto::storage::SetName;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{Name, Requester};
 
-use self::decide::{Context, decide, no_such_name, subject};
+use self::decide::{Context, decide, subject};
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::{Coordinator, single};
 use crate::pinset::names::Names;
@@ -45,9 +46,19 @@ pub fn shown(name: &Name, with_key: bool) -> Name {
     Name { key, has_key: !name.key.is_empty(), released: Vec::new(), ..name.clone() }
 }
 
+/// Like [`shown`], with the interval of look-ups that applies now.
+fn in_effect(name: &Name, with_key: bool, facts: &Facts) -> Name {
+    let mut name = shown(name, with_key);
+    pace::apply(&mut name, &facts.names, &facts.accounts);
+    name
+}
+
 fn stamp(facts: &Facts) -> u64 {
     let mut hasher = DefaultHasher::new();
     facts.cluster_id.hash(&mut hasher);
+    for user in &facts.accounts.users {
+        (&user.name, user.role, user.suspended).hash(&mut hasher);
+    }
     for name in facts.names.values() {
         (&name.name, name.revision).hash(&mut hasher);
     }
@@ -77,14 +88,14 @@ impl Registry {
         } else if request.name.is_empty() {
             let with_current_version = |name: &Arc<Name>| Name {
                 versions: name.versions.iter().take(1).cloned().collect(),
-                ..shown(name, request.with_keys)
+                ..in_effect(name, request.with_keys, &facts)
             };
             all.map(with_current_version).collect()
         } else {
             let Some(found) = all.find(|name| name.name == request.name) else {
-                return Err(no_such_name(&shorten(&request.name)));
+                return Err(no_such_name(&request.name));
             };
-            vec![shown(found, request.with_keys)]
+            vec![in_effect(found, request.with_keys, &facts)]
         };
         Ok(ReadNamesReply { names, stamp: stamp(&facts) })
     }
@@ -144,7 +155,7 @@ impl Registry {
             // If this fails, the upkeep finishes the removal.
             index = self.release(term, &after.name).await.unwrap_or(index).max(index);
         }
-        Ok(ChangeNameReply { name: Some(shown(&after, false)), index })
+        Ok(ChangeNameReply { name: Some(in_effect(&after, false, &self.cluster.state.facts())), index })
     }
 
     /// Pins the versions that are new, or all of them if the number of copies has changed.

@@ -54,6 +54,8 @@ pub fn configure(
         ));
     }
 
+    // Only administrators can change an orphan.
+    name.orphaned &= !request.give_back;
     set_source(name, request)?;
     name.keep = request.keep.unwrap_or(name.keep);
     name.ttl_seconds = request.ttl_seconds.unwrap_or(name.ttl_seconds);
@@ -190,7 +192,8 @@ fn check_against_others(name: &Name, all: &Names) -> Result<()> {
 
 /// Checks a name from a backup.
 pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
-    let name = Name { revision: 0, released: Vec::new(), removed: false, has_key: false, ..saved.clone() };
+    let name =
+        Name { revision: 0, released: Vec::new(), removed: false, has_key: false, paused: false, ..saved.clone() };
     if name.encoded_len() > MAX_SAVED_BYTES || name.owner.len() > MAX_USER_BYTES || name.owner.contains(':') {
         return Err(Error::invalid(format!("the name {} is too large, or has an invalid owner", name.name)));
     }

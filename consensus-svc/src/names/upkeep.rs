@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::{Registry, decide};
 use crate::cluster::{Origin, unreadable};
 use crate::coordinator::quotas::limited;
-use crate::copies;
+use crate::copies::{self, Awaited};
 
 /// Time for which a released version stays pinned, for running downloads and for peers that lag.
 const RELEASE_DELAY_SECONDS: u64 = 30;
@@ -100,18 +100,18 @@ impl Registry {
             }
         }
 
-        let pins = waiting.iter().map(|(_, pin)| pin).collect();
+        let awaited: Vec<Awaited> = waiting.iter().map(|(name, pin)| Awaited::by(&holder(name).user, pin)).collect();
         let mut silent = HashSet::new();
-        let complete = copies::with_minimum(&self.cluster, &facts.peers, pins, &mut silent).await;
-        for (name, pin) in &waiting {
+        let complete = copies::have_minimum(&self.cluster, &facts.peers, &awaited, &mut silent).await;
+        for ((name, pin), is_complete) in waiting.iter().zip(complete) {
             let limit = name.following.as_ref().map_or(0, |following| following.max_size_bytes);
-            let is_complete = complete.iter().any(|other| other.cid == pin.cid);
             let size = if is_complete && !pin.measured {
                 copies::size_of(&self.cluster, &facts.peers, pin, &silent).await
             } else {
                 Some(pin.size_bytes)
             };
             let after = match size {
+                _ if name.orphaned && name.following.is_some() => decide::abandoned(name, Timestamp::now()),
                 Some(size) if limit > 0 && size > limit => decide::refused(name, Timestamp::now()),
                 Some(size) if is_complete => decide::moved(name, size, Timestamp::now()),
                 None if limit == 0 => decide::moved(name, 0, Timestamp::now()),

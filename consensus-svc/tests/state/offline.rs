@@ -348,7 +348,7 @@ async fn pin_objects_survive_whatever_replaces_the_state() {
     peer.write_folder();
     peer.start(&[]).await;
     peer.ready().await;
-    let requester = |user: &str| Some(types::Requester { user: user.to_owned(), is_admin: false });
+    let requester = |user: &str| Some(types::Requester { user: user.to_owned(), is_admin: false, is_tenant: false });
     let mut ids = Vec::new();
     for (number, user) in [(1, "ann"), (1, "bob"), (2, "ann")] {
         let object = Some(types::ObjectRequest::default());

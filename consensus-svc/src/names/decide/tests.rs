@@ -97,7 +97,7 @@ fn of_two_deployments_with_the_same_condition_one_fails() {
 
 #[test]
 fn only_the_owner_and_administrators_change_a_name() {
-    let user = |name: &str, is_admin| Some(Requester { user: name.to_owned(), is_admin });
+    let user = |name: &str, is_admin| Some(Requester { user: name.to_owned(), is_admin, is_tenant: false });
     let mut world = World { user: user("owner", false), ..World::default() };
     world.publish(1, None).unwrap();
     let domain = ConfigureName { add_domains: vec!["Example.com".to_owned()], ..ConfigureName::default() };
@@ -114,7 +114,7 @@ fn only_the_owner_and_administrators_change_a_name() {
 fn no_user_can_take_all_names() {
     let mut world = World::default();
     let mut take_names = |user: &str, is_admin: bool| {
-        world.user = Some(Requester { user: user.to_owned(), is_admin });
+        world.user = Some(Requester { user: user.to_owned(), is_admin, is_tenant: false });
         let request = |number| ConfigureName { name: format!("{user}{number}"), ..ConfigureName::default() };
         (0..).take_while(|number| world.change(Change::Configure(request(*number))).is_ok()).count()
     };
