@@ -15,6 +15,7 @@ use pinfold_common::status::TrackerStatus;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Consistency, Cursor, PositionCall};
+use pinfold_proto::types::Reason;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
@@ -107,8 +108,9 @@ impl Collector {
             .map(Ok);
         let pages = stream::iter(KEPT_ROWS).flat_map(move |rows| {
             stream::try_unfold((store.clone(), Vec::new()), move |(store, after)| async move {
-                let cids: Vec<_> = rows.page(&store, &after).await?.into_iter().map(|item| item.cid).collect();
-                let Some(last) = cids.last().cloned() else { return Result::<_>::Ok(None) };
+                let items = rows.page(&store, &after).await?;
+                let Some(last) = items.last().map(|item| item.cid.clone()) else { return Result::<_>::Ok(None) };
+                let cids = items.into_iter().filter(|item| !is_over_quota(item)).map(|item| item.cid);
                 Ok(Some((stream::iter(cids).map(Ok), (store, last))))
             })
         });
@@ -189,7 +191,8 @@ impl Collector {
         for group in leases.chunks(PAGE) {
             let roots: Vec<Vec<u8>> = group.iter().flat_map(|lease| lease.roots.iter().cloned()).collect();
             let items = self.tracker.store.get(&roots).await?;
-            let is_pending = |root| items.get(root).is_some_and(|item| item.pending == Some(Operation::Pin));
+            let is_pending =
+                |root| items.get(root).is_some_and(|item| item.pending == Some(Operation::Pin) && !is_over_quota(item));
             let ended = group.iter().filter(|lease| !lease.roots.iter().any(is_pending)).map(|lease| lease.id);
             self.leases.end(ended.collect()).await;
         }
@@ -207,6 +210,11 @@ impl Collector {
         let request = PositionCall { consistency: consistency.into() };
         call("read the latest log index", INDEX_DEADLINE, self.pinset().position(request)).await.ok()
     }
+}
+
+/// The embedded node itself keeps what such a pin is charged for.
+fn is_over_quota(item: &Item) -> bool {
+    item.reason == Reason::OverQuota
 }
 
 /// Identifies the log to which a position belongs. After an import or a restore, the indexes begin again.

@@ -1,18 +1,20 @@
 //! Deletes the content of purged pins from the embedded node. Each purge happens once, because its blocks may belong to
 //! other content later. A peer that was down catches up after its start.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use ipfs_node::{EmbeddedNode, Goal, Remainder};
 use pinfold_common::Cid;
-use pinfold_common::channel::call;
+use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::names::payer;
 use pinfold_common::pin::PinMode;
 use pinfold_proto::consensus::removals_call::Selection;
-use pinfold_proto::consensus::{Cursor, RemovalsCall};
+use pinfold_proto::consensus::{Cursor, RemovalsCall, RemovalsReply};
+use pinfold_proto::types::Removal;
 use tokio::time::sleep;
 
 use crate::collection::{Collector, keeps, log_name};
@@ -56,6 +58,21 @@ impl Progress {
         let postponed: String = self.postponed.iter().map(|cid| format!("{cid}\n")).collect();
         format!("{}\n{}\n{postponed}", self.log, self.done)
     }
+}
+
+/// The roots to delete, by the user who has purged them. `None` stands for a purge that applies to all users.
+#[derive(Clone, Default)]
+struct Roots(BTreeMap<Option<String>, Vec<Cid>>);
+
+impl Roots {
+    fn add(&mut self, root: Cid, purge: &Removal) {
+        let user = purge.spares_others.then(|| payer(&purge.owner).to_owned());
+        self.0.entry(user).or_default().push(root);
+    }
+}
+
+fn cid_of(removal: &Removal) -> Vec<u8> {
+    removal.pin.as_ref().map(|pin| pin.cid.clone()).unwrap_or_default()
 }
 
 pub struct Purger {
@@ -121,32 +138,29 @@ impl Purger {
     /// to do.
     async fn purge(&self, index: u64, progress: &mut Progress) -> Result<bool> {
         while progress.postponed.len() < MAX_POSTPONED {
-            let request =
-                RemovalsCall { selection: Some(Selection::PurgedAfterIndex(progress.done)), min_index: index };
-            let mut purged =
-                call("list purged pins", READ_DEADLINE, self.collector.pinset().removals(request)).await?.removals;
+            let mut purged = self.removals(Selection::PurgedAfterIndex(progress.done), index).await?.removals;
             purged.retain(|removal| removal.index <= index);
             let Some(last_index) = purged.last().map(|removal| removal.index) else { return Ok(true) };
 
-            let cids: Vec<Vec<u8>> = purged.into_iter().filter_map(|removal| Some(removal.pin?.cid)).collect();
+            let cids: Vec<Vec<u8>> = purged.iter().map(cid_of).collect();
             let rows = self.collector.tracker.store.get(&cids).await?;
             if rows.values().any(is_about_to_run) {
                 return Ok(false);
             }
 
-            let mut roots: Vec<Cid> = Vec::new();
-            for bytes in &cids {
+            let mut roots = Roots::default();
+            for (bytes, purge) in cids.iter().zip(&purged) {
                 let cid = cid_from_bytes(bytes)?;
                 if rows.get(bytes).is_some_and(awaits_unpin) {
                     progress.postponed.insert(cid);
                 } else if self.node.pin_state(&cid).await? == PinState::NotPinned {
-                    roots.push(cid);
+                    roots.add(cid, purge);
                 }
             }
 
             let leased = self.leased_roots();
-            self.delete(roots.clone()).await?;
-            for root in roots.into_iter().filter(|root| leased.contains(&root.to_bytes())) {
+            self.delete(roots.clone(), index).await?;
+            for root in roots.0.into_values().flatten().filter(|root| leased.contains(&root.to_bytes())) {
                 // The collection may have ended the lease.
                 if self.node.remainder(&root, PinMode::Direct).await? != Remainder::Incomplete {
                     progress.postponed.insert(root);
@@ -167,7 +181,7 @@ impl Purger {
         let rows = self.collector.tracker.store.get(&cids).await?;
         let leased = self.leased_roots();
         let mut waiting = HashSet::new();
-        let mut roots = Vec::new();
+        let mut roots = Roots::default();
         for root in progress.postponed.iter().copied() {
             if rows.get(&root.to_bytes()).is_some_and(awaits_unpin) {
                 waiting.insert(root);
@@ -175,14 +189,12 @@ impl Purger {
                 continue;
             } else if leased.contains(&root.to_bytes()) {
                 waiting.insert(root);
-            } else if self.is_purged(&root, index).await? {
-                roots.push(root);
+            } else if let Some(purge) = self.last_purge(&root, index).await? {
+                roots.add(root, &purge);
             }
         }
 
-        if !roots.is_empty() {
-            self.delete(roots).await?;
-        }
+        self.delete(roots, index).await?;
         if waiting != progress.postponed {
             progress.postponed = waiting;
             self.save(progress);
@@ -190,20 +202,51 @@ impl Purger {
         Ok(())
     }
 
-    async fn delete(&self, roots: Vec<Cid>) -> Result<()> {
-        let collector = self.collector.clone();
-        let keeps = keeps(move || {
-            let collector = collector.clone();
-            async move { collector.keep().await }
-        });
-        collect(&self.node, keeps, Goal::Purge(roots)).await
+    async fn delete(&self, roots: Roots, index: u64) -> Result<()> {
+        for (user, roots) in roots.0 {
+            let spared = match user {
+                Some(user) => self.restorable_by_others(&user, &roots, index).await?,
+                None => Vec::new(),
+            };
+            let collector = self.collector.clone();
+            let keeps = keeps(move || {
+                let collector = collector.clone();
+                async move { collector.keep().await }
+            });
+            collect(&self.node, keeps, Goal::Purge { roots, spared }).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the removed pins of other users that share blocks with these roots.
+    async fn restorable_by_others(&self, user: &str, roots: &[Cid], index: u64) -> Result<Vec<Cid>> {
+        let neighbours = self.node.sharing_garbage(roots).await?;
+        let mut spared = Vec::new();
+        let mut before = 0;
+        while !neighbours.is_empty() {
+            let page = self.removals(Selection::Before(before), index).await?;
+            let of_others = page.removals.iter().filter(|removal| !removal.purged && payer(&removal.owner) != user);
+            let cids = of_others.filter_map(|removal| cid_from_bytes(&cid_of(removal)).ok());
+            spared.extend(cids.filter(|cid| neighbours.may_include(cid)));
+            before = page.next;
+            if before == 0 {
+                break;
+            }
+        }
+        Ok(spared)
     }
 
     /// A root may have been pinned and removed again without this node noticing. That removal can be undone.
-    async fn is_purged(&self, root: &Cid, min_index: u64) -> Result<bool> {
-        let request = RemovalsCall { selection: Some(Selection::Cid(root.to_bytes())), min_index };
-        let last = call("look up a removed pin", READ_DEADLINE, self.collector.pinset().removals(request)).await?;
-        Ok(last.removals.iter().any(|removal| removal.purged))
+    async fn last_purge(&self, root: &Cid, index: u64) -> Result<Option<Removal>> {
+        let removals = self.removals(Selection::Cid(root.to_bytes()), index).await?.removals;
+        let is_unwanted = removals.iter().all(|removal| removal.purged);
+        Ok(removals.into_iter().next().filter(|_| is_unwanted))
+    }
+
+    async fn removals(&self, selection: Selection, min_index: u64) -> Result<RemovalsReply> {
+        let request = RemovalsCall { selection: Some(selection), min_index, ..RemovalsCall::default() };
+        let mut pinset = self.collector.pinset().max_decoding_message_size(MAX_MESSAGE_BYTES);
+        Ok(call("list the removed pins", READ_DEADLINE, pinset.removals(request)).await?)
     }
 
     fn leased_roots(&self) -> HashSet<Vec<u8>> {

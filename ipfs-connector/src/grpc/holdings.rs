@@ -55,9 +55,11 @@ impl Holdings for HoldingsService {
     }
 
     async fn measure(&self, request: Request<MeasureCall>) -> Result<Response<MeasureReply>, Status> {
-        let items = request.into_inner().items;
+        let MeasureCall { items, only_roots } = request.into_inner();
         check_count(items.len())?;
-        Ok(Response::new(MeasureReply { sizes: self.0.tracker.measure(&items).await? }))
+        let tracker = &self.0.tracker;
+        let sizes = if only_roots { tracker.measure_roots(&items).await } else { tracker.measure(&items).await? };
+        Ok(Response::new(MeasureReply { sizes }))
     }
 
     async fn incomplete(&self, request: Request<IncompleteCall>) -> Result<Response<IncompleteReply>, Status> {

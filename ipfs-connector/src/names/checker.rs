@@ -68,6 +68,7 @@ impl Checker {
             attempts.retain(|label, _| names.binary_search_by(|name| name.name.cmp(label)).is_ok());
             for name in names.iter() {
                 if running.len() < PARALLEL_NAMES
+                    && !name.paused
                     && name.following.as_ref().is_some_and(|following| is_due(following, attempts.get(&name.name)))
                 {
                     attempts.entry(name.name.clone()).or_default().ended = None;

@@ -18,7 +18,7 @@ use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
 use super::LOOK_UP_DEADLINE;
-use super::meter::Meter;
+use super::meter::{self, Meter};
 use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
@@ -64,7 +64,13 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
             (_, Err(error)) => Outcome::Refused(error.to_string()),
             (Operation::Pin, Ok(cid)) => {
                 worker.trigger.hit();
-                let outcome = pin(&worker, &item, cid, &mut fetched).await.unwrap_or_else(|refusal| refusal);
+                let outcome = match pin(&worker, &item, cid, &mut fetched).await {
+                    Ok(outcome) => outcome,
+                    Err(refusal) => {
+                        limit_to_charge(&worker, &item, cid).await;
+                        refusal
+                    }
+                };
                 worker.trigger.hit();
                 outcome
             }
@@ -116,6 +122,16 @@ async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> R
         tracing::debug!(%error, "cannot unpin content that exceeds the quota");
     }
     allowed.map(|()| outcome)
+}
+
+/// Makes a pin that a quota has stopped protect no more than it is charged for. Otherwise, one small block could keep
+/// any amount of removed content.
+async fn limit_to_charge(worker: &Worker, item: &Item, cid: Cid) {
+    let Some(node) = worker.node.embedded().filter(|_| item.mode == PinMode::Recursive) else { return };
+    let Some(charged) = meter::charged_bytes(worker.consensus.clone(), &cid).await else { return };
+    if let Err(error) = node.hold_unfinished(&cid, charged).await {
+        tracing::debug!(%error, "cannot limit what a stopped pin protects");
+    }
 }
 
 /// Whether other peers wait for this copy before they delete theirs.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::time::Timestamp;
+use pinfold_common::viewer::has_several_labels;
 use pinfold_proto::types::{self, PinInfo, Reason, Time};
 use prost::Message as _;
 
@@ -55,6 +56,7 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
     let status = status(item, running.as_ref());
     // If the stored pin cannot be decoded, the name is left empty.
     let pin = types::Pin::decode(item.pin.as_slice()).unwrap_or_default();
+    let is_labelled_per_user = has_several_labels(&pin);
     let options = pin.options.unwrap_or_default();
     let created = pin.timestamp.unwrap_or_default();
     let mut info = PinInfo {
@@ -75,6 +77,7 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
         bytes: item.fetched.bytes,
         last_block: item.fetched.last_block_ms.map(time),
         name: options.name,
+        owner_options: if is_labelled_per_user { pin.owner_options } else { Vec::new() },
         allocations: pin.allocations,
         origins: options.origins,
         created: Some(created),

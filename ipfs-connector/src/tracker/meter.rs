@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::call;
+use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Cid, Code};
-use pinfold_proto::consensus::FetchedCall;
+use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::space_client::SpaceClient;
+use pinfold_proto::consensus::{Consistency, FetchedCall, GetCall};
 use pinfold_proto::types::Reason;
 use tonic::transport::Channel;
 
@@ -14,6 +15,14 @@ use crate::tracker::plan::operation::Outcome;
 const DEADLINE: Duration = Duration::from_secs(5);
 /// If the leader does not answer, the attempt goes on for this many bytes, and then asks again.
 const UNASKED_BYTES: u64 = 64 << 20;
+
+/// The size that the users of an unfinished pin are charged with. `None` if it is unknown, or the pin has been complete.
+pub async fn charged_bytes(consensus: Channel, cid: &Cid) -> Option<u64> {
+    let request = GetCall { cid: cid.to_bytes(), consistency: Consistency::Linearizable.into(), min_index: 0 };
+    let mut pins = PinsClient::new(consensus).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let pin = call("read the charge of a pin", DEADLINE, pins.get(request)).await.ok()?.pin?;
+    (!pin.stored).then_some(pin.size_bytes)
+}
 
 pub struct Meter {
     space: SpaceClient<Channel>,

@@ -94,6 +94,20 @@ impl Sizes {
 }
 
 impl Tracker {
+    /// Returns the size of each root block that the node has, in order.
+    pub async fn measure_roots(&self, asked: &[Held]) -> Vec<Size> {
+        let deadline = tokio::time::Instant::now() + DEADLINE;
+        let mut sizes = vec![Size::default(); asked.len()];
+        for (held, size) in asked.iter().zip(&mut sizes) {
+            let Ok(cid) = cid_from_bytes(&held.cid) else { continue };
+            // After a timeout, the leader asks again.
+            let Ok(block) = tokio::time::timeout_at(deadline, self.node.get_block_local(&cid)).await else { break };
+            let is_stored = ipfs_unixfs::inline_data(&cid).is_none();
+            size.bytes = block.ok().flatten().map(|data| if is_stored { data.len() as u64 } else { 0 });
+        }
+        sizes
+    }
+
     /// Returns the size of each pin that this peer has, in order.
     pub async fn measure(&self, asked: &[Held]) -> Result<Vec<Size>> {
         let cids: Vec<Vec<u8>> = asked.iter().map(|held| held.cid.clone()).collect();

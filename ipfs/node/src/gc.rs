@@ -41,8 +41,8 @@ pub enum Goal {
     Everything,
     /// Garbage that is older than the configured retention, and the oldest of the rest if space is short.
     Due,
-    /// The garbage below these roots.
-    Purge(Vec<Cid>),
+    /// The garbage below `roots`, unless it is also below `spared`.
+    Purge { roots: Vec<Cid>, spared: Vec<Cid> },
 }
 
 /// `extra` is added to the configured time.
@@ -68,7 +68,7 @@ pub async fn collect(inner: &Inner, keeps: Keeps, goal: Goal, events: Events) ->
     let busy = |_| NodeError::Refused("embedded node: another gc is running".into());
     let _only = match goal {
         Goal::Everything => Some(inner.collecting.try_lock().map_err(busy)?),
-        Goal::Due | Goal::Purge(_) => None,
+        Goal::Due | Goal::Purge { .. } => None,
     };
     let mut run = inner.collection.try_begin().map_err(|error| NodeError::Refused(error.message))?;
 
@@ -88,8 +88,8 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     remove_abandoned_pins(inner).await?;
     store.tidy_uploads().await?;
     store.end_temp_pins().await?;
-    if let Goal::Purge(roots) = &goal {
-        store.purge(roots).await?;
+    if let Goal::Purge { roots, spared } = &goal {
+        store.purge(roots, spared).await?;
     }
     store.settle().await?;
     if !store.has_garbage(Cutoff::Age(0), Rescued::Release).await? {
@@ -159,7 +159,7 @@ async fn sweep(inner: &Inner, goal: &Goal, protection: &mut Protection, events: 
         }
         let (cutoff, max_bytes) = match (goal, store.shortage()) {
             (Goal::Everything, _) => (Cutoff::Age(0), u64::MAX),
-            (Goal::Purge(_), _) => (Cutoff::Purged, u64::MAX),
+            (Goal::Purge { .. }, _) => (Cutoff::Purged, u64::MAX),
             (Goal::Due, 0) => (retention(inner, protection.asked_at.elapsed()), u64::MAX),
             (Goal::Due, shortage) => (Cutoff::Age(0), shortage),
         };

@@ -59,7 +59,7 @@ pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
 pub use ipfs_blockstore::PinState;
-pub use ipfs_blockstore::store::{Reader, Remainder, Rescued};
+pub use ipfs_blockstore::store::{Neighbours, Reader, Remainder, Rescued};
 pub use reader::{NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
@@ -505,6 +505,30 @@ impl EmbeddedNode {
     pub async fn pin_size(&self, pin: &Cid) -> Result<Option<u64>> {
         let contents = self.0.store.contents(pin, u64::MAX).await?;
         Ok(contents.filter(|contents| contents.lacking == 0 && contents.blocks > 0).map(|contents| contents.bytes))
+    }
+
+    /// Lets an unfinished pin keep the stored blocks of its DAG if they have at most `max_bytes`, and otherwise only its
+    /// root. The other blocks then become garbage, like those of a removed pin.
+    pub async fn hold_unfinished(&self, cid: &Cid, max_bytes: u64) -> Result<()> {
+        let store = &self.0.store;
+        let row = store.pin(cid).await?;
+        if row.is_some_and(|row| row.pinned == Some(PinMode::Recursive)) {
+            return Ok(());
+        }
+        if store.contents_below(cid, u64::MAX).await?.is_some_and(|found| found.stored_bytes <= max_bytes) {
+            return Ok(store.pin_started(cid, PinMode::Recursive).await?);
+        }
+        if row.is_none_or(|row| row.pinned.is_none() && row.pinning == Some(PinMode::Recursive)) {
+            // The removal of a pin also ends the protection of the upload that has brought its root.
+            store.pin_started(cid, PinMode::Recursive).await?;
+            self.pin_rm(cid).await?;
+        }
+        Ok(store.pin_started(cid, PinMode::Direct).await?)
+    }
+
+    /// See [`Store::sharing_garbage`].
+    pub async fn sharing_garbage(&self, roots: &[Cid]) -> Result<Neighbours> {
+        Ok(self.0.store.sharing_garbage(roots).await?)
     }
 
     pub async fn pin_rm(&self, cid: &Cid) -> Result<()> {

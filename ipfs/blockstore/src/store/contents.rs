@@ -20,6 +20,8 @@ pub struct Contents {
     /// The blocks that count as intact, and their size.
     pub blocks: u64,
     pub bytes: u64,
+    /// The size of all blocks that the store has, even if they must be hashed again.
+    pub stored_bytes: u64,
     /// The blocks that are absent, damaged or not hashed yet. Those below them may be unknown.
     pub lacking: u64,
     /// Unix time since which every block has been hashed; 0 if that is unknown.
@@ -32,6 +34,7 @@ type Link = (i64, i64, u8, u8, u64, i64);
 #[derive(Hash)]
 enum Seen {
     Block(i64),
+    Unhashed(i64),
     Parent(i64),
 }
 
@@ -75,9 +78,13 @@ impl Store {
                 }
                 if is_intact == 0 {
                     contents.lacking += 1;
+                    if size > 0 && is_new(Seen::Unhashed(child / NODES_PER_BLOCK))? {
+                        contents.stored_bytes += size;
+                    }
                 } else if is_new(Seen::Block(child / NODES_PER_BLOCK))? {
                     contents.blocks += 1;
                     contents.bytes += size;
+                    contents.stored_bytes += size;
                 }
                 oldest_check = Some(oldest_check.map_or(checked_at, |oldest| oldest.min(checked_at)));
             }

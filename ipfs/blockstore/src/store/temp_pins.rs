@@ -128,8 +128,27 @@ impl Store {
         self.shared.run("protect blocks", work).await
     }
 
-    /// Lets the next collection remove these DAGs regardless of their age, except for what others need.
-    pub async fn purge(&self, roots: &[Cid]) -> Result<()> {
+    /// Lets the next collection remove these DAGs regardless of their age, except for what others need. The DAGs below
+    /// `spared` stay, as if they had just been removed.
+    pub async fn purge(&self, roots: &[Cid], spared: &[Cid]) -> Result<()> {
+        if spared.is_empty() {
+            return self.mark_purged(roots).await;
+        }
+        let sparing = self.temp_pin();
+        self.hold(&sparing, spared).await?;
+        self.mark_purged(roots).await?;
+        // The mark must have reached the shared blocks before their release replaces it.
+        self.settle().await?;
+        let work = async {
+            let mut writing = self.shared.begin().await?;
+            graph::release(&mut writing, &[sparing.id], Release::Unpinned, &self.shared.clock).await?;
+            self.shared.commit(writing).await?;
+            Ok(())
+        };
+        self.shared.run("purge blocks", work).await
+    }
+
+    async fn mark_purged(&self, roots: &[Cid]) -> Result<()> {
         let temp_pin = self.temp_pin();
         self.hold(&temp_pin, roots).await?;
         self.learn_links().await?;

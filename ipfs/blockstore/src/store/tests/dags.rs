@@ -64,7 +64,7 @@ async fn removed_content_waits_and_is_hidden_but_failed_uploads_and_purged_conte
     store.finish(&temp_pins[0]);
     drop(temp_pins);
     assert_eq!(collect(&store, Cutoff::Age(3600)).await, failed.len());
-    store.purge(&[*purged[0].cid()]).await.unwrap();
+    store.purge(&[*purged[0].cid()], &[]).await.unwrap();
     assert_eq!(collect(&store, Cutoff::Purged).await, purged.len());
 
     let is_served =
