@@ -4,10 +4,15 @@
 //! [`CHANGED`], which the writer replaces with the number of the change. If an entry is equal to its predecessor,
 //! nothing has changed.
 
+use std::hash::{DefaultHasher, Hasher as _};
+
+use pinfold_common::pin::known_size;
 use pinfold_common::status::TrackerStatus;
+use pinfold_common::viewer::{Viewer, parts_by_user};
 use pinfold_proto::storage::indexed_pin::Membership;
-use pinfold_proto::storage::{IndexedPin, IndexedReplica};
+use pinfold_proto::storage::{IndexedPin, IndexedReplica, IndexedUser};
 use pinfold_proto::types::{self, PinInfo};
+use prost::Message as _;
 
 const CHANGED: u64 = 0;
 
@@ -24,7 +29,37 @@ pub fn put(before: Option<&IndexedPin>, pin: types::Pin, members: &[Vec<u8>]) ->
             entry.replicas.insert(at, assumed(&pin, peer));
         }
     }
-    IndexedPin { pin: Some(pin), membership: Membership::Pinned.into(), pin_change: CHANGED, ..entry }
+    let users = users(&pin, &entry);
+    IndexedPin { pin: Some(pin), membership: Membership::Pinned.into(), pin_change: CHANGED, users, ..entry }
+}
+
+/// Describes what each user sees of a pin. Only users for whom that differs from `before` get a new change.
+fn users(pin: &types::Pin, before: &IndexedPin) -> Vec<IndexedUser> {
+    if pin.owners.is_empty() && pin.objects == 0 {
+        return Vec::new();
+    }
+    let describe = |(user, part): (String, types::Pin)| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&part.encode_to_vec());
+        let digest = hasher.finish();
+        let unchanged = user_of(before, &user).filter(|known| known.digest == digest);
+        let change = unchanged.map_or(CHANGED, |known| known.change);
+        let changed_seconds = part.timestamp.map_or(0, |time| time.seconds);
+        IndexedUser { user, change, digest, changed_seconds, size_bytes: known_size(&part) }
+    };
+    parts_by_user(pin).into_iter().filter(|(user, _)| !user.is_empty()).map(describe).collect()
+}
+
+pub fn user_of<'a>(entry: &'a IndexedPin, user: &str) -> Option<&'a IndexedUser> {
+    let at = entry.users.binary_search_by(|known| known.user.as_str().cmp(user)).ok()?;
+    Some(&entry.users[at])
+}
+
+/// Returns the entry that tells a user of `before` that the user no longer has a request.
+pub fn gone_for(before: &IndexedPin, user: &str) -> IndexedPin {
+    let tenant = Viewer::Tenant(user.to_owned());
+    let pin = before.pin.as_ref().and_then(|pin| Some(tenant.sees(pin)?.into_owned()));
+    IndexedPin { pin, membership: Membership::Unpinned.into(), only_for: user.to_owned(), ..IndexedPin::default() }
 }
 
 /// Whether the entry's pin is newer than the log entry with this index.
@@ -38,6 +73,7 @@ pub fn remove(before: &IndexedPin) -> Option<IndexedPin> {
     let mut entry = before.clone();
     if entry.membership() != Membership::Unpinned {
         entry.replicas.retain(|replica| !replica.assumed);
+        entry.users.clear();
         entry.membership = Membership::Unpinned.into();
         entry.pin_change = CHANGED;
     }
@@ -59,7 +95,7 @@ pub fn report(before: Option<&IndexedPin>, cid: &[u8], peer: &[u8], info: Option
     let pin = entry.pin.as_ref().filter(|_| entry.membership() == Membership::Pinned);
     let replica = match info {
         Some(info) => {
-            let info = PinInfo { cid: Vec::new(), peer: peer.to_vec(), ..info };
+            let info = PinInfo { cid: Vec::new(), peer: peer.to_vec(), owner_options: Vec::new(), ..info };
             Some(IndexedReplica { info: Some(info), change: CHANGED, assumed: false })
         }
         // The peer has not seen the latest change of the pinset yet.
@@ -84,7 +120,9 @@ pub fn forget_peer(before: &IndexedPin, peer: &[u8]) -> Option<IndexedPin> {
 
 /// Replaces [`CHANGED`] with the number of the change.
 pub fn numbered(mut entry: IndexedPin, change: u64) -> IndexedPin {
-    let numbers = entry.replicas.iter_mut().map(|replica| &mut replica.change).chain([&mut entry.pin_change]);
+    let of_replicas = entry.replicas.iter_mut().map(|replica| &mut replica.change);
+    let of_users = entry.users.iter_mut().map(|user| &mut user.change);
+    let numbers = of_replicas.chain(of_users).chain([&mut entry.pin_change]);
     numbers.filter(|number| **number == CHANGED).for_each(|number| *number = change);
     entry
 }
@@ -92,7 +130,7 @@ pub fn numbered(mut entry: IndexedPin, change: u64) -> IndexedPin {
 /// Returns the last version of an entry that is being deleted.
 pub fn gone(before: &IndexedPin, change: u64) -> IndexedPin {
     let membership = Membership::Unpinned.into();
-    IndexedPin { pin: before.pin.clone(), membership, pin_change: change, replicas: Vec::new() }
+    IndexedPin { pin: before.pin.clone(), membership, pin_change: change, ..IndexedPin::default() }
 }
 
 /// Returns the entry to which a late status is added if the same transaction has deleted `before`. A new entry would be
@@ -104,10 +142,6 @@ pub fn deleted(before: &IndexedPin) -> Option<IndexedPin> {
 /// Returns when a user last changed the pin, in Unix seconds.
 pub fn changed_at(entry: &IndexedPin) -> i64 {
     entry.pin.as_ref().and_then(|pin| pin.timestamp).map_or(0, |time| time.seconds)
-}
-
-pub fn metadata(entry: &IndexedPin) -> &[types::KeyValue] {
-    entry.pin.as_ref().and_then(|pin| pin.options.as_ref()).map_or(&[], |options| &options.metadata)
 }
 
 pub fn peer_of(replica: &IndexedReplica) -> &[u8] {

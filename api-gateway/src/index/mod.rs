@@ -26,6 +26,7 @@ use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result};
 use tokio::sync::{oneshot, watch};
 
+pub use entry::user_of;
 pub use query::{NameMatch, Peers, Query};
 pub use store::Store;
 use store::{Failure, Writer};
@@ -79,6 +80,14 @@ impl Index {
     pub async fn opened(&self) -> Result<Store> {
         let opened = tokio::time::timeout(OPENING_DEADLINE, self.wait_until_open()).await;
         opened.unwrap_or_else(|_| Err(Error::unavailable("the search index is still being opened")))
+    }
+
+    /// Returns the database if it can be searched now.
+    pub fn built(&self) -> Option<Store> {
+        match &*self.state.borrow() {
+            State::Open(store) if store.is_built() => Some(store.clone()),
+            State::Open(_) | State::Opening | State::Failed(_) => None,
+        }
     }
 
     async fn wait_until_open(&self) -> Result<Store> {

@@ -9,13 +9,14 @@ use pinfold_common::names::payer;
 use pinfold_common::pin::{MAX_NAME_BYTES, check_metadata};
 use pinfold_common::pin::{known_size, label};
 use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_common::viewer::Viewer;
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
-use pinfold_proto::types::KeyValue;
+use pinfold_proto::types::{KeyValue, Labels, Pin};
 
-use super::entry::{changed_at, metadata, peer_of, status_of};
+use super::entry::{peer_of, status_of, user_of};
 
 /// Marks the beginning and the end of a name, so that both can be searched for. The beginning has two marks, because
 /// the database finds only texts of at least three letters.
@@ -84,6 +85,8 @@ pub struct Query {
     pub min_bytes: Option<u64>,
     pub max_bytes: Option<u64>,
     pub order: Order,
+    /// Whose labels apply, unless `owner` is set. A tenant finds only its own pins.
+    pub viewer: Viewer,
 }
 
 impl Query {
@@ -108,17 +111,28 @@ impl Query {
             Membership::Unpinned => self.statuses != Filter::ALL,
             Membership::Unconfirmed => false,
         };
-        let changed_at = changed_at(entry);
-        is_listed
-            && self.since.is_none_or(|since| changed_at >= since)
+        if !is_listed || self.owner.as_ref().is_some_and(|owner| !has_owner(entry, owner, &self.viewer)) {
+            return false;
+        }
+        let viewer = self.labelling();
+        let Some(pin) = entry.pin.as_ref().and_then(|pin| viewer.sees(pin)) else { return false };
+        let changed_at = pin.timestamp.map_or(0, |time| time.seconds);
+        self.since.is_none_or(|since| changed_at >= since)
             && self.until.is_none_or(|until| changed_at <= until)
-            && self.names.iter().all(|wanted| wanted.matches(label_of(entry)))
-            && self.owner.as_ref().is_none_or(|owner| owners(entry).iter().any(|own| payer(own) == owner))
-            && self.min_bytes.is_none_or(|min| size(entry).is_some_and(|size| size >= min))
-            && self.max_bytes.is_none_or(|max| size(entry).is_some_and(|size| size <= max))
-            && self.metadata.iter().all(|wanted| metadata(entry).contains(wanted))
+            && self.names.iter().all(|wanted| wanted.matches(label(&pin)))
+            && self.min_bytes.is_none_or(|min| known_size(&pin).is_some_and(|size| size >= min))
+            && self.max_bytes.is_none_or(|max| known_size(&pin).is_some_and(|size| size <= max))
+            && self.metadata.iter().all(|wanted| metadata(&pin).contains(wanted))
             && self.matches_replicas(entry, unreachable)
-            && self.cids.as_ref().is_none_or(|cids| entry.pin.as_ref().is_some_and(|pin| cids.contains(&pin.cid)))
+            && self.cids.as_ref().is_none_or(|cids| cids.contains(&pin.cid))
+    }
+
+    /// The viewer whose labels are searched and shown.
+    pub fn labelling(&self) -> Viewer {
+        match (&self.viewer, &self.owner) {
+            (Viewer::Anonymous | Viewer::User(_), Some(owner)) => Viewer::User(owner.clone()),
+            (viewer, _) => viewer.clone(),
+        }
     }
 
     fn matches_replicas(&self, entry: &IndexedPin, unreachable: &Peers) -> bool {
@@ -186,12 +200,28 @@ impl NameMatch {
     }
 }
 
-/// Returns the text that the full-text index stores for the name of a pin. Empty if the pin has no name.
+/// Returns the text that the full-text index stores for the names of all requests. Empty if they have none.
 pub fn indexed_name(entry: &IndexedPin) -> String {
-    match label_of(entry) {
-        "" => String::new(),
-        name => searchable(&format!("{START}{name}{END}")),
-    }
+    let own_name =
+        |labels: &'_ Labels| if labels.name.is_empty() { labels.file_name.clone() } else { labels.name.clone() };
+    let of_pin = entry.pin.iter().map(|pin| label(pin).to_owned());
+    let names: BTreeSet<String> =
+        of_pin.chain(own_labels(entry).map(own_name)).filter(|name| !name.is_empty()).collect();
+    names.iter().map(|name| searchable(&format!("{START}{name}{END}"))).collect()
+}
+
+/// The labels of the requests, as far as they differ from those of the pin.
+fn own_labels(entry: &IndexedPin) -> impl Iterator<Item = &Labels> {
+    entry.pin.iter().flat_map(|pin| &pin.owner_options).filter_map(|request| request.labels.as_ref())
+}
+
+fn metadata(pin: &Pin) -> &[KeyValue] {
+    pin.options.as_ref().map_or(&[], |options| &options.metadata)
+}
+
+fn has_owner(entry: &IndexedPin, owner: &str, viewer: &Viewer) -> bool {
+    let is_owner = user_of(entry, owner).is_some() || owners(entry).iter().any(|own| payer(own) == owner);
+    is_owner && viewer.tenant().is_none_or(|tenant| tenant == owner)
 }
 
 /// Replaces NUL characters, because SQLite's text functions ignore everything after them.
@@ -205,8 +235,9 @@ pub fn terms_of(entry: &IndexedPin) -> BTreeSet<i64> {
         let status = status_of(replica);
         [status_term(status), peer_term(peer_of(replica), status)]
     });
-    let owner_terms = owners(entry).iter().map(|owner| owner_term(payer(owner)));
-    metadata(entry).iter().map(metadata_term).chain(statuses).chain(owner_terms).collect()
+    let users = owners(entry).iter().map(|owner| payer(owner)).chain(entry.users.iter().map(|own| own.user.as_str()));
+    let entries = entry.pin.iter().flat_map(metadata).chain(own_labels(entry).flat_map(|labels| &labels.metadata));
+    entries.map(metadata_term).chain(statuses).chain(users.map(owner_term)).collect()
 }
 
 /// The sort key of a pin whose size is not known.
@@ -237,10 +268,6 @@ fn size(entry: &IndexedPin) -> Option<u64> {
 
 fn owners(entry: &IndexedPin) -> &[String] {
     entry.pin.as_ref().map_or(&[], |pin| &pin.owners)
-}
-
-fn label_of(entry: &IndexedPin) -> &str {
-    entry.pin.as_ref().map_or("", label)
 }
 
 fn owner_term(owner: &str) -> i64 {
@@ -277,7 +304,7 @@ fn term(parts: &[&[u8]]) -> i64 {
 #[cfg(test)]
 mod tests {
     use pinfold_proto::storage::IndexedReplica;
-    use pinfold_proto::types::{Pin, PinInfo, PinOptions, Time};
+    use pinfold_proto::types::{PinInfo, PinOptions, Time};
 
     use super::*;
 

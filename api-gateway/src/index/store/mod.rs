@@ -11,6 +11,7 @@
 //! that has been removed since, the index never learns of this pin. A client that has seen a missing change must
 //! therefore start again from the beginning.
 
+mod own;
 mod schema;
 mod search;
 mod sorted;

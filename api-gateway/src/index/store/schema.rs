@@ -10,7 +10,7 @@ use sqlx::{Connection as _, SqliteConnection, SqlitePool};
 use super::Failure;
 
 /// Version of the tables and of `IndexedPin`. An index with another version is rebuilt.
-const SCHEMA: Schema = Schema { version: 4, version_query: IN_HEADER, tables: TABLES, steps: &[] };
+const SCHEMA: Schema = Schema { version: 5, version_query: IN_HEADER, tables: TABLES, steps: &[] };
 /// Replaces the version while an index is being built.
 const UNFINISHED: i64 = -1;
 
@@ -31,7 +31,8 @@ const ROWS_AHEAD: usize = 1_000;
 ///   the last change, so that events can be read in order.
 /// - `terms` finds pins by metadata and status, see `query`.
 /// - `names` finds pins by parts of their names. It stores neither the names nor the positions of the parts.
-/// - `removed` contains the most recently deleted pins.
+/// - `own_pins` finds the pins of a user, in the orders that this user sees.
+/// - `removed` contains the most recently deleted pins, and those that a user has left.
 /// - `runs` contains, for each earlier run of the writer, the number of the last change that reached the disk.
 const TABLES: &str = "
 CREATE TABLE pins (
@@ -44,6 +45,10 @@ CREATE INDEX pins_by_size ON pins (size, id);
 CREATE INDEX pins_by_owner ON pins (owner, id);
 CREATE TABLE terms (term INTEGER NOT NULL, pin INTEGER NOT NULL, PRIMARY KEY (term, pin)) STRICT, WITHOUT ROWID;
 CREATE VIRTUAL TABLE names USING fts5 (name, content = '', contentless_delete = 1, detail = none, tokenize = 'trigram');
+CREATE TABLE own_pins (
+    user TEXT NOT NULL, cid BLOB NOT NULL, time INTEGER NOT NULL, size INTEGER NOT NULL, PRIMARY KEY (user, cid)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX own_pins_by_time ON own_pins (user, time, cid);
 CREATE TABLE removed (change INTEGER PRIMARY KEY, v BLOB NOT NULL) STRICT;
 CREATE TABLE runs (run INTEGER PRIMARY KEY, last INTEGER NOT NULL) STRICT;
 CREATE TABLE peers (peer BLOB PRIMARY KEY, run INTEGER NOT NULL, change INTEGER NOT NULL) STRICT, WITHOUT ROWID;
@@ -55,12 +60,12 @@ CREATE TABLE status (
     cursor BLOB
 ) STRICT;
 INSERT INTO status VALUES (1, abs(random() % 4294967296), 0, 0, NULL);
-PRAGMA user_version = 4;
+PRAGMA user_version = 5;
 ";
 
 /// Prepares an empty index for many pins, which are then inserted in the order of their IDs. Their terms and CIDs have
 /// other orders, and inserting these directly would write most pages of the file again and again. So [`SORT_KEYS`] adds
-/// them at the end. Until then, a temporary table hides `terms` and receives its new rows.
+/// them at the end. Until then, temporary tables hide `terms` and `own_pins`, and receive their new rows.
 pub const START_BUILDING: &str = "
 BEGIN IMMEDIATE;
 PRAGMA user_version = -1;
@@ -68,19 +73,23 @@ DELETE FROM peers;
 DROP INDEX pins_by_cid;
 DROP INDEX pins_by_size;
 DROP INDEX pins_by_owner;
+DROP INDEX own_pins_by_time;
 COMMIT;
 CREATE TEMP TABLE terms (term INTEGER NOT NULL, pin INTEGER NOT NULL) STRICT;
+CREATE TEMP TABLE own_pins (user TEXT NOT NULL, cid BLOB NOT NULL, time INTEGER NOT NULL, size INTEGER NOT NULL) STRICT;
 ";
-/// Fills `terms` in sorted order, and indexes the CIDs. Changing `temp_store` deletes the temporary table with its
-/// file.
+/// Fills these tables in sorted order, and indexes the CIDs. Changing `temp_store` deletes the temporary tables with
+/// their file.
 pub const SORT_KEYS: &str = "
 INSERT INTO main.terms SELECT term, pin FROM temp.terms ORDER BY term, pin;
+INSERT INTO main.own_pins SELECT * FROM temp.own_pins ORDER BY user, cid;
 PRAGMA temp_store = FILE;
+CREATE INDEX own_pins_by_time ON own_pins (user, time, cid);
 CREATE INDEX pins_by_size ON pins (size, id);
 CREATE INDEX pins_by_owner ON pins (owner, id);
 CREATE UNIQUE INDEX pins_by_cid ON pins (cid);
 ";
-pub const FINISH_BUILDING: &str = "PRAGMA user_version = 4";
+pub const FINISH_BUILDING: &str = "PRAGMA user_version = 5";
 
 /// The lists from which an index is built: the pinset, and the statuses on each peer. `time` is when a user last
 /// changed the pin. Statuses have no time, and their revision is 0.

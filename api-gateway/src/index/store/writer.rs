@@ -2,6 +2,7 @@
 
 mod build;
 mod lists;
+mod own_pins;
 mod patience;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -27,6 +28,7 @@ use sqlx::sqlite::{Sqlite, SqliteArguments};
 use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 use tokio::sync::{mpsc, watch};
 
+use self::own_pins::OwnPins;
 use super::{Failure, PinsetChange, Positions, Progress, Range, Request, Shared, Stage, Update, decode};
 use crate::index::entry;
 use crate::index::query::{SortKeys, indexed_name, sort_keys, terms_of, terms_of_peer};
@@ -106,6 +108,7 @@ struct Changes {
     names: Vec<(i64, String)>,
     terms: Vec<(i64, i64)>,
     removed: Vec<(i64, Vec<u8>)>,
+    own_pins: OwnPins,
 }
 
 pub struct Writer {
@@ -454,6 +457,10 @@ impl Writer {
             if before == now {
                 continue;
             }
+            for gone in changes.own_pins.record(&cid, before.as_ref(), now.as_ref()) {
+                self.change += 1;
+                changes.removed.push((self.change, gone.encode_to_vec()));
+            }
             // Clients are not notified of the deletion of an entry that never belonged to a pin.
             let is_told =
                 now.is_some() || before.as_ref().is_some_and(|pin| pin.membership() != Membership::Unconfirmed);
@@ -542,6 +549,7 @@ impl Writer {
             query.bind(*id).bind(name.as_str())
         })
         .await?;
+        self.write_own_pins(changes.own_pins).await?;
         self.run_each("INSERT INTO removed VALUES ", "(?,?)", "", &changes.removed, |query, (change, value)| {
             query.bind(*change).bind(value.as_slice())
         })
