@@ -180,8 +180,9 @@ impl BackedUpCluster for Cluster {
     }
 
     async fn status(&self, cid: &[u8]) -> Result<Vec<api::PeerStatus>> {
+        let pin = self.get(cid.to_vec(), Consistency::Local).await?.pin;
         let cid = cid_from_bytes(cid)?;
-        let status = fanout::status_one(self, &cid, fanout::Scope::AllPeers, fanout::Asked::Holders).await?;
+        let status = fanout::status_one(self, &cid, pin, fanout::Scope::AllPeers, fanout::Asked::Holders).await?;
         Ok(status.peers)
     }
 

@@ -176,9 +176,15 @@ fn modules_of_the_gateway_depend_downwards() {
 // guarantees: S6
 #[test]
 fn operations_that_change_something_are_in_the_audit_log() {
-    const RESTRICTED: [&str; 3] =
-        ["require(Permission::Pin)?", "require(Permission::Admin)?", "require_admin_or_self("];
-    const READING: [&str; 5] = ["users", "tokens", "usage", "may_touch_key", "may_end_domains"];
+    const RESTRICTED: [&str; 6] = [
+        "require(Permission::Pin)?",
+        "require_own(Permission::Pin)?",
+        "require(Permission::Admin)?",
+        "require_publisher(",
+        "require_admin_or_self(",
+        "require_admin_or_person(",
+    ];
+    const READING: [&str; 4] = ["users", "tokens", "require_owner", "chosen_removals"];
     let mut recorded = 0;
     for (file, text) in rust_files("api-gateway/src/operations").iter().filter(|(file, _)| !file.contains("tests")) {
         for function in code_of(file, text).split("fn ").skip(1) {

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use parking_lot::Mutex;
 use pinfold_proto::Permission;
+use pinfold_proto::types::{Role, Token};
 use ring::hmac;
 use ring::rand::SystemRandom;
 
@@ -16,9 +17,45 @@ static REMEMBERED: LazyLock<hmac::Key> = LazyLock::new(|| {
         .unwrap_or_else(|_| hmac::Key::new(hmac::HMAC_SHA256, &[0; 32]))
 });
 
+/// What a user or a token may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rights {
+    pub permission: Permission,
+    /// Sees nothing of other users, or of the cluster as a whole.
+    pub is_tenant: bool,
+    /// If not empty, the only change that is allowed is to publish these names.
+    pub names: Vec<String>,
+}
+
+impl Rights {
+    pub const ADMIN: Rights = Rights { permission: Permission::Admin, is_tenant: false, names: Vec::new() };
+
+    /// `None` if the role is unknown.
+    pub fn of(role: Role) -> Option<Rights> {
+        let permission = match role {
+            Role::Unspecified => return None,
+            Role::Read => Permission::Read,
+            Role::Pin | Role::Tenant => Permission::Pin,
+            Role::Admin => Permission::Admin,
+        };
+        Some(Rights { permission, is_tenant: role == Role::Tenant, names: Vec::new() })
+    }
+
+    /// A token never allows more than its owner's role.
+    pub fn of_token(token: &Token, owner: &Rights) -> Option<Rights> {
+        let own = Rights::of(token.role())?;
+        Some(Rights {
+            permission: own.permission.min(owner.permission),
+            is_tenant: own.is_tenant || owner.is_tenant,
+            names: token.names.clone(),
+        })
+    }
+}
+
 pub struct Account {
     pub name: String,
-    pub permission: Permission,
+    pub rights: Rights,
+    pub is_suspended: bool,
     pub origin: AccountOrigin,
     /// HMAC of the right password, once it is known.
     remembered: Mutex<Option<hmac::Tag>>,
@@ -36,10 +73,7 @@ pub enum AccountOrigin {
 /// Leaves out the secrets.
 impl fmt::Debug for Account {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Account")
-            .field("name", &self.name)
-            .field("permission", &self.permission)
-            .finish_non_exhaustive()
+        f.debug_struct("Account").field("name", &self.name).field("rights", &self.rights).finish_non_exhaustive()
     }
 }
 
@@ -53,12 +87,12 @@ impl AccountOrigin {
 }
 
 impl Account {
-    pub fn new(name: String, permission: Permission, origin: AccountOrigin) -> Account {
+    pub fn new(name: String, rights: Rights, origin: AccountOrigin) -> Account {
         let known = match &origin {
             AccountOrigin::Configuration(password) => Some(hmac::sign(&REMEMBERED, password.as_bytes())),
             AccountOrigin::Cluster(_) => None,
         };
-        Account { name, permission, origin, remembered: Mutex::new(known) }
+        Account { name, rights, is_suspended: false, origin, remembered: Mutex::new(known) }
     }
 
     /// Whether this is the remembered password.

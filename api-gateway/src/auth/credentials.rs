@@ -13,9 +13,8 @@ use parking_lot::Mutex;
 use pinfold_common::password::MAX_SESSION_SECONDS;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
-use pinfold_proto::Permission;
 
-use super::account::{Account, AccountOrigin};
+use super::account::{Account, AccountOrigin, Rights};
 use super::attempts::Attempts;
 use super::directory::Directory;
 use super::failure_log::FailureLog;
@@ -44,7 +43,7 @@ impl Credentials {
         accounts: Arc<Accounts>,
     ) -> Credentials {
         let administrator = |(name, password): (String, String)| {
-            let account = Account::new(name.clone(), Permission::Admin, AccountOrigin::Configuration(password));
+            let account = Account::new(name.clone(), Rights::ADMIN, AccountOrigin::Configuration(password));
             (name, Arc::new(account))
         };
         let configured = configured.map(|users| users.into_iter().map(administrator).collect());
@@ -74,7 +73,7 @@ impl Credentials {
         let (name, checked) = match presented? {
             Presented::Password { user, password } => {
                 let checked = self.check_password(&user, &password, directory.as_deref(), client).await;
-                (user, checked.map(|account| (account.permission, account, Proof::Password)))
+                (user, checked.map(|account| (account.rights.clone(), account, Proof::Password)))
             }
             Presented::Session(token) => (String::new(), self.check_session(token, directory.as_deref())),
             Presented::ApiToken(token) => {
@@ -83,13 +82,13 @@ impl Credentials {
                     None => Err(Denied::TryAgain),
                 };
                 let proof = Proof::ApiToken(token.id.clone());
-                (token.id, checked.map(|(account, permission)| (permission, account, proof)))
+                (token.id, checked.map(|(account, rights)| (rights, account, proof)))
             }
         };
-        let (permission, account, proof) =
-            checked.inspect_err(|denied| self.failures.record(client, &name, *denied))?;
+        let checked = checked.and_then(|found| if found.1.is_suspended { Err(Denied::Suspended) } else { Ok(found) });
+        let (rights, account, proof) = checked.inspect_err(|denied| self.failures.record(client, &name, *denied))?;
         let is_current = !is_revocable(&account, &proof) || self.accounts.is_current();
-        Ok(User::Named(Arc::new(Login { account, proof, permission, is_current })))
+        Ok(User::Named(Arc::new(Login { account, proof, rights, is_current })))
     }
 
     /// Whether there are any users. Also true while this gateway does not know the cluster's users yet.
@@ -157,7 +156,7 @@ impl Credentials {
         &self,
         token: &str,
         directory: Option<&Directory>,
-    ) -> Result<(Permission, Arc<Account>, Proof), Denied> {
+    ) -> Result<(Rights, Arc<Account>, Proof), Denied> {
         let found = directory.and_then(|directory| {
             let key = directory.session_key.as_ref()?;
             let claims = sessions::verify(key, token, Timestamp::now().seconds)?;
@@ -166,7 +165,7 @@ impl Credentials {
             }
             let mut accounts = self.accounts_of(&claims.iss, Some(directory));
             let account = accounts.find(|account| account.fingerprint(key) == claims.account)?;
-            Some((account.permission, account.clone(), Proof::Session { id: claims.jti, end: claims.exp }))
+            Some((account.rights.clone(), account.clone(), Proof::Session { id: claims.jti, end: claims.exp }))
         });
         found.ok_or(Denied::BadToken)
     }

@@ -3,11 +3,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use pinfold_proto::Permission;
-use pinfold_proto::types::{self, EndedSession, Role};
+use pinfold_proto::types::{self, EndedSession};
 use ring::hmac;
 
-use super::account::{Account, AccountOrigin};
+use super::account::{Account, AccountOrigin, Rights};
 use super::user::{ApiToken, Login, Proof};
 
 #[derive(Default)]
@@ -24,27 +23,18 @@ pub struct Directory {
     pub session_key: Option<hmac::Key>,
 }
 
-/// The permission of a role. `None` if the role is unknown.
-fn permission_of(role: i32) -> Option<Permission> {
-    match Role::try_from(role).ok()? {
-        Role::Unspecified => None,
-        Role::Read => Some(Permission::Read),
-        Role::Pin => Some(Permission::Pin),
-        Role::Admin => Some(Permission::Admin),
-    }
-}
-
 impl Directory {
     /// Indexes a new list of users and tokens. Unchanged users keep their [`Account`], which may remember the password.
     pub fn new(accounts: types::Accounts, previous: Option<&Directory>) -> Directory {
         let users = accounts.users.iter().filter_map(|user| {
-            let permission = permission_of(user.role)?;
             let origin = AccountOrigin::Cluster(user.password_hash.clone());
-            let known = previous.and_then(|previous| previous.users.get(&user.name));
-            let account = match known.filter(|known| known.permission == permission && known.origin == origin) {
-                Some(known) => known.clone(),
-                None => Arc::new(Account::new(user.name.clone(), permission, origin)),
+            let mut new = Account::new(user.name.clone(), Rights::of(user.role())?, origin);
+            new.is_suspended = user.suspended;
+            let is_same = |known: &&Arc<Account>| {
+                known.rights == new.rights && known.origin == new.origin && known.is_suspended == new.is_suspended
             };
+            let known = previous.and_then(|previous| previous.users.get(&user.name)).filter(is_same);
+            let account = known.cloned().unwrap_or_else(|| Arc::new(new));
             Some((user.name.clone(), account))
         });
         let users = users.collect();
@@ -72,15 +62,15 @@ impl Directory {
         self.users.get(name)
     }
 
-    /// Returns the owner of a token, and the permission of the token. `None` if the token is invalid.
-    pub fn check_token(&self, sent: &ApiToken, now: i64) -> Option<(Arc<Account>, Permission)> {
+    /// Returns the owner of a token, and the rights of the token. `None` if the token is invalid.
+    pub fn check_token(&self, sent: &ApiToken, now: i64) -> Option<(Arc<Account>, Rights)> {
         let token = self.token(&sent.id, now)?;
         // The comparison need not take constant time, because both values are hashes of random secrets.
         if token.secret_sha256 != sent.secret_sha256() {
             return None;
         }
         let owner = self.user(&token.owner)?;
-        Some((owner.clone(), permission_of(token.role)?.min(owner.permission)))
+        Some((owner.clone(), Rights::of_token(token, &owner.rights)?))
     }
 
     fn token(&self, id: &str, now: i64) -> Option<&types::Token> {

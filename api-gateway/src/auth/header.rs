@@ -37,6 +37,8 @@ pub enum Denied {
     NothingSent,
     BadPassword,
     BadToken,
+    /// The credentials are right, but their user is suspended.
+    Suspended,
     /// More than one `Authorization` header.
     Ambiguous,
     /// Too many wrong passwords. The client must wait for this time before it can try again.
@@ -51,6 +53,7 @@ impl Denied {
             Denied::NothingSent => "unauthorized: no auth provided",
             Denied::BadPassword => "unauthorized: access denied",
             Denied::BadToken => "unauthorized: invalid token",
+            Denied::Suspended => "this account is suspended; ask an administrator of the cluster",
             Denied::Ambiguous => "more than one Authorization header",
             Denied::TooManyAttempts(_) => "too many wrong passwords; try again later",
             Denied::TryAgain => "the credentials cannot be checked now; try again",
@@ -60,6 +63,7 @@ impl Denied {
     pub const fn code(self) -> Code {
         match self {
             Denied::NothingSent | Denied::BadPassword | Denied::BadToken | Denied::Ambiguous => Code::Unauthenticated,
+            Denied::Suspended => Code::PermissionDenied,
             Denied::TooManyAttempts(_) => Code::Exhausted,
             Denied::TryAgain => Code::Unavailable,
         }
@@ -69,6 +73,7 @@ impl Denied {
     pub const fn status(self) -> StatusCode {
         match self {
             Denied::NothingSent | Denied::BadPassword | Denied::BadToken => StatusCode::UNAUTHORIZED,
+            Denied::Suspended => StatusCode::FORBIDDEN,
             Denied::Ambiguous => StatusCode::BAD_REQUEST,
             Denied::TooManyAttempts(_) => StatusCode::TOO_MANY_REQUESTS,
             Denied::TryAgain => StatusCode::SERVICE_UNAVAILABLE,
@@ -80,7 +85,9 @@ impl Denied {
         match self {
             Denied::TooManyAttempts(delay) => Some(delay.as_secs() + 1),
             Denied::TryAgain => Some(1),
-            Denied::NothingSent | Denied::BadPassword | Denied::BadToken | Denied::Ambiguous => None,
+            Denied::NothingSent | Denied::BadPassword | Denied::BadToken | Denied::Ambiguous | Denied::Suspended => {
+                None
+            }
         }
     }
 
@@ -91,7 +98,7 @@ impl Denied {
             Denied::NothingSent => &["Bearer realm=\"Restricted IPFS Cluster API\"", BASIC],
             Denied::BadPassword => &[BASIC],
             Denied::BadToken => &["Bearer realm=\"Restricted IPFS Cluster API\", error=\"invalid_token\""],
-            Denied::Ambiguous | Denied::TooManyAttempts(_) | Denied::TryAgain => &[],
+            Denied::Ambiguous | Denied::Suspended | Denied::TooManyAttempts(_) | Denied::TryAgain => &[],
         }
     }
 }

@@ -47,9 +47,7 @@ pub fn verify(key: &hmac::Key, token: &str, now: i64) -> Option<Claims> {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_proto::Permission;
-
-    use super::super::account::AccountOrigin;
+    use super::super::account::{AccountOrigin, Rights};
     use super::*;
 
     const NOW: i64 = 1_800_000_000;
@@ -59,7 +57,7 @@ mod tests {
     }
 
     fn account(password: &str) -> Account {
-        Account::new("ann".to_owned(), Permission::Admin, AccountOrigin::Configuration(password.to_owned()))
+        Account::new("ann".to_owned(), Rights::ADMIN, AccountOrigin::Configuration(password.to_owned()))
     }
 
     #[test]
@@ -76,7 +74,7 @@ mod tests {
     fn each_password_and_each_source_has_its_own_fingerprint() {
         let own = account("secret").fingerprint(&key(1));
         assert_ne!(own, account("other").fingerprint(&key(1)));
-        let in_cluster = Account::new("ann".to_owned(), Permission::Read, AccountOrigin::Cluster("secret".to_owned()));
+        let in_cluster = Account::new("ann".to_owned(), Rights::ADMIN, AccountOrigin::Cluster("secret".to_owned()));
         assert_ne!(own, in_cluster.fingerprint(&key(1)));
     }
 

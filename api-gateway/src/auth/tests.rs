@@ -28,6 +28,7 @@ fn user(name: &str, role: Role, password: &str) -> types::User {
         created: None,
         max_pins: None,
         quota_bytes: None,
+        suspended: false,
     }
 }
 

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use pinfold_common::pin::MAX_USER_BYTES;
+use pinfold_common::viewer::Viewer;
 use pinfold_common::{Code, Error, Result};
 use pinfold_http::Credential;
 use pinfold_proto::{Permission, types};
 
-use super::account::Account;
+use super::account::{Account, Rights};
 
 #[derive(Clone, Debug)]
 pub enum User {
@@ -23,8 +24,8 @@ pub enum User {
 pub struct Login {
     pub(super) account: Arc<Account>,
     pub(super) proof: Proof,
-    /// The role of the user or of the token, whichever is lower.
-    pub(super) permission: Permission,
+    /// Those of the user or of the token, whichever are lower.
+    pub(super) rights: Rights,
     /// Whether this peer has recently been in contact with the leader. If not, the credentials may have been revoked,
     /// so they allow only reading.
     pub(super) is_current: bool,
@@ -89,16 +90,71 @@ impl User {
         }
     }
 
-    /// Fails unless the user has the permission.
+    /// Fails unless the user has the permission for the whole cluster. Tenants never have.
     pub fn require(&self, permission: Permission) -> Result<()> {
+        if self.require_own(permission)?.tenant().is_some() {
+            return Err(denied("a tenant sees only its own pins, names and usage; this request is about the cluster"));
+        }
+        Ok(())
+    }
+
+    /// For operations that show each user only what the result allows.
+    pub fn require_own(&self, permission: Permission) -> Result<Viewer> {
+        self.require_role(permission)?;
+        match self {
+            User::Named(login) if permission > Permission::Read && !login.rights.names.is_empty() => {
+                Err(only_publishes(&login.rights.names))
+            }
+            User::Anyone | User::Nobody | User::Named(_) => Ok(self.viewer()),
+        }
+    }
+
+    /// Fails unless the credentials allow new versions of this name. Whose name it is, is not checked here.
+    pub fn require_publisher(&self, name: &str) -> Result<()> {
+        self.require_role(Permission::Pin)?;
+        let User::Named(login) = self else { return Ok(()) };
+        let names = &login.rights.names;
+        if names.is_empty() || names.iter().any(|own| own == name) { Ok(()) } else { Err(only_publishes(names)) }
+    }
+
+    /// Fails unless the user is an administrator, or has logged in with a password or a session.
+    pub fn require_admin_or_person(&self) -> Result<()> {
+        match self {
+            User::Named(login) if !matches!(login.proof, Proof::ApiToken(_)) => login.require_contact(),
+            User::Anyone | User::Nobody | User::Named(_) => self
+                .require(Permission::Admin)
+                .map_err(|error| error.context("to manage your tokens, log in with your password instead of a token")),
+        }
+    }
+
+    pub fn is_admin(&self) -> bool {
+        match self {
+            User::Anyone => true,
+            User::Nobody => false,
+            User::Named(login) => login.rights.permission == Permission::Admin,
+        }
+    }
+
+    pub fn viewer(&self) -> Viewer {
+        match self.requester() {
+            None => Viewer::Anonymous,
+            Some(requester) if requester.is_tenant => Viewer::Tenant(requester.user),
+            Some(requester) => Viewer::User(requester.user),
+        }
+    }
+
+    /// The check with which an API refuses a request before it reads it. Each operation has a stricter one.
+    pub fn require_role(&self, permission: Permission) -> Result<()> {
         let login = match self {
             User::Anyone => return Ok(()),
             User::Nobody => return Err(Error::new(Code::Unauthenticated, "the request has no credentials")),
             User::Named(login) => login,
         };
-        if login.permission < permission {
+        let rights = &login.rights;
+        if rights.permission < permission {
             let needed = role_name(permission);
-            let own = role_name(login.permission);
+            let is_full_tenant = rights.is_tenant && rights.permission == Permission::Pin;
+            let own = if is_full_tenant { "tenant" } else { role_name(rights.permission) };
             return Err(Error::new(
                 Code::PermissionDenied,
                 format!(
@@ -147,11 +203,14 @@ impl User {
     /// Describes the user to consensus-svc, which records who owns a pin.
     pub fn requester(&self) -> Option<types::Requester> {
         let User::Named(login) = self else { return None };
-        let is_admin = login.permission == Permission::Admin;
         let name = &login.account.name;
         // Shorten names that are too long. Only `basic_auth_credentials` can contain such names.
         let end = name.floor_char_boundary(MAX_USER_BYTES);
-        Some(types::Requester { user: name[..end].to_owned(), is_admin })
+        Some(types::Requester {
+            user: name[..end].to_owned(),
+            is_admin: self.is_admin(),
+            is_tenant: login.rights.is_tenant,
+        })
     }
 
     pub(super) fn credential(&self) -> Credential {
@@ -163,6 +222,14 @@ impl User {
             },
         }
     }
+}
+
+fn denied(why: impl Into<String>) -> Error {
+    Error::new(Code::PermissionDenied, why)
+}
+
+fn only_publishes(names: &[String]) -> Error {
+    denied(format!("this token can only publish {}", names.join(", ")))
 }
 
 fn role_name(permission: Permission) -> &'static str {

@@ -9,7 +9,7 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::names::{current, holding_name};
 use pinfold_common::pin::{PinMode, known_size};
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::pin_filter::{Condition, matching_parts};
 use pinfold_common::workers::Run;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
@@ -84,11 +84,13 @@ impl<'a> Selection<'a> {
 
     /// `None` if the pin is not shared.
     fn entry(&self, pin: &Pin) -> Option<Entry> {
-        let size_bytes = known_size(pin)?;
         let is_list = pin.owners.iter().any(|owner| holding_name(owner).is_some_and(|name| self.lists.contains(name)));
-        if is_list || !self.filters.iter().all(|filter| filter.matches(pin)) {
+        if is_list {
             return None;
         }
+        // Each request counts by itself, so that no user takes a pin off the list, or widens it.
+        let (_, pin) = &matching_parts(&self.filters, pin).into_iter().min_by_key(|(_, part)| part.max_depth)?;
+        let size_bytes = known_size(pin)?;
         let cid = cid_from_bytes(&pin.cid).ok()?;
         let is_direct = PinMode::of_depth(pin.max_depth) == PinMode::Direct;
         Some(Entry { cid, size_bytes, is_direct })

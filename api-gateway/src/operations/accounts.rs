@@ -1,6 +1,7 @@
 //! Manages users and tokens. Passwords and tokens are hashed here, so that no other service ever sees them.
 
 use pinfold_common::channel::call;
+use pinfold_common::ids::shorten;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::ChangeAccountsCall;
 use pinfold_proto::consensus::change_accounts_call::Change;
@@ -20,9 +21,12 @@ impl Operations {
         Ok(self.accounts.list()?.users)
     }
 
+    /// Administrators see all tokens, and other users their own.
     pub fn tokens(&self, user: &User) -> Result<Vec<types::Token>> {
-        user.require(Permission::Admin)?;
-        Ok(self.accounts.list()?.tokens)
+        user.require_admin_or_person()?;
+        let mut tokens = self.accounts.list()?.tokens;
+        tokens.retain(|token| user.is_admin() || token.owner == user.name());
+        Ok(tokens)
     }
 
     /// Adds a user and returns its role.
@@ -30,14 +34,7 @@ impl Operations {
         user.require(Permission::Admin)?;
         let add = async {
             let password_hash = hash_password(password).await?;
-            let new = types::User {
-                name: name.clone(),
-                role,
-                password_hash,
-                created: None,
-                max_pins: None,
-                quota_bytes: None,
-            };
+            let new = types::User { name: name.clone(), role, password_hash, ..types::User::default() };
             self.change_accounts(Change::AddUser(new)).await
         };
         let added = add.await;
@@ -69,6 +66,14 @@ impl Operations {
         changed
     }
 
+    pub async fn set_access(&self, user: &User, access: types::AccessChange) -> Result<()> {
+        user.require(Permission::Admin)?;
+        let object = format!("{access:?}");
+        let changed = self.change_accounts(Change::SetAccess(access)).await;
+        audit::record(user, "set access", &object, &changed);
+        changed
+    }
+
     pub async fn remove_user(&self, user: &User, name: String) -> Result<()> {
         user.require(Permission::Admin)?;
         let removed = self.change_accounts(Change::RemoveUser(name.clone())).await;
@@ -78,20 +83,27 @@ impl Operations {
 
     /// Creates a token for the user `token.owner`, or for the caller if `owner` is empty.
     pub async fn create_token(&self, user: &User, mut token: types::Token) -> Result<ApiToken> {
-        user.require(Permission::Admin)?;
+        user.require_admin_or_person()?;
         if token.owner.is_empty() {
             token.owner = user.name().to_owned();
+        }
+        if token.owner != user.name() {
+            user.require(Permission::Admin)?;
         }
         let secret = ApiToken { id: random_hex::<TOKEN_ID_BYTES>()?, secret: random_hex::<TOKEN_SECRET_BYTES>()? };
         (token.id, token.secret_sha256) = (secret.id.clone(), secret.secret_sha256());
         let object = format!("{} ({}) of {}", token.id, token.name, token.owner);
-        let created = self.change_accounts(Change::AddToken(token)).await;
+        let change = if user.is_admin() { Change::AddToken(token) } else { Change::AddOwnToken(token) };
+        let created = self.change_accounts(change).await;
         audit::record(user, "create token", &object, &created);
         created.map(|()| secret)
     }
 
     pub async fn revoke_token(&self, user: &User, id: String) -> Result<()> {
-        user.require(Permission::Admin)?;
+        user.require_admin_or_person()?;
+        if !user.is_admin() && self.tokens(user)?.iter().all(|token| token.id != id) {
+            return Err(Error::not_found(format!("there is no token {:?}", shorten(&id))));
+        }
         let revoked = self.change_accounts(Change::RemoveToken(id.clone())).await;
         audit::record(user, "revoke token", &id, &revoked);
         revoked

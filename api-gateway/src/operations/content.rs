@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
 use ipfs_unixfs::content::{BlockSource, Resolved, resolve};
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use pinfold_proto::types::Providers;
 use super::ipfs_path::content_path;
 use super::{Operations, Permission};
 use crate::auth::User;
-use crate::cluster::fanout::{self, FoundBlock};
+use crate::cluster::fanout;
 use crate::cluster::{Cluster, RESOLVE_DEADLINE};
 
 /// Reads blocks from all peers of the cluster.
@@ -58,16 +58,17 @@ impl BlockSource for ClusterBlocks {
 impl Operations {
     /// Streams blocks from one peer that has at least the first of them. The stream may end before the last block. To
     /// get the remaining blocks, call this function again. `first_peer` is the peer to ask before all others, by
-    /// default the gateway's own.
+    /// default the gateway's own. Tenants do not learn which peer has the blocks.
     pub async fn read_blocks(
         &self,
         user: &User,
         cids: Vec<Cid>,
         first_peer: Option<PeerId>,
         root: Option<Cid>,
-    ) -> Result<BoxStream<'static, Result<FoundBlock>>> {
-        user.require(Permission::Read)?;
-        fanout::read_blocks(&self.cluster, cids, first_peer.unwrap_or(self.cluster.own), root).await
+    ) -> Result<BoxStream<'static, Result<(Option<PeerId>, Verified)>>> {
+        let is_tenant = user.require_own(Permission::Read)?.tenant().is_some();
+        let found = fanout::read_blocks(&self.cluster, cids, first_peer.unwrap_or(self.cluster.own), root).await?;
+        Ok(found.map_ok(move |(peer, block)| (Some(peer).filter(|_| !is_tenant), block)).boxed())
     }
 
     /// Asks delegated routers and the DHT who provides a CID.
@@ -81,7 +82,7 @@ impl Operations {
     /// Returns a source of blocks from all peers, for reading files and directories. A block counts towards `memory`
     /// while it is in use.
     pub fn blocks(&self, user: &User, memory: ReaderMemory) -> Result<ClusterBlocks> {
-        user.require(Permission::Read)?;
+        user.require_own(Permission::Read)?;
         let holder = Arc::new(Mutex::new(self.cluster.own));
         Ok(ClusterBlocks { cluster: self.cluster.clone(), holder, root: Arc::default(), memory })
     }

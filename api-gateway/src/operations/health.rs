@@ -79,9 +79,10 @@ impl Operations {
         Ok(summarize(&self.cluster.view(), counted, reported, &held))
     }
 
-    /// Returns the CIDs of the pins in one of these groups. If there are more than 10,000, some are missing.
+    /// Returns the CIDs of the pins in one of these groups. If there are more than 10,000, some are missing. The result
+    /// is a condition for a search, which hides the pins of others from a tenant.
     pub async fn short_pins(&self, user: &User, shortage: Shortage) -> Result<BTreeSet<Vec<u8>>> {
-        user.require(Permission::Read)?;
+        user.require_own(Permission::Read)?;
         let mut pins = self.cluster.pins();
         let listed = pins.replication(ReplicationCall { list: true });
         let reply = call("list the pins with too few copies", COUNT_DEADLINE, listed).await?;

@@ -1,4 +1,7 @@
 //! The use cases of the public APIs, one function each. Every function checks the user's permission first.
+//!
+//! `User::require` refuses tenants. A function that serves them calls `User::require_own` instead, and passes its results
+//! through the viewer that this returns; see [`privacy`].
 
 mod accounts;
 pub mod add;
@@ -11,14 +14,18 @@ mod maintenance;
 mod names;
 mod node;
 mod objects;
+mod own_pins;
 mod peers;
+mod pin_list;
 mod pins;
+mod privacy;
 mod removals;
 mod restore;
 mod search;
 mod status;
 mod usage;
 mod wait;
+mod watch;
 mod workers;
 
 use std::sync::Arc;
@@ -38,9 +45,10 @@ pub use health::{Shortage, report_readiness};
 pub use ipfs_path::check_path;
 pub use names::DEFAULT_KEY;
 pub use objects::{ListObjects, ObjectList, ObjectStatus};
-pub use pins::{ListRequest, PinChunk};
-pub use removals::IfGone;
+pub use pin_list::{ListRequest, PinChunk};
+pub use removals::{ChangedPin, IfGone, Listed};
 pub use search::SearchPage;
+pub use status::Statuses;
 pub use wait::MAX_WAIT;
 
 #[derive(Clone)]

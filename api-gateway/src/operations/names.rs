@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::add::AddParams;
 use super::add::version::{self, Piece};
-use super::{MAX_WAIT, Operations, Permission, audit};
+use super::{MAX_WAIT, Operations, Permission, audit, privacy};
 use crate::auth::User;
 use crate::cluster::RESOLVE_DEADLINE;
 
@@ -26,20 +26,30 @@ const USER_HASH_BYTES: usize = 6;
 impl Operations {
     /// Returns all names, each with only its current version.
     pub async fn names(&self, user: &User) -> Result<Vec<Name>> {
-        user.require(Permission::Read)?;
+        let viewer = user.require_own(Permission::Read)?;
+        Ok(self.all_names().await?.into_iter().filter_map(|name| privacy::name(&viewer, name)).collect())
+    }
+
+    async fn all_names(&self) -> Result<Vec<Name>> {
         Ok(self.cluster.read_names(ReadNamesCall::default()).await?.names)
     }
 
     pub async fn name(&self, user: &User, name: &str) -> Result<Name> {
-        user.require(Permission::Read)?;
-        self.cluster.name(name, false).await
+        let viewer = user.require_own(Permission::Read)?;
+        privacy::name(&viewer, self.cluster.name(name, false).await?).ok_or_else(|| names::no_such_name(name))
     }
 
     async fn change_name(&self, user: &User, operation: &'static str, object: String, change: Change) -> Result<Name> {
-        user.require(Permission::Pin)?;
+        match &change {
+            Change::Publish(request) => user.require_publisher(&request.name)?,
+            Change::Configure(request) if only_creates(request) => user.require_publisher(&request.name)?,
+            _ => drop(user.require_own(Permission::Pin)?),
+        }
         let changed = self.cluster.change_name(user.requester(), change).await;
         audit::record(user, operation, &object, &changed);
-        changed
+        let viewer = user.viewer();
+        let changed = changed.map_err(|error| privacy::error(&viewer, error))?;
+        Ok(privacy::name(&viewer, changed).unwrap_or_default())
     }
 
     pub async fn publish(&self, user: &User, request: PublishName) -> Result<Name> {
@@ -69,8 +79,8 @@ impl Operations {
         operation: &'static str,
         may_end: fn(&User, &Name) -> Result<()>,
     ) -> Result<()> {
-        user.require(Permission::Pin)?;
-        let allowed = match self.cluster.name(name, false).await {
+        user.require_own(Permission::Pin)?;
+        let allowed = match self.name(user, name).await {
             Ok(name) => may_end(user, &name),
             Err(error) if error.code == Code::NotFound => Ok(()),
             Err(error) => return Err(error),
@@ -83,6 +93,9 @@ impl Operations {
 
     pub async fn remove_name(&self, user: &User, name: &str) -> Result<()> {
         names::check_name(name)?;
+        if user.viewer().tenant().is_some() {
+            self.name(user, name).await?;
+        }
         let may_end = |user: &User, name: &Name| may_end_key(user, name).and_then(|()| may_end_domains(user, name));
         self.check_may_end(user, name, "remove a name", may_end).await?;
         self.change_name(user, "remove a name", name.to_owned(), Change::Remove(name.to_owned())).await?;
@@ -92,7 +105,8 @@ impl Operations {
     /// Returns the name that stands for Kubo's default key. Administrators share one, and each other user has their own.
     /// Whoever owns the name `self` keeps it.
     pub async fn default_key(&self, user: &User) -> Result<String> {
-        let owner = self.names(user).await?.into_iter().find(|name| name.name == DEFAULT_KEY).map(|name| name.owner);
+        user.require_own(Permission::Read)?;
+        let owner = self.all_names().await?.into_iter().find(|name| name.name == DEFAULT_KEY).map(|name| name.owner);
         let accounts = self.accounts.list()?.users;
         let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
         let is_shared = owner.as_deref().is_none_or(|owner| !is_restricted(owner)) && !is_restricted(user.name());
@@ -105,8 +119,9 @@ impl Operations {
     }
 
     pub async fn export_key(&self, user: &User, name: &str) -> Result<Vec<u8>> {
-        user.require(Permission::Pin)?;
-        let name = self.cluster.name(name, true).await?;
+        let viewer = user.require_own(Permission::Pin)?;
+        let name =
+            privacy::name(&viewer, self.cluster.name(name, true).await?).ok_or_else(|| names::no_such_name(name))?;
         let key = match may_touch_key(user, &name) {
             Err(error) => Err(error),
             Ok(()) if name.key.is_empty() => Err(Error::not_found(format!("the name {} has no key", name.name))),
@@ -172,13 +187,14 @@ impl Operations {
         pieces: impl Stream<Item = Result<Piece>>,
     ) -> Result<Name> {
         let params = self.version_params(user, &request).await?;
-        let root = version::store(&self.uploads.for_next_upload(user), &params, pieces).await?;
+        let root = version::store(&self.uploads.for_next_upload(user), &params, pieces).await;
+        let root = root.map_err(|error| privacy::error(&user.viewer(), error))?;
         self.publish_upload(user, request, &root).await
     }
 
     /// Waits until the pending version of a name is no longer pending, but not longer than `limit`. Fails if another
     /// version has taken its place.
-    pub async fn until_moved(&self, mut name: Name, limit: Duration) -> Result<Name> {
+    pub async fn until_moved(&self, user: &User, mut name: Name, limit: Duration) -> Result<Name> {
         let deadline = Instant::now() + limit.min(MAX_WAIT);
         let mut known_stamp = None;
         let Some(awaited) = name.pending.clone() else { return Ok(name) };
@@ -187,7 +203,7 @@ impl Operations {
             let Ok(reply) = timeout_at(deadline, self.cluster.read_names(request)).await else { break };
             let mut reply = reply?;
             known_stamp = Some(reply.stamp);
-            if let Some(changed) = reply.names.pop() {
+            if let Some(changed) = reply.names.pop().and_then(|name| privacy::name(&user.viewer(), name)) {
                 name = changed;
             }
         }
@@ -197,7 +213,9 @@ impl Operations {
     /// Resolves a path that begins with `/ipns/`. The names of this cluster need no look-up.
     pub async fn look_up(&self, user: &User, path: &str) -> Result<String> {
         let path = names::parse_followed(path)?;
-        for name in self.names(user).await?.iter().filter(|name| !name.versions.is_empty()) {
+        user.require_own(Permission::Read)?;
+        // What a name points to is public.
+        for name in self.all_names().await?.iter().filter(|name| !name.versions.is_empty()) {
             if let Some(below) = text::link(name).and_then(|link| path.strip_prefix(&link)) {
                 return Ok(format!("/ipfs/{}{below}", text::cid(current(name))));
             }
@@ -206,6 +224,16 @@ impl Operations {
             call("resolve the name", RESOLVE_DEADLINE, self.cluster.node().look_up(ResolveCall { path })).await?;
         Ok(reply.path)
     }
+}
+
+/// Whether a request sets nothing, and only makes sure that the name exists.
+fn only_creates(request: &ConfigureName) -> bool {
+    *request == ConfigureName { name: request.name.clone(), existence: request.existence, ..ConfigureName::default() }
+}
+
+/// Fails unless the user is an administrator, or the owner with a password.
+fn require_owner(user: &User, name: &Name) -> Result<()> {
+    if name.orphaned { user.require(Permission::Admin) } else { user.require_admin_or_self(&name.owner) }
 }
 
 /// A followed name has no key.
@@ -218,10 +246,10 @@ fn may_end_domains(user: &User, name: &Name) -> Result<()> {
         return Ok(());
     }
     let only = "only administrators, and the owner with a password, can remove a domain";
-    user.require_admin_or_self(&name.owner).map_err(|error| error.context(only))
+    require_owner(user, name).map_err(|error| error.context(only))
 }
 
 fn may_touch_key(user: &User, name: &Name) -> Result<()> {
     let only = "the key of a name is only for administrators, and for its owner with a password";
-    user.require_admin_or_self(&name.owner).map_err(|error| error.context(only))
+    require_owner(user, name).map_err(|error| error.context(only))
 }

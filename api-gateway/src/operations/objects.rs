@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 use pinfold_common::address::has_public_host;
 use pinfold_common::channel::call;
 use pinfold_common::pin::PinRequest;
-use pinfold_common::{Code, Error, PeerId, Result, ids, pin_object};
+use pinfold_common::viewer::part_of_user;
+use pinfold_common::{Cid, Code, Error, PeerId, Result, ids, pin_object};
 use pinfold_proto::connector::DescribeCall;
-use pinfold_proto::consensus::{CidFilter, Consistency, FindObjectsCall, FindObjectsReply, FoundObject, UnpinCall};
+use pinfold_proto::consensus::{
+    CidFilter, Consistency, FindObjectsCall, FindObjectsReply, FoundObject, PinReply, UnpinCall,
+};
 use pinfold_proto::types::{ObjectRequest, Pin, PinObject};
 
-use super::{Operations, Permission, audit};
+use super::{Operations, Permission, audit, privacy};
 use crate::auth::User;
 use crate::cluster::fanout::{Copies, Patience, Progress, copies, unfinished};
 use crate::cluster::{Directory, READ_DEADLINE};
@@ -66,7 +69,7 @@ impl Operations {
         replaced: Option<i64>,
         request_key: Vec<u8>,
     ) -> Result<ObjectStatus> {
-        user.require(Permission::Pin)?;
+        user.require_own(Permission::Pin)?;
         let object = match replaced {
             Some(replaced_id) => {
                 let replaced_cid = self.cid_to_remove(user, replaced_id, &request_key).await?;
@@ -79,17 +82,18 @@ impl Operations {
             audit::record(user, "replace pin object", &pin_object::id_text(id), &reply);
         }
         let reply = reply?;
-        self.status_of(FoundObject { object: reply.object, pin: reply.pin }, Patience::Short).await
+        let pin = reply.pin.map(|pin| Pin { revision: reply.index, ..pin });
+        self.status_of(FoundObject { object: reply.object, pin }, Patience::Short).await
     }
 
     pub async fn object(&self, user: &User, id: i64) -> Result<ObjectStatus> {
-        user.require(Permission::Read)?;
+        user.require_own(Permission::Read)?;
         let found = self.find_one(user, id).await?;
         self.status_of(found, Patience::Full).await
     }
 
     pub async fn remove_object(&self, user: &User, id: i64, request_key: Vec<u8>) -> Result<()> {
-        user.require(Permission::Pin)?;
+        user.require_own(Permission::Pin)?;
         let cid = self.cid_to_remove(user, id, &request_key).await?;
         let request_key = user.own_key(request_key);
         let requester = user.requester();
@@ -99,8 +103,41 @@ impl Operations {
         removed.map(drop)
     }
 
+    /// Removes the objects of one user for a CID. Returns the result for the last one, if there were any.
+    pub(super) async fn remove_objects_of(&self, user: &User, cid: &Cid, owner: &str) -> Result<Option<PinReply>> {
+        user.require_own(Permission::Pin)?;
+        if owner != user.name() {
+            user.require(Permission::Admin)?;
+        }
+        let filter = FindObjectsCall {
+            user: Some(owner.to_owned()),
+            cid_filter: CidFilter::Only.into(),
+            cids: vec![cid.to_bytes()],
+            limit: MAX_EXAMINED_AT_ONCE,
+            ..FindObjectsCall::default()
+        };
+        let mut last = None;
+        loop {
+            let found = self.find(filter.clone()).await?.objects;
+            if found.is_empty() {
+                return Ok(last);
+            }
+            for object in found.into_iter().filter_map(|found| found.object) {
+                let call = UnpinCall {
+                    cid: object.cid,
+                    requester: user.requester(),
+                    object: object.id,
+                    ..UnpinCall::default()
+                };
+                let removed = self.cluster.unpin(call).await;
+                audit::record(user, "remove pin object", &pin_object::id_text(object.id), &removed);
+                last = Some(removed?);
+            }
+        }
+    }
+
     pub async fn list_objects(&self, user: &User, request: ListObjects) -> Result<ObjectList> {
-        user.require(Permission::Read)?;
+        user.require_own(Permission::Read)?;
         let ListObjects { filter, progress } = request;
         let filter = FindObjectsCall { user: visible_user(user), count: true, ..filter };
         if Progress::ALL.iter().all(|one| progress.contains(one)) {
@@ -194,7 +231,13 @@ impl Operations {
     async fn examine(&self, found: Vec<FoundObject>, patience: Patience) -> Vec<Examined> {
         let (objects, pins): (Vec<PinObject>, Vec<Pin>) =
             found.into_iter().filter_map(|found| found.object.zip(found.pin)).unzip();
-        let copies = copies(&self.cluster, &pins, patience).await;
+        // An object is pinned when it has the copies that its own user has asked for.
+        let own_part = |(object, pin): (&PinObject, Pin)| part_of_user(&pin, &object.user).unwrap_or(pin);
+        let pins: Vec<Pin> = objects.iter().zip(pins).map(own_part).collect();
+        let mut copies = copies(&self.cluster, &pins, patience).await;
+        for (copies, object) in copies.iter_mut().zip(&objects) {
+            copies.explanation = privacy::without_other_users(&copies.explanation, &object.user);
+        }
         let examined = objects.into_iter().zip(pins).zip(copies);
         examined.map(|((object, pin), copies)| Examined { object, pin, copies }).collect()
     }

@@ -26,6 +26,17 @@ impl Operations {
         Ok(self.cluster.view())
     }
 
+    /// The number of peers that store content. `None` for a tenant.
+    pub fn storing_peers(&self, user: &User) -> Option<usize> {
+        Some(self.members(user).ok()?.peerset.storing().count())
+    }
+
+    /// The URL on which the IPFS gateway of this peer listens; empty if there is none.
+    pub async fn gateway_url(&self, user: &User) -> Result<String> {
+        user.require_own(Permission::Read)?;
+        Ok(fanout::id(&self.cluster).await.gateway)
+    }
+
     /// This peer's own record.
     pub async fn id(&self, user: &User) -> Result<api::PeerId> {
         user.require(Permission::Read)?;

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use pinfold_common::channel::{call, explain_call};
 use pinfold_common::pin::PinRequest;
+use pinfold_common::viewer::{Viewer, part_of_user};
 use pinfold_common::{Cid, Code, Error, Result, ids};
 use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::{
-    Consistency, GetReply, ListCall, PinCall, PinManyCall, PinManyReply, PinReply, UnpinCall, pin_result,
+    Consistency, Failure, GetReply, ListCall, PinCall, PinManyCall, PinManyReply, PinReply, UnpinCall, pin_result,
 };
 use pinfold_proto::types;
 use tokio::time::timeout;
@@ -17,42 +18,22 @@ use tokio::time::timeout;
 use super::audit::{self, CidList};
 use super::ipfs_path::{IpfsPath, parse};
 use super::wait::MAX_WAIT;
-use super::{Operations, Permission};
+use super::{ListRequest, Operations, Permission, PinChunk, privacy};
 use crate::auth::User;
 use crate::cluster::{PEER_DEADLINE, READ_DEADLINE, RESOLVE_DEADLINE, pins_of};
 
 /// Maximum time that an update waits for the new content, so that the old pin is usually gone when it returns.
 const SUCCESSOR_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Selects a part of the pinset, which is listed in CID order.
-#[derive(Clone, Debug)]
-pub struct ListRequest {
-    /// List only pins after this CID; empty for all.
-    pub after: Vec<u8>,
-    /// Maximum number of pins; 0 for no limit.
-    pub limit: u64,
-    /// Values of `types.PinType`; empty for all types.
-    pub types: Vec<i32>,
-    pub consistency: Consistency,
-}
-
-/// One chunk of a pin list.
-#[derive(Clone, Debug)]
-pub struct PinChunk {
-    pub pins: Vec<types::Pin>,
-    /// Whether recent changes may be missing.
-    pub stale: bool,
-}
-
 impl Operations {
     pub async fn pin(&self, user: &User, request: PinRequest, request_key: Vec<u8>) -> Result<PinReply> {
-        user.require(Permission::Pin)?;
+        let viewer = user.require_own(Permission::Pin)?;
         let cid = request.cid;
         let request = PinRequest { requester: user.requester(), ..request };
         let call = PinCall { request: Some(request.into()), request_key: user.own_key(request_key) };
         let pinned = self.cluster.pin(call).await;
         audit::record(user, "pin", &cid, &pinned);
-        pinned
+        pinned.map(|reply| privacy::reply(&viewer, reply)).map_err(|error| privacy::error(&viewer, error))
     }
 
     pub async fn pin_many(
@@ -61,12 +42,16 @@ impl Operations {
         mut requests: Vec<types::PinRequest>,
         request_key: Vec<u8>,
     ) -> Result<PinManyReply> {
-        user.require(Permission::Pin)?;
+        let viewer = user.require_own(Permission::Pin)?;
         requests.iter_mut().for_each(|request| request.requester = user.requester());
         let cids: Vec<Vec<u8>> = requests.iter().map(|request| request.cid.clone()).collect();
         let reply = self.cluster.pin_many(PinManyCall { requests, request_key: user.own_key(request_key) }).await;
         record_each(user, &cids, &reply);
-        reply
+        let mut reply = reply?;
+        for outcome in &mut reply.results {
+            outcome.result = outcome.result.take().map(|result| shown_result(&viewer, result));
+        }
+        Ok(reply)
     }
 
     pub async fn unpin(&self, user: &User, cid: &Cid, request_key: Vec<u8>) -> Result<PinReply> {
@@ -85,7 +70,8 @@ impl Operations {
 
     async fn unpin_after(&self, user: &User, old: &Cid, new: &Cid, limit: Duration) -> Result<PinReply> {
         let (is_complete, _) = self.wait(user, new, limit).await?;
-        let is_pinned = self.cluster.get(new.to_bytes(), Consistency::Local).await?.pin.is_some();
+        let successor = self.cluster.get(new.to_bytes(), Consistency::Local).await?.pin;
+        let is_pinned = successor.is_some_and(|pin| user.is_admin() || part_of_user(&pin, user.name()).is_some());
         if !is_pinned {
             return Err(Error::rejected(format!("{new} has been unpinned in the meantime, so {old} stays pinned")));
         }
@@ -94,24 +80,45 @@ impl Operations {
     }
 
     pub(super) async fn unpin_with(&self, user: &User, cid: &Cid, call: UnpinCall) -> Result<PinReply> {
-        user.require(Permission::Pin)?;
+        let viewer = user.require_own(Permission::Pin)?;
         let request_key = user.own_key(call.request_key);
         let action = if call.purge { "purge" } else { "unpin" };
+        let object = call.owner.as_ref().map_or_else(|| cid.to_string(), |owner| format!("{cid} of {owner}"));
         let request = UnpinCall { cid: cid.to_bytes(), request_key, requester: user.requester(), ..call };
+        // A tenant gets its pin as it was, whether others keep it or not.
+        let before = match viewer.tenant() {
+            Some(_) => Some(self.get(user, cid, Consistency::Local).await?.pin),
+            None => None,
+        };
         let unpinned = self.cluster.unpin(request).await;
-        audit::record(user, action, cid, &unpinned);
-        unpinned
+        audit::record(user, action, &object, &unpinned);
+        Ok(match before {
+            Some(pin) => PinReply { pin: pin.or_else(|| Some(privacy::blank_pin(cid.to_bytes()))), ..unpinned? },
+            None => privacy::reply(&viewer, unpinned?),
+        })
     }
 
     pub async fn get(&self, user: &User, cid: &Cid, consistency: Consistency) -> Result<GetReply> {
-        user.require(Permission::Read)?;
-        self.cluster.get(cid.to_bytes(), consistency).await
+        let viewer = user.require_own(Permission::Read)?;
+        let reply = self.cluster.get(cid.to_bytes(), consistency).await?;
+        Ok(GetReply { pin: reply.pin.and_then(|pin| viewer.show(pin)), ..reply })
     }
 
     /// Lists the pinset. If it cannot be read, returns an error instead of a stream.
     pub async fn list(&self, user: &User, request: ListRequest) -> Result<BoxStream<'static, Result<PinChunk>>> {
+        let viewer = user.require_own(Permission::Read)?;
+        if let Some(tenant) = viewer.tenant() {
+            return self.list_own(tenant, request).await;
+        }
+        let shown = move |PinChunk { pins, stale }| PinChunk {
+            pins: pins.into_iter().filter_map(|pin| viewer.show(pin)).collect(),
+            stale,
+        };
+        Ok(self.list_all(request).await?.map_ok(shown).boxed())
+    }
+
+    pub(super) async fn list_all(&self, request: ListRequest) -> Result<BoxStream<'static, Result<PinChunk>>> {
         const WHAT: &str = "list the pinset";
-        user.require(Permission::Read)?;
         let ListRequest { after, limit, types, consistency } = request;
         let request =
             ListCall { after, limit, types, consistency: consistency as i32, min_index: self.cluster.min_index() };
@@ -133,7 +140,7 @@ impl Operations {
 
     /// Resolves an IPFS path to a CID. The IPFS node is needed unless the path is just a CID.
     pub async fn resolve(&self, user: &User, path: &str) -> Result<Cid> {
-        user.require(Permission::Read)?;
+        user.require_own(Permission::Read)?;
         match parse(path)? {
             IpfsPath::Root(cid) => Ok(cid),
             IpfsPath::Unresolved(path) => {
@@ -141,6 +148,16 @@ impl Operations {
                 let reply = call("resolve the path", RESOLVE_DEADLINE, node.resolve(ResolveCall { path })).await?;
                 ids::cid_from_bytes(&reply.cid)
             }
+        }
+    }
+}
+
+fn shown_result(viewer: &Viewer, result: pin_result::Result) -> pin_result::Result {
+    match result {
+        pin_result::Result::Pin(pin) => pin_result::Result::Pin(privacy::changed_pin(viewer, pin)),
+        pin_result::Result::Failure(failure) => {
+            let message = privacy::error(viewer, failure.clone().into()).message;
+            pin_result::Result::Failure(Failure { message, ..failure })
         }
     }
 }

@@ -1,21 +1,29 @@
-//! Lists removed pins, brings them back, and removes pins for good.
-
-use std::collections::HashSet;
+//! Lists removed requests, brings them back, and removes them for good. Only administrators can do the last two for
+//! other users.
 
 use pinfold_common::channel::call;
 use pinfold_common::names::payer;
 use pinfold_common::pin::{Pin, PinRequest};
+use pinfold_common::requests::{Requests, strengthen};
 use pinfold_common::time::Timestamp;
+use pinfold_common::viewer::part_of_user;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::RemovedReply;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, PinCall, PinReply, RemovalsCall, RemovalsReply, UnpinCall};
-use pinfold_proto::types::RemovedContent;
+use pinfold_proto::types::{OwnerOptions, Removal, RemovedContent};
 use pinfold_proto::{Permission, types};
 
-use super::{Operations, audit};
+use super::{Operations, audit, privacy};
 use crate::auth::User;
 use crate::cluster::{READ_DEADLINE, fanout};
+
+/// Whose removals a list has. Tenants always see only their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listed {
+    All,
+    Restorable,
+}
 
 /// What to do with a removed pin whose content no peer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,29 +32,32 @@ pub enum IfGone {
     Restore,
 }
 
-pub struct RestoredPin {
+pub struct ChangedPin {
     pub reply: PinReply,
-    /// Why the content may be missing. Empty if a peer has it.
+    /// Why restored content may be missing, or why purged content stays. Empty if there is nothing to say.
     pub warning: String,
 }
 
 impl Operations {
     /// Returns a page of removals, the newest first. `after` is empty, or `next` of the previous page.
-    pub async fn removed(&self, user: &User, after: &str) -> Result<RemovedReply> {
-        user.require(Permission::Read)?;
+    pub async fn removed(&self, user: &User, listed: Listed, after: &str) -> Result<RemovedReply> {
+        let viewer = user.require_own(Permission::Read)?;
         let before = if after.is_empty() {
             0
         } else {
             after.parse().map_err(|_| Error::invalid("after: not a value of `next`"))?
         };
-        let RemovalsReply { removals, next } = self.removals(Selection::Before(before)).await?;
+        let is_only_own = viewer.tenant().is_some() || (listed == Listed::Restorable && !user.is_admin());
+        let owner = is_only_own.then(|| user.name());
+        let RemovalsReply { removals, next } = self.removals(user, Selection::Before(before), owner).await?;
+        let removals = removals.into_iter().map(|removal| privacy::removal(&viewer, removal)).collect();
         let next = if next == 0 { String::new() } else { next.to_string() };
         Ok(RemovedReply { removals, next, contents: Vec::new() })
     }
 
     /// Like [`Operations::removed`], but also asks the peers what has become of the content.
-    pub async fn removed_with_content(&self, user: &User, after: &str) -> Result<RemovedReply> {
-        let page = self.removed(user, after).await?;
+    pub async fn removed_with_content(&self, user: &User, listed: Listed, after: &str) -> Result<RemovedReply> {
+        let page = self.removed(user, listed, after).await?;
         let remainders = fanout::remainders(&self.cluster, &page.removals).await;
         Ok(RemovedReply {
             contents: remainders.into_iter().map(|remainder| remainder.content.into()).collect(),
@@ -54,43 +65,85 @@ impl Operations {
         })
     }
 
-    /// Returns the last removal of a CID that is not pinned.
-    pub async fn removal(&self, user: &User, cid: &Cid) -> Result<Option<types::Removal>> {
-        user.require(Permission::Read)?;
-        Ok(self.removals(Selection::Cid(cid.to_bytes())).await?.removals.pop())
+    /// Returns the last removal of a CID, and rather one of the user's own than that of somebody else.
+    pub async fn removal(&self, user: &User, cid: &Cid) -> Result<Option<Removal>> {
+        let viewer = user.require_own(Permission::Read)?;
+        let mut removals = self.removals(user, Selection::Cid(cid.to_bytes()), viewer.tenant()).await?.removals;
+        removals.sort_by_key(|removal| !user.is_admin() && payer(&removal.owner) != user.name());
+        Ok(removals.into_iter().next().map(|removal| privacy::removal(&viewer, removal)))
     }
 
-    async fn removals(&self, selection: Selection) -> Result<RemovalsReply> {
-        let request = RemovalsCall { selection: Some(selection), min_index: self.cluster.min_index() };
+    /// The own removals of a user begin with the account, because an earlier user may have had the same name.
+    async fn removals(&self, user: &User, selection: Selection, owner: Option<&str>) -> Result<RemovalsReply> {
+        let is_only_own = !user.is_admin() && owner == Some(user.name());
+        let request = RemovalsCall {
+            selection: Some(selection),
+            min_index: self.cluster.min_index(),
+            user: owner.map(str::to_owned),
+            since_seconds: if is_only_own { self.created_seconds(user) } else { 0 },
+        };
         call("list the removed pins", READ_DEADLINE, self.cluster.pins().removals(request)).await
     }
 
-    /// Pins a removed pin again. An administrator gives it back to its owners; anybody else becomes its owner. Changes
-    /// nothing if the CID is pinned.
-    pub async fn restore(&self, user: &User, cid: &Cid, if_gone: IfGone) -> Result<RestoredPin> {
-        user.require(Permission::Pin)?;
-        let restored = self.restore_if_removed(user, cid, if_gone).await;
-        audit::record(user, "restore", cid, &restored);
-        restored
+    fn created_seconds(&self, user: &User) -> i64 {
+        let Some(directory) = self.accounts.current() else { return 0 };
+        let account = directory.accounts.users.iter().find(|account| account.name == user.name());
+        account.and_then(|account| account.created).map_or(0, |time| time.seconds)
     }
 
-    async fn restore_if_removed(&self, user: &User, cid: &Cid, if_gone: IfGone) -> Result<RestoredPin> {
-        let Some(removal) = self.removal(user, cid).await? else {
-            let current = self.get(user, cid, Consistency::Local).await?;
-            let unknown = || {
-                Error::not_found(
-                    "no pin with this CID has been removed in the last 30 days; see `ctl pin ls --removed`",
-                )
-            };
-            let pin = Some(current.pin.ok_or_else(unknown)?);
-            let reply = PinReply { pin, index: current.index, ..PinReply::default() };
-            return Ok(RestoredPin { reply, warning: String::new() });
-        };
-        if removal.purged {
-            return Err(Error::rejected("the pin has been purged, so it cannot be restored"));
+    /// Returns the removals that a restore or a purge is about, the newest first. Without an owner, these are the
+    /// user's own, or for an administrator the last ones of a CID that is not pinned.
+    async fn chosen_removals(
+        &self,
+        user: &User,
+        cid: &Cid,
+        owner: Option<&str>,
+        is_pinned: bool,
+    ) -> Result<Vec<Removal>> {
+        if owner.is_some_and(|owner| owner != user.name()) {
+            user.require(Permission::Admin)?;
         }
-        let remainder =
-            fanout::remainders(&self.cluster, std::slice::from_ref(&removal)).await.pop().unwrap_or_default();
+        let owner = owner.or((is_pinned || !user.is_admin()).then(|| user.name()));
+        let mut removals = self.removals(user, Selection::Cid(cid.to_bytes()), owner).await?.removals;
+        if owner.is_none() {
+            let last = removals.first().map(|removal| removal.index);
+            removals.retain(|removal| Some(removal.index) == last);
+        }
+        Ok(removals)
+    }
+
+    /// Brings back removed requests. Changes nothing if their user has pinned the CID again.
+    pub async fn restore(&self, user: &User, cid: &Cid, owner: Option<&str>, if_gone: IfGone) -> Result<ChangedPin> {
+        let viewer = user.require_own(Permission::Pin)?;
+        let restored = self.restore_if_removed(user, cid, owner, if_gone).await;
+        audit::record(user, "restore", cid, &restored);
+        let ChangedPin { reply, warning } = restored.map_err(|error| privacy::error(&viewer, error))?;
+        Ok(ChangedPin { reply: privacy::reply(&viewer, reply), warning })
+    }
+
+    async fn restore_if_removed(
+        &self,
+        user: &User,
+        cid: &Cid,
+        owner: Option<&str>,
+        if_gone: IfGone,
+    ) -> Result<ChangedPin> {
+        let current = self.cluster.get(cid.to_bytes(), Consistency::Local).await?;
+        let mut removals = self.chosen_removals(user, cid, owner, current.pin.is_some()).await?;
+        if removals.is_empty() {
+            let is_back = |pin: &types::Pin| {
+                (user.is_admin() && owner.is_none()) || part_of_user(pin, owner.unwrap_or(user.name())).is_some()
+            };
+            let pin = Some(current.pin.filter(is_back).ok_or_else(|| not_removed(user, owner))?);
+            let reply = PinReply { pin, index: current.index, ..PinReply::default() };
+            return Ok(ChangedPin { reply, warning: String::new() });
+        }
+        removals.retain(|removal| !removal.purged);
+        let pin = revived(&removals, user.name(), Timestamp::now())
+            .ok_or_else(|| Error::rejected("the pin has been purged, so it cannot be restored"))?;
+
+        let whole = Removal { pin: Some(pin.clone()), ..removals.swap_remove(0) };
+        let remainder = fanout::remainders(&self.cluster, &[whole]).await.pop().unwrap_or_default();
         let warning = match (remainder.content, if_gone) {
             (RemovedContent::Present, _) => String::new(),
             (RemovedContent::Unknown, _) => {
@@ -108,24 +161,19 @@ impl Operations {
             }
         };
 
-        let mut pin = removal.pin.unwrap_or_default();
-        if user.require(Permission::Admin).is_err() {
-            pin.owners.clear();
-            pin.owner_options.clear();
-        }
-        Ok(RestoredPin { reply: self.pin_again(pin, user.requester()).await?, warning })
+        Ok(ChangedPin { reply: self.pin_again(pin, user.requester()).await?, warning })
     }
 
     /// Quotas apply only if the requester is not an administrator.
-    async fn pin_again(&self, removed: types::Pin, requester: Option<types::Requester>) -> Result<PinReply> {
-        let heir = requester.as_ref().map_or("", |requester| requester.user.as_str());
-        let pin = revived(Pin::try_from(removed)?, heir, Timestamp::now());
+    async fn pin_again(&self, revived: types::Pin, requester: Option<types::Requester>) -> Result<PinReply> {
+        let pin = Pin::try_from(revived)?;
         let request = PinRequest {
             max_depth: pin.max_depth,
             options: pin.options.clone(),
             // These peers probably still have the blocks.
             user_allocations: pin.allocations.clone(),
             requester,
+            is_undo: true,
             ..PinRequest::new(pin.cid)
         };
         let saved = Some(Box::new(pin.into()));
@@ -133,65 +181,109 @@ impl Operations {
         self.cluster.pin(PinCall { request: Some(request.into()), request_key: Vec::new() }).await
     }
 
-    /// Unpins a CID, and has its content deleted at once. Its owners may also purge a pin that is removed already.
-    pub async fn purge(&self, user: &User, cid: &Cid, request_key: Vec<u8>) -> Result<PinReply> {
-        let call = UnpinCall { request_key, purge: true, ..UnpinCall::default() };
-        let error = match self.unpin_with(user, cid, call).await {
-            Err(error) if error.code == Code::NotFound => error,
-            purged => return purged,
+    /// Unpins a CID, and has its content deleted at once, unless other users need it or can restore it. Also works for a
+    /// request that is removed already. Without an owner, an administrator purges the CID for all users.
+    pub async fn purge(&self, user: &User, cid: &Cid, owner: Option<&str>, request_key: Vec<u8>) -> Result<ChangedPin> {
+        let call = UnpinCall { purge: true, owner: owner.map(str::to_owned), ..UnpinCall::default() };
+        let reply = match self.unpin_with(user, cid, UnpinCall { request_key, ..call.clone() }).await {
+            Err(error) if [Code::NotFound, Code::PermissionDenied].contains(&error.code) => {
+                if !self.bring_back_to_purge(user, cid, owner).await? {
+                    return Err(error);
+                }
+                self.unpin_with(user, cid, call).await?
+            }
+            purged => purged?,
         };
-        let Some(removal) = self.removal(user, cid).await?.filter(|removal| !removal.purged) else { return Err(error) };
+        let of_others = match user.viewer().tenant() {
+            None => self.removals(user, Selection::Cid(cid.to_bytes()), None).await.unwrap_or_default().removals,
+            Some(_) => Vec::new(),
+        };
+        let stays = of_others.iter().any(|removal| !removal.purged);
+        let warning =
+            if stays { "the content is not deleted yet, because other users can still restore it" } else { "" };
+        Ok(ChangedPin { reply, warning: warning.to_owned() })
+    }
 
-        // Otherwise, anybody could take away the chance of others to undo their mistake.
-        let pin = removal.pin.unwrap_or_default();
-        // Pins of the Pinning Service API have no owners.
-        let is_own = if pin.owners.is_empty() {
-            removal.user == user.name()
+    /// Only a request that exists can be purged. Returns false if there is none to bring back.
+    async fn bring_back_to_purge(&self, user: &User, cid: &Cid, owner: Option<&str>) -> Result<bool> {
+        user.require_own(Permission::Pin)?;
+        let is_pinned = self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin.is_some();
+        let mut removals = if user.is_admin() && owner.is_none() && !is_pinned {
+            self.removals(user, Selection::Cid(cid.to_bytes()), None).await?.removals
         } else {
-            pin.owners.iter().all(|owner| payer(owner) == user.name())
+            self.chosen_removals(user, cid, owner, is_pinned).await?
         };
-        if !is_own {
-            user.require(Permission::Admin)?;
-        }
+        removals.retain(|removal| !removal.purged);
+        let Some(pin) = revived(&removals, user.name(), Timestamp::now()) else { return Ok(false) };
 
-        // Only a pin can be purged. It exists only for a moment, so no quota applies.
+        // The request exists only for a moment, so no quota applies.
         let requester = user.requester().map(|requester| types::Requester { is_admin: true, ..requester });
-        let without_owners = types::Pin { owners: Vec::new(), owner_options: Vec::new(), ..pin };
-        let restored = self.pin_again(without_owners, requester).await;
+        let restored = self.pin_again(pin, requester).await;
         audit::record(user, "restore", cid, &restored);
-        restored?;
-        self.unpin_with(user, cid, UnpinCall { purge: true, ..UnpinCall::default() }).await
+        restored.map(|_| true)
+    }
+
+    /// Removes all requests of one user for a CID, including the user's pin objects.
+    pub async fn unpin_for(&self, user: &User, cid: &Cid, owner: &str, call: UnpinCall) -> Result<ChangedPin> {
+        let with_objects = self.remove_objects_of(user, cid, owner).await?;
+        let removed = if call.purge {
+            self.purge(user, cid, Some(owner), call.request_key).await
+        } else {
+            let call = UnpinCall { owner: Some(owner.to_owned()), ..call };
+            self.unpin_with(user, cid, call).await.map(|reply| ChangedPin { reply, warning: String::new() })
+        };
+        match (removed, with_objects) {
+            (Err(error), Some(reply)) if error.code == Code::NotFound => {
+                Ok(ChangedPin { reply: privacy::reply(&user.viewer(), reply), warning: String::new() })
+            }
+            (removed, _) => removed,
+        }
     }
 }
 
-/// Returns a removed pin as it comes back. What belonged to nobody goes to `heir`.
-fn revived(mut pin: Pin, heir: &str, now: Timestamp) -> Pin {
-    // An old version of a name goes to the user, because the name no longer needs it.
-    let owner_of = |owner: &str| match payer(owner) {
-        "" => heir.to_owned(),
-        user => user.to_owned(),
+fn not_removed(user: &User, owner: Option<&str>) -> Error {
+    let pin = match owner {
+        Some(owner) if owner != user.name() => format!("pin of {owner}"),
+        None if user.is_admin() => "pin".to_owned(),
+        Some(_) | None => "pin of yours".to_owned(),
     };
-    let all: Vec<String> = pin.owners.iter().map(|owner| owner_of(owner)).collect();
-    // A user with several requests gets the options of the pin, which satisfy all of them.
-    let has_one_request = |user: &str| all.iter().filter(|owner| *owner == user).count() == 1;
-    for entry in &mut pin.owner_options {
-        entry.user = owner_of(&entry.user);
-    }
-    pin.owner_options.retain(|entry| !entry.for_objects && has_one_request(&entry.user));
+    Error::not_found(format!("no {pin} with this CID has been removed in the last 30 days; see `ctl pin ls --removed`"))
+}
 
-    let mut seen = HashSet::new();
-    pin.owners = all.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
-    if pin.owners.iter().all(String::is_empty) {
-        pin.owners = if heir.is_empty() { Vec::new() } else { vec![heir.to_owned()] };
-        pin.owner_options.clear();
-    }
-
-    if pin.options.expire_at != Timestamp::default() && pin.options.expire_at <= now {
-        pin.options.expire_at = Timestamp::default();
-        for entry in &mut pin.owner_options {
-            entry.expire_at_seconds = 0;
+/// Returns the pin that these removals of one CID come back as, or `None` if there are none. Each user gets one plain
+/// request, also for pin objects and for the versions of names. What belonged to nobody goes to `heir`.
+fn revived(removals: &[Removal], heir: &str, now: Timestamp) -> Option<types::Pin> {
+    let mut requests = Requests::default();
+    // The labels of a user's own request come before those of names and pin objects.
+    let mut sorted: Vec<&Removal> = removals.iter().rev().collect();
+    sorted.sort_by_key(|removal| removal.for_objects || payer(&removal.owner) != removal.owner);
+    for removal in sorted {
+        let user = Some(payer(&removal.owner)).filter(|user| !user.is_empty()).unwrap_or(heir);
+        for removed in removal.pin.iter().flat_map(|pin| Requests::of(pin).0) {
+            let request = plain_request(removed, user, now);
+            match requests.0.iter_mut().find(|known| known.user == user) {
+                Some(known) => strengthen(known, &request),
+                None => requests.0.push(request),
+            }
         }
     }
-    pin.options.pin_update = None;
-    pin
+
+    // A recursive pin knows most about the content.
+    let widest = removals.iter().filter_map(|removal| removal.pin.as_ref()).min_by_key(|pin| pin.max_depth)?;
+    Some(requests.part_of(widest))
+}
+
+fn plain_request(removed: OwnerOptions, user: &str, now: Timestamp) -> OwnerOptions {
+    let has_expired = removed.expire_at_seconds <= now.seconds;
+    OwnerOptions {
+        user: user.to_owned(),
+        replication_factor_min: removed.replication_factor_min,
+        replication_factor_max: removed.replication_factor_max,
+        max_depth: removed.max_depth,
+        expire_at_seconds: if has_expired { 0 } else { removed.expire_at_seconds },
+        labels: removed.labels.map(|labels| types::Labels { pin_update: Vec::new(), ..labels }),
+        changed_seconds: removed.changed_seconds,
+        chosen_peers: removed.chosen_peers,
+        ..OwnerOptions::default()
+    }
 }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use pinfold_common::status::TrackerStatus;
+use pinfold_common::viewer::part_of_user;
 use pinfold_common::{Cid, Result};
-use pinfold_proto::consensus::Consistency;
 use pinfold_proto::{api, types};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{Operations, Permission};
+use super::status::Found;
+use super::{Operations, Permission, privacy};
 use crate::auth::User;
 use crate::cluster::fanout::{Asked, Scope, status_one};
 
@@ -21,26 +22,31 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_secs(2);
 
 impl Operations {
-    /// Waits until a pin has enough copies. If the CID is not in the pinset, waits until no peer has a copy. Returns
-    /// whether this happened within `limit`, and the last status.
+    /// Waits until a pin has the copies that the user has asked for. If the CID is not in the pinset, waits until no peer
+    /// has a copy. Returns whether this happened within `limit`, and the last status.
     pub async fn wait(&self, user: &User, cid: &Cid, limit: Duration) -> Result<(bool, api::GlobalPinInfo)> {
-        user.require(Permission::Read)?;
+        let viewer = user.require_own(Permission::Read)?;
         let deadline = Instant::now() + limit.min(MAX_WAIT);
         let mut interval = MIN_INTERVAL;
         let mut last = api::GlobalPinInfo { cid: cid.to_bytes(), ..api::GlobalPinInfo::default() };
         loop {
-            let pin = self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin;
+            let pin = match self.look_for(&viewer, cid).await? {
+                Found::Pin(pin) => Some(*pin),
+                Found::Nothing => None,
+                Found::Hidden => return Ok((true, api::GlobalPinInfo { cid: cid.to_bytes(), ..Default::default() })),
+            };
             // After a pin has been removed, ask all peers, because any of them may still have a copy.
             let asked = if pin.is_some() { Asked::Holders } else { Asked::Everyone };
-            let asking = status_one(&self.cluster, cid, Scope::AllPeers, asked);
+            let asking = status_one(&self.cluster, cid, pin.clone(), Scope::AllPeers, asked);
             let Ok(answer) = timeout_at(deadline + GRACE, asking).await else { return Ok((false, last)) };
             let status = answer?;
             let statuses: Vec<TrackerStatus> =
                 status.peers.iter().map(|peer| TrackerStatus::from_proto(peer.status)).collect();
             let is_complete = match &pin {
-                Some(pin) => has_enough_copies(pin, &statuses),
+                Some(pin) => has_enough_copies(part_of_user(pin, user.name()).as_ref().unwrap_or(pin), &statuses),
                 None => has_no_copy(&statuses),
             };
+            let status = privacy::status(&viewer, pin.as_ref(), status);
             let now = Instant::now();
             if is_complete || now >= deadline {
                 return Ok((is_complete, status));

@@ -7,9 +7,9 @@ use pinfold_common::peerset::{PeerInfo, PeerState};
 use pinfold_common::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::TrackerStatusCall;
-use pinfold_proto::types;
+use pinfold_proto::{api, types};
 
-use super::{Patience, Scope, is_former_holder, is_holder, storing};
+use super::{Patience, Scope, error_entry, is_former_holder, is_holder, storing, tracker_entry};
 use crate::cluster::Cluster;
 
 /// Maximum number of peers that an explanation names.
@@ -56,6 +56,30 @@ pub async fn copies(cluster: &Cluster, pins: &[types::Pin], patience: Patience) 
             assess(pin, &holders)
         })
         .collect()
+}
+
+/// Returns the status of each of these pins (at most 1000) on its holders, as of the log index `min_index`.
+pub async fn status_on_holders(
+    cluster: &Cluster,
+    pins: &[types::Pin],
+    scope: Scope,
+    min_index: u64,
+) -> Vec<Vec<api::PeerStatus>> {
+    let members = storing(&cluster.view(), cluster.own, scope);
+    let asking = join_all(members.iter().map(|peer| infos(cluster, peer, pins, min_index, Patience::Full)));
+    let (answers, directory) = tokio::join!(asking, cluster.directory());
+    let entries = |pin: &types::Pin| {
+        let holders = members.iter().zip(&answers).filter(|(peer, _)| is_holder(pin, &peer.peer_id.to_bytes()));
+        let entry = |(peer, answer): (&PeerInfo, &Option<HashMap<Vec<u8>, types::PinInfo>>)| match answer
+            .as_ref()
+            .and_then(|infos| infos.get(&pin.cid))
+        {
+            Some(info) => tracker_entry(&peer.peer_id, info, &directory),
+            None => error_entry(&peer.peer_id, "the peer does not respond", Timestamp::now(), &directory),
+        };
+        holders.map(entry).collect()
+    };
+    pins.iter().map(entries).collect()
 }
 
 /// Asks one peer about the pins that it holds. Returns `None` if it does not answer.

@@ -14,6 +14,7 @@ use pinfold_common::channel::explain_call;
 use pinfold_common::peerset::PeerInfo;
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::time::Timestamp;
+use pinfold_common::viewer::Viewer;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::{RecoverAllCall, StatusAllCall};
 use pinfold_proto::consensus::ListCall;
@@ -101,12 +102,14 @@ pub struct Listing {
     peers: Vec<PeerStream>,
     directory: Arc<Directory>,
     filter: Filter,
+    /// Whose labels the items have. Tenants have lists of their own.
+    viewer: Viewer,
     /// Number of items until the limit is reached.
     remaining: u64,
 }
 
 /// Lists the status of the selected pins.
-pub async fn status_all(cluster: &Cluster, request: ListingRequest) -> Listing {
+pub async fn status_all(cluster: &Cluster, request: ListingRequest, viewer: Viewer) -> Listing {
     let min_index = cluster.min_index();
     let members = storing(&cluster.view(), cluster.own, request.scope);
     let peers = members.iter().map(|peer| {
@@ -124,11 +127,11 @@ pub async fn status_all(cluster: &Cluster, request: ListingRequest) -> Listing {
         BufferedStream::new(chunks(open, pins_of))
     });
     let remaining = if request.limit == 0 { u64::MAX } else { request.limit };
-    Listing { pinset, peers, directory: cluster.directory().await, filter: request.filter, remaining }
+    Listing { pinset, peers, directory: cluster.directory().await, filter: request.filter, viewer, remaining }
 }
 
 /// Retries all failed attempts to pin or unpin content, and lists the pins concerned.
-pub async fn recover_all(cluster: &Cluster, scope: Scope) -> Listing {
+pub async fn recover_all(cluster: &Cluster, scope: Scope, viewer: Viewer) -> Listing {
     let members = storing(&cluster.view(), cluster.own, scope);
     let peers = members.iter().map(|peer| {
         let mut tracker = cluster.streams().tracker(peer);
@@ -137,7 +140,14 @@ pub async fn recover_all(cluster: &Cluster, scope: Scope) -> Listing {
         peer_stream(peer, chunks)
     });
     let peers = peers.collect();
-    Listing { pinset: None, peers, directory: cluster.directory().await, filter: Filter::ALL, remaining: u64::MAX }
+    Listing {
+        pinset: None,
+        peers,
+        directory: cluster.directory().await,
+        filter: Filter::ALL,
+        viewer,
+        remaining: u64::MAX,
+    }
 }
 
 fn peer_stream(peer: &PeerInfo, chunks: Chunks<types::PinInfo>) -> PeerStream {
@@ -164,9 +174,14 @@ where
 }
 
 impl Listing {
+    /// The stream ends after an error.
+    pub fn into_stream(self) -> BoxStream<'static, Result<Vec<api::GlobalPinInfo>>> {
+        futures::stream::unfold(self, async |mut listing| Some((listing.next().await?, listing))).boxed()
+    }
+
     /// Waits for the next item, and returns it with all further items that are available. Returns `None` after the last
     /// item, and after an error.
-    pub async fn next(&mut self) -> Option<Result<Vec<api::GlobalPinInfo>>> {
+    async fn next(&mut self) -> Option<Result<Vec<api::GlobalPinInfo>>> {
         let mut batch = Vec::new();
         while self.remaining > 0 {
             self.skip_unpinned();
@@ -270,7 +285,7 @@ impl Listing {
         if entries.is_empty() || self.filter != Filter::ALL && !has_answer {
             return None;
         }
-        Some(item_of_pin(pin, entries))
+        Some(item_of_pin(&*self.viewer.sees(pin)?, entries))
     }
 
     /// Derives the status of a pin on a peer that has not reported one. Returns `None` if the peer may have left out
@@ -301,7 +316,7 @@ impl Listing {
             (None, Some(error)) => Some(error_entry(&peer.peer, &error.message, Timestamp::now(), &self.directory)),
             (None, None) => None,
         });
-        Some(item_of_info(&best, entries.collect()))
+        Some(item_of_info(&best, &self.viewer, entries.collect()))
     }
 }
 
@@ -334,7 +349,7 @@ mod tests {
     fn listing(pinset: Option<Vec<types::Pin>>, peers: Vec<PeerStream>, filter: Filter) -> Listing {
         let pinset =
             pinset.map(|pins| BufferedStream::new(stream::iter(pins.into_iter().map(|pin| Ok(vec![pin]))).boxed()));
-        Listing { pinset, peers, directory: Arc::default(), filter, remaining: u64::MAX }
+        Listing { pinset, peers, directory: Arc::default(), filter, remaining: u64::MAX, viewer: Viewer::Anonymous }
     }
 
     /// Reads the whole list. Items are returned as CID and statuses in peer order.

@@ -21,16 +21,17 @@ use pinfold_common::address::has_public_host;
 use pinfold_common::peerset::{PeerInfo, View};
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
+use pinfold_common::viewer::Viewer;
 use pinfold_proto::{api, types};
 
 use crate::cluster::Directory;
 
-pub use blocks::{FoundBlock, read_blocks};
-pub use copies::{Copies, Progress, copies};
+pub use blocks::read_blocks;
+pub use copies::{Copies, Progress, copies, status_on_holders};
 pub use gc::{gc, gc_stream};
 pub use graph::graph;
 pub use held::{approve, count_held, held};
-pub use listing::{Listing, ListingRequest, recover_all, status_all};
+pub use listing::{ListingRequest, recover_all, status_all};
 pub use log_levels::log_levels;
 pub use patience::{Patience, SilentPeers};
 pub use peers::{departures, describe_added, id, peers};
@@ -108,7 +109,7 @@ pub fn error_entry(peer: &PeerId, error: &str, at: Timestamp, directory: &Direct
 }
 
 /// Combines a pin from the pinset with the status entries of the peers.
-fn item_of_pin(pin: &types::Pin, peers: Vec<api::PeerStatus>) -> api::GlobalPinInfo {
+pub fn item_of_pin(pin: &types::Pin, peers: Vec<api::PeerStatus>) -> api::GlobalPinInfo {
     let options = pin.options.clone().unwrap_or_default();
     api::GlobalPinInfo {
         cid: pin.cid.clone(),
@@ -122,16 +123,25 @@ fn item_of_pin(pin: &types::Pin, peers: Vec<api::PeerStatus>) -> api::GlobalPinI
 }
 
 /// Combines a tracker's description of a pin with the status entries of the peers.
-fn item_of_info(info: &types::PinInfo, peers: Vec<api::PeerStatus>) -> api::GlobalPinInfo {
-    api::GlobalPinInfo {
-        cid: info.cid.clone(),
+fn item_of_info(info: &types::PinInfo, viewer: &Viewer, peers: Vec<api::PeerStatus>) -> api::GlobalPinInfo {
+    let options = types::PinOptions {
         name: info.name.clone(),
-        allocations: info.allocations.clone(),
         origins: info.origins.clone(),
-        created: info.created,
         metadata: info.metadata.clone(),
-        peers,
-    }
+        ..types::PinOptions::default()
+    };
+    let requests = &info.owner_options;
+    let pin = types::Pin {
+        cid: info.cid.clone(),
+        options: Some(options),
+        allocations: info.allocations.clone(),
+        timestamp: info.created,
+        owners: requests.iter().filter(|request| !request.for_objects).map(|request| request.user.clone()).collect(),
+        objects: requests.iter().map(|request| request.objects).sum(),
+        owner_options: requests.clone(),
+        ..types::Pin::default()
+    };
+    item_of_pin(&viewer.show(pin).unwrap_or_default(), peers)
 }
 
 /// Whether the pin is allocated to a peer, or the peer is a former holder that still keeps its copy.

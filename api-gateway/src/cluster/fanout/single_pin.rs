@@ -10,7 +10,6 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{RecoverCall, TrackerStatusCall};
-use pinfold_proto::consensus::Consistency;
 use pinfold_proto::{api, types};
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -34,8 +33,13 @@ pub enum Asked {
 
 /// Returns the status of a CID on each peer. If the CID is not in the pinset, all peers are asked, because some may not
 /// have unpinned it yet.
-pub async fn status_one(cluster: &Cluster, cid: &Cid, scope: Scope, asked: Asked) -> Result<api::GlobalPinInfo> {
-    let pin = cluster.get(cid.to_bytes(), Consistency::Local).await?.pin;
+pub async fn status_one(
+    cluster: &Cluster,
+    cid: &Cid,
+    pin: Option<types::Pin>,
+    scope: Scope,
+    asked: Asked,
+) -> Result<api::GlobalPinInfo> {
     match scope {
         Scope::Local => {
             let status = read_status(cluster.own_tracker(), cid, cluster.min_index(), asked);
@@ -57,8 +61,12 @@ pub async fn status_one(cluster: &Cluster, cid: &Cid, scope: Scope, asked: Asked
 
 /// Retries a failed attempt to pin or unpin content, and returns the new status. If the CID is not in the pinset, all
 /// peers are asked, because some may have failed to unpin it.
-pub async fn recover_one(cluster: &Cluster, cid: &Cid, scope: Scope) -> Result<api::GlobalPinInfo> {
-    let pin = cluster.get(cid.to_bytes(), Consistency::Local).await?.pin;
+pub async fn recover_one(
+    cluster: &Cluster,
+    cid: &Cid,
+    pin: Option<types::Pin>,
+    scope: Scope,
+) -> Result<api::GlobalPinInfo> {
     match (scope, pin) {
         (Scope::Local, None) => Err(Error::not_in_pinset()),
         (Scope::Local, Some(pin)) => local(cluster, cid, Some(pin), retry(cluster.own_tracker(), cid)).await,

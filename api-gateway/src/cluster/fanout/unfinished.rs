@@ -183,7 +183,9 @@ fn merge(peers: &[(Vec<u8>, Option<UnfinishedReply>)], out_of_reach: Vec<Vec<u8>
         let with_copies = progress_if_former(pin, Progress::Pinned);
         let without = progress_if_former(pin, Progress::Queued);
         let progress = (with_copies == without).then_some(without);
-        (progress != Some(Progress::Pinned)).then(|| (pin.cid.clone(), progress))
+        // A request that needs fewer copies than the pin may be complete earlier.
+        let is_same_for_all = pin.owner_options.len() <= 1;
+        (progress != Some(Progress::Pinned)).then(|| (pin.cid.clone(), progress.filter(|_| is_same_for_all)))
     });
     incomplete.chain(out_of_reach.into_iter().map(|cid| (cid, None))).collect()
 }

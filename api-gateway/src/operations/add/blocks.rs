@@ -10,7 +10,7 @@ use pinfold_proto::types::{Name, PublishName};
 use tokio::sync::mpsc;
 
 use super::offered::{self, Notice, Part};
-use super::{AddParams, Done};
+use super::{AddParams, Done, shown};
 use crate::auth::User;
 use crate::operations::{Operations, audit};
 
@@ -41,7 +41,11 @@ impl Operations {
     ) -> Result<Uploaded> {
         let BlockUpload { params: asked, key, publish, folder_name } = request;
         let is_restore = !asked.saved.is_empty();
-        user.require(if is_restore { Permission::Admin } else { Permission::Pin })?;
+        match &publish {
+            _ if is_restore => user.require(Permission::Admin)?,
+            Some(publish) => user.require_publisher(&publish.name)?,
+            None => drop(user.require_own(Permission::Pin)?),
+        }
         let mut params = match &publish {
             Some(publish) => {
                 AddParams { expected_bytes: asked.expected_bytes, ..self.version_params(user, publish).await? }
@@ -57,6 +61,7 @@ impl Operations {
         let added = offered::receive(&self.uploads.for_next_upload(user), &params, parts, notices).await;
         let root = added.as_ref().map(|done| done.root.to_string()).unwrap_or_default();
         audit::record(user, if is_restore { "restore from a backup" } else { "add" }, &root, &added);
+        let added = shown(user, added);
         match publish {
             Some(publish) => self.publish_upload(user, publish, &added?.root).await.map(Uploaded::Published),
             None => added.map(Uploaded::Pinned),

@@ -44,7 +44,7 @@ pub use tree::clean_name;
 
 use self::silence::Silences;
 use self::upload::{Dag, Upload};
-use super::{Operations, audit};
+use super::{Operations, audit, privacy};
 use crate::auth::User;
 use crate::cluster::Cluster;
 
@@ -177,8 +177,12 @@ impl Operations {
         let context = self.uploads.for_next_upload(&user);
         let operations = self.clone();
         start(context, read, |context, input, output| async move {
-            user.require(Permission::Pin)?;
+            user.require_role(Permission::Pin)?;
             let mut params = params.await?;
+            // The options of a version come from `version_params`, which has checked the name.
+            if params.holder.is_none() {
+                user.require_own(Permission::Pin)?;
+            }
             if params.only_hash {
                 let context = AddContext { target: Arc::new(hash_only::HashOnly), ..context };
                 return add(&context, AddParams { no_pin: true, ..params }, input, output).await;
@@ -188,7 +192,7 @@ impl Operations {
             let added = add(&context, params, input, output).await;
             let root = added.as_ref().map(|done| done.root.to_string()).unwrap_or_default();
             audit::record(&user, "add", &root, &added);
-            added
+            shown(&user, added)
         })
     }
 
@@ -199,7 +203,7 @@ impl Operations {
 
     /// Stores one block, and pins it unless `params.no_pin` is set. The blocks that it links to may be missing.
     pub async fn add_block(&self, user: &User, params: AddParams, block: Block) -> Result<Done> {
-        user.require(Permission::Pin)?;
+        user.require_own(Permission::Pin)?;
         let context = self.uploads.for_next_upload(user);
         // Nobody has to read the events, because a single block causes none.
         let (output, _) = mpsc::channel(1);
@@ -212,8 +216,16 @@ impl Operations {
         };
         let stored = stored.await;
         audit::record(user, "add block", &root, &stored);
-        stored
+        shown(user, stored)
     }
+}
+
+/// The result of an upload as its user may see it.
+fn shown(user: &User, added: Result<Done>) -> Result<Done> {
+    let viewer = user.viewer();
+    let done = added.map_err(|error| privacy::error(&viewer, error))?;
+    let pin = done.pin.map(|pin| privacy::changed_pin(&viewer, pin.into()).try_into()).transpose()?;
+    Ok(Done { pin, ..done })
 }
 
 /// Reads an upload and processes it, in the background.

@@ -1,0 +1,100 @@
+//! Removes from results what a tenant must not learn about other users and about the peers. Pure functions.
+
+use pinfold_common::status::TrackerStatus;
+use pinfold_common::viewer::Viewer;
+use pinfold_common::{Code, Error};
+use pinfold_proto::api::{GlobalPinInfo, PeerStatus};
+use pinfold_proto::consensus::PinReply;
+use pinfold_proto::types::{Name, Pin, PinOptions, PinType, Reason, Removal};
+
+use crate::cluster::fanout::item_of_pin;
+
+const OVER_QUOTA: &str = "quota exceeded: ";
+
+/// A pin of which nothing is known.
+pub fn blank_pin(cid: Vec<u8>) -> Pin {
+    Pin { cid, r#type: PinType::Data.into(), max_depth: -1, options: Some(PinOptions::default()), ..Pin::default() }
+}
+
+/// The result of a change. A retry may find that the request has ended since.
+pub fn changed_pin(viewer: &Viewer, pin: Pin) -> Pin {
+    let cid = pin.cid.clone();
+    viewer.show(pin).unwrap_or_else(|| blank_pin(cid))
+}
+
+pub fn reply(viewer: &Viewer, reply: PinReply) -> PinReply {
+    PinReply { pin: reply.pin.map(|pin| changed_pin(viewer, pin)), ..reply }
+}
+
+/// The errors about a shortage of peers name them, and say what is wrong with them.
+pub fn error(viewer: &Viewer, error: Error) -> Error {
+    let advice = match error.code {
+        _ if viewer.tenant().is_none() => return error,
+        Code::NotEnoughPeers => "not enough peers to allocate CID; ask for fewer copies, or try again later",
+        Code::StorageFull => "the cluster has no space for this content; ask an administrator",
+        _ => return error,
+    };
+    Error::new(error.code, advice)
+}
+
+/// Keeps the holders of a pin. A quota that has stopped them may be that of another user.
+pub fn holders(viewer: &Viewer, mut peers: Vec<PeerStatus>) -> Vec<PeerStatus> {
+    let Some(tenant) = viewer.tenant() else { return peers };
+    peers.retain(|peer| TrackerStatus::from_proto(peer.status) != TrackerStatus::Remote);
+    for peer in peers.iter_mut().filter(|peer| peer.reason() == Reason::OverQuota) {
+        peer.error = without_other_users(&peer.error, tenant);
+    }
+    peers
+}
+
+/// Replaces the details about a quota, unless it is that of this user.
+pub fn without_other_users(text: &str, user: &str) -> String {
+    let is_own = |(at, _): (usize, &str)| text[at + OVER_QUOTA.len()..].starts_with(&format!("{user} "));
+    if text.match_indices(OVER_QUOTA).all(is_own) {
+        return text.to_owned();
+    }
+    format!("{OVER_QUOTA}the content is too large; see `ctl usage`")
+}
+
+/// Gives the status of a pin the labels that the viewer sees.
+pub fn status(viewer: &Viewer, pin: Option<&Pin>, info: GlobalPinInfo) -> GlobalPinInfo {
+    match pin.and_then(|pin| viewer.sees(pin)) {
+        Some(pin) => item_of_pin(&pin, holders(viewer, info.peers)),
+        None if viewer.tenant().is_some() => GlobalPinInfo { cid: info.cid, ..GlobalPinInfo::default() },
+        None => info,
+    }
+}
+
+/// A tenant does not learn which administrator has removed its request.
+pub fn removal(viewer: &Viewer, mut removal: Removal) -> Removal {
+    let Some(tenant) = viewer.tenant() else { return removal };
+    if pinfold_common::names::payer(&removal.user) != tenant {
+        removal.user.clear();
+    }
+    removal.spares_others = false;
+    removal.pin = removal.pin.map(|pin| Pin { revision: 0, ..pin });
+    removal
+}
+
+/// `None` if the name is hidden.
+pub fn name(viewer: &Viewer, mut name: Name) -> Option<Name> {
+    let Some(tenant) = viewer.tenant() else { return Some(name) };
+    for version in name.versions.iter_mut().chain(&mut name.pending).filter(|version| version.user != tenant) {
+        version.user.clear();
+    }
+    (name.owner == tenant && !name.orphaned).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_own_quota_is_described() {
+        let own = "given up after 3 attempts: quota exceeded: bob uses 2 MB of 3 MB";
+        assert_eq!(without_other_users(own, "bob"), own);
+        for user in ["bo", "carol"] {
+            assert!(!without_other_users(own, user).contains("bob"));
+        }
+    }
+}
