@@ -7,6 +7,7 @@ mod grpc_web;
 mod proxy;
 mod roles;
 mod services;
+mod tenants;
 mod web;
 
 use std::sync::Arc;
@@ -376,9 +377,9 @@ async fn with_credentials_only_health_checks_and_preflights_are_open() {
     }
 
     let channel = tonic::transport::Endpoint::new(format!("http://{}", gateway.address)).unwrap().connect_lazy();
-    let refused = ClusterClient::new(channel.clone()).version(api::VersionRequest {}).await.unwrap_err();
+    let refused = ClusterClient::new(channel.clone()).version(api::VersionRequest::default()).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);
-    let mut request = tonic::Request::new(api::VersionRequest {});
+    let mut request = tonic::Request::new(api::VersionRequest::default());
     request.metadata_mut().insert("authorization", basic.parse().unwrap());
     let version = ClusterClient::new(channel.clone()).version(request).await.unwrap().into_inner();
     assert_eq!(version.wire_version, pinfold_proto::WIRE_VERSION);

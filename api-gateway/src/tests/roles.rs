@@ -26,18 +26,22 @@ const STRANGER: &str = "";
 const ALLOWED_CALL: &str = "files/write";
 
 async fn start() -> Gateway {
+    start_with_users(&ROLES.map(|(name, _, role)| (name, role))).await
+}
+
+/// The password of each user is the name.
+pub async fn start_with_users(users: &[(&str, Role)]) -> Gateway {
     let gateway = Gateway::start_with(&[("api.ipfsproxy.allowed_calls", json!([ALLOWED_CALL]))]).await;
-    let users = ROLES.map(|(name, _, role)| types::User {
-        name: name.to_owned(),
-        role: role.into(),
+    let users = users.iter().map(|(name, role)| types::User {
+        name: (*name).to_owned(),
+        role: (*role).into(),
         password_hash: password::hash(name).unwrap(),
-        created: None,
-        max_pins: None,
-        quota_bytes: None,
+        ..types::User::default()
     });
     gateway.accounts.0.send_modify(|accounts| {
         accounts.revision += 1;
-        accounts.users = users.to_vec();
+        accounts.users = users.collect();
+        accounts.session_key = vec![1; 32];
     });
     while gateway.send("GET /id").await.status != 401 {
         tokio::task::yield_now().await;
@@ -45,12 +49,12 @@ async fn start() -> Gateway {
     gateway
 }
 
-fn basic(name: &str) -> String {
+pub fn basic(name: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{name}:{name}")))
 }
 
 #[derive(Debug, PartialEq)]
-enum Access {
+pub enum Access {
     Allowed,
     Unauthenticated,
     Forbidden,
@@ -66,12 +70,19 @@ fn expected(name: &str, needed: Option<Permission>) -> Access {
     }
 }
 
-fn access(status: u16) -> Access {
+pub fn access(status: u16) -> Access {
     match status {
         401 => Access::Unauthenticated,
         403 => Access::Forbidden,
         _ => Access::Allowed,
     }
+}
+
+/// Fills in the placeholders of a route.
+pub fn path_for(gateway: &Gateway, pattern: &str) -> String {
+    let id = pinfold_common::pin_object::id_text(7);
+    let values = [("{cid}", CID), ("{path}", CID), ("{peer}", &gateway.own), ("{name}", "ping"), ("{requestid}", &id)];
+    values.iter().fold(pattern.to_owned(), |path, (name, value)| path.replace(name, value))
 }
 
 fn callers() -> impl Iterator<Item = &'static str> {
@@ -86,10 +97,7 @@ async fn every_http_route_is_open_only_to_its_roles() {
     let rest = rest.iter().map(|entry| (&gateway.address, &entry.method, entry.pattern, entry.permission));
     let pinning = pinning.iter().map(|entry| (&gateway.pinning, &entry.method, entry.pattern, entry.permission));
     for (address, method, pattern, permission) in rest.chain(pinning) {
-        let id = pinfold_common::pin_object::id_text(7);
-        let values =
-            [("{cid}", CID), ("{path}", CID), ("{peer}", &gateway.own), ("{name}", "ping"), ("{requestid}", &id)];
-        let path = values.iter().fold(pattern.to_owned(), |path, (name, value)| path.replace(name, value));
+        let path = path_for(&gateway, pattern);
         for name in callers() {
             let line = format!("{method} {path}");
             let reply = match name {
@@ -152,7 +160,7 @@ async fn every_call_of_the_ipfs_proxy_is_open_only_to_its_roles() {
     }
 }
 
-fn grpc_access(status: Option<&str>) -> Access {
+pub fn grpc_access(status: Option<&str>) -> Access {
     match status {
         Some("16") => Access::Unauthenticated,
         Some("7") => Access::Forbidden,
@@ -169,7 +177,7 @@ async fn call_from_web_page(gateway: &Gateway, path: &str, name: &str) -> String
 }
 
 /// Sends a request with one message. Returns the value of `grpc-status` if the method failed at once.
-async fn call(gateway: &Gateway, path: &str, name: &str, message: &[u8]) -> Option<String> {
+pub async fn call(gateway: &Gateway, path: &str, name: &str, message: &[u8]) -> Option<String> {
     let socket = hyper_util::rt::TokioIo::new(TcpStream::connect(&gateway.address).await.unwrap());
     let executor = hyper_util::rt::TokioExecutor::new();
     let (mut sender, connection) = hyper::client::conn::http2::handshake(executor, socket).await.unwrap();

@@ -107,6 +107,7 @@ async fn a_login_allows_what_the_role_of_the_user_allows() {
         created: None,
         max_pins: None,
         quota_bytes: None,
+        suspended: false,
     };
     let screen = ApiToken { id: "screen".to_owned(), secret: "secret".to_owned() };
     let screen_token = types::Token {

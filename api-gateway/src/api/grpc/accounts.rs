@@ -20,12 +20,8 @@ impl accounts_server::Accounts for AccountsApi {
         request: Request<api::ListUsersRequest>,
     ) -> Result<Response<api::ListUsersReply>, Status> {
         let users = self.0.users(&user_of(&request)?)?.into_iter();
-        let users = users.map(|types::User { name, role, created, quota_bytes, max_pins, .. }| api::UserInfo {
-            quota_bytes,
-            max_pins,
-            name,
-            role,
-            created,
+        let users = users.map(|types::User { name, role, created, quota_bytes, max_pins, suspended, .. }| {
+            api::UserInfo { suspended, quota_bytes, max_pins, name, role, created }
         });
         Ok(Response::new(api::ListUsersReply { users: users.collect() }))
     }
@@ -52,6 +48,11 @@ impl accounts_server::Accounts for AccountsApi {
         Ok(Response::new(api::SetLimitsReply {}))
     }
 
+    async fn set_access(&self, request: Request<types::AccessChange>) -> Result<Response<api::SetAccessReply>, Status> {
+        self.0.set_access(&user_of(&request)?, request.into_inner()).await?;
+        Ok(Response::new(api::SetAccessReply {}))
+    }
+
     async fn remove_user(
         &self,
         request: Request<api::RemoveUserRequest>,
@@ -72,6 +73,7 @@ impl accounts_server::Accounts for AccountsApi {
             role: token.role,
             created: token.created,
             expire_at_seconds: token.expire_at_seconds,
+            names: token.names,
         });
         Ok(Response::new(api::ListTokensReply { tokens: tokens.collect() }))
     }
@@ -81,10 +83,11 @@ impl accounts_server::Accounts for AccountsApi {
         request: Request<api::CreateTokenRequest>,
     ) -> Result<Response<api::CreateTokenReply>, Status> {
         let user = user_of(&request)?;
-        let api::CreateTokenRequest { name, role, expire_at_seconds, owner } = request.into_inner();
-        let token = types::Token { name, role, expire_at_seconds, owner, ..types::Token::default() };
+        let api::CreateTokenRequest { name, role, expire_at_seconds, owner, names } = request.into_inner();
+        let token =
+            types::Token { name, role, expire_at_seconds, owner, names: names.clone(), ..types::Token::default() };
         let created = self.0.create_token(&user, token).await?;
-        Ok(Response::new(api::CreateTokenReply { id: created.id.clone(), secret: created.text() }))
+        Ok(Response::new(api::CreateTokenReply { id: created.id.clone(), secret: created.text(), names }))
     }
 
     async fn create_session(

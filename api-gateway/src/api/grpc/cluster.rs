@@ -25,8 +25,10 @@ impl cluster_server::Cluster for ClusterApi {
         Ok(Response::new(self.0.id(&user_of(&request)?).await?))
     }
 
-    async fn version(&self, _: Request<api::VersionRequest>) -> Result<Response<api::VersionReply>, Status> {
-        let reply = api::VersionReply { version: VERSION.to_owned(), wire_version: WIRE_VERSION.to_owned() };
+    async fn version(&self, request: Request<api::VersionRequest>) -> Result<Response<api::VersionReply>, Status> {
+        let gateway =
+            if request.get_ref().with_gateway { self.0.gateway_url(&user_of(&request)?).await? } else { String::new() };
+        let reply = api::VersionReply { version: VERSION.to_owned(), wire_version: WIRE_VERSION.to_owned(), gateway };
         Ok(Response::new(reply))
     }
 

@@ -37,7 +37,8 @@ impl content_server::Content for ContentApi {
         let root = ids::optional_cid(&root).map_err(|error| error.context("root"))?;
         let blocks = self.0.read_blocks(&user, cids, first_peer, root).await?.map(|found| {
             let (peer, block) = found?;
-            Ok(api::ReadBlocksReply { cid: block.cid().to_bytes(), peer: peer.to_bytes(), data: block.into_data() })
+            let peer = peer.map(|peer| peer.to_bytes()).unwrap_or_default();
+            Ok(api::ReadBlocksReply { cid: block.cid().to_bytes(), peer, data: block.into_data() })
         });
         Ok(Response::new(blocks.boxed()))
     }

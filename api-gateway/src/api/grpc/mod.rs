@@ -126,7 +126,7 @@ impl Grpc {
         let user = self.access_control.admit(request, access).await?;
         // The health and reflection services need no permission, so `PERMISSIONS` does not contain them.
         if let Ok(at) = PERMISSIONS.binary_search_by_key(&path, |(method, _)| method) {
-            user.require(PERMISSIONS[at].1)?;
+            user.require_role(PERMISSIONS[at].1)?;
         }
         Ok(user)
     }

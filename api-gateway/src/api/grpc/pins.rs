@@ -17,9 +17,11 @@ use tonic::{Request, Response, Status};
 
 use super::{check_key, user_of};
 use crate::auth::User;
-use crate::cluster::fanout::{Asked, Listing, ListingRequest, Scope};
+use crate::cluster::fanout::{Asked, ListingRequest, Scope};
 use crate::cluster::found;
-use crate::operations::{IfGone, ListRequest, NameMatch, Operations, PinChunk, SearchPage, SearchQuery};
+use crate::operations::{
+    ChangedPin, IfGone, ListRequest, Listed, NameMatch, Operations, PinChunk, SearchPage, SearchQuery, Statuses,
+};
 
 /// Maximum number of pins or CIDs in one request.
 const MAX_ITEMS: usize = 1000;
@@ -54,17 +56,19 @@ impl PinsApi {
         purge: bool,
     ) -> Result<Response<api::PinnedItem>, Status> {
         check_key(&request_key)?;
-        let reply = if purge {
-            self.0.purge(user, &cid, request_key).await?
-        } else {
-            self.0.unpin(user, &cid, request_key).await?
-        };
-        Ok(pinned(reply))
+        if purge {
+            return Ok(with_warning(self.0.purge(user, &cid, None, request_key).await?));
+        }
+        Ok(pinned(self.0.unpin(user, &cid, request_key).await?))
     }
 }
 
 fn pinned(reply: PinReply) -> Response<api::PinnedItem> {
     Response::new(api::PinnedItem { pin: reply.pin, index: reply.index, stale: false, warning: String::new() })
+}
+
+fn with_warning(changed: ChangedPin) -> Response<api::PinnedItem> {
+    pinned(changed.reply).map(|item| api::PinnedItem { warning: changed.warning, ..item })
 }
 
 /// Parses a pin request. Fails if no IPFS node could carry it out.
@@ -144,23 +148,31 @@ impl pins_server::Pins for PinsApi {
         self.remove(&user, self.0.resolve(&user, &path).await?, request_key, purge).await
     }
 
+    async fn unpin_for(&self, request: Request<api::UnpinForRequest>) -> Result<Response<api::PinnedItem>, Status> {
+        let user = user_of(&request)?;
+        let api::UnpinForRequest { cid, owner, request_key, purge } = request.into_inner();
+        check_key(&request_key)?;
+        let call = consensus::UnpinCall { request_key, purge, ..consensus::UnpinCall::default() };
+        Ok(with_warning(self.0.unpin_for(&user, &cid_from_bytes(&cid)?, &owner, call).await?))
+    }
+
     async fn removed(&self, request: Request<api::RemovedRequest>) -> Result<Response<api::RemovedReply>, Status> {
         let user = user_of(&request)?;
-        let api::RemovedRequest { after, with_content } = request.into_inner();
+        let api::RemovedRequest { after, with_content, only_restorable } = request.into_inner();
+        let listed = if only_restorable { Listed::Restorable } else { Listed::All };
         let page = if with_content {
-            self.0.removed_with_content(&user, &after).await?
+            self.0.removed_with_content(&user, listed, &after).await?
         } else {
-            self.0.removed(&user, &after).await?
+            self.0.removed(&user, listed, &after).await?
         };
         Ok(Response::new(page))
     }
 
     async fn restore(&self, request: Request<api::RestoreRequest>) -> Result<Response<api::PinnedItem>, Status> {
         let user = user_of(&request)?;
-        let api::RestoreRequest { cid, force } = request.into_inner();
+        let api::RestoreRequest { cid, force, owner } = request.into_inner();
         let if_gone = if force { IfGone::Restore } else { IfGone::Refuse };
-        let restored = self.0.restore(&user, &cid_from_bytes(&cid)?, if_gone).await?;
-        Ok(pinned(restored.reply).map(|item| api::PinnedItem { warning: restored.warning, ..item }))
+        Ok(with_warning(self.0.restore(&user, &cid_from_bytes(&cid)?, owner.as_deref(), if_gone).await?))
     }
 
     async fn get(&self, request: Request<api::GetRequest>) -> Result<Response<api::PinnedItem>, Status> {
@@ -303,13 +315,13 @@ fn search_query(request: api::SearchRequest) -> Result<SearchQuery, Error> {
         metadata: request.metadata,
         statuses: Filter(request.statuses),
         peer: Some(request.peer).filter(|peer| !peer.is_empty()),
-        cids: None,
         since: request.since_seconds,
         until: request.until_seconds,
         owner: request.owner,
         min_bytes: request.min_size_bytes,
         max_bytes: request.max_size_bytes,
         order: request.order.try_into().map_err(|_| Error::invalid("order: unknown"))?,
+        ..SearchQuery::default()
     })
 }
 
@@ -321,15 +333,8 @@ fn check_after(after: &[u8]) -> Result<(), Error> {
     pinfold_common::ids::optional_cid(after).map(drop).map_err(|error| error.context("after"))
 }
 
-fn replies(listing: Listing) -> Stream<api::StatusAllReply> {
-    let replies = stream::unfold(Some(listing), |listing| async move {
-        let mut listing = listing?;
-        Some(match listing.next().await? {
-            Ok(items) => (Ok(api::StatusAllReply { items }), Some(listing)),
-            Err(error) => (Err(error.into()), None),
-        })
-    });
-    replies.boxed()
+fn replies(statuses: Statuses) -> Stream<api::StatusAllReply> {
+    statuses.map(|items| Ok(api::StatusAllReply { items: items? })).boxed()
 }
 
 #[cfg(test)]
@@ -361,7 +366,7 @@ mod tests {
         let cid = pinfold_common::ids::parse_cid("bafkqaaa").unwrap().to_bytes();
         let received = api::PinRequest { cid, ..api::PinRequest::default() };
         let forwarded = types::PinRequest {
-            requester: Some(types::Requester { user: "u".repeat(MAX_USER_BYTES), is_admin: true }),
+            requester: Some(types::Requester { user: "u".repeat(MAX_USER_BYTES), is_admin: true, is_tenant: false }),
             cause: vec![1; 24],
             ..types::PinRequest::from(check_request(Some(received.clone())).unwrap())
         };

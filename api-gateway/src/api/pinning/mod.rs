@@ -101,7 +101,7 @@ impl Shared {
         };
         // Clients write filters also as `meta[app]` and `cid[]`.
         query.retain(|name| entry.parameters.iter().any(|known| name.starts_with(known)));
-        let handled = match entry.permission.map(|permission| user.require(permission)) {
+        let handled = match entry.permission.map(|permission| user.require_role(permission)) {
             Some(Err(error)) => Err(error),
             Some(Ok(())) | None => self.handle(route, &query, &parts.headers, body, &user).await,
         };

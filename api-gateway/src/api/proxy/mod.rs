@@ -49,6 +49,7 @@ use self::upload::Files;
 use crate::api::multipart;
 use crate::api::pipeline::{ResponseCounters, span_of, with_access_control};
 use crate::auth::{AccessControl, User};
+use crate::config::NodeKind;
 use crate::config::ProxyConfig;
 use crate::operations::{ClusterBlocks, Operations};
 
@@ -145,11 +146,15 @@ impl Shared {
             return Ok(respond::error_with_status(&error, StatusCode::NOT_FOUND));
         };
         let (name, argument) = calls::split_argument(call);
-        let (route, permission) = match calls::route(name, self.config.node, &self.config.allowed_calls) {
+        // Kubo would show a tenant what other users have.
+        let is_tenant = user.viewer().tenant().is_some();
+        let is_own_call = calls::route(name, NodeKind::Embedded, &[]).is_ok();
+        let node = if is_tenant && is_own_call { NodeKind::Embedded } else { self.config.node };
+        let (route, permission) = match calls::route(name, node, &self.config.allowed_calls) {
             Ok(found) => found,
             Err(refused) => return Ok(refuse_call(name, refused)),
         };
-        user.require(permission)?;
+        user.require_role(permission)?;
         let Route::Own(command) = route else {
             return node::forward(&self.operations, &user, parts, name, permission, body).await;
         };

@@ -64,7 +64,7 @@ impl Call<'_> {
 
         let request = PublishName { name: label, cid: cid.to_bytes(), if_current: None };
         let name = self.operations.publish(&self.user, request).await?;
-        let name = self.operations.until_moved(name, MAX_WAIT).await?;
+        let name = self.operations.until_moved(&self.user, name, MAX_WAIT).await?;
         if name.pending.as_ref().is_some_and(|pending| pending.cid == cid.to_bytes()) {
             return Err(Error::outcome_unknown(format!(
                 "{cid} has too few complete copies yet; the name moves when it has enough"

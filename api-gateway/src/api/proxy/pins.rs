@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::stream;
 use ipfs_unixfs::content::read_block;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::json::to_go_json;
@@ -129,7 +128,7 @@ impl Call<'_> {
         if !pin.owners.contains(&caller.user) {
             return Ok(None);
         }
-        let own_options = pin.owner_options.iter().find(|options| options.user == caller.user);
+        let own_options = pin.owner_options.iter().find(|options| !options.for_objects && options.user == caller.user);
         let max_depth = own_options.map_or(pin.max_depth, |options| options.max_depth);
         Ok(Some(PinMode::of_depth(max_depth)))
     }
@@ -162,20 +161,17 @@ impl Call<'_> {
         }
         let request = ListingRequest { scope: Scope::AllPeers, filter: Filter::ALL, after: Vec::new(), limit: 0 };
         let listing = self.operations.status_all(&self.user, request).await?;
-        let lines = stream::unfold(listing, move |mut listing| async move {
-            let items = listing.next().await?;
-            let text = items.and_then(|items| {
-                let verified = items.iter().map(|item| Verified::new(item, cids));
-                let mut verified = verified.collect::<Result<Vec<_>>>()?;
-                if is_quiet {
-                    for pin in &mut verified {
-                        pin.bad_nodes.clear();
-                    }
+        let lines = listing.map(move |items| {
+            let items = items?;
+            let verified = items.iter().map(|item| Verified::new(item, cids));
+            let mut verified = verified.collect::<Result<Vec<_>>>()?;
+            if is_quiet {
+                for pin in &mut verified {
+                    pin.bad_nodes.clear();
                 }
-                let shown = verified.iter().filter(|pin| is_verbose || !pin.ok);
-                Ok(Bytes::from(shown.flat_map(to_go_json).collect::<Vec<u8>>()))
-            });
-            Some((text, listing))
+            }
+            let shown = verified.iter().filter(|pin| is_verbose || !pin.ok);
+            Ok(Bytes::from(shown.flat_map(to_go_json).collect::<Vec<u8>>()))
         });
         respond::lines(lines.boxed()).await
     }

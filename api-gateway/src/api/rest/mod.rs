@@ -92,7 +92,7 @@ impl Rest {
                 let mut query = Query::parse(parts.uri.query());
                 query.retain(|name| entry.has_parameter(name));
                 let call = Call { rest: self, query, parts: &parts, user };
-                let handled = match entry.permission.map(|permission| call.user.require(permission)) {
+                let handled = match entry.permission.map(|permission| call.user.require_role(permission)) {
                     Some(Err(error)) => Err(error),
                     Some(Ok(())) | None => call.handle(route, body).await,
                 };

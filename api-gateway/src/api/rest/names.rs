@@ -66,7 +66,7 @@ impl Call<'_> {
 
     /// Answers with status 202 while a version is pending.
     async fn moved(&self, name: Name, wait: Option<Duration>) -> Result<Answer> {
-        let name = self.rest.operations.until_moved(name, wait.unwrap_or_default()).await?;
+        let name = self.rest.operations.until_moved(&self.user, name, wait.unwrap_or_default()).await?;
         let mut answer = respond::json(&text::to_json(&name));
         *answer.status_mut() = if name.pending.is_some() { StatusCode::ACCEPTED } else { StatusCode::OK };
         Ok(answer)

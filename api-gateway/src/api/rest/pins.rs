@@ -19,9 +19,9 @@ use super::Call;
 use super::respond::{self, Answer};
 use crate::api::pin_options::{self, Options};
 use crate::api::pipeline::request_key;
-use crate::cluster::fanout::{Asked, Listing, ListingRequest, Scope};
+use crate::cluster::fanout::{Asked, ListingRequest, Scope};
 use crate::cluster::found;
-use crate::operations::{ListRequest, MAX_WAIT, PinChunk, check_path};
+use crate::operations::{ListRequest, MAX_WAIT, PinChunk, Statuses, check_path};
 
 /// Maximum number of CIDs in the query parameter `cids`.
 const MAX_CIDS: usize = 1000;
@@ -236,19 +236,13 @@ fn line_of(item: &api::GlobalPinInfo) -> Result<Bytes> {
     Ok(line.into())
 }
 
-fn lines_of(listing: Listing) -> BoxStream<'static, Result<Bytes>> {
-    let lines = stream::unfold(Some((listing, StatusWriter::default())), |state| async move {
-        let (mut listing, mut writer) = state?;
-        let items = match listing.next().await? {
-            Ok(items) => items,
-            Err(error) => return Some((Err(error), None)),
-        };
+fn lines_of(statuses: Statuses) -> BoxStream<'static, Result<Bytes>> {
+    let mut writer = StatusWriter::default();
+    let lines = statuses.map(move |items| {
+        let items = items?;
         let mut chunk = Vec::with_capacity(items.len() * LINE_BYTES);
-        let written = items.iter().try_for_each(|item| writer.append(&mut chunk, item));
-        Some(match written {
-            Ok(()) => (Ok(Bytes::from(chunk)), Some((listing, writer))),
-            Err(error) => (Err(error), None),
-        })
+        items.iter().try_for_each(|item| writer.append(&mut chunk, item))?;
+        Ok(Bytes::from(chunk))
     });
     lines.boxed()
 }

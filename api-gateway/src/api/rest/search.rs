@@ -45,6 +45,7 @@ impl Call<'_> {
                 .map_err(|_| Error::invalid("parameter status invalid: unknown status"))?,
             peer,
             cids: None,
+            viewer: Default::default(),
             since: self.time("since", OfDay::Start)?,
             until: self.time("until", OfDay::End)?,
             owner: Some(text("owner")).filter(|owner| !owner.is_empty()),

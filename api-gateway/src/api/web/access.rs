@@ -25,9 +25,10 @@ const DEFAULT_TOKEN_DAYS: &str = "90";
 const NEW_PASSWORD: [(&str, &str); 4] =
     [("type", "password"), ("autocomplete", "new-password"), ("minlength", "8"), ("required", "")];
 /// The roles that forms offer: the name, and what users with this role may do.
-const ROLES: [(Role, &str, &str); 3] = [
+const ROLES: [(Role, &str, &str); 4] = [
     (Role::Read, "read", "see everything"),
     (Role::Pin, "pin", "add and pin"),
+    (Role::Tenant, "tenant", "add and pin, and see only their own pins"),
     (Role::Admin, "admin", "do everything"),
 ];
 
@@ -41,9 +42,19 @@ fn rights(role: Role) -> &'static str {
     ROLES.iter().find(|(known, ..)| *known == role).map_or("do nothing", |(.., rights)| *rights)
 }
 
-fn role_field() -> Markup {
+fn role_field(current: Role) -> Markup {
     let options = ROLES.map(|(_, name, rights)| (name.to_owned(), rights.to_owned()));
-    select("Permissions", "role", &options, "pin")
+    let current = ROLES.iter().find(|(known, ..)| *known == current).map_or("", |(_, name, _)| name);
+    select("Permissions", "role", &options, current)
+}
+
+/// The roles that users can give to their own tokens.
+fn own_role_field(visitor: &Visitor) -> Markup {
+    let mut options = vec![("read".to_owned(), "read".to_owned())];
+    if visitor.may(Permission::Pin) {
+        options.insert(0, ("pin".to_owned(), rights(Role::Pin).to_owned()));
+    }
+    select("Permissions", "role", &options, &options[0].0)
 }
 
 pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
@@ -59,6 +70,8 @@ pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
                     div { (user_list(visitor, &users)) (own_password(visitor)) }
                     (token_list(web, visitor, &users)?)
                 }
+            } @else if visitor.user.require_admin_or_person().is_ok() {
+                div.columns { (own_password(visitor)) (token_list(web, visitor, &[])?) }
             } @else {
                 (own_password(visitor))
             }
@@ -94,7 +107,7 @@ fn user_list(visitor: &Visitor, users: &[types::User]) -> Markup {
                 @for user in users {
                     li {
                         a href={ (ROOT) "access/users/" (user.name) } { (user.name) }
-                        small { "may " (rights(user.role())) }
+                        small { @if user.suspended { "suspended" } @else { "may " (rights(user.role())) } }
                     }
                 }
             }
@@ -104,7 +117,7 @@ fn user_list(visitor: &Visitor, users: &[types::User]) -> Markup {
                     (token(visitor))
                     (input("Name", "name", &[("autocomplete", "off"), ("required", "")]))
                     (input("Password, at least 8 characters", "password", &NEW_PASSWORD))
-                    (role_field())
+                    (role_field(Role::Pin))
                     div.actions { button.primary { "Add user" } }
                 }
             }
@@ -112,6 +125,7 @@ fn user_list(visitor: &Visitor, users: &[types::User]) -> Markup {
     }
 }
 
+/// `users` are those for whom the visitor may create tokens; empty if only for the visitor.
 fn token_list(web: &Web, visitor: &Visitor, users: &[types::User]) -> Result<Markup> {
     let now = Timestamp::now();
     let tokens = web.operations.tokens(&visitor.user)?;
@@ -129,7 +143,11 @@ fn token_list(web: &Web, visitor: &Visitor, users: &[types::User]) -> Result<Mar
                         span {
                             strong { (name) } " "
                             small {
-                                "of " (listed.owner) ", may " (rights(listed.role())) ", "
+                                "of " (listed.owner) ", may "
+                                @if !listed.names.is_empty() { "publish " (listed.names.join(", ")) }
+                                @else if listed.role() == Role::Read { "read" }
+                                @else { (rights(listed.role())) }
+                                ", "
                                 @if listed.expire_at_seconds == 0 { "never expires" }
                                 @else { "expires " (time(Timestamp::from_seconds(listed.expire_at_seconds), now)) }
                             }
@@ -143,8 +161,15 @@ fn token_list(web: &Web, visitor: &Visitor, users: &[types::User]) -> Result<Mar
                 form.fields method="post" action={ (ROOT) "access/tokens" } {
                     (token(visitor))
                     (input("What it is for", "name", &[("autocomplete", "off"), ("required", "")]))
-                    (select("On behalf of", "owner", &owners, visitor.user.name()))
-                    (role_field())
+                    @if users.is_empty() {
+                        (own_role_field(visitor))
+                    } @else {
+                        (select("On behalf of", "owner", &owners, visitor.user.name()))
+                        (role_field(Role::Pin))
+                    }
+                    @if visitor.may(Permission::Pin) {
+                        (input("Only publish these names (optional)", "names", &[("autocomplete", "off")]))
+                    }
                     (select("Expires", "days", &days, DEFAULT_TOKEN_DAYS))
                     div.actions { button.primary { "Create" } }
                 }
@@ -180,7 +205,17 @@ pub fn show_user(web: &Web, visitor: &Visitor, name: &str) -> Result<Content> {
             "May " (rights(user.role()))
             @if let Some(at) = user.created { " · added " (time(at.into(), Timestamp::now())) }
         }
+        @if user.suspended { p.notice.bad { "Suspended: the password and the tokens are refused. The pins stay." } }
         div.columns {
+            section.card aria-labelledby="access" {
+                h2 id="access" { "Access" }
+                form.fields method="post" action={ (path) "/access" } {
+                    (token(visitor))
+                    (role_field(user.role()))
+                    label.check { input type="checkbox" name="suspended" value="true" checked[user.suspended]; "Suspended" }
+                    div.actions { button { "Save" } }
+                }
+            }
             section.card aria-labelledby="password" {
                 h2 id="password" { "New password" }
                 form.fields method="post" action={ (path) "/password" } {
@@ -235,6 +270,14 @@ pub async fn set_password(web: &Web, visitor: &Visitor, name: &str, form: &Query
     Ok(redirect(&format!("{ROOT}access?done=password")))
 }
 
+pub async fn set_access(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
+    visitor.user.require(Permission::Admin)?;
+    let role = parse_role(form.get("role"))?.into();
+    let change = types::AccessChange { name: name.to_owned(), role, suspended: Some(form.is_true("suspended")) };
+    web.operations.set_access(&visitor.user, change).await?;
+    Ok(redirect(&format!("{ROOT}access/users/{name}?done=changed")))
+}
+
 pub async fn remove_user(web: &Web, visitor: &Visitor, name: &str) -> Result<Answer> {
     web.operations.remove_user(&visitor.user, name.to_owned()).await?;
     Ok(redirect(&format!("{ROOT}access?done=user-removed")))
@@ -251,6 +294,7 @@ pub async fn create_token(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Res
         owner: form.get("owner").to_owned(),
         role: parse_role(form.get("role"))?.into(),
         expire_at_seconds: Timestamp::now().seconds + days * DAY_SECONDS,
+        names: form.get("names").split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect(),
         ..types::Token::default()
     };
     let created = web.operations.create_token(&visitor.user, new).await?.text();

@@ -22,8 +22,8 @@ use crate::api::multipart::{self, Form};
 use crate::operations::add::AddParams;
 
 pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
-    visitor.user.require(Permission::Pin)?;
-    let peers = web.operations.members(&visitor.user)?.peerset.storing().count();
+    visitor.user.require_own(Permission::Pin)?;
+    let peers = web.operations.storing_peers(&visitor.user);
     let options = html! {
         (name_field(""))
         div.row { (copies_field(None, peers)) (expiry_field(None)) }

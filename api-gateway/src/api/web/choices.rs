@@ -102,8 +102,8 @@ fn factors_value(min: i32, max: i32) -> String {
 }
 
 /// A drop-down list for the number of copies. `current` is the minimum and the maximum of an existing pin.
-pub fn copies_field(current: Option<(i32, i32)>, peers: usize) -> Markup {
-    let most = i32::try_from(peers).unwrap_or(MAX_CHOICES).clamp(MIN_CHOICES, MAX_CHOICES);
+pub fn copies_field(current: Option<(i32, i32)>, peers: Option<usize>) -> Markup {
+    let most = peers.and_then(|peers| i32::try_from(peers).ok()).unwrap_or(MIN_CHOICES).clamp(MIN_CHOICES, MAX_CHOICES);
     let mut choices = vec![(-1, -1)];
     choices.extend((1..=most).map(|copies| (copies, copies)));
     choices.extend((2..=most).map(|copies| (copies - 1, copies)));
@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn the_current_number_of_copies_is_selected_even_if_it_is_unusual() {
-        let markup = copies_field(Some((2, 7)), 3).into_string();
+        let markup = copies_field(Some((2, 7)), Some(3)).into_string();
         assert!(markup.contains("<option value=\"2-7\" selected>2 to 7 copies</option>"), "{markup}");
-        assert!(copies_field(None, 3).into_string().contains("<option value=\"\" selected>default</option>"));
+        assert!(copies_field(None, Some(3)).into_string().contains("<option value=\"\" selected>default</option>"));
     }
 }

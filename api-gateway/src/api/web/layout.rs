@@ -128,11 +128,13 @@ fn frame(title: &str, body: &Markup) -> Markup {
 }
 
 fn header(visitor: &Visitor, section: Section) -> Markup {
+    let is_open =
+        |section| !visitor.is_tenant() || ![Section::Overview, Section::Peers, Section::Activity].contains(&section);
     html! {
         header {
             a.brand href=(ROOT) { img src=(ICON.url()) alt="" width="22" height="22"; "Pinfold" }
             nav aria-label="Main" {
-                @for (known, path, name) in SECTIONS {
+                @for (known, path, name) in SECTIONS.into_iter().filter(|(known, ..)| is_open(*known)) {
                     a href={ (ROOT) (path) } aria-current=[(known == section).then_some("page")] { (name) }
                 }
             }

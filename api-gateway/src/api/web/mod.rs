@@ -143,13 +143,16 @@ impl Web {
 
     async fn show(self: &Arc<Web>, visitor: &Visitor, path: &str, query: &str) -> Result<Answer> {
         let query = Query::parse(Some(query));
-        visitor.user.require(Permission::Read)?;
+        visitor.user.require_own(Permission::Read)?;
         match path {
             LIVE => return live::follow(self.clone(), visitor.clone(), query.get("page")),
             LOGIN => return Ok(respond::redirect(ROOT)),
             _ => {}
         }
         let page = routes::page(path).ok_or_else(|| Error::not_found("there is no such page"))?;
+        if page == Page::Overview && visitor.is_tenant() {
+            return Ok(respond::redirect(&format!("{ROOT}pins")));
+        }
         if page == Page::Pins
             && let Some(cid) = pins::Search::parse(&query)?.cid()
         {
@@ -207,7 +210,7 @@ impl Web {
             Action::ChangePin { cid } => pins::change(self, visitor, cid, &form).await,
             Action::RetryPin { cid } => pins::retry(self, visitor, cid).await,
             Action::Unpin { cid } => pins::unpin(self, visitor, cid).await,
-            Action::Restore { cid } => pins::restore(self, visitor, cid).await,
+            Action::Restore { cid } => pins::restore(self, visitor, cid, &form).await,
             Action::ChangeMany => pins::change_many(self, visitor, &form),
             Action::DrainPeer { peer } => peer::drain(self, visitor, peer, peer::Service::End).await,
             Action::KeepPeer { peer } => peer::drain(self, visitor, peer, peer::Service::Continue).await,
@@ -223,6 +226,7 @@ impl Web {
             Action::AddUser => access::add_user(self, visitor, head, &form).await,
             Action::ChangeOwnPassword => access::change_own_password(self, visitor, head, &form).await,
             Action::SetPassword { name } => access::set_password(self, visitor, name, &form).await,
+            Action::SetAccess { name } => access::set_access(self, visitor, name, &form).await,
             Action::RemoveUser { name } => access::remove_user(self, visitor, name).await,
             Action::CreateToken => access::create_token(self, visitor, &form).await.map(page),
             Action::RevokeToken { id } => access::revoke_token(self, visitor, id).await,
@@ -293,7 +297,7 @@ impl Web {
     fn refuse(&self, head: &Request<()>, path: &str, form_token: &str, refusal: Refusal) -> Answer {
         let is_login_needed = match refusal {
             Refusal::Denied(Denied::NothingSent | Denied::BadPassword | Denied::BadToken) => true,
-            Refusal::Denied(Denied::Ambiguous | Denied::TooManyAttempts(_) | Denied::TryAgain)
+            Refusal::Denied(Denied::Suspended | Denied::Ambiguous | Denied::TooManyAttempts(_) | Denied::TryAgain)
             | Refusal::Browser(_) => false,
         };
         if !is_login_needed {

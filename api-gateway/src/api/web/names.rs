@@ -262,15 +262,15 @@ pub async fn upload(web: &Arc<Web>, visitor: &Visitor, name: &str, headers: &Hea
         Ok(AddParams { wrap_with_directory: form.is_wrapped(), ..operations.version_params(&user, &asked).await? })
     };
     let root = receive(web, visitor, headers, body, params).await?;
-    published(web, web.operations.publish_upload(&visitor.user, request, &root).await?).await
+    published(web, visitor, web.operations.publish_upload(&visitor.user, request, &root).await?).await
 }
 
 pub async fn roll_back(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
-    published(web, web.operations.roll_back(&visitor.user, name, form.count("version")?).await?).await
+    published(web, visitor, web.operations.roll_back(&visitor.user, name, form.count("version")?).await?).await
 }
 
-async fn published(web: &Web, name: Name) -> Result<Answer> {
-    let name = web.operations.until_moved(name, MOVE_DEADLINE).await?;
+async fn published(web: &Web, visitor: &Visitor, name: Name) -> Result<Answer> {
+    let name = web.operations.until_moved(&visitor.user, name, MOVE_DEADLINE).await?;
     let notice = if name.pending.is_some() { "publishing" } else { "published" };
     Ok(redirect(&format!("{}?done={notice}", page_of(&name.name))))
 }

@@ -9,6 +9,7 @@ use pinfold_common::metric::{FREESPACE, PINQUEUE, REPOSIZE};
 use pinfold_common::status::Filter;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Result, gateway_url};
+use pinfold_proto::Permission;
 use pinfold_proto::api::SummaryReply;
 use pinfold_proto::types::{RepinStatusCall, RepinStatusReply};
 use tokio::sync::watch;
@@ -127,6 +128,8 @@ impl Observed {
 
     /// The number of pins, if it is known.
     pub async fn pins(&self, operations: &Operations, user: &User) -> Option<u64> {
+        // All visitors share the answer.
+        user.require(Permission::Read).ok()?;
         let operations = operations.clone();
         let user = user.clone();
         let summary = self.summary.get(|| async move { operations.summary(&user).await }).await?;
@@ -140,7 +143,7 @@ impl Observed {
     pub async fn gateway(&self, operations: &Operations, visitor: &Visitor) -> Option<String> {
         let operations = operations.clone();
         let user = visitor.user.clone();
-        let ask = || async move { operations.id(&user).await.map(|peer| peer.gateway).unwrap_or_default() };
+        let ask = || async move { operations.gateway_url(&user).await.unwrap_or_default() };
         let listening = self.gateway.get(ask).await?;
         gateway_url::as_seen_from(&visitor.host, &listening)
     }

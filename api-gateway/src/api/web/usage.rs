@@ -19,13 +19,16 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let mut usage = web.operations.usage(&visitor.user).await?;
     usage.users.sort_by_key(|user| std::cmp::Reverse(user.charged_bytes));
     usage.peers.sort_by(|one, other| one.peername.cmp(&other.peername));
-    let most = usage.users.first().map_or(0, |user| user.charged_bytes);
+    let own_quota = usage.users.first().and_then(|user| user.quota_bytes).filter(|_| visitor.is_tenant());
+    let most = usage.users.first().map_or(0, |user| user.charged_bytes).max(own_quota.unwrap_or(0));
     let largest = usage.largest.first().map_or(0, |pin| pin.size_bytes);
     let markup = html! {
         h1 { (size(usage.content_bytes)) " in " (count(usage.pins, "pin")) }
-        p.lead { (size(usage.copy_bytes)) " with all copies. " (sentence(&forecast(usage.growth))) }
+        p.lead { (size(usage.copy_bytes)) " with all copies. " @if !visitor.is_tenant() { (sentence(&forecast(usage.growth))) } }
         @if usage.unmeasured > 0 { p.soft { "Without " (count(usage.unmeasured, "pin")) " of unknown size." } }
-        (chart("Peers", "Disk", html! { @for peer in &usage.peers { (peer_row(peer)) } }))
+        @if !usage.peers.is_empty() {
+            (chart("Peers", "Disk", html! { @for peer in &usage.peers { (peer_row(peer)) } }))
+        }
         @if !usage.users.is_empty() {
             (chart("Users", "With all copies", html! { @for user in &usage.users { (user_row(user, most)) } }))
         }

@@ -18,7 +18,11 @@ pub struct Visitor {
 
 impl Visitor {
     pub fn may(&self, permission: Permission) -> bool {
-        self.user.require(permission).is_ok()
+        self.user.require_own(permission).is_ok()
+    }
+
+    pub fn is_tenant(&self) -> bool {
+        self.user.viewer().tenant().is_some()
     }
 
     /// Fails unless a form comes from a page of this peer.

@@ -86,9 +86,12 @@ async fn find(web: &Web, visitor: &Visitor, search: &Search, after: String) -> R
 
 fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
     let shows = Show::ALL.map(|show| (show.name().to_owned(), show.text().to_owned()));
-    let view = web.operations.members(&visitor.user)?;
-    let mut peers: Vec<(String, String)> =
-        view.peerset.peers.iter().map(|peer| (peer.peer_id.to_string(), name_of(peer))).collect();
+    let view = if visitor.is_tenant() { None } else { Some(web.operations.members(&visitor.user)?) };
+    let mut peers: Vec<(String, String)> = view
+        .iter()
+        .flat_map(|view| &view.peerset.peers)
+        .map(|peer| (peer.peer_id.to_string(), name_of(peer)))
+        .collect();
     peers.sort_by(|one, other| one.1.cmp(&other.1));
     peers.insert(0, (String::new(), "any".to_owned()));
     let orders = ORDERS.map(|(_, name, text)| (name.to_owned(), text.to_owned()));
@@ -98,8 +101,10 @@ fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
             (input("Name, CID, or metadata such as team=\"web design\"", "q",
                 &[("type", "search"), ("value", &search.text)]))
             (select("Show", "show", &shows, search.show.name()))
-            (select("On peer", "peer", &peers, &peer))
-            (input("Owner", "owner", &[("value", &search.owner), ("size", "8")]))
+            @if !visitor.is_tenant() {
+                (select("On peer", "peer", &peers, &peer))
+                (input("Owner", "owner", &[("value", &search.owner), ("size", "8")]))
+            }
             (input("At least", "larger", &[("value", &search.larger), ("size", "8"), ("placeholder", "1GB")]))
             (select("Sort by", "sort", &orders, search.order_name()))
             button { "Search" }

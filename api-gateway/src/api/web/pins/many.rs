@@ -18,7 +18,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::api::FoundPin;
-use pinfold_proto::consensus::pin_result;
+use pinfold_proto::consensus::{UnpinCall, pin_result};
 use pinfold_proto::types::{self, PinType};
 use tokio::time::{Instant, sleep};
 
@@ -98,11 +98,12 @@ impl Change {
         }
     }
 
-    /// Says what the change does. An administrator also unpins the pins of other users.
-    fn consequence(&self, visitor: &Visitor) -> String {
+    /// Says what the change does. An administrator unpins for all users, unless the search is for one owner.
+    fn consequence(&self, visitor: &Visitor, search: &Search) -> String {
         match self {
             Change::Unpin => {
-                let others = if visitor.may(Permission::Admin) { "even if" } else { "unless" };
+                let others =
+                    if visitor.may(Permission::Admin) && search.owner.is_empty() { "even if" } else { "unless" };
                 format!(
                     "The peers remove their copies, {others} other users need them. You can restore the pins until \
                      their content is deleted, usually after 7 days."
@@ -128,7 +129,7 @@ fn applies_to(change: Option<&Change>, found: &FoundPin) -> bool {
 /// The preview of a change, with the matching pins. If the user has not chosen a change yet, the page offers all
 /// changes.
 pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Content> {
-    visitor.user.require(Permission::Pin)?;
+    visitor.user.require_own(Permission::Pin)?;
     let (mut search, change) = parse(query)?;
     // Exclude pins that are added after the preview.
     search.until = search.until.or(Some(Timestamp::now().seconds));
@@ -137,11 +138,14 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
         None => format!("Change {matching}"),
         Some(change) => format!("{} {matching}?", change.verb()),
     };
-    let members = web.operations.members(&visitor.user)?.peerset.storing().count();
+    let members = web.operations.storing_peers(&visitor.user);
     let markup = html! {
         h1 { (title) }
         p.lead {
-            @if search.is_everything() { "This includes every pin of the cluster. " }
+            @if search.is_everything() {
+                @if visitor.is_tenant() { "This includes all of your pins. " }
+                @else { "This includes every pin of the cluster. " }
+            }
             a href={ (ROOT) "pins?" (search.address()) } { "See the whole list" }
         }
         @if shown.is_empty() {
@@ -232,7 +236,7 @@ fn confirm(visitor: &Visitor, search: &Search, change: &Change, number: Option<u
     let class = if *change == Change::Unpin { "danger" } else { "primary" };
     html! {
         section.card {
-            p { (change.consequence(visitor)) }
+            p { (change.consequence(visitor, search)) }
             form.fields method="post" action={ (ROOT) "pins/change" } {
                 (token(visitor))
                 (search_fields(search))
@@ -251,7 +255,7 @@ fn confirm(visitor: &Visitor, search: &Search, change: &Change, number: Option<u
 
 /// Carries out a change. The response ends when the change is complete.
 pub fn change(web: &Arc<Web>, visitor: &Visitor, form: &Query<'_>) -> Result<Answer> {
-    visitor.user.require(Permission::Pin)?;
+    visitor.user.require_own(Permission::Pin)?;
     require_confirmation(form.get("confirm"))?;
     let (search, change) = parse(form)?;
     let change = change.ok_or_else(|| Error::invalid("change: missing"))?;
@@ -379,8 +383,9 @@ impl Run {
         let operations = self.web.operations.clone();
         let user = self.visitor.user.clone();
         let change = self.change.clone();
+        let owner = self.search.owner.clone();
         let mut outcomes = stream::iter(pins)
-            .map(move |pin| change_one(operations.clone(), user.clone(), change.clone(), pin))
+            .map(move |pin| change_one(operations.clone(), user.clone(), change.clone(), owner.clone(), pin))
             .buffer_unordered(PARALLEL);
         while let Some((pin, outcome)) = outcomes.next().await {
             if let Err(error) = &outcome
@@ -425,10 +430,20 @@ impl Run {
     }
 }
 
-async fn change_one(operations: Operations, user: User, change: Change, pin: types::Pin) -> (types::Pin, Result<()>) {
+/// `owner` is empty unless the search is for the pins of one user.
+async fn change_one(
+    operations: Operations,
+    user: User,
+    change: Change,
+    owner: String,
+    pin: types::Pin,
+) -> (types::Pin, Result<()>) {
     let outcome = match cid_from_bytes(&pin.cid) {
         Err(error) => Err(error),
         Ok(cid) => match change {
+            Change::Unpin if !owner.is_empty() => {
+                persistently(|| operations.unpin_for(&user, &cid, &owner, UnpinCall::default())).await.map(drop)
+            }
             Change::Unpin => persistently(|| operations.unpin(&user, &cid, Vec::new())).await.map(drop),
             Change::Retry | Change::Copies(_) => operations.recover(&user, &cid, Scope::AllPeers).await.map(drop),
         },
@@ -478,8 +493,12 @@ mod tests {
         assert_eq!(of("change=unpin").unwrap(), Some(Change::Unpin));
         let copies = of("change=copies&copies=3").unwrap().unwrap();
         let visitor = Visitor { user: User::Anyone, form_token: String::new(), host: String::new() };
-        assert_eq!(copies.consequence(&visitor), "Each pin gets 3 copies. Peers fetch or remove copies as needed.");
-        let unpin = Change::Unpin.consequence(&visitor);
+        let everything = Search::parse(&Query::parse(None)).unwrap();
+        assert_eq!(
+            copies.consequence(&visitor, &everything),
+            "Each pin gets 3 copies. Peers fetch or remove copies as needed."
+        );
+        let unpin = Change::Unpin.consequence(&visitor, &everything);
         assert!(unpin.contains("even if other users need them"), "administrators unpin for everyone: {unpin}");
         assert!(of("change=copies").is_err() && of("change=nope").is_err());
     }

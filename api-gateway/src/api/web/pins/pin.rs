@@ -65,7 +65,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
                 (situation(&wanted(Some(pin), &peers)))
                 div.columns {
                     (copies_card(&peers, &options, now))
-                    (details(web, visitor, &cid, pin, &peers, previous.as_deref(), now)?)
+                    (details(web, visitor, &cid, pin, &peers, previous.as_deref(), now))
                 }
             }
             None => {
@@ -245,12 +245,12 @@ fn details(
     peers: &[PeerStatus],
     previous: Option<&str>,
     now: Timestamp,
-) -> Result<Markup> {
+) -> Markup {
     let options = pin.options.clone().unwrap_or_default();
     let path = format!("{ROOT}pins/{cid}");
-    let members = web.operations.members(&visitor.user)?.peerset.storing().count();
+    let members = web.operations.storing_peers(&visitor.user);
     let factors = (options.replication_factor_min, options.replication_factor_max);
-    Ok(html! {
+    html! {
         section.card aria-labelledby="details" {
             h2 id="details" { "Details" }
             dl {
@@ -299,7 +299,7 @@ fn details(
                 }
             }
         }
-    })
+    }
 }
 
 /// Says what happens to the copies of a pin if this visitor unpins it. An administrator also unpins it for other users,

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use pinfold_common::ids::{cid_from_bytes, parse_cid};
+use pinfold_common::names::payer;
 use pinfold_common::pin::label;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -16,10 +17,10 @@ use crate::api::web::respond::{Answer, redirect};
 use crate::api::web::routes::ROOT;
 use crate::api::web::text::{short, time};
 use crate::api::web::visitor::Visitor;
-use crate::operations::IfGone;
+use crate::operations::{IfGone, Listed};
 
 pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Content> {
-    let page = web.operations.removed_with_content(&visitor.user, query.get("after")).await?;
+    let page = web.operations.removed_with_content(&visitor.user, Listed::All, query.get("after")).await?;
     let now = Timestamp::now();
     let rows = page.removals.iter().zip(page.contents()).filter_map(|(removal, content)| {
         let pin = removal.pin.as_ref()?;
@@ -77,19 +78,24 @@ pub fn history(removal: &Removal, now: Timestamp) -> Markup {
         @if removal.purged { "Purged " } @else if removal.expired { "Expired " } @else { "Removed " }
         (time(removal.time.map(Timestamp::from).unwrap_or_default(), now))
         @if !removal.user.is_empty() { " by " strong { (removal.user) } }
+        @let owner = payer(&removal.owner);
+        @if !owner.is_empty() && owner != payer(&removal.user) { ", was pinned by " strong { (owner) } }
     }
 }
 
 pub fn restore_button(visitor: &Visitor, cid: &Cid, removal: &Removal) -> Markup {
+    let owner = payer(&removal.owner);
+    let may_restore = visitor.may(Permission::Admin) || (visitor.may(Permission::Pin) && owner == visitor.user.name());
     html! {
-        @if !removal.purged && visitor.may(Permission::Pin) {
-            (button(visitor, &format!("{ROOT}pins/{cid}/restore"), "Restore", "", &[]))
+        @if !removal.purged && may_restore {
+            (button(visitor, &format!("{ROOT}pins/{cid}/restore"), "Restore", "", &[("owner", owner)]))
         }
     }
 }
 
-pub async fn restore(web: &Web, visitor: &Visitor, text: &str) -> Result<Answer> {
+pub async fn restore(web: &Web, visitor: &Visitor, text: &str, form: &Query<'_>) -> Result<Answer> {
     let cid = parse_cid(text)?;
-    web.operations.restore(&visitor.user, &cid, IfGone::Refuse).await?;
+    let owner = Some(form.get("owner")).filter(|owner| !owner.is_empty());
+    web.operations.restore(&visitor.user, &cid, owner, IfGone::Refuse).await?;
     Ok(redirect(&format!("{ROOT}pins/{cid}?done=restored")))
 }

@@ -171,6 +171,7 @@ impl Search {
             statuses: self.show.statuses(),
             peer: self.peer.map(|peer| peer.to_bytes()),
             cids: None,
+            viewer: Default::default(),
             since: None,
             until: self.until,
             owner: Some(self.owner.clone()).filter(|owner| !owner.is_empty()),
