@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pinfold_common::{Cid, gateway_url};
-use pinfold_proto::api::IdRequest;
+use pinfold_proto::api::{IdRequest, VersionRequest};
 
 use crate::client::Client;
 use crate::output;
@@ -21,9 +21,18 @@ pub async fn show_url(client: &Client, root: &Cid) {
 
 /// The URL of the contacted peer's gateway, if it answers.
 pub async fn url(client: &Client) -> Option<String> {
-    let peer = tokio::time::timeout(DEADLINE, client.cluster().id(IdRequest {})).await.ok()?.ok()?;
-    let gateway = gateway_url::as_seen_from(&client.host, &peer.into_inner().gateway)?;
+    let announced = tokio::time::timeout(DEADLINE, announced_url(client)).await.ok()??;
+    let gateway = gateway_url::as_seen_from(&client.host, &announced)?;
     is_open(&gateway).await.then_some(gateway)
+}
+
+async fn announced_url(client: &Client) -> Option<String> {
+    if let Ok(peer) = client.cluster().id(IdRequest {}).await {
+        return Some(peer.into_inner().gateway);
+    }
+    // Tenants may not ask for the identity of a peer.
+    let reply = client.cluster().version(VersionRequest { with_gateway: true }).await.ok()?;
+    Some(reply.into_inner().gateway)
 }
 
 /// Whether a gateway answers at this URL. A firewall or a container may make it unreachable.

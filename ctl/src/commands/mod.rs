@@ -191,7 +191,7 @@ async fn dispatch(cli: Cli) -> Outcome {
                 User::Passwd { name } => user::passwd(&client, name).await,
                 User::Set(arguments) => user::set(&client, arguments).await,
                 User::Ls => user::ls(&client, encoding).await,
-                User::Rm { name } => user::rm(&client, name).await,
+                User::Rm(arguments) => user::rm(&client, encoding, arguments).await,
             }
         }
         Command::Completions { shell } => completions::print(shell),

@@ -11,14 +11,14 @@ use super::user::RoleName;
 use super::user::{role_name, time};
 use crate::cli;
 use crate::cli::Encoding;
-use crate::client::{Client, Outcome};
+use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Token {
     /// Create a token and print it. Save the token, because it cannot be shown again
     Create(TokenCreate),
-    /// List all tokens, without their secrets
+    /// List your tokens, without their secrets. Administrators see those of all users
     Ls,
     /// Revoke a token on all peers
     Revoke {
@@ -30,8 +30,11 @@ pub enum Token {
 #[derive(Clone, Debug, clap::Args)]
 pub struct TokenCreate {
     /// Permissions of the token, which never exceed those of its owner
-    #[arg(long)]
-    pub role: RoleName,
+    #[arg(long, required_unless_present = "publish")]
+    pub role: Option<RoleName>,
+    /// Allow no change except new versions of this name, as a deployment needs; repeatable
+    #[arg(long, value_name = "NAME")]
+    pub publish: Vec<String>,
     /// Time until the token expires, such as 30d or 12h, or `never`
     #[arg(long, value_name = "DURATION", default_value = "90d")]
     pub expires_in: Lifetime,
@@ -67,17 +70,21 @@ impl std::str::FromStr for Lifetime {
 
 /// Prints only the token to stdout, so that scripts can store it.
 pub async fn create(client: &Client, encoding: Encoding, arguments: TokenCreate) -> Outcome {
-    let TokenCreate { role, expires_in, name, owner } = arguments;
+    let TokenCreate { role, publish, expires_in, name, owner } = arguments;
     let expire_at_seconds = match expires_in {
         Lifetime::Unlimited => 0,
         Lifetime::Limited(duration) => {
             Timestamp::now().seconds.saturating_add(i64::try_from(duration.as_secs()).unwrap_or(i64::MAX))
         }
     };
-    let role = Role::from(role).into();
+    let role = role.map_or(Role::Pin, Role::from).into();
     let owner = owner.unwrap_or_default();
-    let request = api::CreateTokenRequest { name, role, expire_at_seconds, owner };
+    let request = api::CreateTokenRequest { name, role, expire_at_seconds, owner, names: publish.clone() };
     let created = client.accounts().create_token(request).await?.into_inner();
+    if !publish.is_empty() && created.names.is_empty() {
+        revoke(client, created.id).await?;
+        return Err(Failure::local("creating the token", "this peer cannot limit tokens to names; upgrade it"));
+    }
     match encoding {
         Encoding::Json => output::print_json(&json!({"id": created.id, "token": created.secret})),
         Encoding::Text => {
@@ -94,9 +101,11 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
         let role = role_name(token.role());
         let created = time(token.created);
         let expires = (token.expire_at_seconds != 0).then(|| Timestamp::from_seconds(token.expire_at_seconds));
+        let rights =
+            if token.names.is_empty() { role.to_owned() } else { format!("publish {}", token.names.join(", ")) };
         let cells = || {
             let expires = expires.map_or_else(|| "never".to_owned(), |at| at.to_string());
-            Ok(vec![(&token.id).into(), (&token.name).into(), (&token.owner).into(), role.into(), expires.into()])
+            Ok(vec![(&token.id).into(), (&token.name).into(), (&token.owner).into(), (&rights).into(), expires.into()])
         };
         list.add(cells, || match encoding {
             Encoding::Json => output::print_json(&json!({
@@ -106,10 +115,11 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
                 "role": role,
                 "created": created,
                 "expires": expires,
+                "names": token.names,
             })),
             Encoding::Text => {
                 let lifetime = expires.map_or_else(|| "never expires".to_owned(), |at| format!("expires {at}"));
-                output::print(&format!("{} | {} | {role} of {} | {lifetime}\n", token.id, token.name, token.owner))
+                output::print(&format!("{} | {} | {rights} of {} | {lifetime}\n", token.id, token.name, token.owner))
             }
         })?;
     }

@@ -24,11 +24,11 @@ pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     } else {
         format!(", without {} of unknown size", count(usage.unmeasured, "pin"))
     };
-    output::print(&format!(
-        "{content} in {}{unmeasured}; {copies} with all copies\n{}\n",
-        count(usage.pins, "pin"),
-        forecast(usage.growth)
-    ))?;
+    output::print(&format!("{content} in {}{unmeasured}; {copies} with all copies\n", count(usage.pins, "pin")))?;
+    // Tenants see neither the peers nor their growth.
+    if !usage.peers.is_empty() {
+        output::print(&format!("{}\n", forecast(usage.growth)))?;
+    }
 
     usage.peers.sort_by(|one, other| one.peername.cmp(&other.peername));
     let peers = usage.peers.iter().map(peer_cells).collect();

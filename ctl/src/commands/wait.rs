@@ -108,6 +108,10 @@ fn is_reached(statuses: &[TrackerStatus], target: Target, limit: i32) -> bool {
         Target::Pinned { .. } => TrackerStatus::Pinned,
         Target::Unpinned => TrackerStatus::Unpinned,
     };
+    // A tenant sees no peers for a CID that it has not pinned.
+    if statuses.is_empty() {
+        return matches!(target, Target::Unpinned);
+    }
     let limit = match (limit, target) {
         (0, Target::Pinned { minimum }) => minimum,
         (0, Target::Unpinned) => -1,
@@ -140,5 +144,6 @@ mod tests {
         assert!(is_reached(&[Pinned], Target::Pinned { minimum: 3 }, 0));
         assert!(!is_reached(&[Unpinned, Unpinning], Target::Unpinned, 0));
         assert!(is_reached(&[Unpinned, Unpinned], Target::Unpinned, 0));
+        assert!(is_reached(&[], Target::Unpinned, 0) && !is_reached(&[], two, 0));
     }
 }

@@ -67,7 +67,7 @@ impl Undoable {
     /// A collection must work even if consensus-svc does not, so errors only shorten the result.
     async fn read(client: &Client) -> Undoable {
         let mut found = Undoable::default();
-        let mut request = RemovedRequest { after: String::new(), with_content: true };
+        let mut request = RemovedRequest { with_content: true, ..RemovedRequest::default() };
         for _ in 0..MAX_PAGES {
             let Ok(Ok(page)) = timeout(PAGE_DEADLINE, client.pins().removed(request.clone())).await else { break };
             let page = page.into_inner();

@@ -44,6 +44,9 @@ pub enum NameCommand {
         /// Time for which others may cache the IPNS record [default: 1m]
         #[arg(long, value_name = "DURATION", value_parser = settings::seconds)]
         ttl: Option<u32>,
+        /// Give the name of a removed user to the new user who is called the same; only for administrators
+        #[arg(long)]
+        give_back: bool,
     },
     /// Remove a name with its IPNS key, and unpin its versions
     Rm {
@@ -68,10 +71,15 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
             let name = client.names().rollback(RollbackRequest { name, version: to.unwrap_or(0) }).await?.into_inner();
             waiting.report(client, encoding, name).await
         }
-        NameCommand::Set { name, settings, remove_domain, ttl } => {
+        NameCommand::Set { name, settings, remove_domain, ttl, give_back } => {
             let existence = Existence::MustExist.into();
-            let request =
-                ConfigureName { existence, remove_domains: remove_domain, ttl_seconds: ttl, ..settings.request(&name) };
+            let request = ConfigureName {
+                existence,
+                remove_domains: remove_domain,
+                ttl_seconds: ttl,
+                give_back,
+                ..settings.request(&name)
+            };
             show::describe(encoding, client.names().configure(request).await?.get_ref())
         }
         NameCommand::Rm { name, force } => remove(client, name, force).await,

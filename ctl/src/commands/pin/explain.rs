@@ -12,6 +12,7 @@ use pinfold_proto::{api, types};
 use serde::Serialize;
 
 use super::outside::Outside;
+use super::requests::RequestList;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::named::PinArg;
@@ -60,6 +61,7 @@ struct Explanation {
     summary: String,
     /// Why there is no complete copy.
     shortage: Shortage,
+    requests: RequestList,
     peers: Vec<PeerExplanation>,
     /// Number of peers that have no copy of the pin and need none.
     remote_peers: usize,
@@ -163,6 +165,7 @@ impl Explanation {
             in_pinset: entry.is_some(),
             summary: summary(entry, pinned) + shortage.advice(),
             shortage,
+            requests: entry.map(RequestList::of).unwrap_or_default(),
             remote_peers: info.peers.len() - peers.len(),
             peers,
             outside: Outside::default(),
@@ -175,6 +178,7 @@ impl Explanation {
             let _ = write!(text, " ({})", one_line(&self.name));
         }
         let _ = writeln!(text, "\n{}", self.summary);
+        text += &self.requests.text();
         for peer in &self.peers {
             peer.write(&mut text, now);
         }

@@ -12,6 +12,7 @@ pub mod options;
 mod outside;
 pub mod relocate;
 pub mod removed;
+mod requests;
 pub mod rm;
 pub mod set;
 pub mod update;

@@ -29,6 +29,8 @@ impl Outside {
     pub async fn ask(client: &Client, cid: Vec<u8>) -> Outside {
         match client.content().find_providers(api::FindProvidersRequest { cid }).await {
             Ok(reply) => Outside::from(reply.into_inner()),
+            // Tenants may not ask.
+            Err(status) if status.code() == tonic::Code::PermissionDenied => Outside::default(),
             Err(status) => {
                 output::note(format_args!(
                     "cannot find out whether other IPFS nodes provide the content: {}",

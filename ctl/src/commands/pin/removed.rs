@@ -1,14 +1,17 @@
 //! `ctl pin ls --removed` and `ctl pin restore`.
 
+use std::collections::HashSet;
+
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::json::PinSource;
+use pinfold_common::names::payer;
 use pinfold_common::pin::{Pin, label};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api;
 use pinfold_proto::types::{Removal, RemovedContent};
 use serde_json::json;
 
-use super::bulk::{Bulk, Run};
+use super::bulk::{Bulk, Chosen, Run};
 use super::options::PinResult;
 use super::print_result;
 use crate::cli::{self, Encoding};
@@ -25,6 +28,10 @@ pub struct PinRestore {
     #[arg(required_unless_present = "many", conflicts_with = "many")]
     #[arg(value_parser = crate::cli::cid)]
     pub cid: Option<pinfold_common::Cid>,
+    /// Restore the pin of this user; only for administrators [default: your own; for administrators, what was removed
+    /// last if the CID is not pinned]
+    #[arg(long, value_name = "USER", conflicts_with = "many")]
+    pub owner: Option<String>,
     /// Restore all removed pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where *
     /// stands for any text. If this option is repeated, a pin must match every pattern
     #[arg(long, value_name = "FIELD=PATTERN", group = "many")]
@@ -72,14 +79,14 @@ fn with_contents(page: &api::RemovedReply) -> impl Iterator<Item = (&Removal, Re
 }
 
 pub async fn list(client: &Client, encoding: Encoding) -> Outcome {
-    let mut list = List::new(encoding, &["CID", "STATE", "NAME", "WHEN", "BY", "CONTENT"]);
+    let mut list = List::new(encoding, &["CID", "STATE", "NAME", "WHEN", "BY", "CONTENT", "OWNER"]);
     let print_page = async |page: api::RemovedReply| {
         for (removal, content) in with_contents(&page) {
             print(&mut list, encoding, removal, content)?;
         }
         Ok(())
     };
-    for_each_page(client, api::RemovedRequest { after: String::new(), with_content: true }, print_page).await?;
+    for_each_page(client, api::RemovedRequest { with_content: true, ..Default::default() }, print_page).await?;
     list.finish()
 }
 
@@ -95,16 +102,17 @@ fn print(list: &mut List, encoding: Encoding, removal: &Removal, content: Remove
     };
     let time = time_of(removal).to_string();
     let user = &removal.user;
+    let owner = payer(&removal.owner);
     let content = match content {
         RemovedContent::Present => "present",
         RemovedContent::Unknown => "unknown",
         RemovedContent::Gone => "gone",
         RemovedContent::NeverStored => "never_stored",
     };
-    let cells = || Ok([&cid, state, &label, &time, user, content].map(Into::into).to_vec());
+    let cells = || Ok([&cid, state, &label, &time, user, content, owner].map(Into::into).to_vec());
     list.add(cells, || match encoding {
         Encoding::Json => output::print_json(
-            &json!({"cid": cid, "name": name, "state": state, "time": time, "user": user, "content": content}),
+            &json!({"cid": cid, "name": name, "state": state, "time": time, "user": user, "content": content, "owner": owner}),
         ),
         Encoding::Text => output::print(&format!(
             "{cid} | {} | {} | {time} | {user} | content: {content}\n",
@@ -116,7 +124,7 @@ fn print(list: &mut List, encoding: Encoding, removal: &Removal, content: Remove
 
 pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore) -> Outcome {
     if let Some(cid) = &arguments.cid {
-        let request = api::RestoreRequest { cid: cid.to_bytes(), force: arguments.force };
+        let request = api::RestoreRequest { cid: cid.to_bytes(), force: arguments.force, owner: arguments.owner };
         let item = client.pins().restore(request).await?.into_inner();
         if !item.warning.is_empty() {
             output::note(&item.warning);
@@ -137,18 +145,24 @@ pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore)
     }
     let restore_page = async |page: api::RemovedReply| {
         let mut pins = Vec::new();
+        let mut seen = HashSet::new();
         for (removal, content) in with_contents(&page).filter(|(removal, _)| is_selected(removal)) {
             let Some(pin) = &removal.pin else { continue };
+            // One call restores all requests of a user.
+            let owner = payer(&removal.owner);
+            if !seen.insert((&pin.cid, owner)) {
+                continue;
+            }
             if content == RemovedContent::Gone && !arguments.force {
                 bulk.refuse(&cid_from_bytes(&pin.cid)?.to_string(), "the content is gone; see `ctl backup restore`")?;
             } else {
-                pins.push(pin.clone());
+                pins.push(Chosen { pin: pin.clone(), owner: Some(owner.to_owned()) });
             }
         }
         bulk.restore(pins, arguments.force).await
     };
     // A real restore asks for the content by itself.
-    let first = api::RemovedRequest { after: String::new(), with_content: arguments.dry_run };
+    let first = api::RemovedRequest { after: String::new(), with_content: arguments.dry_run, only_restorable: true };
     let mut work = for_each_page(client, first, restore_page).await;
     if work.is_ok() {
         work = bulk.wait(arguments.result.waiting.wait_timeout).await;

@@ -5,7 +5,7 @@ use pinfold_common::content_address::Content;
 use pinfold_common::json::PinSource;
 use pinfold_proto::{api, types};
 
-use super::bulk::{Bulk, CidFile, Run, Selection};
+use super::bulk::{Bulk, Chosen, CidFile, Run, Selection};
 use super::{is_kept, own_target, print_result, request_key};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -20,9 +20,13 @@ pub struct PinRm {
     #[arg(value_name = "CID|PATH", required_unless_present = "filter", conflicts_with = "filter")]
     pub target: Option<String>,
     /// Unpin all pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for
-    /// any text. If this option is repeated, a pin must match every pattern
+    /// any text. If this option is repeated, a pin must match every pattern. With owner=, other users keep their pins
     #[arg(long, value_name = "FIELD=PATTERN", conflicts_with_all = ["no_status", "wait"])]
     pub filter: Vec<Condition>,
+    /// Remove only the pin of this user, including the user's objects of the Pinning Service API. Without this option,
+    /// an administrator unpins the content for all users
+    #[arg(long, value_name = "USER", conflicts_with = "filter")]
+    pub owner: Option<String>,
     /// With --filter: list what would be unpinned, without changing anything
     #[arg(long, requires = "filter")]
     pub dry_run: bool,
@@ -38,7 +42,13 @@ pub struct PinRm {
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outcome {
     let Some(target) = &arguments.target else { return remove_matching(client, encoding, &arguments).await };
-    let item = submit(client, target, arguments.purge).await?;
+    let item = match &arguments.owner {
+        Some(owner) => submit_for(client, target, owner, arguments.purge).await?,
+        None => submit(client, target, arguments.purge).await?,
+    };
+    if !item.warning.is_empty() {
+        output::note(&item.warning);
+    }
     if is_kept(&item) {
         output::note("the content stays pinned for other users");
         return Ok(());
@@ -56,20 +66,64 @@ pub async fn submit(client: &Client, target: &str, purge: bool) -> Outcome<api::
     Ok(item.into_inner())
 }
 
+async fn submit_for(client: &Client, target: &str, owner: &str, purge: bool) -> Outcome<api::PinnedItem> {
+    let Ok(Content::Cid(cid)) = Content::parse(target) else {
+        return Err(Failure::local("unpinning", format!("--owner needs a CID; see `ctl pin ls --owner {owner}`")));
+    };
+    let request =
+        api::UnpinForRequest { cid: cid.to_bytes(), owner: owner.to_owned(), request_key: request_key(), purge };
+    Ok(client.pins().unpin_for(request).await?.into_inner())
+}
+
+/// The pins that a filter has selected, so that the command removes exactly those that it has counted.
+pub struct Selected {
+    cids: CidFile,
+    /// The owner for each CID. Empty unless the filter is for owners.
+    owners: CidFile,
+}
+
+impl Selected {
+    pub async fn find(client: &Client, filter: &[Condition]) -> Outcome<Selected> {
+        let mut selection = Selection::new(client, filter).await?;
+        let mut selected = Selected { cids: CidFile::new()?, owners: CidFile::new()? };
+        while let Some(pins) = selection.next_chosen().await? {
+            for Chosen { pin, owner } in pins {
+                selected.cids.add(&pin.cid)?;
+                owner.map_or(Ok(()), |owner| selected.owners.add(owner.as_bytes()))?;
+            }
+        }
+        Ok(selected)
+    }
+
+    pub fn count(&self) -> u64 {
+        self.cids.count()
+    }
+
+    pub async fn remove(self, purge: bool, bulk: &mut Bulk<'_>) -> Outcome {
+        let mut cids = self.cids.read()?;
+        let mut owners = self.owners.read()?;
+        while let Some(batch) = cids.next_batch()? {
+            let mut owners = owners.next_batch()?.unwrap_or_default().into_iter();
+            let chosen = |cid: Vec<u8>| Chosen {
+                pin: types::Pin { cid, ..types::Pin::default() },
+                owner: owners.next().map(|owner| String::from_utf8_lossy(&owner).into_owned()),
+            };
+            bulk.unpin(batch.into_iter().map(chosen).collect(), purge).await?;
+        }
+        Ok(())
+    }
+}
+
 async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm) -> Outcome {
-    let mut selection = Selection::new(client, &arguments.filter).await?;
     if arguments.dry_run {
+        let mut selection = Selection::new(client, &arguments.filter).await?;
         let mut bulk = Bulk::new(client, encoding, Run::Dry, "removed");
-        while let Some(pins) = selection.next().await? {
+        while let Some(pins) = selection.next_chosen().await? {
             bulk.unpin(pins, arguments.purge).await?;
         }
         return bulk.finish(Ok(()));
     }
-    // Store the CIDs, so that the command removes exactly the pins that are counted in the question.
-    let mut selected = CidFile::new()?;
-    while let Some(pins) = selection.next().await? {
-        pins.iter().try_for_each(|pin| selected.add(&pin.cid))?;
-    }
+    let selected = Selected::find(client, &arguments.filter).await?;
     let fate = if arguments.purge { " for good" } else { "" };
     let question = format!("{} will be removed{fate}. Continue? [y/n]:", output::count(selected.count(), "pin"));
     let answer = confirm(Confirm::of(arguments.force), &question, &mut std::io::stdin().lock());
@@ -77,15 +131,6 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
         return Ok(());
     }
     let mut bulk = Bulk::new(client, encoding, Run::Real, "removed");
-    let work = remove_all(selected, arguments.purge, &mut bulk).await;
+    let work = selected.remove(arguments.purge, &mut bulk).await;
     bulk.finish(work)
-}
-
-async fn remove_all(selected: CidFile, purge: bool, bulk: &mut Bulk<'_>) -> Outcome {
-    let mut batches = selected.read()?;
-    while let Some(cids) = batches.next_batch()? {
-        let pins = cids.into_iter().map(|cid| types::Pin { cid, ..types::Pin::default() });
-        bulk.unpin(pins.collect(), purge).await?;
-    }
-    Ok(())
 }

@@ -1,5 +1,8 @@
 //! The commands `ctl user …`.
 
+mod removal;
+
+use pinfold_common::confirmation::Confirm;
 use pinfold_common::password;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Role;
@@ -17,6 +20,8 @@ pub enum RoleName {
     Read,
     /// Everything that `read` allows; also add and pin content, and unpin one's own pins
     Pin,
+    /// What `pin` allows, but sees only its own pins, names and usage
+    Tenant,
     /// Everything
     Admin,
 }
@@ -26,6 +31,7 @@ impl From<RoleName> for Role {
         match role {
             RoleName::Read => Role::Read,
             RoleName::Pin => Role::Pin,
+            RoleName::Tenant => Role::Tenant,
             RoleName::Admin => Role::Admin,
         }
     }
@@ -40,15 +46,24 @@ pub enum User {
         /// Name of the user
         name: String,
     },
-    /// Set or remove the limits of a user. Nothing that is stored is deleted
+    /// Change the role or the limits of a user, or suspend the user. Nothing that is stored is deleted
     Set(UserSet),
     /// List all users
     Ls,
-    /// Remove a user and revoke the user's tokens. The user's pins stay
-    Rm {
-        /// Name of the user
-        name: String,
-    },
+    /// Remove a user and revoke the user's tokens. The user's pins stay, unless --remove-pins is set
+    Rm(UserRm),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct UserRm {
+    /// Name of the user
+    pub name: String,
+    /// Also remove the user's pins and names. Other users keep theirs. Also works for a user who is removed already
+    #[arg(long)]
+    pub remove_pins: bool,
+    /// With --remove-pins: do not ask for confirmation before IPNS keys are deleted
+    #[arg(short, long, requires = "remove_pins")]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -61,16 +76,25 @@ pub struct UserAdd {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("limits").required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
 pub struct UserSet {
     /// Name of the user
     pub name: String,
     /// Maximum size of the user's pins, each counted with its maximum number of copies, such as 50GB; or `none`
-    #[arg(long, group = "limits", value_name = "SIZE", value_parser = |text: &str| limit(text, crate::cli::size))]
+    #[arg(long, group = "changes", value_name = "SIZE", value_parser = |text: &str| limit(text, crate::cli::size))]
     pub quota: Option<Limit>,
     /// Maximum number of pins; or `none`
-    #[arg(long, group = "limits", value_name = "N", value_parser = |text: &str| limit(text, str::parse))]
+    #[arg(long, group = "changes", value_name = "N", value_parser = |text: &str| limit(text, str::parse))]
     pub max_pins: Option<Limit>,
+    /// New permissions. They also limit the user's tokens
+    #[arg(long, group = "changes")]
+    pub role: Option<RoleName>,
+    /// Refuse the user's password and tokens, and stop following the user's names. The content stays available
+    #[arg(long, group = "changes")]
+    pub suspend: bool,
+    /// End a suspension
+    #[arg(long, group = "changes", conflicts_with = "suspend")]
+    pub resume: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +104,16 @@ fn limit<E>(text: &str, parse: impl Fn(&str) -> Result<u64, E>) -> Result<Limit,
     if text.eq_ignore_ascii_case("none") { Ok(Limit(None)) } else { parse(text).map(|most| Limit(Some(most))) }
 }
 
-pub async fn set(client: &Client, UserSet { name, quota, max_pins }: UserSet) -> Outcome {
+pub async fn set(client: &Client, arguments: UserSet) -> Outcome {
+    let UserSet { name, quota, max_pins, role, suspend, resume } = arguments;
+    if role.is_some() || suspend || resume {
+        let role = role.map_or(Role::Unspecified, Into::into).into();
+        let suspended = (suspend || resume).then_some(suspend);
+        client.accounts().set_access(types::AccessChange { name: name.clone(), role, suspended }).await?;
+    }
+    if quota.is_none() && max_pins.is_none() {
+        return Ok(());
+    }
     let change = types::LimitsChange {
         name,
         quota_bytes: quota.and_then(|limit| limit.0),
@@ -128,8 +161,12 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
         if let Some(max_pins) = &max_pins {
             limits += &format!(" | max pins {max_pins}");
         }
+        if user.suspended {
+            limits += " | suspended";
+        }
+        let access = if user.suspended { format!("{role}, suspended") } else { role.to_owned() };
         let cell = |limit: &Option<String>| limit.as_deref().unwrap_or("none").into();
-        let cells = || Ok(vec![(&user.name).into(), role.into(), created.into(), cell(&quota), cell(&max_pins)]);
+        let cells = || Ok(vec![(&user.name).into(), access.into(), created.into(), cell(&quota), cell(&max_pins)]);
         list.add(cells, || match encoding {
             Encoding::Json => output::print_json(&json!({
                 "name": user.name,
@@ -137,6 +174,7 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
                 "created": created,
                 "quota": user.quota_bytes,
                 "max_pins": user.max_pins,
+                "suspended": user.suspended,
             })),
             Encoding::Text => output::print(&format!("{} | {role} | created {created}{limits}\n", user.name)),
         })?;
@@ -144,8 +182,11 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
     list.finish()
 }
 
-pub async fn rm(client: &Client, name: String) -> Outcome {
-    client.accounts().remove_user(api::RemoveUserRequest { name }).await?;
+pub async fn rm(client: &Client, encoding: Encoding, arguments: UserRm) -> Outcome {
+    if arguments.remove_pins {
+        return removal::with_pins(client, encoding, arguments.name, Confirm::of(arguments.force)).await;
+    }
+    client.accounts().remove_user(api::RemoveUserRequest { name: arguments.name }).await?;
     Ok(())
 }
 
@@ -154,6 +195,7 @@ pub fn role_name(role: Role) -> &'static str {
         Role::Unspecified => "unknown",
         Role::Read => "read",
         Role::Pin => "pin",
+        Role::Tenant => "tenant",
         Role::Admin => "admin",
     }
 }

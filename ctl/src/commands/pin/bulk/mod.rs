@@ -24,7 +24,7 @@ use crate::progress;
 
 pub use cid_file::CidFile;
 pub use pending::complete_pins;
-pub use selection::Selection;
+pub use selection::{Chosen, Selection};
 
 /// Number of pins in one request. The request stays below the size limit even if all pins have the largest possible
 /// name and metadata.
@@ -53,6 +53,24 @@ impl Run {
 enum Step {
     Unpin { purge: bool },
     Restore { force: bool },
+}
+
+impl Step {
+    async fn send(
+        self,
+        client: &Client,
+        chosen: &Chosen,
+        request_key: Vec<u8>,
+    ) -> Result<tonic::Response<api::PinnedItem>, tonic::Status> {
+        let cid = chosen.pin.cid.clone();
+        match (self, chosen.owner.clone()) {
+            (Step::Unpin { purge }, None) => client.pins().unpin(api::UnpinRequest { cid, request_key, purge }).await,
+            (Step::Unpin { purge }, Some(owner)) => {
+                client.pins().unpin_for(api::UnpinForRequest { cid, owner, request_key, purge }).await
+            }
+            (Step::Restore { force }, owner) => client.pins().restore(api::RestoreRequest { cid, force, owner }).await,
+        }
+    }
 }
 
 pub struct Bulk<'a> {
@@ -189,46 +207,35 @@ impl<'a> Bulk<'a> {
     }
 
     /// Unpins at once.
-    pub async fn unpin(&mut self, pins: Vec<types::Pin>, purge: bool) -> Outcome {
+    pub async fn unpin(&mut self, pins: Vec<Chosen>, purge: bool) -> Outcome {
         self.change_each(pins, Step::Unpin { purge }).await
     }
 
     /// Restores removed pins at once.
-    pub async fn restore(&mut self, pins: Vec<types::Pin>, force: bool) -> Outcome {
+    pub async fn restore(&mut self, pins: Vec<Chosen>, force: bool) -> Outcome {
         self.change_each(pins, Step::Restore { force }).await
     }
 
-    async fn change_each(&mut self, pins: Vec<types::Pin>, step: Step) -> Outcome {
+    async fn change_each(&mut self, pins: Vec<Chosen>, step: Step) -> Outcome {
         if self.run == Run::Dry {
             let name = |pin: &types::Pin| pin.options.as_ref().map(|options| options.name.clone()).unwrap_or_default();
-            return pins
-                .iter()
-                .try_for_each(|pin| self.preview(&ids::cid_from_bytes(&pin.cid)?.to_string(), &name(pin)));
+            return pins.iter().try_for_each(|Chosen { pin, .. }| {
+                self.preview(&ids::cid_from_bytes(&pin.cid)?.to_string(), &name(pin))
+            });
         }
         self.pending = pins.len() as u64;
         let client = self.client;
         let is_unpin = matches!(step, Step::Unpin { .. });
         let mut results = stream::iter(pins)
-            .map(|pin| async move {
+            .map(|chosen| async move {
                 let request_key = request_key();
-                let send = || {
-                    let mut pins = client.pins();
-                    let cid = pin.cid.clone();
-                    let request_key = request_key.clone();
-                    async move {
-                        match step {
-                            Step::Unpin { purge } => pins.unpin(api::UnpinRequest { cid, request_key, purge }).await,
-                            Step::Restore { force } => pins.restore(api::RestoreRequest { cid, force }).await,
-                        }
-                    }
-                };
-                let result = retrying(send).await;
-                (pin, result)
+                let result = retrying(|| step.send(client, &chosen, request_key.clone())).await;
+                (chosen, result)
             })
             .buffer_unordered(PARALLEL_STEPS);
-        while let Some((pin, result)) = results.next().await {
+        while let Some((Chosen { pin, owner }, result)) = results.next().await {
             match result {
-                Ok(reply) if is_unpin && is_kept(reply.get_ref()) => self.kept += 1,
+                Ok(reply) if is_unpin && owner.is_none() && is_kept(reply.get_ref()) => self.kept += 1,
                 Ok(reply) => {
                     let warning = &reply.get_ref().warning;
                     if !warning.is_empty() {
