@@ -33,6 +33,7 @@ mod state;
 mod status;
 mod store;
 mod sweep;
+mod tenant;
 mod users;
 
 use clap::Parser;

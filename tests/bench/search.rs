@@ -16,7 +16,7 @@ use crate::clusters::{pins_client, start_with};
 use crate::report::{Report, median};
 use crate::rest::{BenchError, fresh_cid};
 use crate::state::import;
-use crate::{Arguments, index_cost, pages};
+use crate::{Arguments, index_cost, pages, tenant};
 
 /// Maximum time to build the index.
 const TIMEOUT: Duration = Duration::from_secs(1800);
@@ -106,6 +106,7 @@ pub async fn run(report: &mut Report, items: u64, arguments: &Arguments) -> Resu
     }
     pages::run(report, &cluster.peers[0].api).await?;
     index_cost::run(report, &cluster, arguments.seconds).await?;
+    tenant::run(report, &cluster).await?;
     cluster.stop().await;
     Ok(())
 }

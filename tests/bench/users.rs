@@ -20,7 +20,7 @@ const ROUNDS: usize = 5;
 /// Minimum ratio of the rates with and without authentication.
 const GOAL: f64 = 0.9;
 /// ann:ann-password
-const BASIC: &str = "Basic YW5uOmFubi1wYXNzd29yZA==";
+pub const BASIC: &str = "Basic YW5uOmFubi1wYXNzd29yZA==";
 
 pub async fn run(report: &mut Report, folder: &Path, seconds: u64) -> Result<(), BenchError> {
     report.section(&format!("Users: POST /pins/{{cid}}, 1 peer, {CLIENTS} clients"));
@@ -56,7 +56,7 @@ pub async fn run(report: &mut Report, folder: &Path, seconds: u64) -> Result<(),
 }
 
 /// Adds a user with a token, and returns the token.
-async fn add_user(cluster: &Cluster) -> Result<String, BenchError> {
+pub async fn add_user(cluster: &Cluster) -> Result<String, BenchError> {
     let mut accounts = api::accounts_client::AccountsClient::new(cluster.peers[0].channel()?);
     let (name, password) = ("ann".to_owned(), "ann-password".to_owned());
     accounts.add_user(api::AddUserRequest { name, password, ..api::AddUserRequest::default() }).await?;

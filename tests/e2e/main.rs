@@ -43,6 +43,7 @@ mod searching;
 mod space;
 mod state;
 mod stuck_pins;
+mod tenants;
 mod traces;
 mod up;
 mod upgrading;

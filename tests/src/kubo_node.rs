@@ -63,6 +63,13 @@ impl KuboNode {
         std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
 
+    /// Defines the command `ipfs` for this node in a shell.
+    pub fn shell_function(&self) -> String {
+        let on_machine =
+            self.machine.as_ref().map_or("command".to_owned(), |machine| format!("ip netns exec {}", machine.name));
+        format!("ipfs() {{ IPFS_TELEMETRY=off IPFS_PATH={} {on_machine} ipfs \"$@\"; }}", self.folder.path().display())
+    }
+
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(if self.machine.is_some() { "ip" } else { "ipfs" });
         if let Some(machine) = &self.machine {

@@ -4,6 +4,7 @@ mod fetching;
 mod mirrors;
 mod mixed;
 mod names;
+mod offering;
 mod publishing;
 mod setting;
 

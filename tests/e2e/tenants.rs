@@ -1,0 +1,233 @@
+//! Tests through the real APIs that users who do not trust each other neither see nor affect each other.
+
+use pinfold_common::json::AddedJson;
+use pinfold_test_http::{Part, Reply, Request};
+use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::content;
+use serde_json::{Value, json};
+
+use crate::users::{ANN, BOB, EVE, as_ann, ctl, start};
+
+const FILE_BYTES: usize = 600_000;
+
+async fn send(cluster: &TestCluster, user: &str, line: &str) -> Reply {
+    send_to(&cluster.peer(0).api, user, line).await
+}
+
+async fn send_to(address: &str, user: &str, line: &str) -> Reply {
+    Request::line(line).header("Authorization", user).send(address).await.unwrap()
+}
+
+async fn add(cluster: &TestCluster, user: &str, query: &str, data: &[u8]) -> String {
+    let request = Request::line(&format!("POST /add?{query}")).header("Authorization", user);
+    let reply = request.multipart(&[Part::file("file", data)]).send(&cluster.peer(0).api).await.unwrap();
+    reply.lines::<AddedJson>().pop().and_then(|added| added.cid).unwrap_or_else(|| panic!("{}", reply.text()))
+}
+
+/// Runs `ctl`, which may fail.
+async fn run_as(cluster: &TestCluster, user: &str, arguments: &[&str]) -> (i32, String) {
+    let login = format!("{user}:{user}-password");
+    let (code, out, errors) = cluster.run_ctl(0, &[&["--basic-auth", &login], arguments].concat()).await;
+    (code, out + &errors)
+}
+
+async fn must(cluster: &TestCluster, user: &str, arguments: &[&str]) -> String {
+    let (code, printed) = run_as(cluster, user, arguments).await;
+    assert_eq!(code, 0, "{user}: ctl {arguments:?}: {printed}");
+    printed
+}
+
+async fn make_tenants(cluster: &TestCluster) {
+    for user in ["bob", "eve"] {
+        as_ann(cluster, 0, &["user", "set", user, "--role", "tenant"], "").await;
+    }
+}
+
+/// Everything that Bob can ask about a CID and about his account, as text.
+async fn answers_for_bob(cluster: &TestCluster, cid: &str) -> String {
+    let mut all = String::new();
+    for path in [
+        "/allocations",
+        &format!("/allocations/{cid}"),
+        "/pins",
+        &format!("/pins/{cid}"),
+        "/search",
+        "/usage",
+        "/names",
+    ] {
+        all += &send(cluster, BOB, &format!("GET {path}")).await.text();
+    }
+    all += &send_to(&cluster.port(0, "api.pinsvcapi"), BOB, "GET /pins").await.text();
+    for call in ["pin/ls?names=true", &format!("pin/ls?names=true&arg={cid}"), "key/list"] {
+        all += &send_to(&cluster.port(0, "api.ipfsproxy"), BOB, &format!("POST /api/v0/{call}")).await.text();
+    }
+    for command in [&["pin", "ls", "--removed"][..], &["pin", "explain", cid], &["state", "export"], &["token", "ls"]] {
+        all += &run_as(cluster, "bob", command).await.1;
+    }
+
+    let session = send(cluster, BOB, "POST /token").await.json()["token"].as_str().unwrap().to_owned();
+    for page in ["", "pins", &format!("pins/{cid}"), "pins/removed", "names", "space", "access", "add"] {
+        let request = Request::line(&format!("GET /ui/{page}"));
+        let request = request.header("Cookie", &format!("pinfold_visit=1; pinfold_session={session}"));
+        all += &request.send(&cluster.peer(0).api).await.unwrap().text();
+    }
+    all
+}
+
+/// Bob's pin and charge, without the CID and the times.
+async fn summary_for_bob(cluster: &TestCluster, cid: &str) -> Value {
+    let reply = send(cluster, BOB, &format!("GET /allocations/{cid}")).await;
+    let pin = reply.json();
+    let usage = send(cluster, BOB, "GET /usage").await.json();
+    let options = ["name", "metadata", "replication_factor_min", "replication_factor_max", "mode"].map(|key| &pin[key]);
+    json!([reply.status, options, usage["users"]])
+}
+
+/// Bob's history. With `eve`, she works on the same content before each of his steps.
+async fn history(cluster: &TestCluster, data: &[u8], eve: Option<&str>) -> Vec<Value> {
+    let interfere = async || {
+        let Some(eve) = eve else { return };
+        let cid = add(cluster, eve, "name=eve-label&meta-eve-key=1&replication-min=2&replication-max=2", data).await;
+        must(cluster, "eve", &["pin", "rm", "--purge", &cid]).await;
+        add(cluster, eve, "name=eve-label&meta-eve-key=1&replication-min=2&replication-max=2", data).await;
+    };
+    interfere().await;
+    let cid = add(cluster, BOB, "name=mine&meta-k=v&replication-min=1&replication-max=1", data).await;
+    let mut seen = vec![summary_for_bob(cluster, &cid).await];
+    for command in [
+        &["pin", "add", "--no-status", "--name", "renamed"][..],
+        &["pin", "rm", "--no-status"],
+        &["pin", "rm", "--no-status"],
+        &["pin", "restore", "--wait"],
+        &["cat"],
+        &["pin", "rm", "--purge", "--no-status"],
+        &["pin", "restore"],
+    ] {
+        interfere().await;
+        let (code, _) = run_as(cluster, "bob", &[command, &[&cid]].concat()).await;
+        seen.push(json!([command, code, summary_for_bob(cluster, &cid).await]));
+        let answers = answers_for_bob(cluster, &cid).await;
+        for trace in ["eve-label", "eve-key", "\"eve\"", ">eve<", " eve ", "eve:"] {
+            assert!(!answers.contains(trace), "after {command:?}, bob sees {trace} in\n{answers}");
+        }
+    }
+    seen
+}
+
+// guarantees: S17
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_gets_the_same_answers_whatever_another_user_does_with_the_same_content() {
+    let cluster = start(2).await;
+    make_tenants(&cluster).await;
+    let text = |letter: u8| vec![letter; 1000];
+    let alone = history(&cluster, &text(b'a'), None).await;
+    let codes: Vec<&Value> = alone[1..].iter().map(|step| &step[1]).collect();
+    assert_eq!(json!(codes), json!([0, 0, 2, 0, 0, 0, 2]), "{alone:#?}");
+    assert_eq!(history(&cluster, &text(b'b'), Some(EVE)).await, alone);
+}
+
+// guarantees: S17
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_neither_restores_nor_purges_what_another_one_has_removed() {
+    let cluster = start(1).await;
+    let data = "bob's only copy ".repeat(FILE_BYTES / 16);
+    let cid = add(&cluster, BOB, "name=mine", data.as_bytes()).await;
+    must(&cluster, "bob", &["pin", "rm", "--wait", &cid]).await;
+    assert!(must(&cluster, "eve", &["pin", "restore", "--since", "2h"]).await.contains("0 pins restored"));
+    assert_eq!(run_as(&cluster, "eve", &["pin", "restore", &cid]).await.0, 2);
+
+    must(&cluster, "eve", &["pin", "add", "--wait", &cid]).await;
+    let purged = must(&cluster, "eve", &["pin", "rm", "--purge", "--wait", &cid]).await;
+    assert!(purged.contains("other users can still restore it"), "{purged}");
+    // Purges are carried out in order.
+    let later = add(&cluster, EVE, "", b"purged after the first").await;
+    must(&cluster, "eve", &["pin", "rm", "--purge", "--wait", &later]).await;
+    let later = later.parse().unwrap();
+    eventually("the second purge", || async { content::get_block(&mut cluster.blocks(0), &later).await.err() }).await;
+
+    must(&cluster, "bob", &["pin", "restore", "--wait", &cid]).await;
+    assert!(must(&cluster, "bob", &["cat", &cid]).await == data);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn administrators_see_and_remove_single_requests() {
+    let cluster = start(1).await;
+    let cid = add(&cluster, EVE, "name=tmp-1", b"shared").await;
+    add(&cluster, BOB, "name=keep-forever", b"shared").await;
+    let removed = must(&cluster, "bob", &["pin", "rm", "--force", "--filter", "name=tmp-*"]).await;
+    assert!(removed.contains("0 pins removed"), "{removed}");
+    let explained = must(&cluster, "ann", &["pin", "explain", &cid]).await;
+    assert!(explained.contains("eve: \"tmp-1\"") && explained.contains("bob: \"keep-forever\""), "{explained}");
+
+    let name = async || send(&cluster, ANN, &format!("GET /allocations/{cid}")).await.json()["name"].clone();
+    assert_eq!(name().await, "tmp-1");
+    assert_eq!(run_as(&cluster, "bob", &["pin", "rm", "--owner", "eve", &cid]).await.0, 2);
+    must(&cluster, "ann", &["pin", "rm", "--owner", "eve", &cid]).await;
+    assert_eq!(name().await, "keep-forever");
+    must(&cluster, "ann", &["pin", "restore", "--owner", "eve", &cid]).await;
+    must(&cluster, "ann", &["user", "rm", "--remove-pins", "bob"]).await;
+    assert_eq!(name().await, "tmp-1");
+    must(&cluster, "ann", &["pin", "restore", "--filter", "owner=bob"]).await;
+
+    must(&cluster, "ann", &["pin", "rm", "--no-status", &cid]).await;
+    assert_eq!(send(&cluster, EVE, &format!("GET /allocations/{cid}")).await.status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_manage_their_own_tokens_until_they_are_suspended() {
+    let cluster = start(1).await;
+    make_tenants(&cluster).await;
+    let create = ["--basic-auth", "bob:bob-password", "token", "create", "--publish", "blog"];
+    let bearer = format!("Bearer {}", ctl(&cluster, 0, &create, "").await.trim());
+    let cid = add(&cluster, BOB, "", b"a page").await;
+    let status = async |line: &str| send(&cluster, &bearer, line).await.status;
+    assert_eq!(status(&format!("POST /names/blog?cid={cid}&wait=30s")).await, 200);
+    for line in
+        [&format!("POST /names/other?cid={cid}"), &format!("DELETE /pins/{cid}"), "DELETE /names/blog", "GET /peers"]
+    {
+        assert_eq!(status(line).await, 403, "{line}");
+    }
+    assert_ne!(run_as(&cluster, "bob", &["token", "create", "--role", "admin"]).await.0, 0);
+    let listed = must(&cluster, "bob", &["token", "ls"]).await;
+    assert!(listed.contains("publish blog of bob"), "{listed}");
+    let id = listed.split(' ').next().unwrap();
+    assert_eq!(must(&cluster, "eve", &["token", "ls"]).await, "");
+    assert_eq!(run_as(&cluster, "eve", &["token", "revoke", id]).await.0, 2);
+
+    must(&cluster, "ann", &["user", "set", "bob", "--suspend"]).await;
+    assert_eq!([status("GET /names").await, send(&cluster, BOB, "GET /names").await.status], [403, 403]);
+    must(&cluster, "ann", &["user", "set", "bob", "--resume"]).await;
+    assert_eq!(status("GET /names").await, 200);
+    must(&cluster, "bob", &["token", "revoke", id]).await;
+    assert_eq!(status("GET /names").await, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_a_quota_has_stopped_does_not_keep_removed_content() {
+    let cluster = start(1).await;
+    let mut files = Vec::new();
+    for seed in 0..8 {
+        let cid = add(&cluster, BOB, "", &content::bytes(seed, 3_000_000)).await;
+        must(&cluster, "bob", &["pin", "rm", "--wait", &cid]).await;
+        files.push(cid);
+    }
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "4MB"], "").await;
+    must(&cluster, "bob", &["pin", "restore", "--wait", &files[0]]).await;
+    let (code, refused) = run_as(&cluster, "bob", &["pin", "restore", &files[1]]).await;
+    assert!(code == 2 && refused.contains("quota exceeded"), "{refused}");
+
+    let links = json!(files.iter().map(|cid| json!({"/": cid})).collect::<Vec<_>>()).to_string();
+    let request = Request::line("POST /api/v0/dag/put?pin=true").header("Authorization", BOB);
+    request.multipart(&[Part::file("file", links.as_bytes())]).send(&cluster.port(0, "api.ipfsproxy")).await.unwrap();
+    eventually("the collection of the removed content", || async {
+        must(&cluster, "ann", &["ipfs", "gc"]).await;
+        let mut kept = 0;
+        for cid in &files {
+            kept += u32::from(content::read_file(&mut cluster.blocks(0), &cid.parse().unwrap()).await.is_ok());
+        }
+        // A transfer may pass the quota by 8 MiB.
+        (1..=4).contains(&kept).then_some(())
+    })
+    .await;
+    assert!(content::read_file(&mut cluster.blocks(0), &files[0].parse().unwrap()).await.is_ok());
+}
