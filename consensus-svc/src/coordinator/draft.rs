@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pinfold_common::factors::Factors;
 use pinfold_common::pin::PinMode;
-use pinfold_common::requests::{Requests, is_direct, is_unattributed};
+use pinfold_common::requests::{NOBODY, Requests, is_direct, is_unattributed};
 use pinfold_proto::{monitor, storage, types};
 
 use super::holders;
@@ -172,7 +172,14 @@ impl Draft {
         let mut predecessor = self.predecessor.clone();
         // These pins no longer count the replaced object, but `apply` subtracts it.
         for changed in std::iter::once(&mut pin).chain(&mut predecessor) {
-            changed.objects += u64::from(self.replaced.as_ref().is_some_and(|replaced| replaced.cid == changed.cid));
+            if self.replaced.as_ref().is_none_or(|replaced| replaced.cid != changed.cid) {
+                continue;
+            }
+            // It then removes a pin that has neither objects nor owners.
+            if changed.objects == 0 && changed.owners.is_empty() {
+                changed.owners.push(NOBODY.to_owned());
+            }
+            changed.objects += 1;
         }
         storage::Put {
             pin: Some(pin),
@@ -287,9 +294,9 @@ impl Draft {
         self.predecessor = None;
     }
 
-    /// Returns the existing pin if the new one differs only in its timestamp.
+    /// Returns the existing pin if the new one differs only in its timestamp, and has no new pin object.
     pub fn unchanged(&self) -> Option<&Arc<types::Pin>> {
-        let existing = self.existing.as_ref()?;
+        let existing = self.existing.as_ref().filter(|_| self.object.is_none())?;
         let mut same = self.pin.clone();
         same.timestamp = existing.timestamp;
         same.revision = existing.revision;

@@ -394,3 +394,26 @@ fn a_tenant_observes_the_same_whatever_another_user_does_with_the_same_cids() {
     });
     result.unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn without_users_a_replaced_object_takes_neither_a_plain_pin_nor_its_own_content_with_it() {
+    let wishes = Wishes {
+        name: 1,
+        copies: None,
+        is_direct: None,
+        expires_in: None,
+        chosen_peer: None,
+        keeps: false,
+        inherits: false,
+    };
+    for first in [Action::Pin(wishes), Action::Undo] {
+        let mut world = World::new();
+        let mut run = |cid, action| world.run(&Step { user: "", cid, action });
+        let has_plain_pin = run(0, first).is_ok();
+        run(0, Action::AddObject { name: 1 }).unwrap();
+        run(1, Action::ReplaceObject { name: 2 }).unwrap();
+        assert!(world.pin(0).is_some());
+        world.wait();
+        assert_eq!(world.pin(0).is_some(), has_plain_pin);
+    }
+}
