@@ -448,6 +448,7 @@ impl From<PinRequest> for api::PinRequest {
             pin_update: options.pin_update,
             user_allocations,
             inherit: kept.inherit,
+            owner: None,
         }
     }
 }
@@ -485,7 +486,7 @@ impl TryFrom<api::PinRequest> for PinRequest {
             user_allocations: request.user_allocations,
             allocations: Vec::new(),
             kept: Some(kept),
-            requester: None,
+            requester: request.owner.map(|user| types::Requester { user, ..types::Requester::default() }),
             cause: Vec::new(),
             object: None,
             upload: None,

@@ -75,7 +75,7 @@ async fn new_commands_wait_until_the_last_member_is_upgraded() {
     late.speak(OLD_VERSION);
     late.start(&[peers[first].multiaddress()]).await;
     until("the reason for its refusal", || async {
-        late.status().await.is_some_and(|status| status.not_ready_reason.contains("need at least minor version 1"))
+        late.status().await.is_some_and(|status| status.not_ready_reason.contains("need at least minor version"))
     })
     .await;
 }

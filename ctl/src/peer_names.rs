@@ -4,7 +4,7 @@ use pinfold_common::ids::{parse_peer_id, peer_from_bytes, shorten};
 use pinfold_common::{Error, PeerId};
 use pinfold_proto::api::MembersRequest;
 
-use crate::client::{Client, Outcome};
+use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, Style};
 
 /// A peer as the user has named it.
@@ -31,8 +31,14 @@ impl PeerArg {
         match self {
             PeerArg::Id(id) => Ok(*id),
             PeerArg::Text(text) => {
-                let found = Members::ask(client).await?.find(text);
-                found.map_err(|error| crate::client::Failure::local("finding the peer", error))
+                let found = match Members::ask(client).await {
+                    Err(Failure::Api(error)) if error.code == pinfold_common::Code::PermissionDenied => {
+                        let advice = "tenants name a peer by its whole ID, as `ctl --enc json status <cid>` shows it";
+                        return Err(Failure::local("finding the peer", advice));
+                    }
+                    members => members?.find(text),
+                };
+                found.map_err(|error| Failure::local("finding the peer", error))
             }
         }
     }

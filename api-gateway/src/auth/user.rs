@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pinfold_common::names::payer;
 use pinfold_common::pin::MAX_USER_BYTES;
 use pinfold_common::viewer::Viewer;
 use pinfold_common::{Code, Error, Result};
@@ -211,6 +212,19 @@ impl User {
             is_admin: self.is_admin(),
             is_tenant: login.rights.is_tenant,
         })
+    }
+
+    /// Returns in whose name a request is made. `named` is the user that the request itself names.
+    pub fn acting_for(&self, named: Option<&types::Requester>) -> Result<Option<types::Requester>> {
+        let Some(named) = named else { return Ok(self.requester()) };
+        if named.user != self.name() {
+            self.require(Permission::Admin)?;
+        }
+        if named.user.len() > MAX_USER_BYTES || named.user != payer(&named.user) {
+            return Err(Error::invalid("owner: not the name of a user"));
+        }
+        // As a tenant's, the request neither changes those of others nor inherits from them.
+        Ok(Some(types::Requester { user: named.user.clone(), is_admin: false, is_tenant: true }))
     }
 
     pub(super) fn credential(&self) -> Credential {

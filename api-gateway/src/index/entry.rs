@@ -95,7 +95,7 @@ pub fn report(before: Option<&IndexedPin>, cid: &[u8], peer: &[u8], info: Option
     let pin = entry.pin.as_ref().filter(|_| entry.membership() == Membership::Pinned);
     let replica = match info {
         Some(info) => {
-            let info = PinInfo { cid: Vec::new(), peer: peer.to_vec(), owner_options: Vec::new(), ..info };
+            let info = PinInfo { peer: peer.to_vec(), ..without_pin(info) };
             Some(IndexedReplica { info: Some(info), change: CHANGED, assumed: false })
         }
         // The peer has not seen the latest change of the pinset yet.
@@ -167,8 +167,26 @@ fn assumed(pin: &types::Pin, peer: &[u8]) -> IndexedReplica {
     IndexedReplica { info: Some(info), change: CHANGED, assumed: true }
 }
 
+/// The entry has these fields already, and they change with the request of each user.
+fn without_pin(info: PinInfo) -> PinInfo {
+    PinInfo {
+        cid: Vec::new(),
+        name: String::new(),
+        allocations: Vec::new(),
+        origins: Vec::new(),
+        created: None,
+        metadata: Vec::new(),
+        owner_options: Vec::new(),
+        ..info
+    }
+}
+
+/// A copy that was complete and still is has no news.
 fn is_same(one: &IndexedReplica, other: &IndexedReplica) -> bool {
-    one.info == other.info && one.assumed == other.assumed
+    let is_complete = |replica: &IndexedReplica| {
+        replica.info.as_ref().is_some_and(|info| TrackerStatus::from_proto(info.status) == TrackerStatus::Pinned)
+    };
+    (one.info == other.info || (is_complete(one) && is_complete(other))) && one.assumed == other.assumed
 }
 
 fn is_needed(entry: &IndexedPin) -> bool {

@@ -46,7 +46,7 @@ pub use ipfs_path::check_path;
 pub use names::DEFAULT_KEY;
 pub use objects::{ListObjects, ObjectList, ObjectStatus};
 pub use pin_list::{ListRequest, PinChunk};
-pub use removals::{ChangedPin, IfGone, Listed};
+pub use removals::{ChangedPin, IfGone, Listed, Objects};
 pub use search::SearchPage;
 pub use status::Statuses;
 pub use wait::MAX_WAIT;

@@ -29,7 +29,7 @@ impl Operations {
     pub async fn pin(&self, user: &User, request: PinRequest, request_key: Vec<u8>) -> Result<PinReply> {
         let viewer = user.require_own(Permission::Pin)?;
         let cid = request.cid;
-        let request = PinRequest { requester: user.requester(), ..request };
+        let request = PinRequest { requester: user.acting_for(request.requester.as_ref())?, ..request };
         let call = PinCall { request: Some(request.into()), request_key: user.own_key(request_key) };
         let pinned = self.cluster.pin(call).await;
         audit::record(user, "pin", &cid, &pinned);
@@ -43,7 +43,9 @@ impl Operations {
         request_key: Vec<u8>,
     ) -> Result<PinManyReply> {
         let viewer = user.require_own(Permission::Pin)?;
-        requests.iter_mut().for_each(|request| request.requester = user.requester());
+        for request in &mut requests {
+            request.requester = user.acting_for(request.requester.as_ref())?;
+        }
         let cids: Vec<Vec<u8>> = requests.iter().map(|request| request.cid.clone()).collect();
         let reply = self.cluster.pin_many(PinManyCall { requests, request_key: user.own_key(request_key) }).await;
         record_each(user, &cids, &reply);
@@ -76,7 +78,12 @@ impl Operations {
             return Err(Error::rejected(format!("{new} has been unpinned in the meantime, so {old} stays pinned")));
         }
         let successor = if is_complete { Vec::new() } else { new.to_bytes() };
-        self.unpin_with(user, old, UnpinCall { successor, ..UnpinCall::default() }).await
+        // An administrator who updates an own pin takes nothing from others.
+        let current = self.cluster.get(old.to_bytes(), Consistency::Local).await?.pin;
+        let is_own =
+            current.is_some_and(|pin| pin.owners.len() > 1 && pin.owners.iter().any(|owner| owner == user.name()));
+        let owner = (is_own && user.is_admin() && !user.name().is_empty()).then(|| user.name().to_owned());
+        self.unpin_with(user, old, UnpinCall { successor, owner, ..UnpinCall::default() }).await
     }
 
     pub(super) async fn unpin_with(&self, user: &User, cid: &Cid, call: UnpinCall) -> Result<PinReply> {
@@ -92,10 +99,12 @@ impl Operations {
         };
         let unpinned = self.cluster.unpin(request).await;
         audit::record(user, action, &object, &unpinned);
-        Ok(match before {
-            Some(pin) => PinReply { pin: pin.or_else(|| Some(privacy::blank_pin(cid.to_bytes()))), ..unpinned? },
-            None => privacy::reply(&viewer, unpinned?),
-        })
+        let reply = unpinned?;
+        let Some(before) = before else { return Ok(privacy::reply(&viewer, reply)) };
+        // As for other users, the revision of the reply shows that something is left.
+        let left = reply.pin.clone().filter(|pin| pin.revision == reply.index).and_then(|pin| viewer.show(pin));
+        let left = left.map(|pin| types::Pin { revision: reply.index, ..pin });
+        Ok(PinReply { pin: left.or(before).or_else(|| Some(privacy::blank_pin(cid.to_bytes()))), ..reply })
     }
 
     pub async fn get(&self, user: &User, cid: &Cid, consistency: Consistency) -> Result<GetReply> {

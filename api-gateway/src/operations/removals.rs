@@ -32,6 +32,13 @@ pub enum IfGone {
     Restore,
 }
 
+/// What becomes of the pin objects of a user whose request is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Objects {
+    Keep,
+    Remove,
+}
+
 pub struct ChangedPin {
     pub reply: PinReply,
     /// Why restored content may be missing, or why purged content stays. Empty if there is nothing to say.
@@ -112,6 +119,17 @@ impl Operations {
         Ok(removals)
     }
 
+    /// Tells an administrator who has named no owner whose requests stay removed.
+    async fn unrestored(&self, user: &User, cid: &Cid, owner: Option<&str>) -> Result<String> {
+        if !user.is_admin() || owner.is_some() {
+            return Ok(String::new());
+        }
+        let removals = self.removals(user, Selection::Cid(cid.to_bytes()), None).await?.removals;
+        let Some(removal) = removals.iter().find(|removal| !removal.purged) else { return Ok(String::new()) };
+        let owner = payer(&removal.owner);
+        Ok(format!("nothing was restored, because the content is pinned; for the pin of {owner}, add --owner {owner}"))
+    }
+
     /// Brings back removed requests. Changes nothing if their user has pinned the CID again.
     pub async fn restore(&self, user: &User, cid: &Cid, owner: Option<&str>, if_gone: IfGone) -> Result<ChangedPin> {
         let viewer = user.require_own(Permission::Pin)?;
@@ -136,7 +154,7 @@ impl Operations {
             };
             let pin = Some(current.pin.filter(is_back).ok_or_else(|| not_removed(user, owner))?);
             let reply = PinReply { pin, index: current.index, ..PinReply::default() };
-            return Ok(ChangedPin { reply, warning: String::new() });
+            return Ok(ChangedPin { reply, warning: self.unrestored(user, cid, owner).await? });
         }
         removals.retain(|removal| !removal.purged);
         let pin = revived(&removals, user.name(), Timestamp::now())
@@ -187,10 +205,8 @@ impl Operations {
         let call = UnpinCall { purge: true, owner: owner.map(str::to_owned), ..UnpinCall::default() };
         let reply = match self.unpin_with(user, cid, UnpinCall { request_key, ..call.clone() }).await {
             Err(error) if [Code::NotFound, Code::PermissionDenied].contains(&error.code) => {
-                if !self.bring_back_to_purge(user, cid, owner).await? {
-                    return Err(error);
-                }
-                self.unpin_with(user, cid, call).await?
+                let removed_owner = Some(self.owner_to_purge(user, cid, owner).await?.ok_or(error)?);
+                self.unpin_with(user, cid, UnpinCall { removed_owner, ..call }).await?
             }
             purged => purged?,
         };
@@ -204,28 +220,33 @@ impl Operations {
         Ok(ChangedPin { reply, warning: warning.to_owned() })
     }
 
-    /// Only a request that exists can be purged. Returns false if there is none to bring back.
-    async fn bring_back_to_purge(&self, user: &User, cid: &Cid, owner: Option<&str>) -> Result<bool> {
+    /// Returns the owner of the removed request that a purge is about, if there is one.
+    async fn owner_to_purge(&self, user: &User, cid: &Cid, owner: Option<&str>) -> Result<Option<String>> {
         user.require_own(Permission::Pin)?;
         let is_pinned = self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin.is_some();
-        let mut removals = if user.is_admin() && owner.is_none() && !is_pinned {
-            self.removals(user, Selection::Cid(cid.to_bytes()), None).await?.removals
+        let removals = if user.is_admin() && owner.is_none() {
+            let all = self.removals(user, Selection::Cid(cid.to_bytes()), None).await?.removals;
+            // What keeps the pin has to be removed first.
+            if is_pinned { Vec::new() } else { all }
         } else {
             self.chosen_removals(user, cid, owner, is_pinned).await?
         };
-        removals.retain(|removal| !removal.purged);
-        let Some(pin) = revived(&removals, user.name(), Timestamp::now()) else { return Ok(false) };
-
-        // The request exists only for a moment, so no quota applies.
-        let requester = user.requester().map(|requester| types::Requester { is_admin: true, ..requester });
-        let restored = self.pin_again(pin, requester).await;
-        audit::record(user, "restore", cid, &restored);
-        restored.map(|_| true)
+        Ok(removals.iter().find(|removal| !removal.purged).map(|removal| payer(&removal.owner).to_owned()))
     }
 
-    /// Removes all requests of one user for a CID, including the user's pin objects.
-    pub async fn unpin_for(&self, user: &User, cid: &Cid, owner: &str, call: UnpinCall) -> Result<ChangedPin> {
-        let with_objects = self.remove_objects_of(user, cid, owner).await?;
+    /// Removes the requests of one user for a CID.
+    pub async fn unpin_for(
+        &self,
+        user: &User,
+        cid: &Cid,
+        owner: &str,
+        objects: Objects,
+        call: UnpinCall,
+    ) -> Result<ChangedPin> {
+        let with_objects = match objects {
+            Objects::Remove => self.remove_objects_of(user, cid, owner).await?,
+            Objects::Keep => None,
+        };
         let removed = if call.purge {
             self.purge(user, cid, Some(owner), call.request_key).await
         } else {

@@ -76,6 +76,7 @@ pub(super) fn of(
     match work {
         Work::Pin(requests) => Ok(put(draft_pin(&requests[offset], rows, facts, ledger, context)?, facts)),
         Work::Unpin(call) if call.object != 0 => remove_object(call, rows, facts),
+        Work::Unpin(call) if call.removed_owner.is_some() => purge_removed(call, facts),
         Work::Unpin(call) => unpin(call, rows, facts),
     }
 }
@@ -103,6 +104,7 @@ fn ending(call: &UnpinCall, pin: &types::Pin, facts: &Facts) -> storage::Unpin {
         purge: call.purge,
         spares_others: call.purge && is_for_one_user && check_members(facts, versions::OWN_REQUESTS).is_ok(),
         request_key: Vec::new(),
+        removed_owner: None,
     }
 }
 
@@ -118,6 +120,14 @@ fn unpin(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {
         Proposal::Unpin { unpin, .. } => Proposal::Unpin { unpin, cluster_dag: cids.into_iter().nth(1) },
         Proposal::Put(draft) => Proposal::Put(draft),
     })
+}
+
+/// The gateway has checked that there is such a removal.
+fn purge_removed(call: &UnpinCall, facts: &Facts) -> Result<Proposal> {
+    check_members(facts, versions::OWN_REQUESTS)?;
+    let pin = types::Pin { cid: call.cid.clone(), ..types::Pin::default() };
+    let unpin = storage::Unpin { removed_owner: call.removed_owner.clone(), ..ending(call, &pin, facts) };
+    Ok(Proposal::Unpin { unpin, cluster_dag: None })
 }
 
 fn remove_object(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {

@@ -153,6 +153,9 @@ pub fn pin(
     };
     let mut requests = existing.as_deref().filter(|pin| !takes_over(pin)).map(Requests::of).unwrap_or_default();
     let earlier = if asked.object.is_none() { earlier_request(&requests, user, context.now).cloned() } else { None };
+    if earlier.is_none() {
+        check_changeable(asked, &requests)?;
+    }
     let whole = existing.as_deref().map(|pin| as_request(pin, NOBODY));
     let precedents = Precedents::new(asked, &requests, earlier.as_ref(), whole.as_ref());
     let request = &*with_kept_options(asked, &precedents)?;
@@ -194,6 +197,19 @@ pub fn pin(
         draft.be_content_with(min_copies, context.peers);
     }
     Ok(draft)
+}
+
+/// A change by a tenant must not add a request beside a name or a pin object, because that would outlive them.
+fn check_changeable(request: &PinRequest, requests: &Requests) -> Result<()> {
+    let requester = request.requester.as_ref();
+    let user = owners::name_of(requester);
+    let is_indirect = |own: &OwnerOptions| own.for_objects || own.user != user;
+    if request.kept.inherit && owners::is_tenant(requester) && requests.of_user(user).any(is_indirect) {
+        return Err(Error::rejected(
+            "the pin belongs to a name or to the Pinning Service API; change it there, or pin the content yourself",
+        ));
+    }
+    Ok(())
 }
 
 /// The pin that a request starts from: it has the holders of the existing pin, and what is known about its content.
@@ -258,10 +274,16 @@ fn override_others(requests: &mut Requests, request: &PinRequest, own: &OwnerOpt
     }
     // The administrator's own request is replaced as a whole.
     let earlier = requests.of_owner(&own.user).cloned();
-    if !(request.kept.replication_factor_min && request.kept.replication_factor_max) {
+    // A request that keeps nothing, as over REST, gets the defaults for what it does not name.
+    let is_partial = request.kept != types::Kept::default();
+    let is_shared = requests.users().any(|user| user != NOBODY && user != own.user);
+    let names_all = is_partial || !is_shared;
+    let options = &request.options;
+    let names_factors = names_all || options.replication_factor_min != 0 || options.replication_factor_max != 0;
+    if names_factors && !(request.kept.replication_factor_min && request.kept.replication_factor_max) {
         owners::override_factors(requests, own.replication_factor_min, own.replication_factor_max);
     }
-    if !request.kept.expire_at {
+    if (names_all || own.expire_at_seconds != 0) && !request.kept.expire_at {
         owners::override_expiry(requests, own.expire_at_seconds);
     }
     for other in requests.0.iter_mut().filter(|other| !other.for_objects) {
@@ -374,6 +396,11 @@ pub fn replace_object(pin: &mut types::Pin, old: &types::PinObject, new: &types:
         owners::keep_for_successor(&mut requests, &old.user, &new.user, &new.cid, now_seconds);
     }
     owners::remove_object(&mut requests, &old.user);
+    let is_only_new =
+        |request: &&mut OwnerOptions| new.cid == old.cid && request.user == new.user && request.objects == 1;
+    if let Some(request) = requests.0.iter_mut().find(is_only_new) {
+        request.labels = Some(owners::labels_of_object(new.clone()));
+    }
     pin.objects = pin.objects.saturating_sub(1);
     let requests = requests.without(|request| request.for_objects && pin.objects == 0);
     derive(pin, &requests);

@@ -390,6 +390,9 @@ fn new_holders_can_take(view: &View, existing: Option<&types::Pin>, allocations:
 }
 
 fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> Result<ItemOutcome, Halt> {
+    if let Some(owner) = &unpin.removed_owner {
+        return Ok(purge_removed(view, entry, unpin, owner));
+    }
     let Some(existing) = row(view, &unpin.cid) else { return Ok(ItemOutcome::Absent) };
     if has_moved(view, unpin) {
         return Ok(ItemOutcome::Stale(Stale::Moved));
@@ -403,6 +406,17 @@ fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> Result<Item
     }
     view.remove(entry, unpin);
     Ok(ItemOutcome::Removed(existing))
+}
+
+fn purge_removed(view: &mut View, entry: &Entry, unpin: &storage::Unpin, owner: &str) -> ItemOutcome {
+    let former = types::Pin { cid: unpin.cid.clone(), owners: vec![owner.to_owned()], ..types::Pin::default() };
+    view.dirty.removals.extend(removals::between(&former, None, unpin, entry.moment()));
+    if row(view, &unpin.cid).is_none() {
+        // Connectors look for purges after each change.
+        view.dirty.changes.push(Change::Removed { index: entry.index, cid: unpin.cid.clone() });
+    }
+    let options = Some(types::PinOptions::default());
+    ItemOutcome::Removed(Arc::new(types::Pin { r#type: types::PinType::Data.into(), max_depth: -1, options, ..former }))
 }
 
 fn reallocate(view: &mut View, entry: &Entry, change: &storage::Move) -> Result<ItemOutcome, Halt> {

@@ -39,7 +39,7 @@ pub const CONTENT: u32 = 2;
 pub const ABSENT_HOLDERS: u32 = 3;
 
 /// Minor version of the fields of `OwnerOptions` from `labels` on, `Pin.root_bytes`, `Put.ending`,
-/// `Unpin.spares_others`, tenants, suspended users, tokens for names, and orphaned names.
+/// `Unpin.spares_others` and `removed_owner`, tenants, suspended users, tokens for names, and orphaned names.
 pub const OWN_REQUESTS: u32 = 3;
 
 fn has_request_fields(put: &storage::Put) -> bool {
@@ -52,6 +52,10 @@ fn has_request_fields(put: &storage::Put) -> bool {
     };
     let is_new = |pin: &types::Pin| pin.root_bytes.is_some() || pin.owner_options.iter().any(is_new_entry);
     put.ending.is_some() || put.pin.iter().chain(put.predecessor.as_deref()).any(is_new)
+}
+
+fn is_about_one_request(unpin: &storage::Unpin) -> bool {
+    unpin.spares_others || unpin.removed_owner.is_some()
 }
 
 fn has_access_fields(change: &storage::SetAccounts) -> bool {
@@ -92,7 +96,7 @@ pub fn needed_by(command: &Kind) -> u32 {
             ABSENT_HOLDERS
         }
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_request_fields) => OWN_REQUESTS,
-        Kind::UnpinMany(many) | Kind::RemoveObjects(many) if many.unpins.iter().any(|unpin| unpin.spares_others) => {
+        Kind::UnpinMany(many) | Kind::RemoveObjects(many) if many.unpins.iter().any(is_about_one_request) => {
             OWN_REQUESTS
         }
         Kind::MarkStored(marks) if marks.pins.iter().any(|mark| mark.root_bytes.is_some()) => OWN_REQUESTS,

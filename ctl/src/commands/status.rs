@@ -61,7 +61,11 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
 /// longer in the pinset.
 async fn note_waiting_unpins(client: &Client) -> Outcome {
     let request = HeldRequest { peer: Vec::new(), only_count: true };
-    let mut replies = client.pins().held(request).await?.into_inner();
+    let mut replies = match client.pins().held(request).await {
+        // Tenants may not ask.
+        Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(()),
+        replies => replies?.into_inner(),
+    };
     let mut waiting = 0;
     while let Some(reply) = replies.message().await? {
         waiting += reply.count;

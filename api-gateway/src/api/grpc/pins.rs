@@ -20,7 +20,8 @@ use crate::auth::User;
 use crate::cluster::fanout::{Asked, ListingRequest, Scope};
 use crate::cluster::found;
 use crate::operations::{
-    ChangedPin, IfGone, ListRequest, Listed, NameMatch, Operations, PinChunk, SearchPage, SearchQuery, Statuses,
+    ChangedPin, IfGone, ListRequest, Listed, NameMatch, Objects, Operations, PinChunk, SearchPage, SearchQuery,
+    Statuses,
 };
 
 /// Maximum number of pins or CIDs in one request.
@@ -150,10 +151,11 @@ impl pins_server::Pins for PinsApi {
 
     async fn unpin_for(&self, request: Request<api::UnpinForRequest>) -> Result<Response<api::PinnedItem>, Status> {
         let user = user_of(&request)?;
-        let api::UnpinForRequest { cid, owner, request_key, purge } = request.into_inner();
+        let api::UnpinForRequest { cid, owner, request_key, purge, with_objects } = request.into_inner();
         check_key(&request_key)?;
         let call = consensus::UnpinCall { request_key, purge, ..consensus::UnpinCall::default() };
-        Ok(with_warning(self.0.unpin_for(&user, &cid_from_bytes(&cid)?, &owner, call).await?))
+        let objects = if with_objects { Objects::Remove } else { Objects::Keep };
+        Ok(with_warning(self.0.unpin_for(&user, &cid_from_bytes(&cid)?, &owner, objects, call).await?))
     }
 
     async fn removed(&self, request: Request<api::RemovedRequest>) -> Result<Response<api::RemovedReply>, Status> {

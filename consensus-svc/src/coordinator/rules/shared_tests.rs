@@ -162,6 +162,9 @@ fn administrators_override_the_options_that_they_name() {
     let fewer = after(&[&shared[..], &[copies(plain("admin"), 1)]].concat());
     assert_eq!(strength(&fewer), (1, PinMode::Recursive, 0));
     assert_eq!(strength(&after(&[&shared[..], &[expiring(plain("admin"))]].concat())), (3, PinMode::Recursive, SOON));
+    let bare = after(&[expiring(copies(plain("ann"), 1)), PinRequest { kept: Kept::default(), ..plain("admin") }]);
+    let ann = Requests::of(&bare).of_owner("ann").cloned().unwrap();
+    assert_eq!((ann.replication_factor_max, ann.expire_at_seconds), (1, SOON));
     assert!(decided(&direct(plain("admin")), Some(after(&shared)), None).is_err());
     assert_eq!(unpinned(fewer, "admin"), Ok(None));
 }

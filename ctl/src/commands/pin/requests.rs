@@ -36,9 +36,9 @@ impl RequestList {
         RequestList(Requests::of(pin).0.into_iter().map(Request::from).collect())
     }
 
-    /// Empty for a single request, which the summary of the pin describes.
+    /// Empty for the request of a single owner, which the summary of the pin describes.
     pub fn text(&self) -> String {
-        if self.0.len() < 2 {
+        if self.0.len() < 2 && self.0.iter().all(|request| request.objects == 0) {
             return String::new();
         }
         let mut text = "\nRequests, the oldest first:\n".to_owned();

@@ -5,7 +5,7 @@ use pinfold_common::content_address::Content;
 use pinfold_common::json::PinSource;
 use pinfold_proto::{api, types};
 
-use super::bulk::{Bulk, Chosen, CidFile, Run, Selection};
+use super::bulk::{Bulk, Chosen, CidFile, Run, Selection, Unpinning};
 use super::{is_kept, own_target, print_result, request_key};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -50,7 +50,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outco
         output::note(&item.warning);
     }
     if is_kept(&item) {
-        output::note("the content stays pinned for other users");
+        output::note("the content stays pinned for other users, names or pin objects; see `ctl pin explain`");
         return Ok(());
     }
     print_result(client, encoding, item, &arguments.result, PinSource::State, |_| Target::Unpinned).await
@@ -70,8 +70,13 @@ async fn submit_for(client: &Client, target: &str, owner: &str, purge: bool) -> 
     let Ok(Content::Cid(cid)) = Content::parse(target) else {
         return Err(Failure::local("unpinning", format!("--owner needs a CID; see `ctl pin ls --owner {owner}`")));
     };
-    let request =
-        api::UnpinForRequest { cid: cid.to_bytes(), owner: owner.to_owned(), request_key: request_key(), purge };
+    let request = api::UnpinForRequest {
+        cid: cid.to_bytes(),
+        owner: owner.to_owned(),
+        request_key: request_key(),
+        purge,
+        with_objects: true,
+    };
     Ok(client.pins().unpin_for(request).await?.into_inner())
 }
 
@@ -99,7 +104,7 @@ impl Selected {
         self.cids.count()
     }
 
-    pub async fn remove(self, purge: bool, bulk: &mut Bulk<'_>) -> Outcome {
+    pub async fn remove(self, how: Unpinning, bulk: &mut Bulk<'_>) -> Outcome {
         let mut cids = self.cids.read()?;
         let mut owners = self.owners.read()?;
         while let Some(batch) = cids.next_batch()? {
@@ -108,18 +113,21 @@ impl Selected {
                 pin: types::Pin { cid, ..types::Pin::default() },
                 owner: owners.next().map(|owner| String::from_utf8_lossy(&owner).into_owned()),
             };
-            bulk.unpin(batch.into_iter().map(chosen).collect(), purge).await?;
+            bulk.unpin(batch.into_iter().map(chosen).collect(), how).await?;
         }
         Ok(())
     }
 }
 
 async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm) -> Outcome {
+    // Each pin object has its own labels, which a filter does not see.
+    let with_objects = arguments.filter.iter().all(|condition| matches!(condition, Condition::Owner(_)));
+    let how = Unpinning { purge: arguments.purge, with_objects };
     if arguments.dry_run {
         let mut selection = Selection::new(client, &arguments.filter).await?;
         let mut bulk = Bulk::new(client, encoding, Run::Dry, "removed");
         while let Some(pins) = selection.next_chosen().await? {
-            bulk.unpin(pins, arguments.purge).await?;
+            bulk.unpin(pins, how).await?;
         }
         return bulk.finish(Ok(()));
     }
@@ -131,6 +139,6 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
         return Ok(());
     }
     let mut bulk = Bulk::new(client, encoding, Run::Real, "removed");
-    let work = selected.remove(arguments.purge, &mut bulk).await;
+    let work = selected.remove(how, &mut bulk).await;
     bulk.finish(work)
 }

@@ -2,17 +2,21 @@
 
 use pinfold_proto::api;
 
-use super::bulk::{Bulk, Run, Selection};
+use super::bulk::{Bulk, Chosen, Run, Selection};
 use super::change;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinOptions;
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::pin_filter::{Condition, names_owners};
+use pinfold_common::wire_version;
+
+/// The first minor wire version whose peers know `PinRequest.owner`.
+const WITH_OWNERS: u32 = 3;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinSet {
     /// Change all pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for
-    /// any text. If this option is repeated, a pin must match every pattern
+    /// any text. If this option is repeated, a pin must match every pattern. With owner=, the pins of other users stay as they are
     #[arg(long, value_name = "FIELD=PATTERN", required = true)]
     pub filter: Vec<Condition>,
     /// List the matching pins, without changing anything
@@ -35,6 +39,12 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outc
     if change == api::PinRequest::default() {
         return Err(Failure::local("changing pins", "specify at least one option to change, such as --replication 3"));
     }
+    if names_owners(&arguments.filter) {
+        let peer = client.cluster().version(api::VersionRequest::default()).await?.into_inner();
+        if wire_version::minor(&peer.wire_version) < WITH_OWNERS {
+            return Err(Failure::local("changing pins", "this peer cannot change the pins of one owner; upgrade it"));
+        }
+    }
     let selection = Selection::new(client, &arguments.filter).await?;
     let run = Run::of(arguments.dry_run);
     let mut bulk = Bulk::new(client, encoding, run, "changed");
@@ -43,14 +53,14 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outc
 }
 
 async fn change_all(mut selection: Selection, change: &api::PinRequest, run: Run, bulk: &mut Bulk<'_>) -> Outcome {
-    while let Some(pins) = selection.next().await? {
-        for pin in pins {
+    while let Some(pins) = selection.next_chosen().await? {
+        for Chosen { pin, owner } in pins {
             let name = match run {
                 // A dry run lists the current names, because the user may not recognise the pins by a new name.
                 Run::Dry => pin.options.map(|options| options.name),
                 Run::Real => change.name.clone(),
             };
-            bulk.pin(api::PinRequest { cid: pin.cid, name, inherit: true, ..change.clone() }).await?;
+            bulk.pin(api::PinRequest { cid: pin.cid, name, owner, inherit: true, ..change.clone() }).await?;
         }
     }
     bulk.flush().await

@@ -4,11 +4,12 @@
 use pinfold_common::Code;
 use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::pin_filter::Condition;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::{api, types};
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
-use crate::commands::pin::bulk::{Bulk, Run};
+use crate::commands::pin::bulk::{Bulk, Run, Unpinning};
 use crate::commands::pin::rm::Selected;
 use crate::output::{self, count};
 
@@ -24,6 +25,7 @@ pub async fn with_pins(client: &Client, encoding: Encoding, user: String, asking
         }
     }
 
+    let started = Timestamp::now().truncated();
     let request = api::RemoveUserRequest { name: user.clone() };
     let unknown = match client.accounts().remove_user(request).await.map_err(Failure::from) {
         Ok(_) => None,
@@ -41,9 +43,9 @@ pub async fn with_pins(client: &Client, encoding: Encoding, user: String, asking
         output::note(format_args!("removed the name {}", name.name));
     }
     let mut bulk = Bulk::new(client, encoding, Run::Real, "removed");
-    let work = pins.remove(false, &mut bulk).await;
+    let work = pins.remove(Unpinning { purge: false, with_objects: true }, &mut bulk).await;
     bulk.finish(work)?;
-    output::note(format_args!("to bring the pins back, run `ctl pin restore --filter owner={user} --since <time>`"));
+    output::note(format_args!("to bring the pins back, run `ctl pin restore --filter owner={user} --since {started}`"));
     Ok(())
 }
 

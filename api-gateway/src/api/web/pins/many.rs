@@ -34,7 +34,7 @@ use crate::api::web::text::{count, number, sentence};
 use crate::api::web::visitor::Visitor;
 use crate::auth::User;
 use crate::cluster::fanout::Scope;
-use crate::operations::{Operations, SearchPage};
+use crate::operations::{Objects, Operations, SearchPage};
 
 /// Number of pins that are read and changed at once.
 const BATCH: u64 = 500;
@@ -361,8 +361,11 @@ impl Run {
         if pins.is_empty() {
             return Ok(());
         }
-        let request =
-            |pin: &types::Pin| -> Result<types::PinRequest> { Ok(choices.change(&cid_from_bytes(&pin.cid)?)?.into()) };
+        let owner = Some(self.search.owner.clone()).filter(|owner| !owner.is_empty());
+        let requester = owner.map(|user| types::Requester { user, ..types::Requester::default() });
+        let request = |pin: &types::Pin| -> Result<types::PinRequest> {
+            Ok(types::PinRequest { requester: requester.clone(), ..choices.change(&cid_from_bytes(&pin.cid)?)?.into() })
+        };
         let requests: Vec<types::PinRequest> = pins.iter().map(request).collect::<Result<_>>()?;
         let request_key = rand::random::<u128>().to_be_bytes().to_vec();
         let operations = &self.web.operations;
@@ -442,7 +445,9 @@ async fn change_one(
         Err(error) => Err(error),
         Ok(cid) => match change {
             Change::Unpin if !owner.is_empty() => {
-                persistently(|| operations.unpin_for(&user, &cid, &owner, UnpinCall::default())).await.map(drop)
+                persistently(|| operations.unpin_for(&user, &cid, &owner, Objects::Keep, UnpinCall::default()))
+                    .await
+                    .map(drop)
             }
             Change::Unpin => persistently(|| operations.unpin(&user, &cid, Vec::new())).await.map(drop),
             Change::Retry | Change::Copies(_) => operations.recover(&user, &cid, Scope::AllPeers).await.map(drop),

@@ -48,10 +48,18 @@ impl Run {
     }
 }
 
+/// How pins are removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Unpinning {
+    pub purge: bool,
+    /// Whether the pin objects of a chosen owner go too.
+    pub with_objects: bool,
+}
+
 /// A change that needs one request for each pin.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
-    Unpin { purge: bool },
+    Unpin(Unpinning),
     Restore { force: bool },
 }
 
@@ -64,9 +72,11 @@ impl Step {
     ) -> Result<tonic::Response<api::PinnedItem>, tonic::Status> {
         let cid = chosen.pin.cid.clone();
         match (self, chosen.owner.clone()) {
-            (Step::Unpin { purge }, None) => client.pins().unpin(api::UnpinRequest { cid, request_key, purge }).await,
-            (Step::Unpin { purge }, Some(owner)) => {
-                client.pins().unpin_for(api::UnpinForRequest { cid, owner, request_key, purge }).await
+            (Step::Unpin(Unpinning { purge, .. }), None) => {
+                client.pins().unpin(api::UnpinRequest { cid, request_key, purge }).await
+            }
+            (Step::Unpin(Unpinning { purge, with_objects }), Some(owner)) => {
+                client.pins().unpin_for(api::UnpinForRequest { cid, owner, request_key, purge, with_objects }).await
             }
             (Step::Restore { force }, owner) => client.pins().restore(api::RestoreRequest { cid, force, owner }).await,
         }
@@ -207,8 +217,8 @@ impl<'a> Bulk<'a> {
     }
 
     /// Unpins at once.
-    pub async fn unpin(&mut self, pins: Vec<Chosen>, purge: bool) -> Outcome {
-        self.change_each(pins, Step::Unpin { purge }).await
+    pub async fn unpin(&mut self, pins: Vec<Chosen>, how: Unpinning) -> Outcome {
+        self.change_each(pins, Step::Unpin(how)).await
     }
 
     /// Restores removed pins at once.
@@ -225,7 +235,7 @@ impl<'a> Bulk<'a> {
         }
         self.pending = pins.len() as u64;
         let client = self.client;
-        let is_unpin = matches!(step, Step::Unpin { .. });
+        let is_unpin = matches!(step, Step::Unpin(_));
         let mut results = stream::iter(pins)
             .map(|chosen| async move {
                 let request_key = request_key();
