@@ -231,3 +231,48 @@ async fn a_pin_that_a_quota_has_stopped_does_not_keep_removed_content() {
     .await;
     assert!(content::read_file(&mut cluster.blocks(0), &files[0].parse().unwrap()).await.is_ok());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_for_one_user_leaves_the_other_requests_alone() {
+    let cluster = start(1).await;
+    make_tenants(&cluster).await;
+    let cid = add(&cluster, EVE, "name=tmp-1", b"shared").await;
+    add(&cluster, BOB, "name=mine", b"shared").await;
+    let pin_of = async |user: &str| send(&cluster, user, &format!("GET /allocations/{cid}")).await.json();
+    let before = pin_of(BOB).await;
+    must(&cluster, "ann", &["pin", "set", "--filter", "owner=eve", "--expire-in", "1h"]).await;
+    assert_ne!(pin_of(EVE).await["expire_at"], before["expire_at"]);
+    assert_eq!((pin_of(BOB).await, &pin_of(ANN).await["owners"]), (before.clone(), &json!(["eve", "bob"])));
+
+    add(&cluster, ANN, "", b"shared").await;
+    let next = add(&cluster, ANN, "", b"next").await;
+    let update = format!("POST /api/v0/pin/update?arg={cid}&arg={next}");
+    assert_eq!(send_to(&cluster.port(0, "api.ipfsproxy"), ANN, &update).await.status, 200);
+    assert_eq!(pin_of(BOB).await, before);
+
+    let service = cluster.port(0, "api.pinsvcapi");
+    let object = Request::line("POST /pins").header("Authorization", EVE);
+    object.body("application/json", json!({"cid": cid, "name": "keep"}).to_string()).send(&service).await.unwrap();
+    must(&cluster, "ann", &["pin", "rm", "--force", "--filter", "owner=eve", "--filter", "name=tmp-*"]).await;
+    assert_eq!(pin_of(EVE).await["name"], "keep");
+    let (code, refused) = run_as(&cluster, "eve", &["pin", "set", "--filter", "name=keep", "--metadata", "a=b"]).await;
+    assert!(code == 2 && refused.contains("change it there"), "{refused}");
+    must(&cluster, "ann", &["pin", "restore", &cid]).await;
+    assert!(must(&cluster, "ann", &["pin", "restore", &cid]).await.contains("--owner"));
+
+    must(&cluster, "eve", &["pin", "restore", &cid]).await;
+    assert!(must(&cluster, "eve", &["pin", "rm", "--wait", &cid]).await.contains("stays pinned"));
+    must(&cluster, "eve", &["status"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_purge_of_a_removed_pin_never_pins_it_again() {
+    let cluster = start(1).await;
+    let cid = add(&cluster, BOB, "", b"to be destroyed").await;
+    must(&cluster, "bob", &["pin", "rm", "--wait", &cid]).await;
+    must(&cluster, "bob", &["pin", "rm", "--purge", &cid]).await;
+    let root = cid.parse().unwrap();
+    eventually("the purge", || async { content::get_block(&mut cluster.blocks(0), &root).await.err() }).await;
+    assert!(must(&cluster, "bob", &["pin", "ls", "--removed"]).await.contains("PURGED"));
+    assert!(!cluster.logs().contains("operation=\"restore\""));
+}

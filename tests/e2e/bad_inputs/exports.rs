@@ -31,7 +31,11 @@ fn rows() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("a comma between pins", format!("{},\n{pin}", pin.trim()).into_bytes(), "line 1: expected value"),
         ("a pin that is cut off", pin.as_bytes()[..20].to_vec(), "line 1: EOF"),
         ("damage after a valid pin", format!("{pin}{pin}{{\"cid\":7}}").into_bytes(), "line 3: invalid type"),
-        ("an object of 2 MiB", pin_with(&format!("\"name\":\"{}\"", "x".repeat(2 << 20))), "more than 1048576 bytes"),
+        (
+            "an object of 17 MiB",
+            pin_with(&format!("\"name\":\"{}\"", "x".repeat(17 << 20))),
+            "more than 16777216 bytes",
+        ),
         (
             "10,000 nested lists without end",
             pin_with(&format!("\"x\":{}", "[".repeat(10_000))),
