@@ -222,7 +222,6 @@ impl Operations {
 
     /// Returns the owner of the removed request that a purge is about, if there is one.
     async fn owner_to_purge(&self, user: &User, cid: &Cid, owner: Option<&str>) -> Result<Option<String>> {
-        user.require_own(Permission::Pin)?;
         let is_pinned = self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin.is_some();
         let removals = if user.is_admin() && owner.is_none() {
             let all = self.removals(user, Selection::Cid(cid.to_bytes()), None).await?.removals;
