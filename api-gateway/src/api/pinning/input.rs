@@ -22,6 +22,8 @@ const MAX_BODY_BYTES: usize = 256 << 10;
 const MAX_NAME_CHARS: usize = 255;
 const MAX_META_ENTRIES: usize = 1000;
 const MAX_ORIGINS: usize = 20;
+/// Kubo sends all of its addresses, whatever the specification says.
+const MAX_GIVEN_ORIGINS: usize = 500;
 const MAX_CIDS: usize = 10;
 const DEFAULT_LIMIT: u64 = 10;
 const MAX_LIMIT: u64 = 1000;
@@ -41,6 +43,12 @@ pub async fn pin(body: Body) -> Result<PinRequest> {
     pin_of(&bytes)
 }
 
+/// The lower, the more likely an address leads to its node. All IPFS nodes speak TCP.
+fn origin_rank(origin: &multiaddr::Multiaddr) -> (bool, bool, bool) {
+    let is_over_udp = origin.iter().any(|part| matches!(part, multiaddr::Protocol::Udp(_)));
+    (is_over_udp, !address::has_public_host(&origin.to_string()), address::is_local(origin))
+}
+
 fn pin_of(bytes: &[u8]) -> Result<PinRequest> {
     // Shorten the error, because it may quote a long value from the body.
     let invalid =
@@ -53,8 +61,8 @@ fn pin_of(bytes: &[u8]) -> Result<PinRequest> {
     let metadata = json.meta.unwrap_or_default();
     check_meta(&metadata)?;
     let texts = json.origins.unwrap_or_default();
-    if texts.len() > MAX_ORIGINS {
-        return Err(Error::invalid(format!("origins: {} given, at most {MAX_ORIGINS} allowed", texts.len())));
+    if texts.len() > MAX_GIVEN_ORIGINS {
+        return Err(Error::invalid(format!("origins: {} given, at most {MAX_GIVEN_ORIGINS} allowed", texts.len())));
     }
     if texts.iter().collect::<BTreeSet<_>>().len() < texts.len() {
         return Err(Error::invalid("origins: an address is given twice"));
@@ -66,6 +74,10 @@ fn pin_of(bytes: &[u8]) -> Result<PinRequest> {
             return Err(Error::invalid(format!("origins: {} does not end in /p2p/ and a peer ID", shorten(text))));
         }
         origins.push(origin);
+    }
+    if origins.len() > MAX_ORIGINS {
+        origins.sort_by_cached_key(origin_rank);
+        origins.truncate(MAX_ORIGINS);
     }
     let cid = parse_cid(&json.cid).map_err(|error| error.context("cid"))?;
     let request = PinRequest::new(cid);
@@ -210,8 +222,20 @@ mod tests {
     }
 
     #[test]
+    fn of_too_many_origins_the_most_useful_are_kept() {
+        let peer = pinfold_common::PeerId::random();
+        let mut origins: Vec<String> =
+            (1..30).map(|host| format!("/ip4/11.0.0.{host}/udp/1/quic-v1/p2p/{peer}")).collect();
+        origins.extend(["127.0.0.1", "10.0.0.1", "11.0.0.1"].map(|ip| format!("/ip4/{ip}/tcp/1/p2p/{peer}")));
+        let body = serde_json::json!({"cid": "bafkqaaa", "origins": origins}).to_string();
+        let kept = pin_of(body.as_bytes()).unwrap().options.origins;
+        assert_eq!(kept.len(), MAX_ORIGINS);
+        assert!(kept[..3].iter().map(ToString::to_string).eq(origins.into_iter().rev().take(3)));
+    }
+
+    #[test]
     fn invalid_requests_name_the_field() {
-        let many = "\"x\",".repeat(MAX_ORIGINS) + "\"x\"";
+        let many = "\"x\",".repeat(MAX_GIVEN_ORIGINS) + "\"x\"";
         for (body, field) in [
             ("", "the body"),
             ("[\"bafkqaaa\"]", "the body"),
