@@ -45,7 +45,8 @@ impl Sources {
     }
 
     /// Streams those of the blocks that the sources can send together. Each gets what the earlier ones have left out.
-    pub fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Streamed> {
+    pub fn fetch_many(&self, root: Cid, mut cids: Vec<Cid>) -> BoxStream<'static, Streamed> {
+        cids.retain(|cid| Verified::empty(cid).is_none());
         let fetch = FetchMany {
             exchanges: self.exchanges.clone().into_iter(),
             blocks: stream::empty().boxed(),
@@ -78,6 +79,10 @@ impl Sources {
 
     async fn fetch_with(&self, want: Want, deadline: Duration, pauses: &[Duration], busy: IfBusy) -> Result<Verified> {
         check_hash_known(&want.cid)?;
+        // Kubo never sends this block.
+        if let Some(block) = Verified::empty(&want.cid) {
+            return Ok(block);
+        }
         let end = Instant::now() + deadline;
         let mut pauses = pauses.iter();
         let reason = loop {

@@ -54,6 +54,12 @@ impl Verified {
         inline_data(cid).map(|data| Verified(Block { cid: *cid, data: Bytes::copy_from_slice(data) }))
     }
 
+    /// Returns the block of zero bytes, if this is its CID.
+    pub fn empty(cid: &Cid) -> Option<Verified> {
+        let is_empty = check_hash_known(cid).is_ok() && data_matches(cid, &[]);
+        is_empty.then(|| Verified(Block { cid: *cid, data: Bytes::new() }))
+    }
+
     pub fn cid(&self) -> &Cid {
         &self.0.cid
     }
