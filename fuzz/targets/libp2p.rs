@@ -30,14 +30,18 @@ fuzz_target!(|data: &[u8]| {
             let reply = dht::message::Reply::decode(bytes, Trust::OnlyPublic);
             reply.closer.iter().chain(&reply.providers).for_each(check);
         }
-        b'i' => drop(identify::Introduction::decode(bytes).map(identify::Introduction::observed)),
-        b'r' => drop(relay::Hop::decode(bytes)),
+        b'i' => {
+            let Ok(introduction) = identify::Introduction::decode(bytes) else { return };
+            drop(introduction.clone().observed());
+            introduction.addresses().for_each(|address| drop(Route::of(&address)));
+        }
+        b'r' => drop((relay::Hop::decode(bytes.clone()), relay::Stop::decode(bytes))),
         b'n' => drop(reach::Message::decode(bytes)),
         b'a' => {
             let addresses: Vec<_> =
                 String::from_utf8_lossy(data).lines().filter_map(|line| line.parse().ok()).collect();
             Contact::group(&addresses, Trust::OnlyPublic).iter().for_each(check);
         }
-        _ => _ = String::from_utf8_lossy(data).parse::<SwarmKey>(),
+        _ => _ = SwarmKey::from_file(data),
     }
 });

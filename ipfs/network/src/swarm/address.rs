@@ -1,6 +1,6 @@
 //! The addresses of other nodes, as far as this one can dial them. This module does no I/O.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_base::PeerId;
@@ -26,10 +26,53 @@ pub enum Target {
     Dnsaddr(String),
 }
 
+/// What runs over the TCP connection. `host` is the name that a web server knows itself by.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Transport {
+    Tcp,
+    WebSocket { host: String },
+    SecureWebSocket { host: String },
+}
+
+impl Transport {
+    /// Splits the transport off the parts that follow a TCP port.
+    fn split<'a, 'b>(parts: &'a [Protocol<'b>], target: &Target) -> (Transport, &'a [Protocol<'b>]) {
+        let host = match target {
+            Target::Ip(ip, _) => ip.to_string(),
+            Target::Name(name, _) => name.clone(),
+            Target::Dnsaddr(_) => return (Transport::Tcp, parts),
+        };
+        match parts {
+            [Protocol::Ws(_), rest @ ..] => (Transport::WebSocket { host }, rest),
+            [Protocol::Wss(_), rest @ ..] | [Protocol::Tls, Protocol::Ws(_), rest @ ..] => {
+                (Transport::SecureWebSocket { host }, rest)
+            }
+            [Protocol::Tls, Protocol::Sni(name), Protocol::Ws(_), rest @ ..] => {
+                (Transport::SecureWebSocket { host: name.to_string() }, rest)
+            }
+            _ => (Transport::Tcp, parts),
+        }
+    }
+
+    /// The address of this transport at a socket.
+    pub fn at(&self, socket: SocketAddr) -> Multiaddr {
+        let tcp = tcp_address(socket.ip(), socket.port());
+        let websocket = Protocol::Ws("/".into());
+        match self {
+            Transport::Tcp => tcp,
+            Transport::WebSocket { .. } => tcp.with(websocket),
+            Transport::SecureWebSocket { host } => {
+                tcp.with(Protocol::Tls).with(Protocol::Sni(host.into())).with(websocket)
+            }
+        }
+    }
+}
+
 /// An address with transports that this node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     pub target: Target,
+    pub transport: Transport,
     /// The node at `target`, if it only passes the connection on.
     pub relay: Option<PeerId>,
 }
@@ -46,13 +89,14 @@ impl Route {
             [Protocol::Dnsaddr(name), rest @ ..] => (Target::Dnsaddr(name.to_string()), rest),
             _ => return None,
         };
+        let (transport, rest) = Transport::split(rest, &target);
         let relay = match rest {
             [] | [Protocol::P2p(_)] => None,
             [Protocol::P2p(relay), Protocol::P2pCircuit]
             | [Protocol::P2p(relay), Protocol::P2pCircuit, Protocol::P2p(_)] => Some(*relay),
             _ => return None,
         };
-        Some(Route { target, relay })
+        Some(Route { target, transport, relay })
     }
 }
 
@@ -60,22 +104,32 @@ impl Route {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
     pub peer: PeerId,
-    /// Direct addresses come first.
+    /// Those with plain TCP come first, and those through relays last.
     pub addresses: Vec<Multiaddr>,
     pub trust: Trust,
+    /// The node has addresses, but only with transports that this one lacks.
+    pub has_only_other_transports: bool,
 }
 
 impl Contact {
     /// Leaves out the addresses that cannot or must not be dialed.
     pub fn new(peer: PeerId, addresses: impl IntoIterator<Item = Multiaddr>, trust: Trust) -> Contact {
         let mut direct = Vec::new();
+        let mut over_websocket = Vec::new();
         let mut relayed = Vec::new();
+        let mut has_other_transport = false;
+        let mut has_route = false;
         for mut address in addresses.into_iter().filter(|address| address.len() <= MAX_ADDRESS_BYTES) {
-            let list = match Route::of(&address) {
-                None => continue,
-                Some(Route { target: Target::Ip(ip, _), .. }) if !trust.permits(ip) => continue,
-                Some(Route { relay: None, .. }) => &mut direct,
-                Some(Route { relay: Some(_), .. }) => &mut relayed,
+            let Some(route) = Route::of(&address) else {
+                has_other_transport |= !matches!(address.iter().next(), Some(Protocol::P2p(_)) | None);
+                continue;
+            };
+            has_route = true;
+            let list = match route {
+                Route { target: Target::Ip(ip, _), .. } if !trust.permits(ip) => continue,
+                Route { relay: Some(_), .. } => &mut relayed,
+                Route { transport: Transport::Tcp, .. } => &mut direct,
+                Route { .. } => &mut over_websocket,
             };
             if peer_of(&address).is_some() {
                 address.pop();
@@ -85,10 +139,17 @@ impl Contact {
             }
         }
 
+        direct.append(&mut over_websocket);
         relayed.truncate(MAX_RELAYED_ADDRESSES);
         direct.truncate(MAX_ADDRESSES - relayed.len());
         direct.append(&mut relayed);
-        Contact { peer, addresses: direct, trust }
+        Contact { peer, addresses: direct, trust, has_only_other_transports: has_other_transport && !has_route }
+    }
+
+    /// Whether one of the addresses begins with a host that none of `known` has.
+    pub fn has_other_host(&self, known: &[Multiaddr]) -> bool {
+        let is_known = |address: &Multiaddr| known.iter().any(|other| other.iter().next() == address.iter().next());
+        !self.addresses.iter().all(is_known)
     }
 
     /// Groups addresses by the peer ID at their end, and leaves out those without one.
@@ -120,6 +181,27 @@ pub fn tcp_address(ip: IpAddr, port: u16) -> Multiaddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_spelling_of_websocket_is_dialed_by_the_rules_for_tcp() {
+        let transport = |text: &str| Route::of(&text.parse().unwrap()).map(|route| route.transport);
+        let host = || "a.example".to_owned();
+        assert_eq!(transport("/dns4/a.example/tcp/3000/ws"), Some(Transport::WebSocket { host: host() }));
+        for text in [
+            "/dns/a.example/tcp/443/wss",
+            "/dns6/a.example/tcp/443/tls/ws",
+            "/ip4/11.0.0.1/tcp/443/tls/sni/a.example/ws",
+        ] {
+            let secure = Transport::SecureWebSocket { host: host() };
+            assert_eq!(transport(text), Some(secure.clone()), "{text}");
+            assert_eq!(transport(&secure.at("11.0.0.1:443".parse().unwrap()).to_string()), Some(secure));
+        }
+
+        let contact = |text: &str| Contact::new(PeerId::random(), [text.parse().unwrap()], Trust::OnlyPublic);
+        let private = contact("/ip4/10.0.0.1/tcp/80/ws");
+        assert!(private.addresses.is_empty() && !private.has_only_other_transports);
+        assert!(contact("/ip4/11.0.0.1/udp/4001/quic-v1").has_only_other_transports);
+    }
 
     #[test]
     fn a_relay_is_kept_among_many_addresses_and_is_checked_too() {

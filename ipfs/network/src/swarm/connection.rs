@@ -3,16 +3,19 @@
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use multiaddr::{Multiaddr, Protocol};
 use multistream_select::{Negotiated, Version, dialer_select_proto, listener_select_proto};
 use pinfold_base::PeerId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::handshake::Muxer;
+use super::handshake::{Muxer, Secured};
+use super::silence::Silence;
 use super::slots::{Hold, Slot};
 use crate::wire::within;
 
@@ -26,6 +29,14 @@ const STREAM_LIMIT_WAIT: Duration = Duration::from_millis(100);
 /// Timeout for opening a stream and agreeing on its protocol.
 const OPEN_DEADLINE: Duration = Duration::from_secs(10);
 
+pub const PING: &str = "/ipfs/ping/1.0.0";
+pub const PING_BYTES: usize = 32;
+
+/// Silence after which the other node is pinged, which also keeps the way through a NAT open, and after which it counts
+/// as gone.
+const PING_AFTER: Duration = Duration::from_secs(25);
+const MAX_SILENCE: Duration = Duration::from_secs(55);
+
 pub type Stream = Negotiated<yamux::Stream>;
 
 type Opening = oneshot::Sender<yamux::Stream>;
@@ -35,6 +46,9 @@ pub struct Connection {
     pub address: Multiaddr,
     pub is_incoming: bool,
     pub(super) slot: Slot,
+    pub(super) silence: Silence,
+    /// Whether the node may have content, and is not just a server of the DHT or a relay.
+    is_source: AtomicBool,
     openings: mpsc::Sender<Opening>,
 }
 
@@ -60,7 +74,7 @@ impl Incoming {
 impl Connection {
     /// Returns the connection, and the task that has to run for it.
     pub(super) fn new(
-        (peer, muxer): (PeerId, Muxer),
+        Secured { peer, muxer, silence }: Secured,
         address: Multiaddr,
         is_incoming: bool,
         slot: Slot,
@@ -68,10 +82,17 @@ impl Connection {
     ) -> (Arc<Connection>, impl Future<Output = ()>) {
         let (openings, requests) = mpsc::channel(1);
         slot.touch();
-        let connection = Arc::new(Connection { peer, address, is_incoming, slot, openings });
+        let is_source = AtomicBool::new(is_incoming);
+        let connection = Arc::new(Connection { peer, address, is_incoming, slot, silence, is_source, openings });
         let driven = connection.clone();
         let task = async move {
-            let driving = driven.drive(muxer, requests, streams);
+            let driving = async {
+                tokio::select! {
+                    biased;
+                    ended = driven.drive(muxer, requests, streams) => ended.map_err(io::Error::other),
+                    () = driven.fallen_silent() => Err(io::ErrorKind::TimedOut.into()),
+                }
+            };
             if let Some(Err(error)) = driven.slot.end.race(driving).await {
                 tracing::debug!(%peer, %error, "lost a connection");
             }
@@ -86,6 +107,18 @@ impl Connection {
 
     pub fn is_relayed(&self) -> bool {
         self.address.iter().any(|part| part == Protocol::P2pCircuit)
+    }
+
+    pub fn is_source(&self) -> bool {
+        self.is_source.load(Ordering::Relaxed)
+    }
+
+    pub fn mark_as_source(&self) {
+        self.is_source.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.slot.end.is_triggered()
     }
 
     pub fn hold(&self) -> Hold {
@@ -115,6 +148,29 @@ impl Connection {
             Ok(negotiated)
         })
         .await
+    }
+
+    /// Makes the other node send something. Even a refusal shows that it is there.
+    pub(super) async fn ping(&self) -> io::Result<()> {
+        let mut stream = self.open(&[PING]).await?;
+        let mut bytes: [u8; PING_BYTES] = rand::random();
+        within(OPEN_DEADLINE, async {
+            stream.write_all(&bytes).await?;
+            stream.flush().await?;
+            stream.read_exact(&mut bytes).await?;
+            stream.close().await
+        })
+        .await
+    }
+
+    async fn fallen_silent(&self) {
+        while self.silence.duration() < MAX_SILENCE {
+            if self.silence.duration() >= PING_AFTER {
+                // Only the silence counts.
+                let _ = self.ping().await;
+            }
+            sleep(PING_AFTER.saturating_sub(self.silence.duration()).max(Duration::from_secs(1))).await;
+        }
     }
 
     async fn drive(

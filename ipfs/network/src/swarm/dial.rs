@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use multiaddr::{Multiaddr, Protocol};
+use multiaddr::Multiaddr;
 use pinfold_base::PeerId;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use yamux::Mode;
 
-use super::address::{Target, tcp_address};
+use super::address::Transport;
 use super::slots::Slot;
-use super::socket::{Pipe, pipe};
-use super::{Connection, Contact, Hold, Route, Swarm, Trust, relay};
+use super::socket::{Pipe, Socket};
+use super::{Connection, Contact, Hold, Route, Swarm, Trust, identify, relay, websocket};
 use crate::wire::invalid;
 
 /// Timeout for reaching a node at any of its addresses.
@@ -25,25 +25,62 @@ pub const DIAL_DEADLINE: Duration = Duration::from_secs(8);
 /// Time after which the next address is tried although the previous one may still answer.
 const HEAD_START: Duration = Duration::from_millis(250);
 
+/// Silence from which a connection is doubted if its node is said to be at another host, and the time that it then has to
+/// answer a ping.
+const DOUBT_AFTER: Duration = Duration::from_secs(2);
+const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Timeout for asking a relay for this node's address.
+const OBSERVE_DEADLINE: Duration = Duration::from_secs(3);
+
 type Attempt<'a> = BoxFuture<'a, Option<Arc<Connection>>>;
 
 impl Swarm {
-    /// Returns a connection to a node, and dials it if there is none.
+    /// Returns a connection to a node. Dials it if there is none, or if the node seems to have moved.
     pub fn connect<'a>(self: &'a Arc<Self>, contact: &'a Contact) -> Attempt<'a> {
-        let dialing = async move {
-            let lock = self.dial_lock(contact.peer);
-            let _guard = lock.lock().await;
-            if let Some(connection) = self.connection(&contact.peer) {
-                return Some(connection);
+        let connecting = async move {
+            let known = self.connection(&contact.peer);
+            if let Some(connection) = &known
+                && !seems_dead(connection, contact).await
+            {
+                return known;
             }
-            if contact.peer == self.own {
-                return None;
+            let Some(dialed) =
+                self.dial_unless(contact, |existing| Some(existing.id()) != known.as_ref().map(|dead| dead.id())).await
+            else {
+                return self.connection(&contact.peer);
+            };
+            if let Some(dead) = known {
+                dead.close();
             }
-            let routes = contact.addresses.iter().filter_map(Route::of);
-            let attempts = routes.map(|route| self.dial(contact.peer, route, contact.trust).boxed()).collect();
-            first(attempts).await
+            Some(dialed)
         };
-        timeout(DIAL_DEADLINE, dialing).map(|dialed| dialed.ok().flatten()).boxed()
+        connecting.boxed()
+    }
+
+    /// Dials a node that has come through a relay.
+    pub(super) async fn dial_back(self: &Arc<Self>, mut contact: Contact) -> Option<Arc<Connection>> {
+        contact.addresses.retain(|address| Route::of(address).is_some_and(|route| route.relay.is_none()));
+        self.dial_unless(&contact, |existing| !existing.is_relayed()).await
+    }
+
+    /// `is_enough` decides about a connection that exists when it is this task's turn to dial.
+    async fn dial_unless(
+        self: &Arc<Self>,
+        contact: &Contact,
+        is_enough: impl Fn(&Connection) -> bool,
+    ) -> Option<Arc<Connection>> {
+        if contact.peer == self.own {
+            return None;
+        }
+        let lock = self.dial_lock(contact.peer);
+        let _guard = timeout(DIAL_DEADLINE, lock.lock()).await.ok()?;
+        if let Some(connection) = self.connection(&contact.peer).filter(|connection| is_enough(connection)) {
+            return Some(connection);
+        }
+        let routes = contact.addresses.iter().filter_map(Route::of);
+        let attempts = routes.map(|route| self.dial(contact.peer, route, contact.trust).boxed()).collect();
+        timeout(DIAL_DEADLINE, first(attempts)).await.ok()?
     }
 
     fn dial_lock(&self, peer: PeerId) -> Arc<tokio::sync::Mutex<()>> {
@@ -55,28 +92,42 @@ impl Swarm {
     }
 
     async fn dial(self: &Arc<Self>, peer: PeerId, route: Route, trust: Trust) -> Option<Arc<Connection>> {
-        let Some(relay) = route.relay else { return self.dial_directly(peer, route.target, trust).await };
+        let Some(relay) = route.relay else { return self.dial_directly(peer, route, trust).await };
         let relay = match self.connection(&relay) {
             Some(connection) => connection,
-            None => self.dial_directly(relay, route.target, trust).await?,
+            None => self.dial_directly(relay, route, trust).await?,
         };
         let hold = relay.hold();
+        // The other node is behind NAT, and will dial back if it is told where.
+        if self.addresses.public().is_empty()
+            && let Ok(Ok(ip)) = timeout(OBSERVE_DEADLINE, identify::observed_ip(&relay)).await
+        {
+            self.addresses.guess(ip);
+        }
         let slot = self.slots.take(None, &self.shutdown)?;
-        let address = relay.address.clone().with(Protocol::P2p(relay.peer)).with(Protocol::P2pCircuit);
+        let address = relay::address_through(&relay);
         let pipe = async { Ok(Box::new(relay::connect(&relay, peer).await?) as Pipe) };
         self.establish(peer, address, pipe, slot, Some(hold)).await
     }
 
-    async fn dial_directly(self: &Arc<Self>, peer: PeerId, target: Target, trust: Trust) -> Option<Arc<Connection>> {
-        let sockets = self.resolver.sockets(target, peer, trust).await;
-        let attempts = sockets.into_iter().map(|socket| self.dial_socket(peer, socket).boxed()).collect();
-        first(attempts).await
+    async fn dial_directly(self: &Arc<Self>, peer: PeerId, route: Route, trust: Trust) -> Option<Arc<Connection>> {
+        let sockets = self.resolver.sockets(route, peer, trust).await;
+        let attempts = sockets.into_iter().map(|(socket, transport)| self.dial_socket(peer, socket, transport).boxed());
+        first(attempts.collect()).await
     }
 
-    async fn dial_socket(self: &Arc<Self>, peer: PeerId, socket: SocketAddr) -> Option<Arc<Connection>> {
+    async fn dial_socket(
+        self: &Arc<Self>,
+        peer: PeerId,
+        socket: SocketAddr,
+        transport: Transport,
+    ) -> Option<Arc<Connection>> {
         let slot = self.slots.take(None, &self.shutdown)?;
-        let pipe = async { pipe(TcpStream::connect(socket).await?, self.traffic.clone()) };
-        self.establish(peer, tcp_address(socket.ip(), socket.port()), pipe, slot, None).await
+        let pipe = async {
+            let tcp = Socket::new(TcpStream::connect(socket).await?, self.traffic.clone())?;
+            websocket::upgrade(tcp, &transport, socket.port()).await
+        };
+        self.establish(peer, transport.at(socket), pipe, slot, None).await
     }
 
     async fn establish(
@@ -90,13 +141,25 @@ impl Swarm {
         let _hold = slot.hold();
         let established = async {
             let secured = self.handshake.run(pipe.await?, Mode::Client).await?;
-            if secured.0 != peer {
+            if secured.peer != peer {
                 return Err(invalid("another node has this address"));
             }
             self.add(secured, address.clone(), false, slot, relay)
         };
         established.await.inspect_err(|error| tracing::trace!(%peer, %address, %error, "cannot connect")).ok()
     }
+}
+
+/// Whether a node is said to be at other hosts than that of its connection, and does not answer there.
+async fn seems_dead(connection: &Connection, contact: &Contact) -> bool {
+    let host = connection.address.iter().next();
+    let is_elsewhere = contact.addresses.iter().all(|address| address.iter().next() != host);
+    if contact.addresses.is_empty() || !is_elsewhere || connection.silence.duration() < DOUBT_AFTER {
+        return false;
+    }
+    // Only the silence counts.
+    let _ = timeout(PROBE_DEADLINE, connection.ping()).await;
+    connection.silence.duration() > PROBE_DEADLINE
 }
 
 /// Starts the attempts one after the other, and returns the first connection.

@@ -9,6 +9,7 @@ use multistream_select::{Version, dialer_select_proto, listener_select_proto};
 use pinfold_base::PeerId;
 use yamux::{DEFAULT_CREDIT, Mode};
 
+use super::silence::Silence;
 use super::socket::Pipe;
 use crate::SwarmKey;
 
@@ -26,6 +27,14 @@ const FRAME_BYTES: usize = 60 * 1024;
 
 pub type Muxer = yamux::Connection<Pipe>;
 
+/// A connection whose handshake is complete.
+pub struct Secured {
+    /// The node at the other end, which has proved its ID.
+    pub peer: PeerId,
+    pub muxer: Muxer,
+    pub silence: Silence,
+}
+
 pub struct Handshake {
     noise: libp2p_noise::Config,
     swarm_key: Option<SwarmKey>,
@@ -36,8 +45,8 @@ impl Handshake {
         Ok(Handshake { noise: libp2p_noise::Config::new(key).map_err(io::Error::other)?, swarm_key })
     }
 
-    /// Returns the node at the other end, which has proved its ID.
-    pub async fn run(&self, mut pipe: Pipe, mode: Mode) -> io::Result<(PeerId, Muxer)> {
+    pub async fn run(&self, pipe: Pipe, mode: Mode) -> io::Result<Secured> {
+        let (silence, mut pipe) = Silence::of(pipe);
         if let Some(SwarmKey(key)) = self.swarm_key {
             pipe = Box::new(PnetConfig::new(key).handshake(pipe).await.map_err(io::Error::other)?);
         }
@@ -53,7 +62,7 @@ impl Handshake {
             .set_max_num_streams(MAX_STREAMS)
             .set_max_connection_receive_window(Some(MAX_STREAMS * DEFAULT_CREDIT as usize + WINDOW_GROWTH_BYTES))
             .set_split_send_size(FRAME_BYTES);
-        Ok((peer, Muxer::new(pipe, config, mode)))
+        Ok(Secured { peer, muxer: Muxer::new(pipe, config, mode), silence })
     }
 }
 

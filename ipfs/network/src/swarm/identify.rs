@@ -1,22 +1,24 @@
 //! The protocols with which nodes introduce themselves, and check that a connection works.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use multiaddr::Multiaddr;
+use pinfold_base::address::is_public;
 
-use super::{Connection, Stream, Swarm};
+use super::connection::PING_BYTES;
+use super::{Connection, Stream, Swarm, ip_of};
 use crate::wire::{self, invalid, within};
 
 pub const IDENTIFY: &str = "/ipfs/id/1.0.0";
-pub const PING: &str = "/ipfs/ping/1.0.0";
+const PUSH: &str = "/ipfs/id/push/1.0.0";
 
 pub const AGENT: &str = concat!("pinfold-embedded/", env!("CARGO_PKG_VERSION"));
 
 const MAX_MESSAGE_BYTES: usize = 8 * 1024;
 const MAX_ADDRESSES: usize = 32;
-const PING_BYTES: usize = 32;
 
 /// Limits for the answers on one stream. While an answer waits, further data piles up unread.
 const MAX_PINGS: usize = 1000;
@@ -46,6 +48,11 @@ impl Introduction {
     pub fn observed(self) -> io::Result<Multiaddr> {
         Multiaddr::try_from(self.observed).map_err(invalid)
     }
+
+    /// The addresses at which the sender listens.
+    pub fn addresses(self) -> impl Iterator<Item = Multiaddr> {
+        self.addresses.into_iter().filter_map(|address| Multiaddr::try_from(address).ok())
+    }
 }
 
 pub(crate) async fn introduce(
@@ -66,10 +73,20 @@ pub(crate) async fn introduce(
     within(DEADLINE, stream.close()).await
 }
 
-/// Asks a node from which address this one seems to come.
-pub(super) async fn observed_address(connection: &Connection) -> io::Result<Multiaddr> {
+/// Tells a node the addresses of this one without being asked. They replace those that it knows.
+pub(crate) async fn push(swarm: &Swarm, connection: &Connection, protocols: &[&str]) -> io::Result<()> {
+    introduce(swarm, connection, protocols, connection.open(&[PUSH]).await?).await
+}
+
+pub(super) async fn ask(connection: &Connection) -> io::Result<Introduction> {
     let mut stream = connection.open(&[IDENTIFY]).await?;
-    within(DEADLINE, wire::read::<Introduction>(&mut stream, MAX_MESSAGE_BYTES)).await?.observed()
+    within(DEADLINE, wire::read(&mut stream, MAX_MESSAGE_BYTES)).await
+}
+
+/// Asks a node from which public address this one seems to come.
+pub(super) async fn observed_ip(connection: &Connection) -> io::Result<IpAddr> {
+    let observed = ask(connection).await?.observed()?;
+    ip_of(&observed).filter(|ip| is_public(*ip)).ok_or_else(|| invalid("the node sees no public address"))
 }
 
 pub(crate) async fn answer_pings(mut stream: Stream) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! The libp2p connections of a node, over TCP or through a relay.
+//! The libp2p connections of a node, over TCP, WebSocket or a relay.
 
 mod address;
 mod connection;
@@ -6,11 +6,15 @@ mod dial;
 mod handshake;
 pub mod identify;
 mod listen;
+mod outside;
+mod own;
 pub mod reach;
 pub mod relay;
 mod resolve;
+mod silence;
 mod slots;
 mod socket;
+mod websocket;
 
 use std::collections::HashMap;
 use std::io;
@@ -24,16 +28,16 @@ use pinfold_base::PeerId;
 use pinfold_base::shutdown::Shutdown;
 use tokio::sync::mpsc;
 
-use self::handshake::{Handshake, Muxer};
+use self::handshake::{Handshake, Secured};
 use self::resolve::Resolver;
 use self::slots::{Slot, Slots};
 use crate::NetworkConfig;
 use crate::wire::invalid;
 
 pub use crate::trust::Trust;
-pub use address::{Contact, Route, ip_of};
-pub use connection::{Connection, Incoming, Stream};
-pub use listen::Addresses;
+pub use address::{Contact, Route, Transport, ip_of};
+pub use connection::{Connection, Incoming, PING, Stream};
+pub use own::Addresses;
 pub use slots::Hold;
 pub use socket::Traffic;
 
@@ -62,7 +66,7 @@ impl Swarm {
         config: &NetworkConfig,
         shutdown: Shutdown,
     ) -> io::Result<(Arc<Swarm>, mpsc::Receiver<Incoming>)> {
-        let (addresses, listeners) = Addresses::bind(config);
+        let (addresses, listeners) = listen::bind(config);
         let (streams, incoming) = mpsc::channel(STREAM_QUEUE);
         let swarm = Arc::new(Swarm {
             key: key.public(),
@@ -123,13 +127,13 @@ impl Swarm {
     /// Adds a connection whose handshake is complete. `relay` is the connection that carries it.
     fn add(
         self: &Arc<Self>,
-        secured: (PeerId, Muxer),
+        secured: Secured,
         address: Multiaddr,
         is_incoming: bool,
         slot: Slot,
         relay: Option<Hold>,
     ) -> io::Result<Arc<Connection>> {
-        let peer = secured.0;
+        let peer = secured.peer;
         let id = slot.id;
         if peer == self.own {
             return Err(invalid("this is the node's own address"));
@@ -156,6 +160,6 @@ impl Swarm {
 }
 
 fn best(connections: &[Arc<Connection>]) -> Option<Arc<Connection>> {
-    let open = connections.iter().filter(|connection| !connection.slot.end.is_triggered());
+    let open = connections.iter().filter(|connection| !connection.is_closed());
     open.max_by_key(|connection| (!connection.is_relayed(), connection.id())).cloned()
 }

@@ -1,15 +1,17 @@
 //! Finds out whether the node can be reached from the internet, by asking other nodes to dial it (AutoNAT v1).
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use multiaddr::Multiaddr;
 use pinfold_base::address::is_public;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::address::tcp_address;
-use super::identify::observed_address;
+use super::identify::observed_ip;
+use super::outside::DialBack;
 use super::relay::Node;
 use super::{Connection, Swarm, ip_of};
 use crate::wire::{self, invalid, within};
@@ -25,6 +27,9 @@ const HANDSHAKE_TIME: Duration = Duration::from_millis(200);
 
 /// Number of nodes that are asked at the same time.
 const PARALLEL_DIAL_BACKS: usize = 5;
+
+/// Number of nodes that are asked whether the address of this one has changed.
+const WITNESSES: usize = 3;
 
 /// The kind of a request.
 const DIAL: i32 = 0;
@@ -55,53 +60,50 @@ struct Answer {
     status: i32,
 }
 
+fn are_public(nodes: &[Arc<Connection>]) -> impl Iterator<Item = &Arc<Connection>> {
+    nodes.iter().filter(|node| !node.is_relayed() && ip_of(&node.address).is_some_and(is_public))
+}
+
 /// Asks some of the nodes to dial back, and records the result in the addresses of the swarm.
 pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) {
     let started = Instant::now();
-    let public = nodes.iter().filter(|node| !node.is_relayed() && ip_of(&node.address).is_some_and(is_public));
-    let requests: Vec<_> =
-        public.take(PARALLEL_DIAL_BACKS).map(|node| within(DEADLINE, request_dial_back(swarm, node))).collect();
-    let results = futures::future::join_all(requests).await;
-    let answers: Vec<Option<Multiaddr>> = results.into_iter().filter_map(Result::ok).collect();
-    if answers.is_empty() {
-        return;
+    // A node dials back only over the family by which it is connected.
+    let (over_ipv4, over_ipv6): (Vec<_>, Vec<_>) =
+        are_public(nodes).partition(|node| ip_of(&node.address).is_some_and(|ip| ip.is_ipv4()));
+    let mut requests = Vec::new();
+    for family in [over_ipv4, over_ipv6] {
+        for node in family.into_iter().take(PARALLEL_DIAL_BACKS) {
+            requests.push(within(DEADLINE, request_dial_back(swarm, node)));
+        }
     }
+    let answers: Vec<DialBack> = futures::future::join_all(requests).await.into_iter().flatten().collect();
 
     sleep(HANDSHAKE_TIME).await;
-    let mut outside = swarm.addresses.outside.lock();
-    // An answer alone proves nothing, because anybody can say that a dial has succeeded.
-    if outside.reached_at > Some(started) {
-        if let Some(address) = most_reported(&answers) {
-            outside.forwarded = Some(address.clone());
-        }
-    } else {
-        outside.missed_at = Some(Instant::now());
-        outside.forwarded = None;
-    }
+    swarm.addresses.outside.lock().checked(&answers, started);
 }
 
-fn most_reported(answers: &[Option<Multiaddr>]) -> Option<&Multiaddr> {
-    let addresses = || answers.iter().flatten();
-    addresses().max_by_key(|one| addresses().filter(|other| other == one).count())
+/// Whether the nodes see this one at another address than at the last check. This costs them much less than a check.
+pub(crate) async fn has_moved(swarm: &Swarm, nodes: &[Arc<Connection>]) -> bool {
+    let questions: Vec<_> = are_public(nodes).take(WITNESSES).map(|node| observed_ip(node)).collect();
+    let seen: Vec<IpAddr> = futures::future::join_all(questions).await.into_iter().flatten().collect();
+    swarm.addresses.outside.lock().has_moved(&seen)
 }
 
-/// Returns the address at which a node sees this one, or `None` if its dial has failed.
-async fn request_dial_back(swarm: &Swarm, node: &Connection) -> io::Result<Option<Multiaddr>> {
-    let ip = ip_of(&observed_address(node).await?).filter(|ip| is_public(*ip));
+async fn request_dial_back(swarm: &Swarm, node: &Connection) -> io::Result<DialBack> {
+    let ip = observed_ip(node).await?;
     // Kubo dials no names, so a configured one is not enough.
-    let port = swarm.addresses.outside_port();
-    let (Some(ip), Some(port)) = (ip, port) else { return Err(invalid("no address to dial")) };
-    let observed = tcp_address(ip, port);
+    let port = swarm.addresses.outside_port().ok_or_else(|| invalid("no port to dial"))?;
 
-    let addresses = swarm.addresses.public().iter().chain([&observed]).map(Multiaddr::to_vec).collect();
+    let addresses = swarm.addresses.public().iter().chain([&tcp_address(ip, port)]).map(Multiaddr::to_vec).collect();
     let request = Some(Request { node: Some(Node { id: swarm.own.to_bytes(), addresses }) });
     let mut stream = node.open(&[AUTONAT]).await?;
     wire::write(&mut stream, &Message { kind: Some(DIAL), request, answer: None }).await?;
 
     let response: Message = wire::read(&mut stream, MAX_MESSAGE_BYTES).await?;
     match response.answer.map(|answer| answer.status) {
-        Some(OK) => Ok(Some(observed)),
-        Some(DIAL_FAILED) => Ok(None),
+        Some(status @ (OK | DIAL_FAILED)) => {
+            Ok(DialBack { socket: SocketAddr::new(ip, port), has_succeeded: status == OK })
+        }
         Some(_) | None => Err(invalid("the node has not tried")),
     }
 }

@@ -11,7 +11,7 @@ use pinfold_base::address::peer_of;
 use tokio::sync::Semaphore;
 
 use super::Trust;
-use super::address::{Route, Target};
+use super::address::{Route, Target, Transport};
 
 /// Limits for one address. The TXT records of a name can contain further names.
 const MAX_LOOK_UPS: usize = 8;
@@ -24,19 +24,26 @@ const MAX_THREADS: usize = 16;
 pub struct Resolver(OnceLock<Option<TokioResolver>>);
 
 impl Resolver {
-    /// Returns the permitted sockets at which `peer` is said to listen.
-    pub async fn sockets(&self, target: Target, peer: PeerId, trust: Trust) -> Vec<SocketAddr> {
-        let mut targets = vec![target];
-        let mut sockets = Vec::new();
+    /// Returns the permitted sockets at which `peer` is said to listen, each with its transport.
+    pub async fn sockets(&self, route: Route, peer: PeerId, trust: Trust) -> Vec<(SocketAddr, Transport)> {
+        let mut routes = vec![route];
+        let mut found = Vec::new();
         for _ in 0..MAX_LOOK_UPS {
-            match targets.pop() {
-                None => break,
-                Some(Target::Ip(ip, port)) => sockets.push(SocketAddr::new(ip, port)),
-                Some(Target::Name(name, port)) => sockets.extend(ask_system(name, port).await.unwrap_or_default()),
-                Some(Target::Dnsaddr(name)) => targets.extend(targets_in(&self.texts(&name).await, peer)),
-            }
+            let Some(Route { target, transport, .. }) = routes.pop() else { break };
+            let sockets = match target {
+                Target::Ip(ip, port) => vec![SocketAddr::new(ip, port)],
+                Target::Name(name, port) => ask_system(name, port).await.unwrap_or_default(),
+                Target::Dnsaddr(name) => {
+                    routes.extend(routes_in(&self.texts(&name).await, peer));
+                    continue;
+                }
+            };
+            found.extend(sockets.into_iter().map(|socket| (socket, transport.clone())));
         }
-        sockets.into_iter().filter(|socket| trust.permits(socket.ip())).take(MAX_SOCKETS).collect()
+        found.retain(|(socket, _)| trust.permits(socket.ip()));
+        found.sort_by_key(|(_, transport)| *transport != Transport::Tcp);
+        found.truncate(MAX_SOCKETS);
+        found
     }
 
     async fn texts(&self, name: &str) -> Vec<String> {
@@ -62,10 +69,10 @@ async fn ask_system(name: String, port: u16) -> Option<Vec<SocketAddr>> {
     tokio::task::spawn_blocking(look_up).await.ok()?
 }
 
-fn targets_in(records: &[String], peer: PeerId) -> Vec<Target> {
+fn routes_in(records: &[String], peer: PeerId) -> Vec<Route> {
     let addresses = records.iter().filter_map(|record| record.strip_prefix("dnsaddr=")?.parse::<Multiaddr>().ok());
     let routes = addresses.filter(|address| peer_of(address) == Some(peer)).filter_map(|address| Route::of(&address));
-    routes.filter(|route| route.relay.is_none()).map(|route| route.target).collect()
+    routes.filter(|route| route.relay.is_none()).collect()
 }
 
 #[cfg(test)]
@@ -83,12 +90,14 @@ mod tests {
             "v=spf1".to_owned(),
         ];
         let expected = [Target::Dnsaddr("one.example".to_owned()), Target::Name("two.example".to_owned(), 4001)];
-        assert_eq!(targets_in(&records, peer), expected);
+        let targets: Vec<Target> = routes_in(&records, peer).into_iter().map(|route| route.target).collect();
+        assert_eq!(targets, expected);
     }
 
     #[tokio::test]
     async fn a_name_that_points_to_a_private_address_needs_trust() {
-        let (resolver, target) = (Resolver::default(), Target::Name("localhost".to_owned(), 4001));
+        let (resolver, target) =
+            (Resolver::default(), Route::of(&"/dns4/localhost/tcp/80/ws".parse().unwrap()).unwrap());
         assert!(resolver.sockets(target.clone(), PeerId::random(), Trust::OnlyPublic).await.is_empty());
         assert!(!resolver.sockets(target, PeerId::random(), Trust::AlsoPrivate).await.is_empty());
     }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_base::address::client_network;
+use pinfold_base::address::{client_network, is_public};
 use pinfold_base::shutdown::Shutdown;
 use tokio::time::Instant;
 
-/// Maximum number of connections from one IPv4 address or IPv6 network. This machine itself has no limit.
+/// Maximum number of connections from one public IPv4 address or IPv6 network. Private addresses have no limit, because
+/// all visitors come from one of them if a proxy forwards the port.
 const MAX_PER_ADDRESS: usize = 8;
 
 /// Time after which an unused connection that this node has dialed is closed. Other connections stay, because a node
@@ -78,10 +79,11 @@ impl Slots {
 
     /// Returns a slot for a connection from `source`, or for a dial. The connection ends with `parent` at the latest.
     pub fn take(&self, source: Option<IpAddr>, parent: &Shutdown) -> Option<Slot> {
-        let source = source.map(|ip| if ip.is_loopback() { ip } else { client_network(ip) });
+        let is_limited = source.is_some_and(is_public);
+        let source = source.map(client_network);
         let mut table = self.0.lock();
         let from_source = table.entries.values().filter(|entry| entry.source == source).count();
-        let is_source_full = source.is_some_and(|ip| !ip.is_loopback()) && from_source >= MAX_PER_ADDRESS;
+        let is_source_full = is_limited && from_source >= MAX_PER_ADDRESS;
         if is_source_full {
             table.evict(|entry| entry.source == source)?;
         } else if table.entries.len() >= table.max {
@@ -158,6 +160,13 @@ mod tests {
         let flood: Vec<Slot> = (1..100).map(|host| take(&slots, &format!("2a00::{host}")).unwrap()).collect();
         assert_eq!(flood.iter().filter(|slot| !slot.end.is_triggered()).count(), MAX_PER_ADDRESS);
         assert!(!other.end.is_triggered());
+    }
+
+    #[test]
+    fn the_visitors_behind_a_proxy_are_not_limited() {
+        let slots = Slots::new(100);
+        let visitors: Vec<Slot> = (0..50).map(|_| take(&slots, "10.0.2.100").unwrap()).collect();
+        assert!(visitors.iter().all(|slot| !slot.end.is_triggered()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,12 +10,8 @@ use std::time::Duration;
 use futures::io::BufReader;
 use futures::{AsyncRead, AsyncWrite};
 use parking_lot::Mutex;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
-
-/// Silence after which the kernel checks that the other side still exists. This also keeps the way through a NAT open.
-const KEEP_ALIVE: Duration = Duration::from_secs(60);
 
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -62,27 +58,37 @@ pub struct Traffic {
     pub sent: Meter,
 }
 
-struct Socket {
+/// A TCP connection that counts its bytes. The libraries of libp2p and those for WebSocket use different traits.
+pub struct Socket {
     tcp: TcpStream,
     traffic: Arc<Traffic>,
 }
 
-pub fn pipe(tcp: TcpStream, traffic: Arc<Traffic>) -> io::Result<Pipe> {
-    tcp.set_nodelay(true)?;
-    SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
-    Ok(Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, Socket { tcp, traffic })))
-}
+impl Socket {
+    pub fn new(tcp: TcpStream, traffic: Arc<Traffic>) -> io::Result<Socket> {
+        tcp.set_nodelay(true)?;
+        Ok(Socket { tcp, traffic })
+    }
 
-impl AsyncRead for Socket {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
-        let mut buffer = ReadBuf::new(bytes);
-        ready!(Pin::new(&mut self.tcp).poll_read(context, &mut buffer))?;
-        self.traffic.received.total.fetch_add(buffer.filled().len() as u64, Ordering::Relaxed);
-        Poll::Ready(Ok(buffer.filled().len()))
+    pub fn into_pipe(self) -> Pipe {
+        Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, self))
     }
 }
 
-impl AsyncWrite for Socket {
+impl tokio::io::AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.tcp).poll_read(context, buffer))?;
+        self.traffic.received.total.fetch_add((buffer.filled().len() - before) as u64, Ordering::Relaxed);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl tokio::io::AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.tcp).poll_write(context, bytes))?;
         self.traffic.sent.total.fetch_add(written as u64, Ordering::Relaxed);
@@ -93,7 +99,29 @@ impl AsyncWrite for Socket {
         Pin::new(&mut self.tcp).poll_flush(context)
     }
 
-    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.tcp).poll_shutdown(context)
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
+        let mut buffer = ReadBuf::new(bytes);
+        ready!(tokio::io::AsyncRead::poll_read(self, context, &mut buffer))?;
+        Poll::Ready(Ok(buffer.filled().len()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        tokio::io::AsyncWrite::poll_write(self, context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        tokio::io::AsyncWrite::poll_flush(self, context)
+    }
+
+    fn poll_close(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        tokio::io::AsyncWrite::poll_shutdown(self, context)
     }
 }
