@@ -1,10 +1,11 @@
 //! Finds the servers that are closest to a key, or all servers of a region.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::CLOSEST;
 use super::message::{FIND_NODE, Reply, Request};
@@ -14,7 +15,17 @@ use crate::swarm::Contact;
 /// Limits for one look-up.
 const PARALLEL_REQUESTS: usize = 10;
 const MAX_REQUESTS: usize = 200;
-const DEADLINE: Duration = Duration::from_secs(45);
+/// Limit for the requests that run, including those that are late.
+const MAX_RUNNING: usize = 3 * PARALLEL_REQUESTS;
+
+/// A server is slow after twice the time of the slowest answer, and at least after this time. The look-up then also asks
+/// the next one.
+const MIN_HEAD_START: Duration = Duration::from_millis(500);
+/// The same for a server that is late. The look-up can then end without it, but still takes its answer.
+const MIN_PATIENCE: Duration = Duration::from_millis(2500);
+
+/// Number of times that a server is asked, each time at a new host.
+const MAX_ATTEMPTS: u32 = 3;
 
 /// Limits for one region. With 16 bits, the DHT can have a million servers.
 const MAX_BITS: u32 = 16;
@@ -45,7 +56,8 @@ pub struct Found {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Named,
-    Asked,
+    Asked(Instant),
+    Late,
     Answered,
     Failed,
 }
@@ -53,6 +65,30 @@ enum State {
 struct Candidate {
     server: Contact,
     state: State,
+    attempts: u32,
+    /// Another server has named a host that has not been tried.
+    has_new_host: bool,
+}
+
+impl Candidate {
+    fn is_passed_over(&self) -> bool {
+        self.state == State::Failed || (self.state == State::Late && !self.has_new_host)
+    }
+
+    fn learn(&mut self, named: Contact) {
+        if self.state == State::Answered
+            || self.attempts >= MAX_ATTEMPTS
+            || !named.has_other_host(&self.server.addresses)
+        {
+            return;
+        }
+        let addresses = named.addresses.into_iter().chain(self.server.addresses.clone());
+        self.server = Contact::new(self.server.peer, addresses, self.server.trust);
+        self.has_new_host = true;
+        if self.state == State::Failed {
+            self.state = State::Named;
+        }
+    }
 }
 
 /// The servers that a look-up has heard of.
@@ -65,38 +101,73 @@ impl Candidates {
     fn add(&mut self, servers: Vec<Contact>) {
         for server in servers {
             let distance = position_of(&server.peer) ^ self.target;
-            let is_news = match self.by_distance.get(&distance) {
-                None => true,
-                // Another server may know an address that works.
-                Some(known) => {
-                    known.server.addresses.is_empty() && !server.addresses.is_empty() && known.state != State::Answered
+            match self.by_distance.get_mut(&distance) {
+                Some(known) => known.learn(server),
+                None => {
+                    let candidate = Candidate { server, state: State::Named, attempts: 0, has_new_host: false };
+                    self.by_distance.insert(distance, candidate);
                 }
-            };
-            if is_news {
-                self.by_distance.insert(distance, Candidate { server, state: State::Named });
             }
         }
     }
 
-    /// The closest servers that have not failed, with their distances.
-    fn closest(&mut self) -> impl Iterator<Item = (&Position, &mut Candidate)> {
-        self.by_distance.iter_mut().filter(|(_, candidate)| candidate.state != State::Failed).take(CLOSEST)
+    /// The closest servers that have neither failed nor are late.
+    fn closest(&self) -> impl Iterator<Item = &Candidate> {
+        self.by_distance.values().filter(|candidate| !candidate.is_passed_over()).take(CLOSEST)
     }
 
-    fn set_state(&mut self, distance: Position, state: State) {
+    fn finish(&mut self, distance: Position, reply: Option<&Reply>) {
         if let Some(candidate) = self.by_distance.get_mut(&distance) {
-            candidate.state = state;
+            candidate.state = match reply {
+                Some(_) => State::Answered,
+                None if candidate.has_new_host => State::Named,
+                None => State::Failed,
+            };
         }
+    }
+
+    /// Marks the servers that have been waited for long enough. Returns when each of the others was asked.
+    fn mark_late(&mut self, patience: Duration) -> Vec<Instant> {
+        let mut in_time = Vec::new();
+        for candidate in self.by_distance.values_mut() {
+            match candidate.state {
+                State::Asked(at) if at.elapsed() >= patience => candidate.state = State::Late,
+                State::Asked(at) => in_time.push(at),
+                State::Named | State::Late | State::Answered | State::Failed => {}
+            }
+        }
+        in_time
+    }
+
+    /// Marks up to `count` servers as asked, and returns them with their distances.
+    fn take_next(&mut self, count: usize, head_start: Duration) -> Vec<(Position, Contact)> {
+        let is_slow = |candidate: &Candidate| matches!(candidate.state, State::Asked(at) if at.elapsed() >= head_start);
+        let promising =
+            self.by_distance.iter_mut().filter(|(_, candidate)| !candidate.is_passed_over() && !is_slow(candidate));
+        let unasked = promising.take(CLOSEST).filter(|(_, candidate)| candidate.state == State::Named);
+        let mut next = Vec::new();
+        for (distance, candidate) in unasked.take(count) {
+            candidate.state = State::Asked(Instant::now());
+            candidate.attempts += 1;
+            candidate.has_new_host = false;
+            next.push((*distance, candidate.server.clone()));
+        }
+        next
     }
 
     fn in_state(&self, state: State) -> impl Iterator<Item = &Contact> {
         self.by_distance.values().filter(move |candidate| candidate.state == state).map(|candidate| &candidate.server)
     }
 
+    /// If few servers have answered, the fault is probably here.
+    fn has_enough_answers(&self) -> bool {
+        let min_answers = if self.by_distance.len() < CLOSEST { 1 } else { CLOSEST / 2 };
+        self.in_state(State::Answered).count() >= min_answers
+    }
+
     fn result(&self, is_complete: bool) -> Found {
         let servers: Vec<Contact> = self.in_state(State::Answered).cloned().collect();
-        let min_answers = if self.by_distance.len() < CLOSEST { 1 } else { CLOSEST / 2 };
-        let is_sound = is_complete && servers.len() >= min_answers;
+        let is_sound = is_complete && self.has_enough_answers();
         // Servers that have failed count here, because replies name them instead of others.
         let farthest = self.by_distance.keys().nth(CLOSEST - 1);
         let complete_bits = farthest.map_or(0, |distance| common_bits(*distance, 0) + 1);
@@ -105,45 +176,63 @@ impl Candidates {
 }
 
 /// Asks ever closer servers, until the closest ones have all answered.
-pub async fn look_up(dht: &impl Servers, request: &Request, mut on_reply: impl FnMut(&mut Reply) + Send) -> Found {
+pub async fn look_up(dht: &impl Servers, request: &Request) -> Found {
+    search(dht, request, |_| ControlFlow::Continue(())).await
+}
+
+/// A look-up whose caller sees each reply, and can end it.
+pub async fn search(
+    dht: &impl Servers,
+    request: &Request,
+    mut on_reply: impl FnMut(&mut Reply) -> ControlFlow<()> + Send,
+) -> Found {
     let target = position(&request.key);
-    let end = Instant::now() + DEADLINE;
     let mut candidates = Candidates { target, by_distance: BTreeMap::new() };
     candidates.add(dht.seeds(target));
 
     let mut running = FuturesUnordered::new();
     let mut requests = 0;
+    let mut slowest_answer = Duration::ZERO;
     let is_complete = loop {
-        for (&distance, candidate) in candidates.closest() {
-            if candidate.state == State::Named && running.len() < PARALLEL_REQUESTS && requests < MAX_REQUESTS {
-                let server = candidate.server.clone();
-                running.push(async move { (distance, dht.ask(&server, request).await) });
-                candidate.state = State::Asked;
-                requests += 1;
-            }
+        let head_start = MIN_HEAD_START.max(2 * slowest_answer);
+        let patience = MIN_PATIENCE.max(head_start);
+        let mut in_time = candidates.mark_late(patience);
+        let prompt = in_time.iter().filter(|asked| asked.elapsed() < head_start).count();
+        let room =
+            PARALLEL_REQUESTS.saturating_sub(prompt).min(MAX_RUNNING - running.len()).min(MAX_REQUESTS - requests);
+        for (distance, server) in candidates.take_next(room, head_start) {
+            let now = Instant::now();
+            running.push(async move { (distance, dht.ask(&server, request).await, now.elapsed()) });
+            in_time.push(now);
+            requests += 1;
         }
-        if candidates.closest().all(|(_, candidate)| candidate.state == State::Answered) {
-            break true;
+        // Late servers are waited for only while too few others have answered.
+        let have_all_answered = candidates.closest().all(|candidate| candidate.state == State::Answered);
+        if running.is_empty() || (have_all_answered && candidates.closest().count() >= CLOSEST / 2) {
+            break have_all_answered;
         }
 
-        let Ok(Some((distance, reply))) = timeout_at(end, running.next()).await else { break false };
-        match reply {
-            Some(mut reply) => {
-                candidates.set_state(distance, State::Answered);
-                on_reply(&mut reply);
-                candidates.add(reply.closer);
-            }
-            None => candidates.set_state(distance, State::Failed),
+        let next_limit = |asked: &Instant| *asked + if asked.elapsed() < head_start { head_start } else { patience };
+        let next_late = in_time.iter().map(next_limit).min();
+        let (distance, reply, took) = tokio::select! {
+            Some(ended) = running.next() => ended,
+            () = sleep_until(next_late.unwrap_or_else(Instant::now)), if next_late.is_some() => continue,
+        };
+        candidates.finish(distance, reply.as_ref());
+        let Some(mut reply) = reply else { continue };
+        slowest_answer = slowest_answer.max(took);
+        if on_reply(&mut reply).is_break() {
+            break false;
         }
+        candidates.add(reply.closer);
     };
 
-    let found = candidates.result(is_complete);
-    if found.is_sound {
-        for server in candidates.in_state(State::Failed) {
+    if candidates.has_enough_answers() {
+        for server in candidates.in_state(State::Failed).chain(candidates.in_state(State::Late)) {
             dht.forget(server);
         }
     }
-    found
+    candidates.result(is_complete)
 }
 
 impl Found {
@@ -180,7 +269,7 @@ pub async fn explore(dht: &impl Servers, start: Found) -> Option<(Region, Vec<Co
                 other_half
             }
         };
-        let found = look_up(dht, &Request::new(FIND_NODE, gap.key()), |_| {}).await;
+        let found = look_up(dht, &Request::new(FIND_NODE, gap.key())).await;
         if !found.is_sound {
             return None;
         }
@@ -247,7 +336,7 @@ mod tests {
             keys.sort();
             let mut regions = 0;
             while let Some((_, key)) = keys.first() {
-                let start = look_up(&dht, &Request::new(FIND_NODE, key.clone()), |_| {}).await;
+                let start = look_up(&dht, &Request::new(FIND_NODE, key.clone())).await;
                 let (region, servers) = explore(&dht, start).await.unwrap();
                 let servers: Vec<_> = servers.into_iter().map(|server| (position_of(&server.peer), server)).collect();
                 for (key, _) in keys.extract_if(.., |(at, _)| region.range().contains(at)) {
@@ -283,9 +372,50 @@ mod tests {
         }
     }
 
+    /// Dead servers cost a whole dial. The seeds have stale addresses, except for one.
+    struct Realistic {
+        dht: Simulated,
+        forgotten: parking_lot::Mutex<Vec<PeerId>>,
+    }
+
+    impl Servers for Realistic {
+        fn seeds(&self, target: Position) -> Vec<Contact> {
+            let alive = self.dht.0.iter().filter(|(at, _)| Simulated::is_alive(*at));
+            let stale =
+                |server: &Contact| Contact::new(server.peer, ["/ip4/11.9.9.9/tcp/1".parse().unwrap()], server.trust);
+            let nearest = closest(alive, target);
+            nearest[..5].iter().map(stale).chain([nearest[19].clone()]).collect()
+        }
+
+        async fn ask(&self, server: &Contact, request: &Request) -> Option<Reply> {
+            let is_current = server.addresses.contains(&self.dht.0[0].1.addresses[0]);
+            let reply = self.dht.ask(server, request).await.filter(|_| is_current);
+            let millis = if reply.is_some() || !is_current { 200 } else { 8000 };
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            reply
+        }
+
+        fn forget(&self, server: &Contact) {
+            self.forgotten.lock().push(server.peer);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_look_up_passes_dead_servers_and_tries_the_addresses_that_others_name() {
+        let dht = Realistic { dht: Simulated::new(1000), forgotten: Default::default() };
+        let started = Instant::now();
+        let found = look_up(&dht, &Request::new(FIND_NODE, vec![1])).await;
+        assert!(found.is_sound && started.elapsed() < Duration::from_secs(6), "{:?}", started.elapsed());
+        let alive = closest(dht.dht.0.iter().filter(|(at, _)| Simulated::is_alive(*at)), found.target);
+        let peers = |servers: &[Contact]| servers[..10].iter().map(|server| server.peer).collect::<Vec<_>>();
+        assert_eq!(peers(&found.servers), peers(&alive));
+        let forgotten = dht.forgotten.lock();
+        assert!(!forgotten.is_empty() && forgotten.iter().all(|peer| !Simulated::is_alive(position_of(peer))));
+    }
+
     #[tokio::test]
     async fn one_answer_from_a_large_dht_is_no_result() {
-        let found = look_up(&Broken(Simulated::new(1000)), &Request::new(FIND_NODE, vec![1]), |_| {}).await;
+        let found = look_up(&Broken(Simulated::new(1000)), &Request::new(FIND_NODE, vec![1])).await;
         assert_eq!((found.servers.len(), found.is_sound), (1, false));
     }
 }

@@ -16,6 +16,11 @@ pub const ADD_PROVIDER: i32 = 2;
 pub const GET_PROVIDERS: i32 = 3;
 pub const FIND_NODE: i32 = 4;
 
+/// One more than the closest servers can be the node that was asked for.
+const MAX_CLOSER: usize = CLOSEST + 1;
+/// Servers keep the records of providers that have left for two days, so popular content has many.
+const MAX_PROVIDERS: usize = 500;
+
 /// Maximum size of the description of one node.
 const MAX_NODE_BYTES: usize = 8 * 1024;
 
@@ -64,8 +69,8 @@ impl Reply {
             match field {
                 (1, Field::Number(kind)) => reply.kind = i32::try_from(kind).unwrap_or_default(),
                 (3, Field::Bytes(record)) => reply.value = Stored::decode(record).ok().map(|record| record.value),
-                (8, Field::Bytes(node)) => add_node(&mut reply.closer, node, trust),
-                (9, Field::Bytes(node)) => add_node(&mut reply.providers, node, trust),
+                (8, Field::Bytes(node)) => add_node(&mut reply.closer, MAX_CLOSER, node, trust),
+                (9, Field::Bytes(node)) => add_node(&mut reply.providers, MAX_PROVIDERS, node, trust),
                 _ => {}
             }
         }
@@ -73,9 +78,8 @@ impl Reply {
     }
 }
 
-fn add_node(list: &mut Vec<Contact>, node: Bytes, trust: Trust) {
-    // One more than the closest servers can be the node that was asked for.
-    if list.len() > CLOSEST || node.len() > MAX_NODE_BYTES {
+fn add_node(list: &mut Vec<Contact>, max: usize, node: Bytes, trust: Trust) {
+    if list.len() >= max || node.len() > MAX_NODE_BYTES {
         return;
     }
     if let Some(contact) = contact(node, trust) {

@@ -6,6 +6,7 @@ mod position;
 mod table;
 
 use std::io;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +19,10 @@ use pinfold_base::address::is_public;
 use pinfold_base::files::{PRIVATE, write_atomically};
 use pinfold_base::{Cid, PeerId, text};
 use prost::Message as _;
+use rand::seq::SliceRandom as _;
 use tokio::sync::Semaphore;
 
-use self::look_up::{Servers, look_up};
+use self::look_up::{Servers, look_up, search};
 use self::message::{ADD_PROVIDER, FIND_NODE, GET_PROVIDERS, GET_VALUE, PUT_VALUE, Reply, Request, Stored};
 use self::table::Table;
 use crate::swarm::relay::Node;
@@ -54,7 +56,7 @@ const RECORDS_PER_WRITE: usize = 128;
 const UNREACHABLE_TTL: Duration = Duration::from_secs(120);
 const MAX_UNREACHABLE: u64 = 4096;
 
-/// Number of look-ups for providers and nodes that run at the same time.
+/// Number of look-ups of each kind that run at the same time: for providers, for nodes and for values.
 const PARALLEL_LOOK_UPS: usize = 12;
 
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
@@ -68,7 +70,9 @@ pub(crate) struct Dht {
     file: PathBuf,
     /// Nodes with the addresses at which they could not be reached.
     unreachable: Cache<PeerId, Vec<Multiaddr>>,
-    look_ups: Semaphore,
+    provider_look_ups: Semaphore,
+    node_look_ups: Semaphore,
+    value_look_ups: Semaphore,
 }
 
 impl Dht {
@@ -88,7 +92,9 @@ impl Dht {
             table: Mutex::new(table),
             file,
             unreachable: Cache::builder().max_capacity(MAX_UNREACHABLE).time_to_live(UNREACHABLE_TTL).build(),
-            look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
+            provider_look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
+            node_look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
+            value_look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
         }
     }
 
@@ -96,11 +102,15 @@ impl Dht {
         self.table.lock().size()
     }
 
+    /// Servers that have answered.
+    pub fn remembered_servers(&self) -> Vec<Contact> {
+        self.table.lock().closest(position_of(&self.swarm.own))
+    }
+
     /// Whether the node has an address that it could put into records.
     pub fn has_address(&self) -> bool {
         let addresses = &self.swarm.addresses;
-        let usable = if self.trust == Trust::OnlyPublic { addresses.public() } else { addresses.all() };
-        !usable.is_empty()
+        !addresses.announced().is_empty() || (self.trust == Trust::AlsoPrivate && !addresses.all().is_empty())
     }
 
     pub async fn save(&self) -> io::Result<()> {
@@ -112,61 +122,72 @@ impl Dht {
 
     /// Finds the servers that are closest to a key.
     pub async fn closest(&self, key: Vec<u8>) -> Result<Found> {
-        self.checked(look_up(self, &Request::new(FIND_NODE, key), |_| {}).await)
+        self.checked(look_up(self, &Request::new(FIND_NODE, key)).await)
     }
 
     /// Reports providers as they are named, possibly more than once.
     pub async fn find_providers(&self, cid: &Cid, mut report: impl FnMut(Contact) + Send) -> Result<()> {
-        let _permit = self.look_ups.acquire().await;
+        let _permit = self.provider_look_ups.acquire().await;
         let request = Request::new(GET_PROVIDERS, cid.hash().to_bytes());
         let on_reply = |reply: &mut Reply| {
-            for provider in reply.providers.drain(..) {
-                report(provider);
-            }
+            // Each attempt begins with other providers.
+            reply.providers.shuffle(&mut rand::rng());
+            reply.providers.drain(..).for_each(&mut report);
+            ControlFlow::Continue(())
         };
-        self.checked(look_up(self, &request, on_reply).await)?;
+        self.checked(search(self, &request, on_reply).await)?;
         Ok(())
     }
 
-    /// Reports the values that servers have for a key. They have not been verified.
-    pub async fn get_value(&self, key: Vec<u8>, mut report: impl FnMut(Vec<u8>) + Send) -> Result<()> {
-        let _permit = self.look_ups.acquire().await;
-        let request = Request::new(GET_VALUE, key);
-        let on_reply = |reply: &mut Reply| {
-            if let Some(value) = reply.value.take() {
-                report(value);
-            }
-        };
-        self.checked(look_up(self, &request, on_reply).await)?;
+    /// Reports the values that servers have for a key, until `report` has seen enough. They have not been verified.
+    pub async fn get_value(
+        &self,
+        key: Vec<u8>,
+        mut report: impl FnMut(Vec<u8>) -> ControlFlow<()> + Send,
+    ) -> Result<()> {
+        let _permit = self.value_look_ups.acquire().await;
+        let on_reply = |reply: &mut Reply| reply.value.take().map_or(ControlFlow::Continue(()), &mut report);
+        self.checked(search(self, &Request::new(GET_VALUE, key), on_reply).await)?;
         Ok(())
     }
 
-    /// Sends a value to the servers that are closest to its key. Fails unless one of them accepts it.
+    /// Sends a value to the servers that are closest to its key. Fails unless half of them accept it.
     pub async fn put_value(&self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
-        let servers = self.closest(key.clone()).await?.servers;
+        let found = self.closest(key.clone()).await?;
         let request = Request { record: Some(Stored { key: key.clone(), value }), ..Request::new(PUT_VALUE, key) };
-        let puts = servers.iter().take(CLOSEST).map(|server| self.ask(server, &request));
+        let puts = found.servers.iter().take(CLOSEST).map(|server| self.ask(server, &request));
         let replies = futures::future::join_all(puts).await;
-        if replies.iter().all(Option::is_none) {
-            return Err(FetchError::Down("no server of the DHT has accepted the record".to_owned()));
+        let accepted = replies.iter().flatten().count();
+        if !found.is_sound || accepted < replies.len().div_ceil(2) {
+            return Err(FetchError::Down(format!("only {accepted} servers of the DHT have accepted the record")));
         }
         Ok(())
     }
 
-    /// Finds the addresses of a node. The look-up connects to the node if it can.
+    /// Finds the addresses of a node. The look-up connects to the node if it can, and then ends.
     pub async fn find_node(&self, peer: PeerId) -> Option<Contact> {
-        let _permit = self.look_ups.acquire().await;
-        let mut addresses = Vec::new();
+        let _permit = self.node_look_ups.acquire().await;
+        let mut named: Option<Contact> = None;
         let collect = |reply: &mut Reply| {
             for node in reply.closer.iter().filter(|node| node.peer == peer) {
-                addresses.extend_from_slice(&node.addresses);
+                named = Some(match named.take().filter(|known| !known.addresses.is_empty()) {
+                    Some(known) => Contact::new(peer, [known.addresses, node.addresses.clone()].concat(), self.trust),
+                    None => node.clone(),
+                });
             }
+            if self.swarm.connection(&peer).is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        look_up(self, &Request::new(FIND_NODE, peer.to_bytes()), collect).await;
-        if addresses.is_empty() {
-            return None;
-        }
-        Some(Contact::new(peer, addresses, self.trust))
+        search(self, &Request::new(FIND_NODE, peer.to_bytes()), collect).await;
+        named
+    }
+
+    /// Whether a server names one of these addresses to those who look for this node. Older servers tell no node about
+    /// itself, and are believed.
+    pub async fn has_own_address(&self, server: &Contact, addresses: &[Multiaddr]) -> bool {
+        let own = self.swarm.own;
+        let Some(reply) = self.ask(server, &Request::new(FIND_NODE, own.to_bytes())).await else { return false };
+        let Some(named) = reply.closer.iter().find(|node| node.peer == own) else { return true };
+        named.has_only_other_transports || named.addresses.iter().any(|address| addresses.contains(address))
     }
 
     /// Tells a server that this node provides the blocks with these multihashes.
@@ -216,8 +237,13 @@ impl Dht {
         Err(FetchError::Down(why.to_owned()))
     }
 
+    fn is_unreachable(&self, server: &Contact) -> bool {
+        let tried = self.unreachable.get(&server.peer);
+        tried.is_some_and(|tried| server.addresses.iter().all(|address| tried.contains(address)))
+    }
+
     async fn connect(&self, server: &Contact) -> Option<Arc<Connection>> {
-        if self.unreachable.get(&server.peer).is_some_and(|addresses| addresses == server.addresses) {
+        if self.is_unreachable(server) {
             return self.swarm.connection(&server.peer);
         }
         self.swarm.connect(server).await
@@ -258,7 +284,7 @@ impl Servers for Dht {
 
     fn forget(&self, server: &Contact) {
         self.table.lock().remove(&server.peer);
-        if !self.bootstrap.contains(server) && self.unreachable.get(&server.peer).as_ref() != Some(&server.addresses) {
+        if !self.bootstrap.contains(server) && !self.is_unreachable(server) {
             self.unreachable.insert(server.peer, server.addresses.clone());
         }
     }

@@ -1,6 +1,7 @@
 //! Reads and writes IPNS records, at the delegated routers and in the DHT.
 
 use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -21,10 +22,12 @@ use crate::dht::Dht;
 use crate::ipns::{MAX_BYTES, Record};
 use crate::routers::{ANSWER_DEADLINE, Routers};
 
-/// It exceeds the times after which the routers and the DHT give up.
+/// It exceeds the time after which the routers give up.
 const DEADLINE: Duration = Duration::from_secs(50);
 /// Maximum time to wait for a newer record from other sources after the first one has arrived.
 const NEWER_DEADLINE: Duration = Duration::from_secs(5);
+/// Number of valid records after which a look-up in the DHT ends, as in Kubo.
+const ENOUGH_RECORDS: usize = 16;
 const RECORD_TYPE: &str = "application/vnd.ipfs.ipns-record";
 
 #[derive(Clone, Default)]
@@ -131,12 +134,15 @@ async fn put_to_router(client: &Client, router: &Url, key: &PeerId, record: &Rec
 
 /// While the look-up runs, `newest` has the best record so far.
 async fn ask_dht(dht: &Dht, key: &PeerId, newest: &Mutex<Option<Record>>) -> Result<Option<Record>, String> {
+    let mut valid = 0;
     let keep_newest = |bytes| {
-        let Ok(record) = Record::verify(key, bytes, Timestamp::now()) else { return };
+        let Ok(record) = Record::verify(key, bytes, Timestamp::now()) else { return ControlFlow::Continue(()) };
         let mut kept = newest.lock();
         if kept.as_ref().is_none_or(|kept| record.rank() >= kept.rank()) {
             *kept = Some(record);
         }
+        valid += 1;
+        if valid < ENOUGH_RECORDS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     dht.get_value(dht_key(key), keep_newest).await.map_err(|error| error.to_string())?;
     Ok(newest.lock().take())

@@ -41,7 +41,7 @@ const CUT_PROVIDERS: usize = 100;
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum numbers of gateways and of libp2p nodes that are taken from one answer.
 const MAX_GATEWAYS: usize = 16;
-const MAX_NODES: usize = 10;
+const MAX_NODES: usize = CUT_PROVIDERS;
 /// Maximum number of look-ups that run at the same time. Further look-ups wait.
 const PARALLEL_LOOK_UPS: usize = 16;
 /// Accepted formats of an answer. NDJSON is preferred, because routers can send each provider as soon as they find it.
@@ -183,13 +183,12 @@ impl Progress<'_> {
     fn add_node(&self, id: Option<&str>, addresses: &[String]) {
         let Some(peer) = id.and_then(|id| parse_peer_id(id).ok()) else { return };
         let node = Contact::new(peer, addresses.iter().filter_map(|address| address.parse().ok()), Trust::AlsoPrivate);
-        if addresses.is_empty() || !node.addresses.is_empty() {
-            self.change(|answer| {
-                if answer.nodes.len() < MAX_NODES {
-                    answer.nodes.push(node);
-                }
-            });
-        }
+        let is_only_http = !addresses.is_empty() && addresses.iter().all(|address| gateway_url(address).is_some());
+        self.change(|answer| {
+            if !is_only_http && answer.nodes.len() < MAX_NODES {
+                answer.nodes.push(node);
+            }
+        });
     }
 
     fn gateways(&self) -> usize {
@@ -249,8 +248,10 @@ impl Inner {
         let mut bytes = 0;
         while let Some(piece) = response.chunk().await.map_err(|error| root_cause(&error).to_string())? {
             for record in records.read(&piece) {
-                let addresses = record.addresses.unwrap_or_default();
-                progress.add_node(record.id.as_deref(), &addresses);
+                let addresses = record.addresses.as_deref().unwrap_or_default();
+                if record.may_speak_bitswap() {
+                    progress.add_node(record.id.as_deref(), addresses);
+                }
                 let urls: Vec<Url> = addresses.iter().filter_map(|address| gateway_url(address)).collect();
                 self.add_provider(urls, filter, progress);
             }

@@ -22,6 +22,16 @@ pub struct Record {
     pub id: Option<String>,
     #[serde(rename = "Addrs", default)]
     pub addresses: Option<Vec<String>>,
+    #[serde(rename = "Protocols", default)]
+    pub protocols: Option<Vec<String>>,
+}
+
+impl Record {
+    /// Records from the DHT name no protocol.
+    pub fn may_speak_bitswap(&self) -> bool {
+        let protocols = self.protocols.as_deref().unwrap_or_default();
+        protocols.is_empty() || protocols.iter().any(|name| name == "transport-bitswap" || name == "unknown")
+    }
 }
 
 /// Parser state between two pieces of an answer.
@@ -90,7 +100,11 @@ mod tests {
     use super::*;
 
     fn record(addresses: &[&str]) -> Record {
-        Record { id: None, addresses: Some(addresses.iter().map(|address| (*address).to_owned()).collect()) }
+        Record {
+            id: None,
+            addresses: Some(addresses.iter().map(|address| (*address).to_owned()).collect()),
+            protocols: None,
+        }
     }
 
     #[test]
@@ -102,7 +116,7 @@ mod tests {
         let lines = format!("{first}\n{second}\n\n{invalid}\n");
         let expected = [
             Record { id: Some("12D3".to_owned()), ..record(&["/ip4/1.2.3.4/tcp/80/http"]) },
-            Record::default(),
+            Record { protocols: Some(Vec::new()), ..Record::default() },
             Record::default(),
         ];
         for (layout, text) in [(Layout::Document, &document), (Layout::Lines, &lines)] {
