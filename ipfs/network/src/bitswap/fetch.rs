@@ -1,8 +1,8 @@
 //! Fetches blocks over bitswap. The nodes that have had a block of a DAG are its holders, and each want goes to the
-//! first holder whose window has space for it. If no holder has a block, a WANT_HAVE is broadcast to all connected nodes,
-//! while a search connects to further ones.
+//! first holder whose window has space for it. If no holder has a block, a WANT_HAVE is broadcast to the connected nodes
+//! that may have content, while a search connects to further ones.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::message::{Hash, Kind, MAX_WANTS};
 use super::provider::{Answer, WindowPermit};
+use super::search::Report;
 use super::{Bitswap, Link, Search};
 use crate::exchange::{BlockExchange, Streamed, Want};
 use crate::swarm::Contact;
@@ -53,8 +54,16 @@ const MIN_ORIGIN_WAIT: Duration = Duration::from_secs(10);
 const HOLDER_HEAD_START: Duration = Duration::from_secs(15);
 const CANDIDATE_HEAD_START: Duration = Duration::from_secs(1);
 
+/// Time for which a broadcast that has nothing else to do waits for an answer: from an origin, a provider or a former
+/// holder, and from any other node. Many nodes never say that they lack a block.
+const NAMED_PATIENCE: Duration = Duration::from_secs(45);
+const OTHER_PATIENCE: Duration = Duration::from_secs(4);
+
+/// Minimum time between two searches for further holders because a block is late.
+const SEEKING_PAUSE: Duration = Duration::from_secs(60);
+
 /// Timeout for finding the holders of a block.
-const BROADCAST_DEADLINE: Duration = Duration::from_secs(60);
+const BROADCAST_DEADLINE: Duration = Duration::from_secs(90);
 
 #[derive(Clone)]
 pub struct Fetcher(Arc<Inner>);
@@ -71,8 +80,12 @@ struct Dag {
     holders: Mutex<Vec<Holder>>,
     origins: Mutex<Vec<Contact>>,
     /// The running search for the root, which all blocks share.
-    search: Mutex<Option<WeakShared<BoxFuture<'static, Vec<String>>>>>,
+    search: Mutex<Option<WeakShared<BoxFuture<'static, Report>>>>,
     has_sought_more: AtomicBool,
+    /// When a late block last caused a search.
+    sought_at: Mutex<Option<Instant>>,
+    /// The last holder that has been dropped for its silence.
+    silent_holder: Mutex<Option<PeerId>>,
 }
 
 #[derive(Clone)]
@@ -94,6 +107,9 @@ impl Dag {
     }
 
     fn record(&self, peer: PeerId, answer: &Answer) {
+        if matches!(answer, Answer::Silent) {
+            *self.silent_holder.lock() = Some(peer);
+        }
         let mut holders = self.holders.lock();
         if let Some(holder) = holders.iter_mut().find(|holder| holder.peer == peer) {
             holder.misses = match answer {
@@ -103,6 +119,16 @@ impl Dag {
             };
         }
         holders.retain(|holder| holder.misses < MAX_MISSES);
+    }
+
+    /// Whether it is time to look for further holders because a block is late.
+    fn may_seek(&self) -> bool {
+        let mut sought_at = self.sought_at.lock();
+        let may_seek = sought_at.is_none_or(|at| at.elapsed() >= SEEKING_PAUSE);
+        if may_seek {
+            *sought_at = Some(Instant::now());
+        }
+        may_seek
     }
 }
 
@@ -152,11 +178,18 @@ impl Inner {
     }
 
     /// Asks one holder after the other, beginning with `next`. A slow holder does not keep the next one waiting.
-    async fn ask_holders(&self, dag: &Dag, cid: Cid, mut next: Option<(Arc<Link>, WindowPermit)>) -> Option<Verified> {
+    async fn ask_holders(
+        self: &Arc<Self>,
+        dag: &Arc<Dag>,
+        Want { cid, root }: Want,
+        mut next: Option<(Arc<Link>, WindowPermit)>,
+    ) -> Option<Verified> {
+        let mut pause = HOLDER_HEAD_START;
         let mut tried = Vec::new();
         let mut requests = FuturesUnordered::new();
         loop {
             if let Some((link, permit)) = next.take() {
+                pause = HOLDER_HEAD_START;
                 tried.push(link.provider.peer);
                 requests.push(async move { self.request_block(&link, cid, permit).await });
             }
@@ -169,7 +202,13 @@ impl Inner {
                         return Some(block);
                     }
                 }
-                another = sleep(HOLDER_HEAD_START).then(|()| self.free_holder(dag, &tried)) => next = another,
+                another = sleep(pause).then(|()| self.free_holder(dag, &tried)) => {
+                    next = another;
+                    pause = CANDIDATE_HEAD_START;
+                    if next.is_none() && dag.may_seek() {
+                        self.bitswap.swarm.spawn(self.clone().seek_more(dag.clone(), root));
+                    }
+                }
             }
             if requests.is_empty() && next.is_none() {
                 next = self.free_holder(dag, &tried).await;
@@ -177,22 +216,25 @@ impl Inner {
         }
     }
 
-    /// Asks all nodes that are or get connected whether they have a block, and sends those that do to `found`. Returns
+    /// Asks the sources that are or get connected whether they have a block, and sends those that do to `found`. Returns
     /// what has happened, once nobody is left to ask.
     async fn broadcast(&self, dag: &Dag, want: Want, found: mpsc::Sender<Candidate>) -> String {
         let _permit = self.broadcasts.acquire().await;
         let min_wait = if dag.origins.lock().is_empty() { Duration::ZERO } else { MIN_ORIGIN_WAIT };
         let started = Instant::now();
         let mut asked = HashSet::new();
+        // The questions without an answer, by connection: whom they went to, and when.
+        let mut open: HashMap<u64, (PeerId, Instant)> = HashMap::new();
         let mut questions = FuturesUnordered::new();
         let mut searching = std::pin::pin!(self.search(dag, want));
-        let mut report = None;
+        let mut report: Option<Report> = None;
         let mut ticks = interval(CONNECTIONS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         while started.elapsed() < BROADCAST_DEADLINE {
             tokio::select! {
-                Some((link, answer)) = questions.next() => {
+                Some((id, (link, answer))) = questions.next() => {
+                    open.remove(&id);
                     if matches!(answer, Answer::Block(_) | Answer::Has) && found.send((link, answer)).await.is_err() {
                         break;
                     }
@@ -202,22 +244,33 @@ impl Inner {
                 _ = ticks.tick() => {}
             }
             // A node is asked again on a new connection, because it may not answer through a relay.
-            for connection in self.bitswap.swarm.connections() {
-                if asked.insert(connection.id()) {
-                    questions.push(ask_for_presence(self.bitswap.link(connection.peer), want.cid));
+            for connection in self.search.sources() {
+                let id = connection.id();
+                if asked.insert(id) {
+                    open.insert(id, (connection.peer, Instant::now()));
+                    let question = ask_for_presence(self.bitswap.link(connection.peer), want.cid);
+                    questions.push(question.map(move |candidate| (id, candidate)));
                 }
             }
-            if report.is_some() && questions.is_empty() && started.elapsed() >= min_wait {
+
+            let Some(report) = &report else { continue };
+            let silent_holder = *dag.silent_holder.lock();
+            let is_awaited = |(peer, asked_at): &(PeerId, Instant)| {
+                let is_named = report.reached.contains(peer) || silent_holder == Some(*peer);
+                asked_at.elapsed() < if is_named { NAMED_PATIENCE } else { OTHER_PATIENCE }
+            };
+            if !open.values().any(is_awaited) && started.elapsed() >= min_wait {
                 break;
             }
         }
 
-        let mut report = report.unwrap_or_else(|| vec![format!("the search took longer than {BROADCAST_DEADLINE:?}")]);
-        report.push(match asked.len() {
+        let too_long = || vec![format!("the search took longer than {BROADCAST_DEADLINE:?}")];
+        let mut texts = report.map_or_else(too_long, |report| report.texts);
+        texts.push(match asked.len() {
             0 => "no IPFS node is connected".to_owned(),
             count => format!("none of {count} connected IPFS nodes sent the block"),
         });
-        report.join(", ")
+        texts.join(", ")
     }
 
     /// Asks the candidates for the block in the order of their answers, and makes the one that sends it a holder.
@@ -256,7 +309,7 @@ impl Inner {
     }
 
     /// Joins the running search for the root of a DAG, or starts one.
-    fn root_search(&self, dag: &Dag, root: Cid) -> Shared<BoxFuture<'static, Vec<String>>> {
+    fn root_search(&self, dag: &Dag, root: Cid) -> Shared<BoxFuture<'static, Report>> {
         let mut running = dag.search.lock();
         let unfinished = running.as_ref().and_then(WeakShared::upgrade).filter(|search| search.peek().is_none());
         let shared = unfinished.unwrap_or_else(|| {
@@ -269,12 +322,17 @@ impl Inner {
     }
 
     /// Whoever provides the root usually has the whole DAG, so the block itself is looked up only afterwards.
-    async fn search(&self, dag: &Dag, want: Want) -> Vec<String> {
-        let report = self.root_search(dag, want.root).await;
-        if want.cid == want.root { report } else { self.search.connect(want.cid, &[]).await }
+    async fn search(&self, dag: &Dag, want: Want) -> Report {
+        let of_root = self.root_search(dag, want.root).await;
+        if want.cid == want.root {
+            return of_root;
+        }
+        let mut report = self.search.connect(want.cid, &[]).await;
+        report.reached.extend(of_root.reached);
+        report
     }
 
-    /// Finds further holders of a large DAG.
+    /// Finds further holders of a DAG that is large, or whose holders are slow.
     async fn seek_more(self: Arc<Self>, dag: Arc<Dag>, root: Cid) {
         let (found, mut holders) = mpsc::channel::<Candidate>(1);
         let adding = async {
@@ -290,13 +348,13 @@ impl Inner {
 struct BlockRequest {
     inner: Arc<Inner>,
     dag: Arc<Dag>,
-    cid: Cid,
+    want: Want,
     first: Option<(Arc<Link>, WindowPermit)>,
 }
 
 impl BlockRequest {
     async fn run(self) -> Option<Verified> {
-        self.inner.ask_holders(&self.dag, self.cid, self.first).await
+        self.inner.ask_holders(&self.dag, self.want, self.first).await
     }
 }
 
@@ -318,7 +376,7 @@ impl BlockExchange for Fetcher {
         let inner = &self.0;
         let dag = self.0.dag(&want.root);
         let first = inner.free_holder(&dag, &[]).await;
-        if let Some(block) = inner.ask_holders(&dag, want.cid, first).await {
+        if let Some(block) = inner.ask_holders(&dag, want, first).await {
             return Ok(Some(block));
         }
 
@@ -349,7 +407,7 @@ impl BlockExchange for Fetcher {
             let dag = dag.clone();
             async move {
                 let first = inner.free_holder(&dag, &[]).await;
-                BlockRequest { inner, dag, cid, first }
+                BlockRequest { inner, dag, want: Want { cid, root }, first }
             }
         });
         asking.map(BlockRequest::run).buffer_unordered(MAX_WANTS).filter_map(ready).map(Streamed::Block).boxed()

@@ -37,7 +37,10 @@ impl Outbox {
     pub async fn send(&mut self, message: Message) -> io::Result<()> {
         let bytes = self.memory.hold(message.encode().into());
         let was_open = self.stream.is_some();
+        let connection_id = |swarm: &Swarm, peer: &PeerId| swarm.connection(peer).map(|connection| connection.id());
+        let before = connection_id(&self.swarm, &self.peer);
         match self.write(&bytes).await {
+            Err(_) if connection_id(&self.swarm, &self.peer) != before => self.write(&bytes).await,
             Err(error) if was_open && error.kind() != io::ErrorKind::TimedOut => self.write(&bytes).await,
             written => written,
         }

@@ -34,25 +34,13 @@ const SIZE_DECAY: u32 = 16;
 /// The expected size of blocks before the first has arrived.
 const USUAL_BLOCK_BYTES: u32 = 256 * 1024;
 
-/// When a node is no longer expected to answer a want.
-struct Timeouts {
-    /// Time without any data of a large message.
-    silence: Duration,
-    /// Time without a wanted block, because anybody can send data.
-    without_block: Duration,
-    total: Duration,
-}
+/// A want stays open until the node has sent nothing of use for this long: no data of a large message, and, because
+/// anybody can send data, no wanted block.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
+const MAX_TIME_WITHOUT_BLOCK: Duration = Duration::from_secs(120);
 
-const BLOCK_TIMEOUTS: Timeouts = Timeouts {
-    silence: Duration::from_secs(10),
-    without_block: Duration::from_secs(60),
-    total: Duration::from_secs(300),
-};
-const HAVE_TIMEOUTS: Timeouts = Timeouts {
-    silence: Duration::from_secs(4),
-    without_block: Duration::from_secs(10),
-    total: Duration::from_secs(30),
-};
+/// Time after a want in which a node may send large messages.
+const DELIVERY_TIME: Duration = Duration::from_secs(300);
 
 pub enum Answer {
     Block(Verified),
@@ -128,13 +116,10 @@ impl Provider {
         let (answer, mut answered) = oneshot::channel();
         let _waiting = self.register(cid, kind, answer);
         let asked_at = Instant::now();
-        let Timeouts { silence, without_block, total } =
-            if kind == Kind::Block { BLOCK_TIMEOUTS } else { HAVE_TIMEOUTS };
         let deadline = || {
             let State { progress_at, delivered_at, .. } = *self.state.lock();
-            let silence_ends = progress_at.max(asked_at) + silence;
-            let block_is_due = delivered_at.max(asked_at) + without_block;
-            silence_ends.min(block_is_due).min(asked_at + total)
+            let silence_ends = progress_at.max(asked_at) + MAX_SILENCE;
+            silence_ends.min(delivered_at.max(asked_at) + MAX_TIME_WITHOUT_BLOCK)
         };
         while !self.window.is_closed() {
             match timeout_at(deadline(), &mut answered).await {
@@ -171,7 +156,8 @@ impl Provider {
 
     /// Whether the node has been asked for blocks lately.
     pub fn is_delivering(&self) -> bool {
-        self.state.lock().block_wanted_at.is_some_and(|at| at.elapsed() < BLOCK_TIMEOUTS.total)
+        let state = self.state.lock();
+        state.block_wanted_at.is_some_and(|at| at.max(state.delivered_at).elapsed() < DELIVERY_TIME)
     }
 
     /// Records that a part of a large message has arrived.
