@@ -12,6 +12,7 @@ pub mod exchange;
 pub mod ipns;
 pub mod names;
 mod network;
+mod presence;
 pub mod routers;
 pub mod swarm;
 #[cfg(test)]
@@ -23,3 +24,4 @@ pub use config::{Mode, NetworkConfig, Strategy, SwarmKey};
 pub use content::Content;
 pub use error::{FetchError, Result};
 pub use network::Network;
+pub use presence::Findability;

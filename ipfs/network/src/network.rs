@@ -8,35 +8,30 @@ use std::time::Duration;
 use libp2p_identity::Keypair;
 use multiaddr::Multiaddr;
 use parking_lot::Mutex;
-use pinfold_base::backoff::Backoff;
 use pinfold_base::shutdown::Shutdown;
 use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, Error, Result};
-use rand::seq::SliceRandom as _;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::announce::Announcer;
 use crate::bitswap::{self, Bitswap, Budget, Fetcher, Search, Server};
-use crate::dht::{CLOSEST, Dht};
+use crate::dht::Dht;
 use crate::exchange::{BlockExchange, Providers};
-use crate::swarm::identify::{self, IDENTIFY, PING};
-use crate::swarm::{Contact, Hold, Incoming, Swarm, Trust, reach};
+use crate::presence::{Findability, Presence};
+use crate::swarm::identify::{self, IDENTIFY};
+use crate::swarm::relay::STOP;
+use crate::swarm::{Contact, Hold, Incoming, PING, Swarm, Trust};
 use crate::{Content, Mode, NetworkConfig};
 
 const SERVERS_FILE: &str = "servers.txt";
+const OUTSIDE_FILE: &str = "outside.txt";
 const ANNOUNCE_FILE: &str = "announce.db";
 
 const TIDY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The addresses of the DHT servers are saved once in this many `TIDY_INTERVAL`s.
 const ROUNDS_PER_SAVE: u64 = 60;
-
-/// First pause after a public node has found no servers, or could not be dialed back.
-const FIRST_RECONNECT_PAUSE: Duration = Duration::from_secs(2);
-
-/// Interval at which a public node connects to its closest servers, where others look for its addresses.
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum number of origins of a pin that are dialed.
 const MAX_ORIGINS: usize = 10;
@@ -54,13 +49,15 @@ struct Inner {
     search: Arc<Search>,
     fetcher: Fetcher,
     budget: Arc<Budget>,
+    /// Only a public node has these two.
     announcer: Option<Announcer>,
+    presence: Option<Presence>,
     shutdown: Shutdown,
 }
 
 impl Network {
     /// The protocols that the node answers.
-    pub const PROTOCOLS: [&str; 4] = [bitswap::PROTOCOLS[0], bitswap::PROTOCOLS[1], IDENTIFY, PING];
+    pub const PROTOCOLS: [&str; 5] = [bitswap::PROTOCOLS[0], bitswap::PROTOCOLS[1], IDENTIFY, PING, STOP];
 
     /// Opens the ports, but contacts nobody. `providers` asks the delegated routers.
     pub async fn open(
@@ -87,13 +84,12 @@ impl Network {
             }
         };
 
-        let bitswap = Arc::new(Bitswap::new(swarm.clone()));
-        let search = Arc::new(Search {
-            swarm: swarm.clone(),
-            dht: dht.clone(),
-            providers,
-            trust_in_strangers: config.trust_in_strangers,
+        let presence = (config.mode == Mode::Public).then(|| {
+            Presence::new(swarm.clone(), dht.clone(), &config, &Network::PROTOCOLS, folder.join(OUTSIDE_FILE))
         });
+
+        let bitswap = Arc::new(Bitswap::new(swarm.clone()));
+        let search = Arc::new(Search::new(swarm.clone(), dht.clone(), providers, &config));
         let fetcher = Fetcher::new(bitswap.clone(), search.clone());
         let budget = Arc::new(Budget::new(config.upload_limit, config.busy_upload_limit));
         let streams = Mutex::new(Some(streams));
@@ -107,13 +103,14 @@ impl Network {
             fetcher,
             budget,
             announcer,
+            presence,
             shutdown,
         })))
     }
 
     /// Answers other nodes and announces content, until the future is dropped. Fetching needs this to run.
     pub async fn run(&self, content: Arc<dyn Content>) {
-        let Inner { config, bitswap, announcer, budget, streams, .. } = &*self.0;
+        let Inner { config, bitswap, announcer, presence, budget, streams, .. } = &*self.0;
         let Some(mut streams) = streams.lock().take() else { return };
         bitswap.server.get_or_init(|| Server::new(config.mode, content.clone(), announcer.clone(), budget.clone()));
         // This is a task of its own, so that listing and announcing never delay a stream.
@@ -124,8 +121,8 @@ impl Network {
             }
         });
         let announcing = async {
-            if let Some(announcer) = announcer {
-                tokio::join!(announcer.run(content.clone()), self.0.stay_findable(announcer));
+            if let (Some(announcer), Some(presence)) = (announcer, presence) {
+                tokio::join!(announcer.run(content.clone()), presence.run(announcer));
             }
         };
         tokio::join!(announcing, self.0.tidy(&*content));
@@ -135,6 +132,9 @@ impl Network {
     pub async fn close(&self) {
         self.0.shutdown.trigger();
         self.0.save_servers().await;
+        if let Some(presence) = &self.0.presence {
+            presence.close().await;
+        }
         if let Some(announcer) = &self.0.announcer {
             announcer.close().await;
         }
@@ -151,6 +151,10 @@ impl Network {
     /// `None` unless the node is public.
     pub fn announcer(&self) -> Option<&Announcer> {
         self.0.announcer.as_ref()
+    }
+
+    pub fn findability(&self) -> Findability {
+        self.0.presence.as_ref().map(Presence::findability).unwrap_or_default()
     }
 
     pub fn workers(&self) -> Vec<Worker> {
@@ -190,12 +194,17 @@ impl Network {
         self.0.budget.set_busy();
     }
 
+    /// Waits until a stranger may have this many bytes, which do not go over bitswap.
+    pub async fn spend_budget(&self, bytes: u64) {
+        self.0.budget.spend(bytes).await;
+    }
+
     /// Connects to a node that the operator has named. The DHT is asked only if the address is just a peer ID.
     pub async fn connect(&self, addresses: &[Multiaddr]) -> bool {
         let contacts = Contact::group(addresses, Trust::AlsoPrivate);
         let is_only_id = addresses.iter().all(|address| address.iter().count() == 1);
         let dials = contacts.iter().map(|contact| async move {
-            if is_only_id { self.0.search.reach(contact).await } else { self.0.swarm.connect(contact).await.is_some() }
+            if is_only_id { self.0.search.reach(contact).await } else { self.0.search.dial(contact).await }
         });
         futures::future::join_all(dials).await.contains(&true)
     }
@@ -213,6 +222,7 @@ impl Inner {
             let (protocol, stream, _permit) = incoming.accept(&Network::PROTOCOLS).await?;
             match protocol {
                 IDENTIFY => identify::introduce(&self.swarm, &connection, &Network::PROTOCOLS, stream).await,
+                STOP => self.swarm.accept_relayed(&connection, stream, self.config.trust_in_strangers).await,
                 PING => identify::answer_pings(stream).await,
                 _ => self.bitswap.receive(&connection, stream).await,
             }
@@ -245,31 +255,6 @@ impl Inner {
     async fn save_servers(&self) {
         if let Err(error) = self.dht.save().await {
             tracing::warn!(%error, "cannot save the addresses of the DHT servers");
-        }
-    }
-
-    /// Stays connected to the servers at which others look for this node, and lets them check that it can be reached.
-    async fn stay_findable(&self, announcer: &Announcer) {
-        let mut backoff = Backoff::new(FIRST_RECONNECT_PAUSE, RECONNECT_INTERVAL);
-        loop {
-            let found = self.dht.closest(self.swarm.own.to_bytes()).await;
-            let servers = found.map(|found| found.servers).unwrap_or_default();
-            let mut closest: Vec<_> =
-                servers.iter().take(CLOSEST).filter_map(|server| self.swarm.connection(&server.peer)).collect();
-            let _holds: Vec<Hold> = closest.iter().map(|connection| connection.hold()).collect();
-
-            closest.shuffle(&mut rand::rng());
-            reach::check(&self.swarm, &closest).await;
-            announcer.retry();
-
-            let is_reachable = self.swarm.addresses.is_reachable();
-            metrics::gauge!("pinfold_network_unreachable").set(f64::from(is_reachable == Some(false)));
-            if closest.is_empty() || is_reachable != Some(true) {
-                sleep(backoff.pause()).await;
-            } else {
-                backoff.reset();
-                sleep(RECONNECT_INTERVAL).await;
-            }
         }
     }
 }

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::exchange::Want;
 use crate::swarm::Trust;
-use crate::{Content, Mode, Network, NetworkConfig, Strategy, bitswap};
+use crate::{Content, Mode, Network, NetworkConfig, Strategy, SwarmKey, bitswap};
 
 fn encoded(codec: u64, data: Vec<u8>) -> Verified {
     let hash = Multihash::wrap(0x12, ring::digest::digest(&ring::digest::SHA256, &data).as_ref()).unwrap();
@@ -46,6 +46,8 @@ struct Memory {
     loans: AtomicUsize,
     /// Whether reads never end.
     stalls: AtomicBool,
+    /// The time that the next look into the store takes.
+    delay: Mutex<Duration>,
 }
 
 #[async_trait]
@@ -59,6 +61,8 @@ impl Content for Memory {
     }
 
     async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
+        let delay = std::mem::take(&mut *self.delay.lock());
+        tokio::time::sleep(delay).await;
         Ok(cids.iter().map(|cid| Some(self.stored.lock().get(cid)?.data().len() as u64)).collect())
     }
 
@@ -112,6 +116,8 @@ impl Node {
             upload_limit: None,
             busy_upload_limit: None,
             strategy: Strategy::Files,
+            use_upnp: false,
+            use_relays: false,
         };
         change(&mut config);
         let folder = tempfile::tempdir().unwrap();
@@ -302,7 +308,7 @@ async fn a_private_swarm_does_not_get_the_servers_of_the_public_network() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("servers.txt"), format!("/ip4/11.0.0.1/tcp/4001/p2p/{}", PeerId::random()))
         .unwrap();
-    let key = format!("/key/swarm/psk/1.0.0/ /base16/ {}", "ab".repeat(32)).parse().unwrap();
+    let key = SwarmKey::from_file(format!("/key/swarm/psk/1.0.0/ /base16/ {}", "ab".repeat(32)).as_bytes()).unwrap();
     for (swarm_key, servers) in [(None, 1), (Some(key), 0)] {
         let config = NetworkConfig { swarm_key, ..config.clone() };
         let network = Network::open(config, &Keypair::generate_ed25519(), folder.path(), None).await.unwrap();
@@ -316,4 +322,54 @@ async fn other_nodes_are_asked_to_dial_the_announced_port() {
     let announce = |config: &mut NetworkConfig| config.announced = vec!["/dns4/a.example/tcp/14001".parse().unwrap()];
     let node = Node::start_with(&[], &Keypair::generate_ed25519(), announce).await;
     assert_eq!(node.network.swarm().addresses.outside_port(), Some(14001));
+}
+
+#[tokio::test]
+async fn an_origin_may_answer_late_and_pause_in_the_middle() {
+    let blocks = [block(1, 5000), block(2, 5000)];
+    let (origin, node) = (Node::start(Mode::Public, &blocks).await, Node::start(Mode::Fetch, &[]).await);
+    node.network.set_origins(blocks[0].cid(), &origin.address());
+    for (block, seconds) in blocks.iter().zip([11, 21]) {
+        *origin.content.delay.lock() = Duration::from_secs(seconds);
+        assert!(node.gets(block, &blocks[0]).await);
+    }
+}
+
+#[tokio::test]
+async fn a_dead_connection_does_not_hide_the_new_address_of_its_node() {
+    let blocks = [block(1, 5000)];
+    let key = Keypair::generate_ed25519();
+    let (old, node) = (Node::start_with(&[], &key, |_| {}).await, Node::start(Mode::Fetch, &[]).await);
+    let line = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("/ip4/127.0.0.1/tcp/{}/p2p/{}", line.local_addr().unwrap().port(), node.network.swarm().own);
+    let address = [address.parse().unwrap()];
+    let mut far = tokio::net::TcpStream::connect(node.network.swarm().addresses.listening[0]).await.unwrap();
+    let mut near = None;
+    let carrying = async { tokio::io::copy_bidirectional(near.insert(line.accept().await.unwrap().0), &mut far).await };
+    let connecting = async {
+        assert!(old.network.connect(&address).await);
+        while node.network.swarm().connections().is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    // Afterwards, the line stays open but carries nothing.
+    tokio::select! {
+        _ = carrying => panic!("the line has ended"),
+        () = connecting => {}
+    }
+
+    let moved = Node::start_with(&blocks, &key, |config| config.listen = vec!["127.0.0.2:0".parse().unwrap()]).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    node.network.set_origins(blocks[0].cid(), &moved.address());
+    assert!(node.gets(&blocks[0], &blocks[0]).await);
+}
+
+#[tokio::test]
+async fn the_error_says_that_an_origin_has_only_other_transports() {
+    let cid = *block(1, 10).cid();
+    let node = Node::start(Mode::Fetch, &[]).await;
+    node.network
+        .set_origins(&cid, &[format!("/ip4/127.0.0.1/udp/1/quic-v1/p2p/{}", PeerId::random()).parse().unwrap()]);
+    let error = node.network.exchange().fetch(Want { cid, root: cid }).await.unwrap_err().to_string();
+    assert!(error.contains("1 with neither TCP nor WebSocket"), "{error}");
 }

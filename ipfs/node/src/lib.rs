@@ -310,11 +310,14 @@ impl EmbeddedNode {
             .flat_map(|network| network.swarm().addresses.all())
             .chain(self.0.config.own_addresses.clone());
         let addresses = own.map(|address| address.with(Protocol::P2p(peer_id)).to_string()).collect();
-        let audience = match network.filter(|network| network.config().mode == Mode::Public) {
+        let public = network.filter(|network| network.config().mode == Mode::Public);
+        let audience = match public.map(|network| &network.swarm().addresses) {
             None => Audience::Cluster,
-            Some(network) if network.swarm().addresses.is_cut_off() => Audience::CutOff,
-            Some(network) if network.swarm().addresses.is_reachable() == Some(true) => Audience::Reachable,
-            Some(_) => Audience::Everybody,
+            Some(own) if own.is_cut_off() && own.relayed().is_empty() => Audience::CutOff,
+            Some(own) if own.is_cut_off() => Audience::ByRelay,
+            Some(own) if own.is_reachable().is_none() => Audience::Everybody,
+            Some(own) if own.mapped_port().is_some() => Audience::ByUpnp,
+            Some(_) => Audience::Reachable,
         };
         NodeId { peer_id, addresses, agent: AGENT.to_owned(), audience }
     }

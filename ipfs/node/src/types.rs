@@ -71,6 +71,10 @@ pub enum Audience {
     Everybody,
     /// The node is public, and others have connected to it.
     Reachable,
+    /// The same, because the router forwards the port on request.
+    ByUpnp,
+    /// The node is public, and others reach it through relays.
+    ByRelay,
     /// The node is public, but nobody can connect to it.
     CutOff,
 }

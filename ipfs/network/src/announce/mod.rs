@@ -7,6 +7,7 @@ mod store;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pinfold_base::backoff::Backoff;
@@ -20,8 +21,11 @@ use self::store::Store;
 use crate::dht::{Dht, Region, position_of};
 use crate::{Content, Strategy};
 
-/// Servers keep a record for 48 hours, and its addresses for 24.
+/// Servers keep a record for 48 hours. They may forget its addresses much earlier: see [`crate::presence`].
 const CYCLE_SECONDS: i64 = 22 * 3600;
+
+/// Age from which a record should long have been renewed.
+const OVERDUE_SECONDS: i64 = 30 * 3600;
 
 /// The cycle has 2^8 slots of time, one for each region of this size.
 const SLOT_BITS: u32 = 8;
@@ -46,6 +50,7 @@ struct Inner {
     has_new_pins: Notify,
     has_new_roots: Notify,
     has_new_keys: Notify,
+    overdue_keys: AtomicU64,
 }
 
 fn now() -> i64 {
@@ -68,6 +73,7 @@ impl Announcer {
             has_new_pins: Notify::new(),
             has_new_roots: Notify::new(),
             has_new_keys: Notify::new(),
+            overdue_keys: AtomicU64::new(0),
         })))
     }
 
@@ -88,6 +94,11 @@ impl Announcer {
     /// The Unix time at which a block was last announced.
     pub async fn announced_at(&self, cid: &Cid) -> Result<Option<i64>> {
         self.0.store.announced_at(cid).await.map_err(failed)
+    }
+
+    /// A lower bound for the number of records that have expired, or soon will. It is a few minutes old at most.
+    pub fn overdue_keys(&self) -> u64 {
+        self.0.overdue_keys.load(Ordering::Relaxed)
     }
 
     /// Returns a pin for each block that is announced.
@@ -147,8 +158,15 @@ impl Inner {
             self.store.renew(self.region_of(slot), Some(slot), now()).await.map_err(failed)?;
         }
         self.store.forget_removed().await.map_err(failed)?;
+        self.count_overdue().await?;
         self.has_new_keys.notify_one();
         sleep(until_next_slot()).await;
+        Ok(())
+    }
+
+    async fn count_overdue(&self) -> Result<()> {
+        let count = self.store.overdue(now() - OVERDUE_SECONDS).await.map_err(failed)?;
+        self.overdue_keys.store(count, Ordering::Relaxed);
         Ok(())
     }
 
@@ -176,7 +194,8 @@ impl Inner {
                     if is_requested {
                         self.renew_all().await?;
                     }
-                    self.send_all(content, &mut run).await
+                    self.send_all(content, &mut run).await?;
+                    self.count_overdue().await
                 };
                 let sent = sending.await;
                 run.finish(&sent);

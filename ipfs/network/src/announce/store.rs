@@ -248,6 +248,13 @@ impl Store {
         sqlx::query_scalar(query).fetch_one(&self.reader).await
     }
 
+    /// Counts the due keys that were last announced before a Unix time, among a limited number.
+    pub async fn overdue(&self, before: i64) -> Result<u64> {
+        let query = "SELECT count(*) FROM (SELECT announced_at FROM keys INDEXED BY due CROSS JOIN pins ON id = pin
+            WHERE due > 0 LIMIT 200000) WHERE announced_at BETWEEN 1 AND ?";
+        sqlx::query_scalar(query).bind(before).fetch_one(&self.reader).await
+    }
+
     /// The first keys in a range that are due, in the order of their positions.
     pub async fn due(&self, lane: Lane, range: RangeInclusive<Position>, limit: u32) -> Result<Vec<Cid>> {
         let query = "SELECT keys.cid FROM keys INDEXED BY due CROSS JOIN pins ON id = pin
