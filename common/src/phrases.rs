@@ -89,7 +89,13 @@ pub fn user_name(name: &str) -> &str {
 pub fn reachability(ipfs: &types::IpfsId) -> &'static str {
     match (ipfs.public, ipfs.reachable, ipfs.cut_off) {
         (false, ..) => "this peer is not public, so it serves nobody else",
+        (true, true, _) if ipfs.by_upnp => {
+            "others can reach this peer: the router forwards its IPFS port (UPnP) until the peer stops"
+        }
         (true, true, _) => "others can reach this peer",
+        (true, false, _) if ipfs.by_relay => {
+            "others reach this peer through relays, unless they are behind NAT too; to serve all, open its IPFS port"
+        }
         (true, false, true) => {
             "others cannot reach this peer, so it only stores; to serve, open its IPFS port, as `ctl doctor` explains"
         }

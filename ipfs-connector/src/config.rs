@@ -44,6 +44,7 @@ pub struct Config {
     pub backend: Backend,
     /// The IPFS gateway. `None` with Kubo, which has its own.
     pub gateway: Option<GatewayConfig>,
+    pub web_address: network::WebAddress,
     /// The files with content that strangers do not get, whether or not the gateway is on.
     pub denylists: Vec<PathBuf>,
     /// Delegated routers to ask about content and IPNS names outside of the cluster. `None` prevents such look-ups.
@@ -103,6 +104,7 @@ impl Config {
             folder: file.folder().to_owned(),
             peername: file.peername()?,
             gateway: GatewayConfig::from_file(file)?,
+            web_address: network::WebAddress::from_file(file)?,
             routers: routers(file, &backend)?,
             denylists: denylists(file)?,
             backend,
@@ -140,6 +142,7 @@ impl Config {
     /// Removes the IPFS gateway, so that this peer does not announce an address at which another program listens.
     pub(crate) fn turn_gateway_off(&mut self) {
         self.gateway = None;
+        self.web_address = network::WebAddress::gateway_is_off();
         if let Backend::Embedded(embedded) = &mut self.backend {
             embedded.own_gateway = None;
             embedded.own_addresses = Vec::new();

@@ -63,7 +63,9 @@ impl State {
             notice: self.notices().join("; "),
             public: id.is_some_and(|id| id.audience != Audience::Cluster),
             cut_off: id.is_some_and(|id| id.audience == Audience::CutOff),
-            reachable: id.is_some_and(|id| id.audience == Audience::Reachable),
+            reachable: id.is_some_and(|id| matches!(id.audience, Audience::Reachable | Audience::ByUpnp)),
+            by_upnp: id.is_some_and(|id| id.audience == Audience::ByUpnp),
+            by_relay: id.is_some_and(|id| id.audience == Audience::ByRelay),
         }
     }
 

@@ -148,6 +148,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                     network,
                     others,
                     denylist,
+                    web_address: config.web_address.clone(),
                 });
                 run_with(config, listeners, Arc::new(node.clone()), participant, surroundings.clone(), shutdown.clone())
                     .await

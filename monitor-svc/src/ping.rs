@@ -101,6 +101,8 @@ pub fn truncate_ipfs(ipfs: IpfsId) -> IpfsId {
         public: ipfs.public,
         cut_off: ipfs.cut_off,
         reachable: ipfs.reachable,
+        by_upnp: ipfs.by_upnp,
+        by_relay: ipfs.by_relay,
     }
 }
 

@@ -7,7 +7,13 @@ use pinfold_proto::connector::NetworkState;
 use super::finding::{Finding, Severity, list};
 
 pub fn findings(name: &str, network: &NetworkState) -> Vec<Finding> {
-    [publicity(name, network), dht(name, network), reach(name, network)].into_iter().flatten().collect()
+    let checks = [publicity, dht, reach, findability, backlog, browsers];
+    checks.into_iter().filter_map(|check| check(name, network)).collect()
+}
+
+/// Whether too few of the servers at which others look for the node have its address.
+fn is_hard_to_find(network: &NetworkState) -> bool {
+    2 * network.informed_servers < network.closest_servers
 }
 
 fn publicity(name: &str, network: &NetworkState) -> Option<Finding> {
@@ -15,10 +21,16 @@ fn publicity(name: &str, network: &NetworkState) -> Option<Finding> {
         return None;
     }
     let audience = if network.private_swarm { "its private swarm" } else { "the IPFS network" };
-    let reach = match (network.reachable, network.public_addresses.as_slice()) {
-        (Some(true), addresses @ [_, ..]) => format!(" It can be reached from outside at {}.", list(addresses)),
-        _ => String::new(),
-    };
+    let mut reach = String::new();
+    if network.reachable == Some(true) && !network.public_addresses.is_empty() && !is_hard_to_find(network) {
+        reach += &format!(" It can be reached from outside at {}.", list(&network.public_addresses));
+    }
+    if let Some(port) = network.upnp_port {
+        reach += &format!(" The router forwards port {port} to it (UPnP).");
+    }
+    if !network.web_addresses.is_empty() {
+        reach += &format!(" Browsers can fetch from {}, if that leads to its gateway.", list(&network.web_addresses));
+    }
     Some(Finding::new(
         Severity::Advice,
         "public-cluster",
@@ -41,6 +53,50 @@ fn dht(name: &str, network: &NetworkState) -> Option<Finding> {
     ))
 }
 
+fn findability(name: &str, network: &NetworkState) -> Option<Finding> {
+    let has_way_in = network.reachable == Some(true) || !network.relay_addresses.is_empty();
+    if !has_way_in || !is_hard_to_find(network) {
+        return None;
+    }
+    Some(Finding::new(
+        Severity::Risk,
+        "not-findable",
+        format!(
+            "Only {} of the {} DHT servers at which others look for {name} have its current address.",
+            network.informed_servers, network.closest_servers
+        ),
+        "Other IPFS nodes may find its records, but not the way to it.",
+        "Wait three minutes. If this stays, check that ipfs.embedded.announce_multiaddress is empty or public.",
+    ))
+}
+
+fn backlog(name: &str, network: &NetworkState) -> Option<Finding> {
+    if network.overdue_keys == 0 {
+        return None;
+    }
+    Some(Finding::new(
+        Severity::Risk,
+        "announcing-behind",
+        format!("{name} has fallen behind with announcing: at least {} records are overdue.", network.overdue_keys),
+        "A record expires after 48 hours. Other IPFS nodes then no longer find its content.",
+        "After downtime, wait. Otherwise, see `ctl workers`, set ipfs.embedded.announce to roots, or make more peers public.",
+    ))
+}
+
+fn browsers(name: &str, network: &NetworkState) -> Option<Finding> {
+    if !network.public || network.private_swarm || network.web_problem.is_empty() {
+        return None;
+    }
+    Some(Finding::new(
+        Severity::Advice,
+        "no-browsers",
+        format!("Browsers cannot fetch from {name}: {}.", network.web_problem),
+        "Gateways that run in the browser, such as inbrowser.link, need an HTTPS address.",
+        "Give the IPFS gateway a domain and a certificate, or set ipfs.gateway.announce_multiaddress to the address of \
+         your reverse proxy. Also set ipfs.embedded.announce_gateway to true.",
+    ))
+}
+
 fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
     let sockets = network.listening.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
     let port = sockets.filter(|socket| !socket.ip().is_loopback()).map(|socket| socket.port()).next();
@@ -55,12 +111,18 @@ fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
         return None;
     }
 
-    let what = match network.reachable {
+    let mut what = match network.reachable {
         Some(true) => format!("{name} does not know its public address."),
         Some(false) => format!("{name} cannot be reached from outside: other IPFS nodes have tried in vain."),
         None if has_address => format!("It is not known yet whether {name} can be reached from outside."),
         None => format!("{name} has no public address, and no IPFS node has connected to it from outside."),
     };
+    if !network.upnp_problem.is_empty() {
+        what += &format!(" UPnP has failed: {}.", network.upnp_problem);
+    }
+    if !network.relay_addresses.is_empty() {
+        what += &format!(" It listens at relays instead: {}.", list(&network.relay_addresses));
+    }
     let action = match port {
         None => "Set ipfs.embedded.listen_multiaddress to /ip4/0.0.0.0/tcp/4001, and restart the peer.".to_owned(),
         Some(port) if has_address => {
@@ -71,10 +133,15 @@ fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
              ipfs.embedded.announce_multiaddress to /ip4/<public address>/tcp/{port}."
         ),
     };
-    let (severity, why) = if network.public {
+    let (severity, why) = if !network.relay_addresses.is_empty() {
+        (Severity::Advice, "Through relays, only IPFS nodes with a public address can fetch from it.")
+    } else if network.public {
         (Severity::Risk, "Other IPFS nodes can fetch content only from a peer that they can reach.")
     } else {
-        (Severity::Advice, "It cannot fetch from IPFS nodes that are behind another NAT. Everything else works.")
+        (
+            Severity::Advice,
+            "Unless its port is open, it cannot fetch from IPFS nodes behind NAT. Everything else works.",
+        )
     };
     Some(Finding::new(severity, "unreachable", what, why, action))
 }
@@ -84,6 +151,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_peer_whose_address_others_cannot_find_is_not_called_reachable() {
+        let hidden = NetworkState {
+            public: true,
+            public_addresses: vec!["/ip4/192.0.2.1/tcp/4001".to_owned()],
+            reachable: Some(true),
+            dht_servers: 20,
+            closest_servers: 20,
+            informed_servers: 3,
+            overdue_keys: 7,
+            web_problem: "its IPFS gateway is off".to_owned(),
+            ..NetworkState::default()
+        };
+        let all: String = findings("a", &hidden).into_iter().map(|finding| finding.what).collect();
+        assert!(!all.contains("can be reached"), "{all}");
+        for part in ["Only 3 of the 20", "at least 7 records", "Browsers cannot fetch from a: its IPFS gateway is off"]
+        {
+            assert!(all.contains(part), "{all}");
+        }
+    }
+
+    #[test]
     fn the_advice_says_what_to_open_or_forward() {
         let open = NetworkState {
             public: true,
@@ -91,7 +179,7 @@ mod tests {
             public_addresses: vec!["/ip4/192.0.2.1/tcp/4011".to_owned()],
             reachable: Some(true),
             dht_servers: 20,
-            private_swarm: false,
+            ..NetworkState::default()
         };
         let [public] = &findings("a", &open)[..] else { panic!("one finding") };
         assert!(

@@ -203,6 +203,9 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
         _ => return Err(Failure::local("reading --ipfs", "must be kubo or embedded")),
     }
     keys.push(("ipfs.embedded.collect_automatically", json!(true)));
+    if machine.ipfs == "embedded" {
+        keys.extend(network::ways_in());
+    }
     if !founders.is_empty() {
         let peers: Outcome<Vec<String>> = founders.iter().map(|text| peer_id_of(text)).collect();
         keys.push(("consensus.raft.init_peerset", json!(peers?)));

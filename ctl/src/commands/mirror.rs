@@ -134,6 +134,8 @@ fn settings(arguments: &Mirror, folder: &Path, link: &str) -> Outcome<Overrides>
     let peer = folder.join("peer0");
     let link_file = folder.join("link");
     if !peer.join(FILE_NAME).exists() {
+        // An existing mirror keeps what it has, and `--set` takes precedence.
+        settings.insert(0, ("ipfs.embedded.use_upnp", json!(true)));
         std::fs::create_dir_all(folder).map_err(|error| failed(&error))?;
         std::fs::write(link_file, link).map_err(|error| failed(&error))?;
     } else if std::fs::read_to_string(link_file).is_ok_and(|known| known.trim() == link) {

@@ -258,6 +258,7 @@ fn prepare(options: &Options, plan: &PortPlan, index: u16, folder: &Path, secret
             let port = if *choice == Network::Off { ports.kubo_swarm } else { network::free_port(ports.kubo_swarm) };
             let exposure = if *choice == Network::Public { Exposure::AllInterfaces } else { Exposure::Loopback };
             keys.extend([("ipfs.backend", json!("embedded")), choice.setting(), network::listen(port, exposure)]);
+            keys.extend(network::ways_in());
         }
         Ipfs::StartKubo => {
             let address = format!("/ip4/127.0.0.1/tcp/{}", ports.kubo_rpc);

@@ -42,6 +42,11 @@ impl Network {
     }
 }
 
+/// The ways in which a new peer lets others reach it, if it is or becomes public. An upgrade does not turn them on.
+pub fn ways_in() -> Overrides {
+    vec![("ipfs.embedded.announce_gateway", json!(true)), ("ipfs.embedded.use_relays", json!(true))]
+}
+
 /// The settings of a peer that contacts nobody outside of its cluster.
 pub fn offline() -> Overrides {
     vec![Network::Off.setting(), ("ipfs.routers", json!([])), ("ipfs.embedded.bootstrap", json!([]))]

@@ -7,8 +7,11 @@ mod kubo;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::TryStreamExt as _;
+use http::header::CONTENT_TYPE;
 use http::{Request, Response};
 use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, PROBE, Search, Site};
+use ipfs_network::Network;
 use ipfs_network::names::Records;
 
 use ipfs_node::{EmbeddedNode, Reach, Reader};
@@ -55,6 +58,7 @@ impl GatewayPorts {
     ) -> Result<(Denylist, impl Future<Output = Result<()>>)> {
         let GatewayPorts { config, listeners } = self;
 
+        let network = records.network.clone();
         let gateway = Gateway::new(config.options, node, records).await?;
         let denylist = gateway.denylist();
         let serving = async move {
@@ -70,7 +74,7 @@ impl GatewayPorts {
                     }
                 }
             };
-            let requests = serve(&config.http, listeners, Port(gateway.clone()), shutdown.clone());
+            let requests = serve(&config.http, listeners, Port { gateway: gateway.clone(), network }, shutdown.clone());
             let (_, served) = tokio::join!(biased; shutdown.race(following), requests);
             served
         };
@@ -85,7 +89,10 @@ fn site(name: &Name) -> Option<Site> {
 }
 
 #[derive(Clone)]
-struct Port(Gateway);
+struct Port {
+    gateway: Gateway,
+    network: Option<Network>,
+}
 
 impl Handler for Port {
     fn is_health_check<B>(request: &Request<B>) -> bool {
@@ -94,8 +101,29 @@ impl Handler for Port {
 
     async fn handle(self, request: Request<Body>) -> Response<Body> {
         let (head, _) = request.into_parts();
-        self.0.answer(&head, CloseConnection::signal_of(&head.extensions)).await
+        let response = self.gateway.answer(&head, CloseConnection::signal_of(&head.extensions)).await;
+        // IPFS nodes prefer an announced gateway to bitswap.
+        match self.network.filter(|network| is_for_nodes(&response) && !network.swarm().addresses.web().is_empty()) {
+            Some(network) => response.map(|body| within_budget(body, network)),
+            None => response,
+        }
     }
+}
+
+/// Whether a response is a block or a CAR file.
+fn is_for_nodes(response: &Response<Body>) -> bool {
+    let media_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    ["application/vnd.ipld.raw", "application/vnd.ipld.car"].iter().any(|known| media_type.starts_with(known))
+}
+
+fn within_budget(body: Body, network: Network) -> Body {
+    Body::from_stream(body.into_data_stream().and_then(move |data| {
+        let network = network.clone();
+        async move {
+            network.spend_budget(data.len() as u64).await;
+            Ok(data)
+        }
+    }))
 }
 
 /// The embedded node, with the other peers as its neighbours.

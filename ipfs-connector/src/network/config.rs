@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use ipfs_network::routers::ALLOW_PRIVATE;
-use ipfs_network::swarm::{Route, Trust};
+use ipfs_network::swarm::{Route, Transport, Trust};
 use ipfs_network::{Mode, NetworkConfig, Strategy, SwarmKey};
 use multiaddr::Multiaddr;
 use pinfold_common::address::{host_port, peer_of};
 use pinfold_common::config::File;
+use pinfold_common::files::read_small;
 use pinfold_common::ids::shorten;
-use pinfold_common::{Error, Result, text};
+use pinfold_common::{Error, Result};
 
 const MODE: &str = "ipfs.embedded.network";
 const LISTEN: &str = "ipfs.embedded.listen_multiaddress";
@@ -59,6 +60,8 @@ pub fn from_file(file: &File, node: &Path) -> Result<Option<NetworkConfig>> {
         upload_limit: limit("ipfs.embedded.upload_limit")?,
         busy_upload_limit: limit("ipfs.embedded.busy_upload_limit")?,
         strategy,
+        use_upnp: file.bool("ipfs.embedded.use_upnp")?,
+        use_relays: file.bool("ipfs.embedded.use_relays")?,
     }))
 }
 
@@ -73,7 +76,7 @@ fn socket(address: &Multiaddr) -> Result<SocketAddr> {
 }
 
 fn announced(mut address: Multiaddr) -> Result<Multiaddr> {
-    if Route::of(&address).is_none_or(|route| route.relay.is_some()) {
+    if Route::of(&address).is_none_or(|route| route.relay.is_some() || route.transport != Transport::Tcp) {
         return Err(Error::invalid(format!(
             "{ANNOUNCED}: {address} is not a TCP address like /dns4/a.example/tcp/4001"
         )));
@@ -92,7 +95,7 @@ fn bootstrap(file: &File, is_private: bool) -> Result<Vec<Multiaddr>> {
     }
     if !addresses.is_empty() && addresses.iter().all(|address| Route::of(address).is_none()) {
         return Err(Error::invalid(format!(
-            "{BOOTSTRAP}: no address has plain TCP, which is the only transport of the embedded node"
+            "{BOOTSTRAP}: no address has TCP or WebSocket, which are the transports of the embedded node"
         )));
     }
     if is_private {
@@ -112,9 +115,8 @@ fn swarm_key(file: &File, node: &Path) -> Result<Option<SwarmKey>> {
     };
     let Some(path) = path else { return Ok(None) };
     let invalid = |why: &dyn std::fmt::Display| Error::invalid(format!("{KEY_FILE}: {}: {why}", path.display()));
-    let text =
-        text::read(&path, MAX_KEY_BYTES).map_err(|error| invalid(&error))?.ok_or_else(|| invalid(&"no such file"))?;
-    text.parse().map(Some).map_err(|why| invalid(&why))
+    let bytes = read_small(&path, MAX_KEY_BYTES).map_err(|error| invalid(&error))?;
+    SwarmKey::from_file(&bytes.ok_or_else(|| invalid(&"no such file"))?).map(Some).map_err(|why| invalid(&why))
 }
 
 #[cfg(test)]
@@ -130,7 +132,7 @@ mod tests {
         assert!(read(&File::defaults()).unwrap().is_none());
         let file = File::defaults().in_folder(folder.path()).with(MODE, json!("public"));
         let public = read(&file).unwrap().unwrap();
-        assert_eq!((public.bootstrap.len(), public.trust_in_strangers), (5, Trust::OnlyPublic));
+        assert_eq!((public.bootstrap.len(), public.trust_in_strangers), (6, Trust::OnlyPublic));
 
         let key = format!("\u{feff}/key/swarm/psk/1.0.0/\r\n/base16/\r\n{}", "AB".repeat(32));
         std::fs::write(folder.path().join("swarm.key"), &key).unwrap();

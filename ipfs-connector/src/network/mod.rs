@@ -4,6 +4,7 @@ mod choice;
 pub mod config;
 mod duties;
 mod members;
+mod web_address;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 
 use self::duties::Duties;
 use self::members::Members;
+pub use self::web_address::WebAddress;
 use crate::node::PeerExchange;
 use crate::tracker::plan::item::{Assignment, Item, PinsetEntry};
 use crate::tracker::store::Store;
@@ -43,6 +45,7 @@ pub struct Participant {
     pub network: Network,
     pub others: Arc<PeerExchange>,
     pub denylist: Denylist,
+    pub web_address: WebAddress,
 }
 
 impl Participant {
@@ -55,9 +58,10 @@ impl Participant {
             announcer,
             members: members.clone(),
         });
+        let web_address = self.web_address.clone();
         let announcing = async {
             if let Some(duties) = duties {
-                duties.run().await;
+                tokio::join!(duties.run(), web_address.announce(&network));
             }
         };
         let content =
@@ -71,6 +75,7 @@ impl Participant {
 
 pub fn state(network: &Network) -> NetworkState {
     let addresses = &network.swarm().addresses;
+    let findability = network.findability();
     NetworkState {
         public: network.config().mode == Mode::Public,
         listening: addresses.listening.iter().map(ToString::to_string).collect(),
@@ -78,6 +83,14 @@ pub fn state(network: &Network) -> NetworkState {
         reachable: addresses.is_reachable(),
         dht_servers: network.known_servers() as u64,
         private_swarm: network.config().swarm_key.is_some(),
+        relay_addresses: addresses.relayed().iter().map(ToString::to_string).collect(),
+        upnp_port: addresses.mapped_port().map(u32::from),
+        upnp_problem: findability.upnp_problem.unwrap_or_default(),
+        web_addresses: addresses.web().iter().map(ToString::to_string).collect(),
+        web_problem: addresses.web_problem().unwrap_or_default(),
+        closest_servers: findability.servers as u32,
+        informed_servers: findability.informed_servers as u32,
+        overdue_keys: network.announcer().map_or(0, |announcer| announcer.overdue_keys()),
     }
 }
 

@@ -139,6 +139,7 @@ impl TestPeer {
             peername: "test".to_owned(),
             backend: Backend::Embedded(EmbeddedConfig::new(self.folder.path().join("ipfs"))),
             gateway: None,
+            web_address: crate::network::WebAddress::gateway_is_off(),
             routers: None,
             denylists: Vec::new(),
             tracker: TrackerConfig {

@@ -421,12 +421,22 @@ pub const KEYS: &[Key] = keys! {
     /// Addresses at which other IPFS nodes reach the node, such as `/dns4/a.example/tcp/4001`. If empty, the node uses
     /// those of its machine, and that of a NAT which forwards the same port.
     "ipfs.embedded.announce_multiaddress", Multiaddrs, "[]", Hidden;
+    /// A public node also announces the HTTPS address of the IPFS gateway, so that browsers can fetch from it. `ctl init`
+    /// and `ctl up` turn this on.
+    "ipfs.embedded.announce_gateway", Bool, "false", Hidden;
+    /// A public node that cannot be reached asks the router to forward its port (UPnP). `ctl mirror` turns this on for a
+    /// new mirror.
+    "ipfs.embedded.use_upnp", Bool, "false", Hidden;
+    /// A public node that cannot be reached listens at two relays, and dials back whoever comes through them. `ctl init`
+    /// and `ctl up` turn this on.
+    "ipfs.embedded.use_relays", Bool, "false", Hidden;
     /// The first contacts in the DHT. Each address ends in `/p2p/<peer ID>`.
     "ipfs.embedded.bootstrap", Multiaddrs, "[\
         \"/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN\",\
         \"/dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa\",\
         \"/dnsaddr/bootstrap.libp2p.io/p2p/QmbLHAnMoJPWSCR5Zhtx6BHJX9KiKNN6tpvbUcqanj75Nb\",\
         \"/dnsaddr/bootstrap.libp2p.io/p2p/QmcZf59bWwK5XFi76CZX8cbJ4BhTzzA3gU1ZjYZcYW3dwt\",\
+        \"/dnsaddr/va1.bootstrap.libp2p.io/p2p/12D3KooWKnDdG3iXw9eTFijk3EWSunZcFi54Zka4wmtqtt6rPxc8\",\
         \"/ip4/104.131.131.82/tcp/4001/p2p/QmaCpDMGvV2BGHeYERUEnRQAwe3N8SzbUtfsmvsqQLuvuJ\"]", Hidden;
     /// File with the key of a private swarm, relative to the peer's folder. If empty, a file `swarm.key` in the folder
     /// of the peer or of the node is used. A private swarm uses neither the default routers nor the default bootstrap
@@ -438,7 +448,8 @@ pub const KEYS: &[Key] = keys! {
     "ipfs.embedded.allow_private_origins", Bool, "true", Hidden;
     /// Maximum number of connections to other IPFS nodes; at least 64.
     "ipfs.embedded.max_connections", Uint, "512", Hidden;
-    /// Bytes per second that all strangers together may read over bitswap. 0 means no limit.
+    /// Bytes per second that all strangers together may read over bitswap and, if the gateway is announced, as
+    /// blocks and CAR files from it. 0 means no limit.
     "ipfs.embedded.upload_limit", Size, "0", Hidden;
     /// The same limit while the node moves blocks for pins, uploads or repairs.
     "ipfs.embedded.busy_upload_limit", Size, "10000000", Hidden;
