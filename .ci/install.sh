@@ -15,13 +15,14 @@ missing_packages() {
 mapfile -t missing < <(
   missing_packages cc=build-essential make=build-essential strace=strace nft=nftables ip=iproute2 mkfs.ext4=e2fsprogs \
     xfs_io=xfsprogs mount=mount chromium=chromium systemd-analyze=systemd promtool=prometheus \
-    ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck pebble=pebble
+    ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck pebble=pebble \
+    miniupnpd=miniupnpd-nftables
   python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv
 )
 if [ ${#missing[@]} -gt 0 ]; then
   apt-get update
   # With this run level, packages do not start their services.
-  RUNLEVEL=1 apt-get install -y --no-install-recommends "${missing[@]}"
+  RUNLEVEL=1 DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "${missing[@]}"
 fi
 
 # The JavaScript clients need Node.js 22.
@@ -50,7 +51,7 @@ ln -sf "$tools"/python/bin/{schemathesis,kubernetes-validate,ruff,mypy} "$tools/
 # mock-ipfs-pinning-service contains the description of the API, which the compliance checker would download.
 # No package needs its installation script, and some of these scripts download programs from other places.
 npm install --prefix "$tools/npm" --save-exact --ignore-scripts --no-audit --no-fund --loglevel=error \
-  kubo-rpc-client@7.1.0 helia@7.1.15 axe-core@4.14.1 \
+  kubo-rpc-client@7.1.0 helia@7.1.15 @helia/verified-fetch@8.0.4 axe-core@4.14.1 \
   @ipfs-shipyard/pinning-service-compliance@1.8.1 mock-ipfs-pinning-service@0.4.2 \
   eslint@10.17.0 @eslint/js@10.0.1 typescript-eslint@8.77.0 typescript@5.9.3 @types/node@22.20.8
 ln -sf "$NODE_PATH"/.bin/{pinning-service-compliance,eslint,tsc} "$tools/first/"

@@ -105,6 +105,11 @@ impl Tab {
         }
     }
 
+    /// Lets pages use servers whose certificates come from a test.
+    pub async fn accept_all_certificates(&mut self) {
+        self.call("Security.setIgnoreCertificateErrors", json!({ "ignore": true })).await.expect("the setting");
+    }
+
     /// Opens an address, and waits until the page is loaded completely.
     pub async fn open(&mut self, url: &str) {
         let _ = self.run(MARK_AS_OLD).await;

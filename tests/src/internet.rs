@@ -2,7 +2,10 @@
 //! test and its cluster run on the router in the middle.
 
 use std::cell::Cell;
-use std::process::Command;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 use crate::needs::{Need, are_met};
 use crate::process::run;
@@ -13,6 +16,9 @@ pub const ROUTER: &str = "11.0.0.1";
 /// Set in the process that runs inside of the namespaces.
 const INSIDE: &str = "PINFOLD_IN_NAMESPACES";
 
+/// The file with the certificate authority that programs inside of the namespaces trust.
+const AUTHORITY: &str = "/run/netns/.authority.pem";
+
 pub struct Internet {
     machines: Cell<u8>,
 }
@@ -21,6 +27,51 @@ pub struct Internet {
 pub struct Machine {
     pub name: String,
     pub ip: String,
+}
+
+impl Machine {
+    pub fn command(&self, program: impl AsRef<Path>) -> tokio::process::Command {
+        let mut command = tokio::process::Command::new("ip");
+        command.args(["netns", "exec", &self.name]).arg(program.as_ref()).stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    /// The NAT in front of a laptop.
+    fn nat(&self) -> Machine {
+        Machine { name: self.name.trim_end_matches("-laptop").to_owned(), ip: String::new() }
+    }
+
+    /// Makes the NAT of a laptop forward a port to it.
+    pub fn forward_port(&self, port: u16) {
+        shell(&format!(
+            "ip netns exec {} nft 'add chain ip nat in {{ type nat hook prerouting priority -100; }}
+                 add rule ip nat in iifname uplink tcp dport {port} dnat to {}'",
+            self.nat().name,
+            self.ip
+        ));
+    }
+
+    /// Lets the NAT of a laptop forward ports on request, until the result is dropped. It writes its files to `folder`.
+    pub fn start_upnp(&self, folder: &Path) -> tokio::process::Child {
+        let nat = self.nat();
+        shell(&format!(
+            "ip netns exec {} nft 'add table inet filter; add chain inet filter miniupnpd
+                 add chain inet filter prerouting_miniupnpd; add chain inet filter postrouting_miniupnpd
+                 add chain inet filter in {{ type nat hook prerouting priority -100; }}
+                 add rule inet filter in jump prerouting_miniupnpd'",
+            nat.name
+        ));
+        let settings = format!(
+            "ext_ifname=uplink\nlistening_ip=to-{}\nlease_file={}\nuuid=00000000-0000-0000-0000-000000000001\n\
+             upnp_table_name=filter\nupnp_nat_table_name=filter\nenable_natpmp=no\nipv6_disable=yes\n",
+            self.name,
+            folder.join("leases").display()
+        );
+        std::fs::write(folder.join("upnp.conf"), settings).expect("the folder is writable");
+        let mut command = nat.command("/usr/sbin/miniupnpd");
+        command.arg("-d").arg("-f").arg(folder.join("upnp.conf")).arg("-P").arg(folder.join("upnp.pid"));
+        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("miniupnpd starts")
+    }
 }
 
 /// When the program ends, the kernel ends all that it has started.
@@ -47,7 +98,7 @@ impl Internet {
         if are_met(test, &[&[Need::Root, Need::Ip, Need::Namespaces], needs].concat()) {
             let mut command = unshare();
             command.arg(std::env::current_exe().expect("the path of the test")).args(["--exact", test, "--nocapture"]);
-            let output = command.env(INSIDE, "1").output().expect("unshare starts");
+            let output = command.env(INSIDE, "1").env("SSL_CERT_FILE", AUTHORITY).output().expect("unshare starts");
             let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             assert!(output.status.success() && out.contains("1 passed"), "{out}\n{errors}");
         }
@@ -73,6 +124,22 @@ impl Internet {
                  add rule ip nat out oifname uplink masquerade'"
         ));
         Machine { name, ip: "192.168.1.2".to_owned() }
+    }
+
+    /// Writes a certificate with its key. Programs that start afterwards trust it, but no longer an earlier one.
+    pub fn write_certificate(&self, name: &str, certificate: &Path, key: &Path) {
+        let mut authority = CertificateParams::default();
+        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        authority.distinguished_name.push(DnType::CommonName, "test authority");
+        let authority_key = KeyPair::generate().expect("a key");
+        std::fs::write(AUTHORITY, authority.self_signed(&authority_key).expect("a certificate").pem())
+            .expect("a tmpfs");
+
+        let own = KeyPair::generate().expect("a key");
+        let request = CertificateParams::new(vec![name.to_owned()]).expect("a valid name");
+        let signed = request.signed_by(&own, &Issuer::new(authority, authority_key)).expect("a certificate");
+        std::fs::write(certificate, signed.pem()).expect("the folder is writable");
+        std::fs::write(key, own.serialize_pem()).expect("the folder is writable");
     }
 
     /// Makes a firewall refuse connections to the router. This needs `nft`.

@@ -30,6 +30,10 @@ pub enum Need {
     KuboRpcClient,
     /// Node.js 22 with the npm package `helia`, installed globally or below `NODE_PATH`.
     Helia,
+    /// The npm package `@helia/verified-fetch`, installed globally or below `NODE_PATH`.
+    VerifiedFetch,
+    /// The UPnP server of many routers, built for nftables.
+    Miniupnpd,
     /// Permission to create namespaces with `unshare`.
     Namespaces,
     /// The npm package `axe-core`, which checks the accessibility of web pages. It must be installed globally or below
@@ -77,6 +81,8 @@ impl Need {
             Need::Kubo => "ipfs",
             Need::KuboRpcClient => "node with kubo-rpc-client",
             Need::Helia => "node with helia",
+            Need::VerifiedFetch => "@helia/verified-fetch (npm)",
+            Need::Miniupnpd => "miniupnpd",
             Need::Namespaces => "permission to create namespaces",
             Need::AxeCore => "axe-core (npm)",
             Need::IpfsCluster => "ipfs-cluster-service",
@@ -113,6 +119,7 @@ impl Need {
             | Need::PinningCompliance
             | Need::Schemathesis
             | Need::Seaweed
+            | Need::Miniupnpd
             | Need::Pebble => {
                 ctl::local::on_path(self.name()).is_some() || Path::new("/usr/sbin").join(self.name()).is_file()
             }
@@ -121,6 +128,7 @@ impl Need {
             Need::Namespaces => {
                 crate::internet::unshare().arg("true").output().is_ok_and(|output| output.status.success())
             }
+            Need::VerifiedFetch => npm_package("@helia/verified-fetch").is_some(),
             Need::AxeCore => npm_package("axe-core").is_some(),
             Need::LoopDevice => Path::new("/dev/loop-control").exists(),
             Need::Tun => Path::new("/dev/net/tun").exists(),

@@ -1,5 +1,7 @@
 //! The embedded node on the IPFS network, with stock Kubo and Helia as the other nodes.
 
+mod at_home;
+mod browsers;
 mod fetching;
 mod mirrors;
 mod mixed;
@@ -7,6 +9,7 @@ mod names;
 mod offering;
 mod publishing;
 mod setting;
+mod transports;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::config::Overrides;
