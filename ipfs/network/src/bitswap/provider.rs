@@ -39,6 +39,9 @@ const USUAL_BLOCK_BYTES: u32 = 256 * 1024;
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 const MAX_TIME_WITHOUT_BLOCK: Duration = Duration::from_secs(120);
 
+/// Silence after which a want for a block is sent again, because the node may have dropped its answer.
+const REPEAT_AFTER: Duration = Duration::from_secs(15);
+
 /// Time after a want in which a node may send large messages.
 const DELIVERY_TIME: Duration = Duration::from_secs(300);
 
@@ -121,10 +124,18 @@ impl Provider {
             let silence_ends = progress_at.max(asked_at) + MAX_SILENCE;
             silence_ends.min(delivered_at.max(asked_at) + MAX_TIME_WITHOUT_BLOCK)
         };
+        let mut sent_at = asked_at;
+        let repeat_at = |sent_at: Instant| self.state.lock().progress_at.max(sent_at) + REPEAT_AFTER;
         while !self.window.is_closed() {
-            match timeout_at(deadline(), &mut answered).await {
+            match timeout_at(deadline().min(repeat_at(sent_at)), &mut answered).await {
                 Ok(answer) => return answer.map_or(Answer::Silent, |(answer, _)| answer),
                 Err(_) if Instant::now() >= deadline() => break,
+                Err(_) if Instant::now() >= repeat_at(sent_at) => {
+                    sent_at = Instant::now();
+                    if kind == Kind::Block {
+                        self.send_want(&mut self.state.lock(), cid, kind);
+                    }
+                }
                 Err(_) => {}
             }
         }
@@ -139,19 +150,22 @@ impl Provider {
     ) -> Waiting<'_> {
         let state = &mut *self.state.lock();
         state.last_id += 1;
-        let waiters = state.waiters.entry(*cid.hash()).or_default();
-        if waiters.iter().all(|waiter| waiter.kind == Kind::Have) {
-            // Earlier wants are served first, but questions do not wait behind blocks.
-            let rank = if kind == Kind::Block { 1 + state.last_id % PRIORITY_CYCLE } else { 0 };
-            let priority = i32::MAX - i32::try_from(rank).unwrap_or(0);
-            state.changes.insert(*cid.hash(), (cid, Some(Wanted { kind, priority, send_dont_have: true })));
-            self.has_changes.notify_one();
+        if state.waiters.get(cid.hash()).into_iter().flatten().all(|waiter| waiter.kind == Kind::Have) {
+            self.send_want(state, cid, kind);
         }
         if kind == Kind::Block {
             state.block_wanted_at = Some(Instant::now());
         }
-        waiters.push(Waiter { id: state.last_id, cid, kind, answer });
+        state.waiters.entry(*cid.hash()).or_default().push(Waiter { id: state.last_id, cid, kind, answer });
         Waiting { provider: self, cid, id: state.last_id }
+    }
+
+    fn send_want(&self, state: &mut State, cid: Cid, kind: Kind) {
+        // Earlier wants are served first, but questions do not wait behind blocks.
+        let rank = if kind == Kind::Block { 1 + state.last_id % PRIORITY_CYCLE } else { 0 };
+        let priority = i32::MAX - i32::try_from(rank).unwrap_or(0);
+        state.changes.insert(*cid.hash(), (cid, Some(Wanted { kind, priority, send_dont_have: true })));
+        self.has_changes.notify_one();
     }
 
     /// Whether the node has been asked for blocks lately.
@@ -241,5 +255,28 @@ impl Drop for Waiting<'_> {
             state.changes.insert(*hash, (self.cid, None));
             self.provider.has_changes.notify_one();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_want_is_repeated_while_the_node_is_silent() {
+        let provider = Provider::new(PeerId::random());
+        let permit = provider.reserve(Kind::Block).await.unwrap();
+        let mut sent = 0;
+        let counting = async {
+            loop {
+                provider.has_changes.notified().await;
+                sent += provider.state.lock().changes.drain().filter(|(_, (_, wanted))| wanted.is_some()).count();
+            }
+        };
+        tokio::select! {
+            answer = provider.ask(*crate::tests::block(1, 10).cid(), Kind::Block, permit) => assert!(matches!(answer, Answer::Silent)),
+            () = counting => {}
+        }
+        assert_eq!(sent, 4);
     }
 }

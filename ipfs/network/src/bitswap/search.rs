@@ -230,6 +230,13 @@ impl Search {
 
     /// Dials a node, so that it is asked for blocks.
     pub async fn dial(&self, contact: &Contact) -> bool {
+        // A node behind NAT dials back only once for each connection through its relay.
+        if let Some(relayed) =
+            self.swarm.connection(&contact.peer).filter(|known| known.is_relayed() && !known.is_incoming)
+            && !contact.addresses.is_empty()
+        {
+            relayed.close_unless_held();
+        }
         self.swarm.connect(contact).await.inspect(|connection| connection.mark_as_source()).is_some()
     }
 
@@ -267,6 +274,7 @@ impl Search {
 
     /// Waits until a node that was reached through a relay has dialed back.
     async fn direct_connection(&self, peer: &PeerId) -> Outcome {
+        let _hold = self.swarm.connection(peer).map(|connection| connection.hold());
         let dialed_back = timeout(DIAL_BACK_DEADLINE, async {
             while self.swarm.connection(peer).is_some_and(|connection| connection.is_relayed()) {
                 sleep(DIAL_BACK_INTERVAL).await;

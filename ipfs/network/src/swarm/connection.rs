@@ -134,6 +134,12 @@ impl Connection {
         self.slot.release();
     }
 
+    pub fn close_unless_held(&self) {
+        if !self.slot.is_held() {
+            self.close();
+        }
+    }
+
     pub async fn closed(&self) {
         self.slot.end.triggered().await;
     }

@@ -122,6 +122,10 @@ impl Slot {
         Hold { slots: self.slots.clone(), id: self.id }
     }
 
+    pub fn is_held(&self) -> bool {
+        self.slots.0.lock().entries.get(&self.id).is_some_and(|entry| entry.holds > 0)
+    }
+
     /// Ends the connection, and frees its slot.
     pub fn release(&self) {
         self.slots.0.lock().entries.remove(&self.id);
