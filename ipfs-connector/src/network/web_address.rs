@@ -31,7 +31,7 @@ pub enum WebAddress {
     /// There are none, for this reason.
     None(String),
     Configured(Vec<Multiaddr>),
-    /// The domains of a certificate, while browsers would accept it.
+    /// The first domain of a certificate, while browsers would accept it.
     Certificate {
         file: PathBuf,
         port: u16,
@@ -92,7 +92,7 @@ impl WebAddress {
             WebAddress::Configured(addresses) => Ok(addresses),
             WebAddress::Certificate { file, port } => {
                 let address = |domain: String| Multiaddr::from(Protocol::Dns(domain.into())).with(Protocol::Tcp(port));
-                Ok(valid_domains(&file)?.into_iter().map(|domain| with_transport(address(domain), "https")).collect())
+                Ok(vec![with_transport(address(valid_domain(&file)?), "https")])
             }
         }
     }
@@ -102,21 +102,20 @@ fn tcp_port(address: &Multiaddr) -> Option<u16> {
     address.iter().find_map(|part| if let Protocol::Tcp(port) = part { Some(port) } else { None })
 }
 
-fn valid_domains(file: &Path) -> Result<Vec<String>, String> {
+fn valid_domain(file: &Path) -> Result<String, String> {
     let pem = read_small(file, MAX_CERTIFICATE_BYTES).ok().flatten().unwrap_or_default();
     let chain: Vec<CertificateDer> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
     let (own, issuers) = chain.split_first().ok_or("its IPFS gateway has no certificate yet")?;
-    let mut domains = domains_of(own);
-    domains.truncate(MAX_ADDRESSES);
-    let first = domains.first().and_then(|domain| ServerName::try_from(domain.clone()).ok());
-    let first = first.ok_or("the certificate of its IPFS gateway names no domain")?;
+    let domain =
+        domains_of(own).into_iter().next().ok_or("the certificate of its IPFS gateway names no single host")?;
+    let first = ServerName::try_from(domain.clone()).map_err(|error| error.to_string())?;
 
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(http_client::authorities()), provider).build();
     let verified =
         verifier.map_err(|error| error.to_string())?.verify_server_cert(own, issuers, &first, &[], UnixTime::now());
     verified.map_err(|error| format!("browsers would refuse the certificate of its IPFS gateway ({error})"))?;
-    Ok(domains)
+    Ok(domain)
 }
 
 /// Wildcards name no host.
