@@ -55,7 +55,8 @@ impl Machine {
     pub fn start_upnp(&self, folder: &Path) -> tokio::process::Child {
         let nat = self.nat();
         shell(&format!(
-            "ip netns exec {} nft 'add table inet filter; add chain inet filter miniupnpd
+            "ip netns exec {} nft 'add table inet filter; delete table inet filter
+                 add table inet filter; add chain inet filter miniupnpd
                  add chain inet filter prerouting_miniupnpd; add chain inet filter postrouting_miniupnpd
                  add chain inet filter in {{ type nat hook prerouting priority -100; }}
                  add rule inet filter in jump prerouting_miniupnpd'",

@@ -24,6 +24,11 @@ fn publicity(name: &str, network: &NetworkState) -> Option<Finding> {
     let mut reach = String::new();
     if network.reachable == Some(true) && !network.public_addresses.is_empty() && !is_hard_to_find(network) {
         reach += &format!(" It can be reached from outside at {}.", list(&network.public_addresses));
+        if !network.relay_addresses.is_empty() {
+            reach += " Over IPv4, it can be reached only through relays.";
+        } else if network.public_addresses.iter().all(|address| address.starts_with("/ip6/")) {
+            reach += " Nodes without IPv6 cannot reach it.";
+        }
     }
     if let Some(port) = network.upnp_port {
         reach += &format!(" The router forwards port {port} to it (UPnP).");
@@ -92,8 +97,8 @@ fn browsers(name: &str, network: &NetworkState) -> Option<Finding> {
         "no-browsers",
         format!("Browsers cannot fetch from {name}: {}.", network.web_problem),
         "Gateways that run in the browser, such as inbrowser.link, need an HTTPS address.",
-        "Give the IPFS gateway a domain and a certificate, or set ipfs.gateway.announce_multiaddress to the address of \
-         your reverse proxy. Also set ipfs.embedded.announce_gateway to true.",
+        "This needs ipfs.embedded.announce_gateway, and either a valid certificate for the domain of the IPFS gateway, or \
+         its HTTPS address in ipfs.gateway.announce_multiaddress.",
     ))
 }
 

@@ -96,13 +96,19 @@ async fn a_mirror_has_its_port_forwarded_until_it_stops() {
     let Some(internet) = Internet::enter(name, &[Need::Kubo, Need::Nft, Need::Miniupnpd]) else { return };
     let servers = dht(&internet, 3).await;
     let home = Home::new(&internet, &servers).await;
-    let _router = home.machine.start_upnp(home.folder.path());
+    let mut router = home.machine.start_upnp(home.folder.path());
     let mirror = home.start_mirror().await;
     home.says("the router forwards its IPFS port").await;
     home.is_read_by_a_stranger(&internet, 1).await;
 
     let leases = || std::fs::read_to_string(home.folder.path().join("leases")).unwrap_or_default();
     assert!(leases().contains("TCP:4001:192.168.1.2"), "{}", leases());
+    router.kill().await.unwrap();
+    for file in ["leases", "upnp.pid"] {
+        let _ = std::fs::remove_file(home.folder.path().join(file));
+    }
+    let _restarted = home.machine.start_upnp(home.folder.path());
+    eventually("a new lease", || async { leases().contains("192.168.1.2").then_some(()) }).await;
     stop(mirror).await;
     assert_eq!(leases(), "");
 }
@@ -165,5 +171,14 @@ async fn a_peer_that_only_fetches_tells_a_kubo_behind_nat_where_to_dial_back() {
             .map(str::to_owned)
     })
     .await;
-    assert!(cloud.ctl(&["pin", "add", "--wait", "--origins", &origin, &cid]).await.is_some());
+    cloud.ctl(&["pin", "add", "--origins", &origin, &cid]).await.unwrap();
+    // Kubo dials back only from a few seconds after its start on.
+    eventually("the copy", || async {
+        let status = cloud.ctl(&["status", &cid]).await?;
+        if status.contains("PIN_ERROR") {
+            cloud.ctl(&["recover", &cid]).await;
+        }
+        status.contains("PINNED").then_some(())
+    })
+    .await;
 }

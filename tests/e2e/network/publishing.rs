@@ -127,3 +127,31 @@ async fn doctor_says_whether_a_public_peer_can_be_reached() {
     says("can be reached from outside at").await;
     assert!(address(&cluster, 0).await.contains("/tcp/4001/p2p/"));
 }
+
+/// Other nodes dial back only the address from which the peer comes.
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_judges_the_announced_address_and_not_the_one_that_others_see() {
+    let name = "network::publishing::doctor_judges_the_announced_address_and_not_the_one_that_others_see";
+    let Some(internet) = Internet::enter(name, &[Need::Kubo]) else { return };
+    let servers = dht(&internet, 2).await;
+    // The router has this address too, but does not use it for its own connections to the servers.
+    let balancer = internet.server().ip.replace(".0.2", ".0.1");
+    let settings = vec![
+        ("ipfs.embedded.listen_multiaddress", json!("/ip4/0.0.0.0/tcp/4001")),
+        ("ipfs.embedded.announce_multiaddress", json!(format!("/ip4/{balancer}/tcp/14001"))),
+    ];
+    let cluster = cluster(1, "public", &[servers[0].address().await], settings).await;
+    let says = async |text: &str| {
+        eventually(text, || async { cluster.run_ctl(0, &["doctor"]).await.1.contains(text).then_some(()) }).await
+    };
+    says("not known yet whether").await;
+
+    let listener = tokio::net::TcpListener::bind((balancer.as_str(), 14001)).await.unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut visitor, _)) = listener.accept().await {
+            let mut peer = tokio::net::TcpStream::connect("127.0.0.1:4001").await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut visitor, &mut peer).await });
+        }
+    });
+    says(&format!("can be reached from outside at /ip4/{balancer}/tcp/14001")).await;
+}

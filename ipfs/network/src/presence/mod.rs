@@ -160,13 +160,13 @@ impl Presence {
             self.map_port().await;
         }
         self.check(servers).await;
-        if addresses.is_cut_off() && addresses.mapped_port().is_none() {
+        if addresses.needs_help() && addresses.mapped_port().is_none() {
             self.map_port().await;
             if addresses.mapped_port().is_some() {
                 self.check(servers).await;
             }
         }
-        self.needs_relays.send_replace(self.may_use_relays && addresses.is_cut_off());
+        self.needs_relays.send_replace(self.may_use_relays && addresses.needs_help());
         metrics::gauge!("pinfold_network_unreachable").set(f64::from(addresses.is_reachable() == Some(false)));
         self.save_addresses().await;
     }
@@ -226,11 +226,19 @@ impl Presence {
         }
     }
 
-    /// Waits until the outside address has changed, or until the network is back after an outage.
+    /// Waits until the outside address or the forwarded port has changed, or the network is back after an outage.
     async fn moved(&self, servers: &[Contact]) {
         let mut is_offline = false;
         loop {
             sleep(MOVE_INTERVAL).await;
+            // A router forgets its leases when it restarts.
+            if self.mapping.as_ref().is_some_and(PortMapping::has_worked) {
+                let port = self.swarm.addresses.mapped_port();
+                self.map_port().await;
+                if self.swarm.addresses.mapped_port() != port {
+                    return;
+                }
+            }
             let witnesses: Vec<&Contact> = servers.choose_multiple(&mut rand::rng(), WITNESSES).collect();
             let connections = self.connect(witnesses.into_iter()).await;
             if connections.is_empty() {

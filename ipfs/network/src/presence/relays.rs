@@ -15,8 +15,9 @@ use crate::swarm::{Connection, Contact, Hold, Swarm, ip_of, relay};
 
 const RELAYS: usize = 2;
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Time for which a node is not asked for a reservation again, after it has refused.
-const ASKING_PAUSE: Duration = Duration::from_secs(300);
+/// Times for which a node is left alone after it has refused, and after it could not be reached. The fault may then be here.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(300);
+const DIAL_PAUSE: Duration = Duration::from_secs(20);
 /// Limits for the time after which a reservation is renewed. Its end follows the clock of the relay.
 const MIN_RENEWAL: Duration = Duration::from_secs(30);
 const MAX_RENEWAL: Duration = Duration::from_secs(1800);
@@ -48,7 +49,7 @@ impl Reservation {
 /// Runs until the future is dropped.
 pub async fn keep(swarm: &Arc<Swarm>, dht: &Dht, mut is_needed: watch::Receiver<bool>) {
     let mut reservations: Vec<Reservation> = Vec::new();
-    let mut asked: HashMap<PeerId, Instant> = HashMap::new();
+    let mut paused: HashMap<PeerId, Instant> = HashMap::new();
     loop {
         if !*is_needed.borrow_and_update() {
             reservations.clear();
@@ -62,17 +63,17 @@ pub async fn keep(swarm: &Arc<Swarm>, dht: &Dht, mut is_needed: watch::Receiver<
         for reservation in std::mem::take(&mut reservations) {
             reservations.extend(reservation.kept().await);
         }
-        asked.retain(|_, at| at.elapsed() < ASKING_PAUSE);
+        paused.retain(|_, until| *until > Instant::now());
         let is_new = |server: &Contact| {
-            !asked.contains_key(&server.peer) && reservations.iter().all(|known| known.relay.peer != server.peer)
+            !paused.contains_key(&server.peer) && reservations.iter().all(|known| known.relay.peer != server.peer)
         };
         let mut candidates = dht.remembered_servers();
         candidates.retain(is_new);
         candidates.shuffle(&mut rand::rng());
         for server in candidates.iter().take(RELAYS - reservations.len()) {
             match reserve(swarm, server).await {
-                Some(reservation) => reservations.push(reservation),
-                None => drop(asked.insert(server.peer, Instant::now())),
+                Ok(reservation) => reservations.push(reservation),
+                Err(pause) => drop(paused.insert(server.peer, Instant::now() + pause)),
             }
         }
 
@@ -87,9 +88,12 @@ pub async fn keep(swarm: &Arc<Swarm>, dht: &Dht, mut is_needed: watch::Receiver<
     }
 }
 
-/// Others must be able to dial the address of the connection.
-async fn reserve(swarm: &Arc<Swarm>, server: &Contact) -> Option<Reservation> {
-    let relay = swarm.connect(server).await?;
-    let is_usable = !relay.is_incoming && !relay.is_relayed() && ip_of(&relay.address).is_some_and(is_public);
-    if is_usable { Reservation::at(relay).await } else { None }
+/// Fails with the time after which the server may be asked again.
+async fn reserve(swarm: &Arc<Swarm>, server: &Contact) -> Result<Reservation, Duration> {
+    let relay = swarm.connect(server).await.ok_or(DIAL_PAUSE)?;
+    // Others must be able to dial the address of the connection.
+    if relay.is_incoming || relay.is_relayed() || !ip_of(&relay.address).is_some_and(is_public) {
+        return Err(REFUSAL_PAUSE);
+    }
+    Reservation::at(relay).await.ok_or(REFUSAL_PAUSE)
 }

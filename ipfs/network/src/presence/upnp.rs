@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pinfold_base::address::is_public;
 use tokio::time::timeout;
 
-/// The node renews it at least every 10 minutes. After a crash, the port stays forwarded for at most this time.
+/// The node renews it much more often. After a crash, the port stays forwarded for at most this time.
 const LEASE_SECONDS: u32 = 1800;
 const DESCRIPTION: &str = "Pinfold";
 const SEARCH_DEADLINE: Duration = Duration::from_secs(4);
@@ -41,6 +41,10 @@ impl PortMapping {
         }
         *self.0.lock() = Some(lease);
         Ok(port)
+    }
+
+    pub fn has_worked(&self) -> bool {
+        self.0.lock().is_some()
     }
 
     pub async fn end(&self) {

@@ -17,7 +17,7 @@ use super::address::Transport;
 use super::slots::Slot;
 use super::socket::{Pipe, Socket};
 use super::{Connection, Contact, Hold, Route, Swarm, Trust, identify, relay, websocket};
-use crate::wire::invalid;
+use crate::wire::{invalid, within};
 
 /// Timeout for reaching a node at any of its addresses.
 pub const DIAL_DEADLINE: Duration = Duration::from_secs(8);
@@ -81,6 +81,25 @@ impl Swarm {
         let routes = contact.addresses.iter().filter_map(Route::of);
         let attempts = routes.map(|route| self.dial(contact.peer, route, contact.trust).boxed()).collect();
         timeout(DIAL_DEADLINE, first(attempts)).await.ok()?
+    }
+
+    /// The public sockets that the configured addresses of this node stand for.
+    pub(super) async fn configured_sockets(&self) -> Vec<SocketAddr> {
+        let mut sockets = Vec::new();
+        for route in self.addresses.configured.iter().filter_map(Route::of) {
+            let resolved = timeout(DIAL_DEADLINE, self.resolver.sockets(route, self.own, Trust::OnlyPublic)).await;
+            sockets.extend(resolved.unwrap_or_default().into_iter().map(|(socket, _)| socket));
+        }
+        sockets
+    }
+
+    /// Whether this node itself answers at a socket.
+    pub(super) async fn leads_here(&self, socket: SocketAddr) -> bool {
+        let dialing = within(DIAL_DEADLINE, async {
+            let pipe = Socket::new(TcpStream::connect(socket).await?, self.traffic.clone())?.into_pipe();
+            self.handshake.run(pipe, Mode::Client).await
+        });
+        dialing.await.is_ok_and(|secured| secured.peer == self.own)
     }
 
     fn dial_lock(&self, peer: PeerId) -> Arc<tokio::sync::Mutex<()>> {

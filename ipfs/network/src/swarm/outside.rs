@@ -1,12 +1,15 @@
 //! What other nodes have shown about the way to this one, for IPv4 and for IPv6. This module does no I/O.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use pinfold_base::address::is_public;
 
 /// Number of checks in a row that must fail before a way that has worked is given up.
 const MAX_FAILURES: u32 = 3;
+
+/// Time for which a visitor proves a way that no node can be asked to try.
+const VISIT_TTL: Duration = Duration::from_secs(600);
 
 /// The answer of a node that was asked to dial back.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +61,11 @@ impl Outside {
         self.families.iter().map(|family| family.is_reachable).max().flatten()
     }
 
+    /// Most nodes have no IPv6.
+    pub fn is_cut_off_over_ipv4(&self) -> bool {
+        self.families[0].is_reachable == Some(false)
+    }
+
     /// Whether the last check has failed, although the node still counts as reachable.
     pub fn is_in_doubt(&self) -> bool {
         self.families.iter().any(|family| family.is_reachable == Some(true) && family.failures > 0)
@@ -80,6 +88,19 @@ impl Outside {
             let (same, others): (Vec<IpAddr>, Vec<IpAddr>) = of_family.partition(|ip| **ip == known);
             others.len() > same.len()
         })
+    }
+
+    /// Takes the result of a check in which the node has dialed its configured address itself. A failure proves nothing,
+    /// because many networks do not lead back into themselves.
+    pub fn checked_by_itself(&mut self, seen: &[IpAddr], has_succeeded: bool, now: Instant) {
+        for family in &mut self.families {
+            let has_visitors = family.public_visit.is_some_and(|at| now - at < VISIT_TTL);
+            family.is_reachable = (has_succeeded || has_visitors).then_some(true);
+            family.failures = 0;
+        }
+        for ip in seen {
+            self.family(*ip).seen_ip = Some(*ip);
+        }
     }
 
     /// Takes the answers of a check that has begun at `started`.
@@ -156,6 +177,7 @@ mod tests {
         assert!(outside.has_moved(&ips(["11.1.0.3", "11.1.0.3", "2a00::1"])));
         check(&mut outside, "11.1.0.3:4001", &[false], "");
         assert_eq!(state(&outside), (Some(true), vec!["[2a00::1]:4001".to_owned()]));
+        assert!(outside.is_cut_off_over_ipv4());
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub struct Addresses {
     pub listening: Vec<SocketAddr>,
     /// Why a port is not open.
     pub problem: Option<String>,
-    configured: Vec<Multiaddr>,
+    pub(super) configured: Vec<Multiaddr>,
     interfaces: Mutex<Option<(Instant, Vec<Multiaddr>)>>,
     pub(crate) outside: Mutex<Outside>,
     /// The address from which this node seems to come. Nobody has checked that it leads back.
@@ -152,6 +152,11 @@ impl Addresses {
     /// Whether it is certain that strangers cannot connect to the node's own port.
     pub fn is_cut_off(&self) -> bool {
         self.listening.is_empty() || self.is_reachable() == Some(false)
+    }
+
+    /// Whether a router or relays would let more strangers connect.
+    pub(crate) fn needs_help(&self) -> bool {
+        self.is_cut_off() || self.outside.lock().is_cut_off_over_ipv4()
     }
 
     fn of_interfaces(&self) -> Vec<Multiaddr> {

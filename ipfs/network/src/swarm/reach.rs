@@ -66,6 +66,15 @@ fn are_public(nodes: &[Arc<Connection>]) -> impl Iterator<Item = &Arc<Connection
 
 /// Asks some of the nodes to dial back, and records the result in the addresses of the swarm.
 pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) {
+    // Others dial back only the address from which a node comes. A load balancer has another one.
+    let configured = swarm.configured_sockets().await;
+    let seen = if configured.is_empty() { Vec::new() } else { observed_ips(nodes).await };
+    if !seen.is_empty() && configured.iter().all(|socket| !seen.contains(&socket.ip())) {
+        let dials: Vec<_> = configured.iter().map(|socket| swarm.leads_here(*socket)).collect();
+        let has_succeeded = futures::future::join_all(dials).await.contains(&true);
+        return swarm.addresses.outside.lock().checked_by_itself(&seen, has_succeeded, Instant::now());
+    }
+
     let started = Instant::now();
     // A node dials back only over the family by which it is connected.
     let (over_ipv4, over_ipv6): (Vec<_>, Vec<_>) =
@@ -84,9 +93,13 @@ pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) {
 
 /// Whether the nodes see this one at another address than at the last check. This costs them much less than a check.
 pub(crate) async fn has_moved(swarm: &Swarm, nodes: &[Arc<Connection>]) -> bool {
-    let questions: Vec<_> = are_public(nodes).take(WITNESSES).map(|node| observed_ip(node)).collect();
-    let seen: Vec<IpAddr> = futures::future::join_all(questions).await.into_iter().flatten().collect();
+    let seen = observed_ips(nodes).await;
     swarm.addresses.outside.lock().has_moved(&seen)
+}
+
+async fn observed_ips(nodes: &[Arc<Connection>]) -> Vec<IpAddr> {
+    let questions: Vec<_> = are_public(nodes).take(WITNESSES).map(|node| observed_ip(node)).collect();
+    futures::future::join_all(questions).await.into_iter().flatten().collect()
 }
 
 async fn request_dial_back(swarm: &Swarm, node: &Connection) -> io::Result<DialBack> {
