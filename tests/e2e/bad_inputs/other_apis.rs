@@ -162,7 +162,7 @@ fn bad_pins() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("an invalid origin", with("origins", json!(["nope"])), "origins: "),
         ("an origin without a peer", with("origins", json!(["/ip4/1.2.3.4/tcp/4001"])), "origins: "),
         ("an origin twice", with("origins", json!([origin, origin])), "origins: an address is given twice"),
-        ("21 origins", with("origins", json!(vec![&origin; 21])), "origins: 21 given"),
+        ("501 origins", with("origins", json!(vec![&origin; 501])), "origins: 501 given"),
     ]
 }
 
