@@ -21,7 +21,11 @@ fn encode(key: &Keypair) -> Result<Vec<u8>> {
 }
 
 pub fn decode(bytes: &[u8]) -> Result<Keypair> {
-    let invalid = || Error::invalid("this is no private key as `ipfs key export` writes it by default");
+    let invalid = || {
+        Error::invalid(
+            "this is no private key as `ipfs key export` writes it by default, or an RSA key above 4,096 bits",
+        )
+    };
     if bytes.len() > MAX_BYTES {
         return Err(invalid());
     }
