@@ -179,18 +179,18 @@ impl Operations {
             }
         };
 
-        Ok(ChangedPin { reply: self.pin_again(pin, user.requester()).await?, warning })
+        Ok(ChangedPin { reply: self.pin_again(user, pin).await?, warning })
     }
 
-    /// Quotas apply only if the requester is not an administrator.
-    async fn pin_again(&self, revived: types::Pin, requester: Option<types::Requester>) -> Result<PinReply> {
+    /// Quotas apply only if the user is not an administrator.
+    async fn pin_again(&self, user: &User, revived: types::Pin) -> Result<PinReply> {
         let pin = Pin::try_from(revived)?;
         let request = PinRequest {
             max_depth: pin.max_depth,
             options: pin.options.clone(),
             // These peers probably still have the blocks.
             user_allocations: pin.allocations.clone(),
-            requester,
+            requester: user.requester(),
             is_undo: true,
             ..PinRequest::new(pin.cid)
         };
@@ -210,13 +210,14 @@ impl Operations {
             }
             purged => purged?,
         };
-        let of_others = match user.viewer().tenant() {
-            None => self.removals(user, Selection::Cid(cid.to_bytes()), None).await.unwrap_or_default().removals,
-            Some(_) => Vec::new(),
+        if user.viewer().tenant().is_some() {
+            return Ok(ChangedPin { reply, warning: String::new() });
+        }
+        let warning = match self.removals(user, Selection::Cid(cid.to_bytes()), None).await {
+            Ok(left) if left.removals.iter().all(|removal| removal.purged) => "",
+            Ok(_) => "the content is not deleted yet, because other users can still restore it",
+            Err(_) => "it is unknown whether other users can still restore the content; see `ctl pin ls --removed`",
         };
-        let stays = of_others.iter().any(|removal| !removal.purged);
-        let warning =
-            if stays { "the content is not deleted yet, because other users can still restore it" } else { "" };
         Ok(ChangedPin { reply, warning: warning.to_owned() })
     }
 
