@@ -276,3 +276,47 @@ async fn the_purge_of_a_removed_pin_never_pins_it_again() {
     assert!(must(&cluster, "bob", &["pin", "ls", "--removed"]).await.contains("PURGED"));
     assert!(!cluster.logs().contains("operation=\"restore\""));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_creates_and_revokes_a_token_on_the_web_page() {
+    let cluster = start(1).await;
+    make_tenants(&cluster).await;
+    let session = send(&cluster, BOB, "POST /token").await.json()["token"].take();
+    let cookie = format!("pinfold_visit=1; pinfold_session={}", session.as_str().unwrap());
+    let api = &cluster.peer(0).api;
+    let page = async || Request::line("GET /ui/access").header("Cookie", &cookie).send(api).await.unwrap().text();
+    let after = |text: &str, start: &str| {
+        text.split_once(start).unwrap_or_else(|| panic!("{text}")).1.split('"').next().unwrap().to_owned()
+    };
+    let form_token = after(&page().await, "name=\"token\" value=\"");
+    let submit = async |path: &str, fields: &str| {
+        let request = Request::new("POST", path).header("Cookie", &cookie);
+        request
+            .body("application/x-www-form-urlencoded", format!("token={form_token}&{fields}"))
+            .send(api)
+            .await
+            .unwrap()
+    };
+
+    assert_eq!(submit("/ui/access/tokens", "name=x&role=pin&days=30&owner=eve").await.status, 403);
+    let secret = after(&submit("/ui/access/tokens", "name=laptop&role=pin&days=30").await.text(), "data-copy=\"");
+    let status = async |line: &str| send(&cluster, &format!("Bearer {secret}"), line).await.status;
+    assert_eq!([status("GET /names").await, status("GET /peers").await], [200, 403]);
+    let revoke = format!("/ui/access/tokens/{}/revoke", secret.split('_').nth(1).unwrap());
+    assert!(page().await.contains(&revoke));
+    assert_eq!(submit(&revoke, "confirm=yes").await.status, 303);
+    assert_eq!(status("GET /names").await, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_does_not_wait_for_the_copies_of_another_user() {
+    let cluster = start(3).await;
+    let cid = add(&cluster, EVE, "no-pin=true", b"a page").await;
+    let connector = cluster.peer(2).service(pinfold_common::tls::ServiceKind::Connector).unwrap();
+    connector.stop().await;
+    let pinned = send(&cluster, EVE, &format!("POST /pins/{cid}?replication-min=3&replication-max=3")).await;
+    assert_eq!(pinned.status, 200, "{}", pinned.text());
+    must(&cluster, "bob", &["publish", "--replication", "1", "blog", &cid]).await;
+    let name = send(&cluster, BOB, "GET /names/blog").await.json();
+    assert_eq!(name["cid"], cid, "{name}");
+}

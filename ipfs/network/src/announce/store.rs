@@ -328,6 +328,7 @@ mod tests {
         let mut expected = [new, shared];
         expected.sort_by_key(position_of_block);
         assert_eq!((store.slot().await.unwrap(), due(&store).await), (7, expected.to_vec()));
+        assert_eq!([store.overdue(NOW - 1).await.unwrap(), store.overdue(NOW).await.unwrap()], [0, 2]);
         store.close().await;
         assert!(!Store::open(&path, Strategy::Roots).await.unwrap().has_due().await.unwrap());
     }
