@@ -22,7 +22,10 @@ fn publicity(name: &str, network: &NetworkState) -> Option<Finding> {
     }
     let audience = if network.private_swarm { "its private swarm" } else { "the IPFS network" };
     let mut reach = String::new();
-    if network.reachable == Some(true) && !network.public_addresses.is_empty() && !is_hard_to_find(network) {
+    if network.only_self_checked {
+        let addresses = list(&network.public_addresses);
+        reach += &format!(" It reaches itself at {addresses}; no other node can be asked to try that from outside.");
+    } else if network.reachable == Some(true) && !network.public_addresses.is_empty() && !is_hard_to_find(network) {
         reach += &format!(" It can be reached from outside at {}.", list(&network.public_addresses));
         if !network.relay_addresses.is_empty() {
             reach += " Over IPv4, it can be reached only through relays.";

@@ -81,6 +81,7 @@ pub fn state(network: &Network) -> NetworkState {
         listening: addresses.listening.iter().map(ToString::to_string).collect(),
         public_addresses: addresses.public().iter().map(ToString::to_string).collect(),
         reachable: addresses.is_reachable(),
+        only_self_checked: addresses.is_only_self_checked(),
         dht_servers: network.known_servers() as u64,
         private_swarm: network.config().swarm_key.is_some(),
         relay_addresses: addresses.relayed().iter().map(ToString::to_string).collect(),

@@ -315,7 +315,7 @@ impl EmbeddedNode {
             None => Audience::Cluster,
             Some(own) if own.is_cut_off() && own.relayed().is_empty() => Audience::CutOff,
             Some(own) if own.is_cut_off() => Audience::ByRelay,
-            Some(own) if own.is_reachable().is_none() => Audience::Everybody,
+            Some(own) if own.is_reachable().is_none() || own.is_only_self_checked() => Audience::Everybody,
             Some(own) if own.mapped_port().is_some() => Audience::ByUpnp,
             Some(_) => Audience::Reachable,
         };

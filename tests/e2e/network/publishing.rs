@@ -153,5 +153,6 @@ async fn doctor_judges_the_announced_address_and_not_the_one_that_others_see() {
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut visitor, &mut peer).await });
         }
     });
-    says(&format!("can be reached from outside at /ip4/{balancer}/tcp/14001")).await;
+    says(&format!("reaches itself at /ip4/{balancer}/tcp/14001")).await;
+    assert!(!cluster.run_ctl(0, &["doctor"]).await.1.contains("can be reached from outside"));
 }

@@ -24,6 +24,8 @@ pub struct Outside {
     families: [Family; 2],
     /// When a node last connected from a private address, which may be that of a proxy.
     private_visit: Option<Instant>,
+    /// The only evidence is that the node has reached itself.
+    is_only_self_checked: bool,
 }
 
 #[derive(Default)]
@@ -61,6 +63,10 @@ impl Outside {
         self.families.iter().map(|family| family.is_reachable).max().flatten()
     }
 
+    pub fn is_only_self_checked(&self) -> bool {
+        self.is_only_self_checked && self.is_reachable() == Some(true)
+    }
+
     /// Most nodes have no IPv6.
     pub fn is_cut_off_over_ipv4(&self) -> bool {
         self.families[0].is_reachable == Some(false)
@@ -76,6 +82,7 @@ impl Outside {
             self.private_visit = Some(now);
             return;
         }
+        self.is_only_self_checked = false;
         let family = self.family(from);
         family.public_visit = Some(now);
         family.is_reachable = Some(true);
@@ -93,8 +100,10 @@ impl Outside {
     /// Takes the result of a check in which the node has dialed its configured address itself. A failure proves nothing,
     /// because many networks do not lead back into themselves.
     pub fn checked_by_itself(&mut self, seen: &[IpAddr], has_succeeded: bool, now: Instant) {
+        self.is_only_self_checked = has_succeeded;
         for family in &mut self.families {
             let has_visitors = family.public_visit.is_some_and(|at| now - at < VISIT_TTL);
+            self.is_only_self_checked &= !has_visitors;
             family.is_reachable = (has_succeeded || has_visitors).then_some(true);
             family.failures = 0;
         }
@@ -118,6 +127,7 @@ impl Outside {
             let has_public_visit = family.public_visit >= Some(started);
             let is_proxied = has_private_visit && 2 * successes > own.len();
             if is_proxied || (has_public_visit && successes > 0) {
+                self.is_only_self_checked = false;
                 family.socket = Some(seen);
                 family.is_reachable = Some(true);
                 family.failures = 0;

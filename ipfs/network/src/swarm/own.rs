@@ -149,6 +149,11 @@ impl Addresses {
         self.outside.lock().is_reachable()
     }
 
+    /// Whether the only evidence is that the node has reached itself.
+    pub fn is_only_self_checked(&self) -> bool {
+        self.outside.lock().is_only_self_checked()
+    }
+
     /// Whether it is certain that strangers cannot connect to the node's own port.
     pub fn is_cut_off(&self) -> bool {
         self.listening.is_empty() || self.is_reachable() == Some(false)
