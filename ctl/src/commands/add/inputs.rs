@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use pinfold_common::error::root_cause;
 use pinfold_common::http_client;
+use pinfold_common::query::{Plus, unescape_bytes};
 use tokio::runtime::Handle;
 
 use super::arguments::Add;
@@ -65,8 +66,16 @@ fn input(path: &Path, recursive: bool, stdin_name: Option<&str>) -> Outcome<Inpu
 fn input_of_url(text: &str) -> Outcome<Input> {
     let url: reqwest::Url = text.parse().map_err(|error| Failure::local(format!("adding {text}"), error))?;
     let last = url.path_segments().and_then(|mut parts| parts.rfind(|part| !part.is_empty()));
-    let name = last.or_else(|| url.host_str()).unwrap_or("url").to_owned();
+    let name = file_name(last.or_else(|| url.host_str()).unwrap_or("url"));
     Ok(Input::Url { url, name })
+}
+
+/// Unescapes a segment of a URL, unless the result cannot be the name of a file.
+fn file_name(segment: &str) -> String {
+    match unescape_bytes(segment.as_bytes(), Plus::IsPlus).and_then(|name| String::from_utf8(name).ok()) {
+        Some(name) if !name.contains(['/', '\0']) => name,
+        Some(_) | None => segment.to_owned(),
+    }
 }
 
 /// The total size of the inputs in bytes. `None` if they include a pipe or a URL, whose size is unknown.
@@ -134,6 +143,10 @@ mod tests {
         assert_eq!(name("https://example.org/a/b.txt?x=1#y").as_deref(), Some("b.txt"));
         assert_eq!(name("http://example.org/a/").as_deref(), Some("a"));
         assert_eq!(name("http://example.org").as_deref(), Some("example.org"));
+        assert_eq!(name("http://example.org/a%20b+%C3%A9.txt").as_deref(), Some("a b+é.txt"));
+        for no_file_name in ["a%2Fb", "a%00", "%ff", "100%"] {
+            assert_eq!(name(&format!("http://example.org/{no_file_name}")).as_deref(), Some(no_file_name));
+        }
         assert_eq!(name("http://"), None);
         assert_eq!(name("ftp://example.org/x"), None);
     }
