@@ -5,6 +5,20 @@ use serde::de::IgnoredAny;
 /// Number of bytes from which the media type of a file is determined.
 pub const SNIFF_BYTES: usize = 4096;
 
+const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+/// Beginnings of files that the library `infer` does not know.
+const SIGNATURES: [(&[u8], &str); 9] = [
+    (b"#EXTM3U", "application/vnd.apple.mpegurl"),
+    (b"glTF\x01\0\0\0", "model/gltf-binary"),
+    (b"glTF\x02\0\0\0", "model/gltf-binary"),
+    (b"WEBVTT\n", "text/vtt"),
+    (b"WEBVTT\r", "text/vtt"),
+    (b"WEBVTT ", "text/vtt"),
+    (b"WEBVTT\t", "text/vtt"),
+    (b"\xff\xfe", "text/plain; charset=utf-16le"),
+    (b"\xfe\xff", "text/plain; charset=utf-16be"),
+];
+
 /// Determines the media type from the extension of a file name.
 pub fn by_name(name: &str) -> Option<String> {
     let (_, extension) = name.rsplit_once('.')?;
@@ -19,6 +33,10 @@ pub fn by_name(name: &str) -> Option<String> {
 /// Determines the media type from the first bytes of a file. `is_whole` says whether these bytes are the whole file.
 pub fn by_content(start: &[u8], is_whole: bool) -> &'static str {
     let start = start.get(..SNIFF_BYTES).unwrap_or(start);
+    let start = start.strip_prefix(UTF8_MARK).unwrap_or(start);
+    if let Some((_, media_type)) = SIGNATURES.iter().find(|(signature, _)| start.starts_with(signature)) {
+        return media_type;
+    }
     if let Some(kind) = infer::get(start) {
         return match kind.mime_type() {
             "text/xml" if is_svg(start) => "image/svg+xml",
@@ -86,6 +104,25 @@ mod tests {
         assert_eq!(by_content(b"\x89PNG\r\n\x1a\n...", false), "image/png");
         assert_eq!(by_content(b"\x00\x01\x02", true), "application/octet-stream");
         assert_eq!(by_content("é".as_bytes().split_at(1).0, false), "text/plain; charset=utf-8");
+    }
+
+    /// The types are those that Kubo 0.40.1 sends.
+    #[test]
+    fn content_has_the_same_type_as_in_kubo() {
+        let cases: [(&[u8], &str); 9] = [
+            (b"\xef\xbb\xbf<!DOCTYPE html><p>x", "text/html"),
+            (b"\xef\xbb\xbf<?xml version=\"1.0\"?><a/>", "text/xml; charset=utf-8"),
+            (b"\xef\xbb\xbfhello", "text/plain; charset=utf-8"),
+            (b"\xff\xfeh\0i\0", "text/plain; charset=utf-16le"),
+            (b"\xfe\xff\0h\0i", "text/plain; charset=utf-16be"),
+            (b"#EXTM3U\n#EXT-X-VERSION:3\n", "application/vnd.apple.mpegurl"),
+            (b"glTF\x02\0\0\0\x10\0\0\0", "model/gltf-binary"),
+            (b"WEBVTT\n\n00:00.000 --> 00:01.000\nhi", "text/vtt"),
+            (b"glTF is a format", "text/plain; charset=utf-8"),
+        ];
+        for (start, media_type) in cases {
+            assert_eq!(by_content(start, true), media_type, "{}", start.escape_ascii());
+        }
     }
 
     #[test]
