@@ -62,8 +62,9 @@ impl UnixFsKind {
 /// CIDs.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct UnixFs {
-    #[prost(int32, required, tag = "1")]
-    pub kind: i32,
+    /// The field is required, but the decoder would read a missing one as 0.
+    #[prost(int32, optional, tag = "1")]
+    pub kind: Option<i32>,
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub data: Option<Bytes>,
     #[prost(uint64, optional, tag = "3")]
@@ -92,7 +93,7 @@ pub struct UnixTime {
 
 impl UnixFs {
     pub fn new(kind: UnixFsKind) -> UnixFs {
-        UnixFs { kind: kind.number(), ..UnixFs::default() }
+        UnixFs { kind: Some(kind.number()), ..UnixFs::default() }
     }
 
     pub fn with(self, attributes: Attributes) -> UnixFs {

@@ -97,7 +97,7 @@ impl Entity {
         };
 
         let attributes = attributes(&unixfs);
-        let kind = match UnixFsKind::from_number(unixfs.kind) {
+        let kind = match unixfs.kind.and_then(UnixFsKind::from_number) {
             Some(UnixFsKind::File | UnixFsKind::Raw) => {
                 if unixfs.block_sizes.len() != links.len() {
                     let reason = format!("the node has {} links, but {} sizes", links.len(), unixfs.block_sizes.len());
@@ -124,4 +124,18 @@ fn attributes(unixfs: &UnixFs) -> Attributes {
         .as_ref()
         .map(|time| Mtime { seconds: time.seconds, nanoseconds: time.nanoseconds.unwrap_or_default() });
     Attributes { mode: unixfs.mode, mtime }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_without_a_type_is_no_file() {
+        let cid = pinfold_base::ids::parse_cid("bafybeiaqfni3s5s2k2r6rgpxz4hohdsskh44ka5tk6ztbjerqpvxwfkwaq").unwrap();
+        let kind = |data: &'static [u8]| Entity::decode(&cid, &Bytes::from_static(data)).unwrap().kind;
+        assert!(matches!(kind(b"\x0a\x00"), EntityKind::Other(_)));
+        assert!(matches!(kind(b"\x0a\x03\x12\x01x"), EntityKind::Other(_)));
+        assert!(matches!(kind(b"\x0a\x02\x08\x00"), EntityKind::File(_)), "the type 0 is a raw file");
+    }
 }
