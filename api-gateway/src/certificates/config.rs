@@ -62,7 +62,7 @@ impl AcmeConfig {
     }
 }
 
-/// Returns a domain in lower case. Fails if a certificate authority cannot check it.
+/// Returns the canonical form of a domain. Fails if a certificate authority cannot check it.
 fn checked(domain: &str) -> Result<String> {
     let invalid = |what: &str| Error::invalid(format!("{DOMAINS}: {domain:?} {what}"));
     if domain.starts_with("*.") {
@@ -71,11 +71,12 @@ fn checked(domain: &str) -> Result<String> {
              ssl_cert_file and ssl_key_file of the port",
         ));
     }
+    let domain = pinfold_common::domain::canonical(domain);
     let is_address = domain.parse::<std::net::IpAddr>().is_ok();
-    if is_address || domain.ends_with('.') || DnsName::try_from(domain).is_err() {
+    if is_address || DnsName::try_from(domain.as_str()).is_err() {
         return Err(invalid("is not a domain such as gateway.example.com"));
     }
-    Ok(domain.to_ascii_lowercase())
+    Ok(domain)
 }
 
 /// Returns the addresses of the ports that use the automatic certificate. Fails if there is no such port, because the

@@ -8,14 +8,13 @@ use pinfold_proto::types::{Name, NameVersion, Requester};
 
 use crate::ids::{parse_peer_id, peer_id_base36, shorten};
 use crate::pin_owner::{PART_SUFFIX, of_name};
-use crate::{Error, Result, content_address};
+use crate::{Error, Result, content_address, domain};
 
 pub use crate::pin_owner::{holding_name, payer};
 pub use follow::{NamesView, follow};
 
 /// Maximum length of a name, which is that of a DNS label.
 pub const MAX_NAME_BYTES: usize = 63;
-const MAX_DOMAIN_BYTES: usize = 253;
 const MAX_FOLLOWED_BYTES: usize = 512;
 
 fn is_label(text: &str) -> bool {
@@ -36,16 +35,6 @@ pub fn check_name(name: &str) -> Result<()> {
     Err(Error::invalid(format!("the name {:?} {why}", shorten(name))))
 }
 
-/// Returns a domain in lower case and without a final dot.
-pub fn parse_domain(text: &str) -> Result<String> {
-    let domain = text.trim().trim_end_matches('.').to_ascii_lowercase();
-    let has_top = domain.rsplit_once('.').is_some_and(|(_, top)| top.parse::<u32>().is_err());
-    if has_top && domain.len() <= MAX_DOMAIN_BYTES && domain.split('.').all(is_label) {
-        return Ok(domain);
-    }
-    Err(Error::invalid(format!("{:?} is not a domain such as www.example.com", shorten(text))))
-}
-
 /// Parses what a name is to follow: an IPNS key or a domain, alone or in any kind of address. Returns `/ipns/…`.
 pub fn parse_followed(text: &str) -> Result<String> {
     let text = text.trim();
@@ -53,7 +42,7 @@ pub fn parse_followed(text: &str) -> Result<String> {
     let invalid = |why: &str| Error::invalid(format!("{:?} {why}; {help}", shorten(text)));
 
     let is_bare_key = parse_peer_id(text).is_ok() && !text.starts_with("Qm");
-    let is_bare = is_bare_key || parse_domain(text).is_ok();
+    let is_bare = is_bare_key || domain::parse(text).is_ok();
     let path = match content_address::to_path(text) {
         Ok(path) if path.starts_with("/ipns/") => Some(path),
         Ok(_) | Err(_) => is_bare.then(|| format!("/ipns/{text}")),
@@ -66,7 +55,7 @@ pub fn parse_followed(text: &str) -> Result<String> {
     let first = segments.next().unwrap_or_default();
     let root = match parse_peer_id(first) {
         Ok(key) => peer_id_base36(&key),
-        Err(_) => parse_domain(first).map_err(|_| invalid("has neither a key nor a domain"))?,
+        Err(_) => domain::parse(first).map_err(|_| invalid("has neither a key nor a domain"))?,
     };
     Ok(segments.fold(format!("/ipns/{root}"), |path, segment| format!("{path}/{segment}")))
 }

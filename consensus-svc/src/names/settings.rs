@@ -2,10 +2,10 @@
 
 use pinfold_common::factors::Factors;
 use pinfold_common::ids::{cid_from_bytes, optional_cid, peer_from_bytes};
-use pinfold_common::names::{current, key, parse_domain, parse_followed, text};
+use pinfold_common::names::{current, key, parse_followed, text};
 use pinfold_common::pin::MAX_USER_BYTES;
 use pinfold_common::pin_filter::Condition;
-use pinfold_common::{Code, Error, Result};
+use pinfold_common::{Code, Error, Result, domain};
 use pinfold_proto::types::{ConfigureName, Following, Name, Requester};
 use prost::Message as _;
 
@@ -63,11 +63,11 @@ pub fn configure(
     name.replication_factor_max = request.replication_factor_max.unwrap_or(name.replication_factor_max);
 
     for domain in &request.remove_domains {
-        let domain = parse_domain(domain)?;
+        let domain = domain::parse(domain)?;
         name.domains.retain(|own| *own != domain);
     }
     for domain in &request.add_domains {
-        name.domains.push(parse_domain(domain)?);
+        name.domains.push(domain::parse(domain)?);
     }
     name.domains.sort();
     name.domains.dedup();
@@ -203,7 +203,7 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
     if !name.key.is_empty() && key::id(&name.key)? != peer_from_bytes(&name.id)? {
         return Err(Error::invalid(format!("the name {} has the key of another one", name.name)));
     }
-    if let Some(domain) = name.domains.iter().find(|domain| parse_domain(domain).as_ref() != Ok(domain)) {
+    if let Some(domain) = name.domains.iter().find(|domain| domain::parse(domain).as_ref() != Ok(domain)) {
         return Err(Error::invalid(format!("{domain:?} is no domain in lower case")));
     }
     check(&name, others)?;

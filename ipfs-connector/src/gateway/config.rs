@@ -8,6 +8,7 @@ use ipfs_node::Reach;
 use multiaddr::Multiaddr;
 use pinfold_common::config::File;
 use pinfold_common::content_address::Content;
+use pinfold_common::domain::canonical;
 use pinfold_common::optional_port::{IPFS_GATEWAY, OptionalPort};
 use pinfold_common::{Error, Result};
 use pinfold_http::HttpConfig;
@@ -53,7 +54,7 @@ impl GatewayConfig {
         let options = Options {
             has_tls: http.tls.is_some(),
             headers: http.headers.clone(),
-            subdomain_hosts,
+            subdomain_hosts: subdomain_hosts.iter().map(|host| canonical(host)).collect(),
             denylists: denylists(file)?,
             sites: sites(file)?,
             announced: gateway.announced,
@@ -71,7 +72,7 @@ fn sites(file: &File) -> Result<BTreeMap<String, String>> {
     let mut sites = BTreeMap::new();
     for (domain, text) in file.map("ipfs.gateway.sites")? {
         if text == BY_DNS {
-            sites.insert(domain.to_ascii_lowercase(), text);
+            sites.insert(canonical(&domain), text);
             continue;
         }
         let content = match Content::parse(&text) {
@@ -85,7 +86,7 @@ fn sites(file: &File) -> Result<BTreeMap<String, String>> {
                 return Err(Error::invalid(what));
             }
         };
-        sites.insert(domain.to_ascii_lowercase(), content);
+        sites.insert(canonical(&domain), content);
     }
     Ok(sites)
 }

@@ -3,10 +3,10 @@
 //! This module does no I/O.
 
 use bstr::{BString, ByteSlice as _};
-use pinfold_base::Cid;
 use pinfold_base::content_address::name_of_label;
 use pinfold_base::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
 use pinfold_base::query::{Plus, Query, unescape, unescape_bytes};
+use pinfold_base::{Cid, domain};
 
 use super::escape::{url_component, url_path};
 
@@ -205,6 +205,9 @@ pub fn route(target: &Target<'_>, gateways: &[String]) -> Route {
         return invalid(&path, &error.message);
     }
 
+    let is_domain = namespace == Namespace::Ipns && root.contains('.');
+    let root = if is_domain { domain::canonical(&root) } else { root };
+
     let segments: Vec<BString> = segments.collect();
     let is_gateway = gateways.iter().any(|gateway| is_host(target.host, gateway));
     let resource = Resource { namespace, root, segments, has_slash, mount: Mount::Path };
@@ -304,6 +307,12 @@ pub fn without_port(host: &str) -> &str {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         Some(_) | None => host,
     }
+}
+
+/// `example.org.:8080` is the same host as `example.org:8080`.
+pub fn without_final_dot(host: &str) -> String {
+    let (name, port) = host.split_at(without_port(host).len());
+    format!("{}{port}", name.trim_end_matches('.'))
 }
 
 /// The parts of a host such as `<label>.ipfs.localhost:8080`.
@@ -486,6 +495,9 @@ mod tests {
         assert_eq!(redirect("127.0.0.1", &format!("/ipns/{PEER}/a/")), format!("/ipns/{PEER_36}/a/"));
         assert_eq!(redirect("localhost", &format!("/ipns/{PEER}")), format!("http://{PEER_36}.ipns.localhost/"));
         assert_eq!(redirect("localhost", "/ipns/en.my-site.org/w/"), "http://en-my--site-org.ipns.localhost/w/");
+        assert_eq!(redirect("localhost", "/ipns/My_Site.org./"), "http://my_site-org.ipns.localhost/");
+        assert_eq!(resource("127.0.0.1", "/ipns/b%C3%BCcher.example.").root, "xn--bcher-kva.example");
+        assert_eq!(["a.org.:80", "a.org.", "[::1]:80"].map(without_final_dot), ["a.org:80", "a.org", "[::1]:80"]);
         for host in ["en-my--site-org.ipns.localhost", "en.my-site.org.ipns.localhost"] {
             assert_eq!(resource(host, "/").root, "en.my-site.org");
         }

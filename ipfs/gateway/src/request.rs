@@ -6,7 +6,7 @@ use pinfold_base::ids::parse_cid;
 use pinfold_base::query::Query;
 use pinfold_base::shutdown::Shutdown;
 
-use super::address::{HostKind, Namespace, Resource, Route, Target, Trust, route, without_port};
+use super::address::{HostKind, Namespace, Resource, Route, Target, Trust, route, without_final_dot, without_port};
 use super::call::{Call, filename, header, redirect};
 use super::etag::Freshness;
 use super::format::{Format, content_location, negotiate};
@@ -18,7 +18,7 @@ use crate::Search;
 pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Result<Reply, Failure> {
     let path = head.uri.path();
     let query = head.uri.query();
-    let host = host(head);
+    let host = &without_final_dot(host(head));
     let host_kind = if shared.names.is_site(&without_port(host).to_ascii_lowercase()) {
         HostKind::Website
     } else {

@@ -6,6 +6,7 @@ pub mod backoff;
 pub mod byte_rate;
 pub mod content_address;
 pub mod disk;
+pub mod domain;
 pub mod error;
 pub mod files;
 #[cfg(feature = "grpc")]

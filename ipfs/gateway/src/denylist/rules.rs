@@ -251,7 +251,7 @@ fn subject(namespace: Namespace, root: &str) -> Option<Subject> {
         Namespace::Ipfs => None,
         Namespace::Ipns => Some(match parse_peer_id(root) {
             Ok(peer) => Subject::Multihash(peer.to_bytes().into()),
-            Err(_) => Subject::Name(root.to_ascii_lowercase()),
+            Err(_) => Subject::Name(pinfold_base::domain::canonical(root)),
         }),
     }
 }

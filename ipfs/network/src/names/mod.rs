@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_resolver::TokioResolver;
-use hickory_resolver::proto::rr::RData;
+use hickory_resolver::proto::rr::{Name as DnsName, RData};
 use http::StatusCode;
 use moka::sync::Cache;
 use parking_lot::RwLock;
 use pinfold_base::content_address::Content;
 use pinfold_base::ids::{parse_cid, parse_peer_id, peer_id_base36, shorten};
 use pinfold_base::time::Timestamp;
-use pinfold_base::{Cid, PeerId};
+use pinfold_base::{Cid, PeerId, domain};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -107,7 +107,7 @@ impl Names {
         *self.own.write() = own;
     }
 
-    /// Whether this domain, in lower case, is that of a website.
+    /// Whether this domain, in its canonical form, is that of a website.
     pub fn is_site(&self, domain: &str) -> bool {
         self.sites.contains_key(domain) || (domain.contains('.') && self.own.read().contains_key(domain))
     }
@@ -121,7 +121,7 @@ impl Names {
             let key = key_of(&name);
             let spelling = match &key {
                 Some(key) => peer_id_base36(key),
-                None => name.to_ascii_lowercase(),
+                None => domain::canonical(&name),
             };
             if let Some(cid) = self.own.read().get(&spelling).copied() {
                 return Ok(Named { cid, path, ttl, signer });
@@ -133,7 +133,7 @@ impl Names {
                     signer = signer.or(Some((key, record.sequence)));
                     (record.value.clone(), Some(record.max_age(Timestamp::now())))
                 }
-                None => self.domain(&name).await?,
+                None => self.domain(&spelling).await?,
             };
             ttl = [ttl, value_ttl].into_iter().flatten().min();
 
@@ -199,10 +199,9 @@ impl Names {
         self.cache.as_ref()?.get(key).filter(|cached| cached.expires_at > Instant::now()).map(|cached| cached.answer)
     }
 
-    /// The content path of a domain.
+    /// The content path of a domain in its canonical form.
     async fn domain(&self, name: &str) -> Result<(String, Option<Duration>), Failure> {
-        let name = name.to_ascii_lowercase();
-        if let Some(value) = self.sites.get(&name)
+        if let Some(value) = self.sites.get(name)
             && value != BY_DNS
         {
             return Ok((value.clone(), None));
@@ -213,7 +212,9 @@ impl Names {
             return Err(not_found("neither a key nor a domain"));
         }
         let dns = self.dns.as_ref().ok_or_else(|| not_found("DNS is not available"))?;
-        let lookup = timeout(DNS_DEADLINE, dns.txt_lookup(format!("_dnslink.{name}.")));
+        // The other parsers of the library refuse underscores within a label.
+        let record = DnsName::from_ascii(format!("_dnslink.{name}."));
+        let lookup = timeout(DNS_DEADLINE, dns.txt_lookup(record.map_err(|_| not_found("not a domain"))?));
         let answer = match lookup.await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) if error.is_no_records_found() => return Err(not_found("the domain has no DNSLink record")),
