@@ -6,7 +6,7 @@ use pinfold_tests::sources::{code, module_docs, root, rust_files};
 const SERVICES: [&str; 4] = ["consensus-svc", "monitor-svc", "ipfs-connector", "api-gateway"];
 
 /// The libraries that know nothing of the cluster, each with those that it may use.
-const FOUNDATIONS: [(&str, &[&str]); 8] = [
+const FOUNDATIONS: [(&str, &[&str]); 9] = [
     ("lib/allocator", &[]),
     ("lib/base", &[]),
     ("lib/sqlite", &[]),
@@ -14,7 +14,8 @@ const FOUNDATIONS: [(&str, &[&str]); 8] = [
     ("ipfs/blockstore", &["lib/base", "lib/sqlite", "ipfs/unixfs"]),
     ("ipfs/network", &["lib/base", "lib/sqlite", "ipfs/unixfs"]),
     ("ipfs/node", &["lib/base", "ipfs/unixfs", "ipfs/blockstore", "ipfs/network"]),
-    ("ipfs/gateway", &["lib/base", "ipfs/unixfs", "ipfs/network"]),
+    ("ipfs/site", &["lib/base", "ipfs/unixfs"]),
+    ("ipfs/gateway", &["lib/base", "ipfs/unixfs", "ipfs/network", "ipfs/site"]),
 ];
 
 /// The folders of all crates that are part of a program, except for `proto`.
@@ -60,7 +61,7 @@ const PURE: [&str; 38] = [
     "ipfs-connector/src/network/choice",
     "ipfs/gateway/src/pages",
     "ipfs/gateway/src/range",
-    "ipfs/gateway/src/redirects",
+    "ipfs/site/src/redirects",
     "ipfs/unixfs/src/",
     "components/http/src/framing",
     "components/http/src/browser",
@@ -109,7 +110,7 @@ fn crates_depend_in_one_direction() {
             "ipfs-connector",
             with(&["components/transfer", "ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"]),
         ),
-        ("api-gateway", with(&["components/backup", "components/transfer"])),
+        ("api-gateway", with(&["components/backup", "components/transfer", "ipfs/site"])),
         ("ctl", with(&["components/backup"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
         ("tests/http", vec![]),

@@ -18,7 +18,6 @@ mod media_type;
 mod node;
 mod pages;
 mod range;
-mod redirects;
 mod reply;
 mod request;
 mod routing;
@@ -46,7 +45,6 @@ pub use denylist::Rules as DenylistRules;
 pub use denylist::{Denylist, check_denylists};
 pub use ipfs_network::names::BY_DNS;
 pub use node::{AnyBlockSource, Neighbour, Node, Search};
-pub use redirects::find as find_redirect;
 
 /// An empty identity CID, with which clients check whether a gateway works.
 pub const PROBE: &str = "/ipfs/bafkqaaa";

@@ -7,6 +7,8 @@ use bstr::{BString, ByteSlice as _};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
+use ipfs_site::redirects::{self, Action, Dialect, Redirects};
+use ipfs_site::{RuleFileError, read_rule_file};
 use ipfs_unixfs::content::{ReadError, Resolved, list, load, read_block, read_file, resolve};
 use ipfs_unixfs::path::decode_value;
 use ipfs_unixfs::{EntityKind, FileNode, codec};
@@ -19,13 +21,11 @@ use super::format::Format;
 use super::media_type::{self, SNIFF_BYTES};
 use super::pages::{Entry, EntryKind, Listing, document_page, listing_page};
 use super::range::Part;
-use super::redirects::{self, Action};
 use super::reply::{Failure, Reply};
 use super::trustless::part_of;
 use super::{Shared, etag};
 
 const INDEX: &str = "index.html";
-const REDIRECTS: &str = "_redirects";
 /// Maximum number of entries on a directory page.
 const MAX_ENTRIES: usize = 10_000;
 /// Maximum total length of the paths on a directory page. Without this limit, long names could fill the memory.
@@ -304,29 +304,29 @@ fn unreadable_redirects(reason: impl Display) -> Failure {
     Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("could not parse _redirects: {reason}"))
 }
 
-/// Returns the text of the website's file `_redirects`, if it has one.
-async fn read_redirects(call: &Call<'_>) -> Result<Option<String>, Failure> {
-    let rules = match call.find(&[REDIRECTS.into()]).await {
-        Ok(rules) => rules,
+/// Returns the rules in the website's file `_redirects`, if it has one.
+async fn read_redirects(call: &Call<'_>) -> Result<Option<Redirects>, Failure> {
+    let file = match call.find(&[redirects::FILE_NAME.into()]).await {
+        Ok(file) => load(&call.blocks, &file.cid).await?,
         Err(ReadError::NoSuchLink { .. }) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    let EntityKind::File(node) = load(&call.blocks, &rules.cid).await?.kind else {
-        return Err(unreadable_redirects("not a file"));
+    let rules = match read_rule_file(&call.blocks, &file.kind).await {
+        Ok(text) => Redirects::parse(&text, Dialect::Specification),
+        Err(RuleFileError::Unusable(why)) => return Err(unreadable_redirects(format!("redirects {why}"))),
+        Err(RuleFileError::Read(error)) => return Err(error.into()),
     };
-    if node.size_bytes() > redirects::MAX_BYTES {
-        return Err(unreadable_redirects(format!("redirects file size cannot exceed {} bytes", redirects::MAX_BYTES)));
+    match rules.problems.first() {
+        Some(problem) => Err(unreadable_redirects(problem)),
+        None => Ok(Some(rules)),
     }
-    let pieces: Vec<Bytes> = read_file(call.blocks.clone(), &node, 0..node.size_bytes()).try_collect().await?;
-    let text = pinfold_base::text::decode(&pieces.concat()).map_err(unreadable_redirects)?;
-    Ok(Some(text))
 }
 
 /// Applies the rules of the website to a path that does not exist. Returns `None` if no rule matches.
 async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Reply>, Failure> {
     let Some(rules) = read_redirects(call).await? else { return Ok(None) };
     let path = format!("/{}", bstr::join("/", &call.resource.segments).as_bstr());
-    let reply = match redirects::find(&rules, &path, call.raw_query).map_err(unreadable_redirects)? {
+    let reply = match rules.find(&path, call.raw_query).map_err(unreadable_redirects)? {
         None => return Ok(None),
         Some(Action::Redirect { to, status }) => redirect(&to, status)?,
         Some(Action::Serve { path, status }) => {
