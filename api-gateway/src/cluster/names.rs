@@ -38,6 +38,13 @@ impl Cluster {
         self.read_names(request).await?.names.pop().ok_or_else(|| Error::internal("the reply contains no name"))
     }
 
+    /// Returns the name as a change would leave it.
+    pub async fn rehearse_name(&self, requester: Option<Requester>, change: Change) -> Result<Name> {
+        let request = ChangeNameCall { requester, change: Some(change) };
+        let reply = call("change the name", DEADLINE, self.names().rehearse(traced(request))).await?;
+        Ok(reply.name.unwrap_or_default())
+    }
+
     pub async fn change_name(&self, requester: Option<Requester>, change: Change) -> Result<Name> {
         let request = ChangeNameCall { requester, change: Some(change) };
         let reply = call("change the name", DEADLINE, self.names().change(traced(request))).await?;

@@ -51,7 +51,7 @@ pub async fn update(operations: &Operations, name: &Name, all: &[Name], run: &Ru
     if root == current(name) && name.pending.is_none() {
         return Ok(false);
     }
-    let publish = PublishName { name: name.name.clone(), cid: root, if_current: None };
+    let publish = PublishName { name: name.name.clone(), cid: root, ..PublishName::default() };
     cluster.change_name(None, Change::PublishList(publish)).await?;
     Ok(true)
 }

@@ -19,6 +19,7 @@ mod peers;
 mod pin_list;
 mod pins;
 mod privacy;
+mod publishing;
 mod removals;
 mod restore;
 mod search;

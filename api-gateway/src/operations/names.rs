@@ -1,21 +1,15 @@
-//! Reads and changes names, and resolves those of others.
+//! Reads names, changes their settings, and resolves the names of others.
 
-use std::time::Duration;
-
-use futures::Stream;
 use pinfold_common::channel::call;
-use pinfold_common::names::{self, check_current, current, holder, text};
-use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_common::names::{self, current, text};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::connector::ResolveCall;
+use pinfold_proto::consensus::ReadNamesCall;
 use pinfold_proto::consensus::change_name_call::Change;
-use pinfold_proto::consensus::{ReadNamesCall, UnpinCall};
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{ConfigureName, Name, PublishName, Role};
-use tokio::time::{Instant, timeout_at};
+use pinfold_proto::types::{ConfigureName, Name, Role};
 
-use super::add::AddParams;
-use super::add::version::{self, Piece};
-use super::{MAX_WAIT, Operations, Permission, audit, privacy};
+use super::{Operations, Permission, audit, privacy};
 use crate::auth::User;
 use crate::cluster::RESOLVE_DEADLINE;
 
@@ -41,7 +35,6 @@ impl Operations {
 
     async fn change_name(&self, user: &User, operation: &'static str, object: String, change: Change) -> Result<Name> {
         match &change {
-            Change::Publish(request) => user.require_publisher(&request.name)?,
             Change::Configure(request) if only_creates(request) => user.require_publisher(&request.name)?,
             _ => drop(user.require_own(Permission::Pin)?),
         }
@@ -50,13 +43,6 @@ impl Operations {
         let viewer = user.viewer();
         let changed = changed.map_err(|error| privacy::error(&viewer, error))?;
         Ok(privacy::name(&viewer, changed).unwrap_or_default())
-    }
-
-    pub async fn publish(&self, user: &User, request: PublishName) -> Result<Name> {
-        names::check_name(&request.name)?;
-        pinfold_common::ids::cid_from_bytes(&request.cid)?;
-        let object = format!("{} {}", request.name, text::cid(&request.cid));
-        self.change_name(user, "publish", object, Change::Publish(request)).await
     }
 
     pub async fn configure_name(&self, user: &User, request: ConfigureName) -> Result<Name> {
@@ -129,85 +115,6 @@ impl Operations {
         };
         audit::record(user, "export the key of a name", &name.name, &key);
         key
-    }
-
-    /// Publishes an earlier version again. The number 0 stands for the one before the newest, which may be pending.
-    pub async fn roll_back(&self, user: &User, name: &str, number: u64) -> Result<Name> {
-        let name = self.name(user, name).await?;
-        let version = match number {
-            0 if name.pending.is_some() => name.versions.first(),
-            0 => name.versions.get(1),
-            _ => name.versions.iter().find(|version| version.number == number),
-        };
-        let label = &name.name;
-        let version = version.ok_or_else(|| {
-            Error::not_found(format!("{label} has no such earlier version; see `ctl name history {label}`"))
-        })?;
-        let if_current = name.pending.is_none().then(|| current(&name).to_vec());
-        self.publish(user, PublishName { name: label.clone(), cid: version.cid.clone(), if_current }).await
-    }
-
-    /// Returns the options for the upload of a version. Creates the name, and fails early if the user may not publish.
-    pub async fn version_params(&self, user: &User, request: &PublishName) -> Result<AddParams> {
-        let expects_version = request.if_current.as_ref().is_some_and(|cid| !cid.is_empty());
-        let existence = if expects_version { Existence::MustExist } else { Existence::Any };
-        let name =
-            ConfigureName { name: request.name.clone(), existence: existence.into(), ..ConfigureName::default() };
-        let name = self.configure_name(user, name).await?;
-        names::check_published(&name)?;
-        if let Some(expected) = &request.if_current {
-            check_current(&name, expected)?;
-        }
-        version::params(&self.cluster, &name).await
-    }
-
-    /// Publishes the root of an upload with [`Operations::version_params`]. If that is refused, the root is unpinned.
-    pub async fn publish_upload(&self, user: &User, request: PublishName, root: &Cid) -> Result<Name> {
-        let label = request.name.clone();
-        let published = self.publish(user, PublishName { cid: root.to_bytes(), ..request }).await;
-        if published.as_ref().is_err_and(|error| error.code == Code::Rejected) {
-            self.unpin_refused(&label, root).await;
-        }
-        published
-    }
-
-    async fn unpin_refused(&self, label: &str, root: &Cid) {
-        let Ok(name) = self.cluster.name(label, false).await else { return };
-        let request = UnpinCall { cid: root.to_bytes(), requester: Some(holder(&name)), ..UnpinCall::default() };
-        if let Err(error) = self.cluster.unpin(request).await {
-            tracing::debug!(%error, %root, "a refused version stays pinned");
-        }
-    }
-
-    /// Stores and publishes a version, whose blocks may be left out if the current version has them.
-    pub async fn upload_version(
-        &self,
-        user: &User,
-        request: PublishName,
-        pieces: impl Stream<Item = Result<Piece>>,
-    ) -> Result<Name> {
-        let params = self.version_params(user, &request).await?;
-        let root = version::store(&self.uploads.for_next_upload(user), &params, pieces).await;
-        let root = root.map_err(|error| privacy::error(&user.viewer(), error))?;
-        self.publish_upload(user, request, &root).await
-    }
-
-    /// Waits until the pending version of a name is no longer pending, but not longer than `limit`. Fails if another
-    /// version has taken its place.
-    pub async fn until_moved(&self, user: &User, mut name: Name, limit: Duration) -> Result<Name> {
-        let deadline = Instant::now() + limit.min(MAX_WAIT);
-        let mut known_stamp = None;
-        let Some(awaited) = name.pending.clone() else { return Ok(name) };
-        while !names::has_moved(&name, &awaited)? && Instant::now() < deadline {
-            let request = ReadNamesCall { name: name.name.clone(), known_stamp, ..ReadNamesCall::default() };
-            let Ok(reply) = timeout_at(deadline, self.cluster.read_names(request)).await else { break };
-            let mut reply = reply?;
-            known_stamp = Some(reply.stamp);
-            if let Some(changed) = reply.names.pop().and_then(|name| privacy::name(&user.viewer(), name)) {
-                name = changed;
-            }
-        }
-        Ok(name)
     }
 
     /// Resolves a path that begins with `/ipns/`. The names of this cluster need no look-up.

@@ -4,7 +4,7 @@ mod follow;
 pub mod key;
 pub mod text;
 
-use pinfold_proto::types::{Name, NameVersion, Requester};
+use pinfold_proto::types::{ConfigureName, Name, NameVersion, PublishSettings, Requester};
 
 use crate::ids::{parse_peer_id, peer_id_base36, shorten};
 use crate::pin_owner::{PART_SUFFIX, of_name};
@@ -83,7 +83,22 @@ pub fn part_holder(name: &Name) -> Requester {
 
 /// The CIDs that a name keeps pinned. Some may be listed twice.
 pub fn pinned(name: &Name) -> impl Iterator<Item = &Vec<u8>> {
-    name.pending.iter().chain(name.versions.iter().filter(|version| version.kept)).map(|version| &version.cid)
+    let kept = name.versions.iter().filter(|version| version.kept);
+    name.pending.iter().chain(kept).chain(&name.previews).map(|version| &version.cid)
+}
+
+/// The request that changes these settings by itself.
+pub fn configuration(name: &str, settings: &PublishSettings) -> ConfigureName {
+    ConfigureName {
+        name: name.to_owned(),
+        keep: settings.keep,
+        replication_factor_min: settings.replication_factor_min,
+        replication_factor_max: settings.replication_factor_max,
+        ttl_seconds: settings.ttl_seconds,
+        add_domains: settings.add_domains.clone(),
+        site: settings.site,
+        ..ConfigureName::default()
+    }
 }
 
 /// Fails unless users choose the versions of the name.
@@ -115,17 +130,6 @@ pub fn parse_condition(text: &str) -> Result<Vec<u8>> {
     } else {
         Ok(content_address::to_cid(text)?.to_bytes())
     }
-}
-
-/// Fails unless `expected` is the CID of the current version, and no other one is pending.
-pub fn check_current(name: &Name, expected: &[u8]) -> Result<()> {
-    let state = match (&name.pending, current(name)) {
-        (None, current) if current == expected => return Ok(()),
-        (Some(pending), _) => format!("is about to point to {}", text::cid(&pending.cid)),
-        (None, []) => "has no version".to_owned(),
-        (None, current) => format!("points to {}", text::cid(current)),
-    };
-    Err(Error::rejected(format!("nothing was published, because the name {} {state}", name.name)))
 }
 
 /// The CID of the current version. Empty if there is none.

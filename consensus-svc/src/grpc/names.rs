@@ -17,4 +17,8 @@ impl Names for Services {
     async fn change(&self, request: Request<ChangeNameCall>) -> Result<Response<ChangeNameReply>, Status> {
         Ok(Response::new(self.names.change(request.into_inner(), Origin::Own).await?))
     }
+
+    async fn rehearse(&self, request: Request<ChangeNameCall>) -> Result<Response<ChangeNameReply>, Status> {
+        Ok(Response::new(self.names.rehearse(request.into_inner()).await?))
+    }
 }

@@ -1,23 +1,22 @@
 //! Decides how a request changes a name. Contains only pure functions.
 
-use pinfold_common::ids::{cid_from_bytes, optional_cid};
-use pinfold_common::names::{self, current, no_such_name, pinned};
+use pinfold_common::ids::optional_cid;
+use pinfold_common::names::{self, no_such_name, pinned};
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{Checked, Outranked};
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{MirrorPart, Name, NameVersion, PublishName, ReleasedVersion, Requester};
+use pinfold_proto::types::{MirrorPart, Name, NameVersion, ReleasedVersion, Requester};
 
+use super::publishing::{propose, publish};
 use super::settings::{self, MAX_VERSIONS};
 use crate::pinset::names::Names;
 use crate::pinset::owners::{name_of, restricted_user};
 use crate::share;
 
 const MAX_NAMES: usize = 1000;
-/// Maximum number of versions that wait to be unpinned.
-const MAX_RELEASED: usize = 1000;
 const MAX_PROBLEM_BYTES: usize = 300;
 
 /// What a decision depends on.
@@ -104,12 +103,17 @@ fn check_room(context: &Context) -> Result<()> {
 fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
     let label = subject(change);
     let now = context.now;
+    let user = name_of(context.requester);
     match change {
         Change::PublishList(_) if name.sharing.is_none() => return Err(no_such_name(label)),
-        Change::PublishList(request) => publish(name, request, context)?,
+        Change::PublishList(request) => publish(name, request, user, now)?,
         Change::Publish(request) => {
             names::check_published(name)?;
-            publish(name, request, context)?;
+            if let Some(settings) = &request.settings {
+                let settings = names::configuration(label, settings);
+                settings::configure(name, &settings, context.names, context.requester, context.new_key)?;
+            }
+            publish(name, request, user, now)?;
         }
         Change::Configure(request) => {
             settings::configure(name, request, context.names, context.requester, context.new_key)?;
@@ -155,39 +159,6 @@ fn cut(problem: &str) -> String {
     problem[..problem.floor_char_boundary(MAX_PROBLEM_BYTES)].to_owned()
 }
 
-fn publish(name: &mut Name, request: &PublishName, context: &Context) -> Result<()> {
-    cid_from_bytes(&request.cid)?;
-    let newest = name.pending.as_ref().map_or(current(name), |pending| &pending.cid);
-    // This may be a retry, whose condition no longer holds.
-    if newest == request.cid {
-        return Ok(());
-    }
-    if let Some(expected) = &request.if_current {
-        names::check_current(name, expected)?;
-    }
-    propose(name, &request.cid, name_of(context.requester), context.now)
-}
-
-/// Makes a CID the pending version. The current one only cancels the pending version.
-fn propose(name: &mut Name, cid: &[u8], user: &str, now: Timestamp) -> Result<()> {
-    if name.released.len() >= MAX_RELEASED {
-        return Err(Error::new(Code::Exhausted, "too many old versions wait to be unpinned; try again in a moment"));
-    }
-    if cid == current(name) {
-        name.pending = None;
-        return Ok(());
-    }
-    name.pending = Some(NameVersion {
-        number: name.versions.first().map_or(0, |current| current.number).saturating_add(1),
-        cid: cid.to_vec(),
-        time: Some(now.into()),
-        user: user.to_owned(),
-        size_bytes: 0,
-        kept: true,
-    });
-    Ok(())
-}
-
 fn checked(name: &mut Name, report: &Checked, now: Timestamp) -> Result<()> {
     let Some(following) = name.following.as_mut().filter(|following| following.path == report.path) else {
         return Ok(());
@@ -224,7 +195,7 @@ fn checked(name: &mut Name, report: &Checked, now: Timestamp) -> Result<()> {
     if name.pending.as_ref().is_some_and(|pending| pending.cid == report.cid) {
         Ok(())
     } else {
-        propose(name, &report.cid, "", now)
+        propose(name, NameVersion { cid: report.cid.clone(), ..NameVersion::default() }, now)
     }
 }
 
@@ -273,7 +244,7 @@ fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
         }
         version.kept = kept.contains(&version.cid);
     }
-    kept.extend(name.pending.iter().map(|pending| pending.cid.clone()));
+    kept.extend(name.pending.iter().chain(&name.previews).map(|version| version.cid.clone()));
 
     name.released.retain(|released| !kept.contains(&released.cid));
     for cid in pinned(before).filter(|cid| !kept.contains(cid)) {

@@ -1,10 +1,11 @@
 //! Names that point to the newest complete version of some content. A version is pinned before the name lists it, and
 //! unpinned only after the name has let go of it. In between, nobody can unpin it.
 //!
-//! [`decide`] and [`settings`] compute the new state of a name, and [`upkeep`] moves names on the leader.
+//! [`decide`], [`publishing`] and [`settings`] compute the new state of a name, and [`upkeep`] moves names on the leader.
 
 mod decide;
 mod pace;
+mod publishing;
 mod settings;
 mod upkeep;
 
@@ -51,6 +52,24 @@ fn in_effect(name: &Name, with_key: bool, facts: &Facts) -> Name {
     let mut name = shown(name, with_key);
     pace::apply(&mut name, &facts.names, &facts.accounts);
     name
+}
+
+/// The minor wire version that all members need for the change of a user.
+fn needed_version(change: &Change) -> u32 {
+    let is_new = match change {
+        Change::Publish(publish) => {
+            let makes_site = publish.settings.as_ref().is_some_and(|settings| settings.site());
+            makes_site || publish.preview || !publish.message.is_empty()
+        }
+        Change::Configure(configure) => configure.site(),
+        Change::Restore(name) => name.site || !name.previews.is_empty(),
+        Change::Remove(_)
+        | Change::PublishList(_)
+        | Change::Checked(_)
+        | Change::Outranked(_)
+        | Change::Mirrored(_) => false,
+    };
+    if is_new { versions::SITES } else { versions::CONTENT }
 }
 
 fn stamp(facts: &Facts) -> u64 {
@@ -100,16 +119,45 @@ impl Registry {
         Ok(ReadNamesReply { names, stamp: stamp(&facts) })
     }
 
-    /// A follower forwards the request to the leader. It is repeated if the leader changes.
-    pub async fn change(&self, request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
+    /// Fails if the cluster takes no such request now. Returns the change, and who asks for it.
+    fn admit<'a>(&self, request: &'a ChangeNameCall) -> Result<(&'a Change, Option<Requester>)> {
         let change = request.change.as_ref().ok_or_else(|| Error::invalid("change: missing"))?;
         let requester = check_requester(request.requester.clone())?;
         if matches!(change, Change::Publish(_) | Change::Configure(_) | Change::Remove(_) | Change::Restore(_)) {
             self.coordinator.check_writable()?;
-            let facts = self.cluster.state.facts();
-            versions::check_members(&facts.settings, &facts.peers, versions::CONTENT)?;
-            if requester.is_none() && !facts.accounts.users.is_empty() {
+            self.check_members(needed_version(change))?;
+            if requester.is_none() && !self.cluster.state.facts().accounts.users.is_empty() {
                 return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
+            }
+        }
+        Ok((change, requester))
+    }
+
+    fn check_members(&self, needed: u32) -> Result<()> {
+        let facts = self.cluster.state.facts();
+        versions::check_members(&facts.settings, &facts.peers, needed)
+    }
+
+    /// Returns the name as the change would leave it now.
+    pub async fn rehearse(&self, request: ChangeNameCall) -> Result<ChangeNameReply> {
+        let index = self.cluster.read_index(Origin::Own).await?;
+        self.cluster.wait_applied(index).await?;
+        let (change, requester) = self.admit(&request)?;
+        let names = self.names();
+        let new_key = key::generate()?;
+        let context =
+            Context { names: &names, requester: requester.as_ref(), now: Timestamp::now(), new_key: &new_key };
+        Ok(ChangeNameReply { name: Some(shown(&decide(change, &context)?, false)), index })
+    }
+
+    /// A follower forwards the request to the leader. It is repeated if the leader changes.
+    pub async fn change(&self, request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
+        let (change, requester) = self.admit(&request)?;
+        if let Change::Publish(publish) | Change::PublishList(publish) = change {
+            cid_from_bytes(&publish.cid)?;
+            // An older leader would ignore them.
+            if publish.settings.is_some() {
+                self.check_members(versions::SITES)?;
             }
         }
 
@@ -148,6 +196,11 @@ impl Registry {
             // The owner has to learn why the name stays behind, for example because of a quota.
             let problem = format!("cannot pin the new version: {error}");
             after = decide(&Change::Checked(Checked { cid: Vec::new(), problem, ..report.clone() }), &context)?;
+        }
+
+        // What users have asked for was refused earlier. The cluster can do without what it notes by itself.
+        if self.check_members(versions::SITES).is_err() {
+            after = versions::without_site_fields(after);
         }
 
         let mut index = if before == Some(&after) { read_index } else { self.commit(term, &after).await? };

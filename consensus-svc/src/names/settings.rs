@@ -24,7 +24,7 @@ const MAX_SECONDS: u32 = 24 * 3600;
 const MAX_DOMAINS: usize = 100;
 const MAX_FILTER_BYTES: usize = 1024;
 /// Maximum size of a name from a backup.
-const MAX_SAVED_BYTES: usize = 64 * 1024;
+const MAX_SAVED_BYTES: usize = 256 * 1024;
 
 pub fn new_name(name: &str, owner: &str, key: &[u8]) -> Result<Name> {
     Ok(Name {
@@ -45,8 +45,8 @@ pub fn configure(
     requester: Option<&Requester>,
     new_key: &[u8],
 ) -> Result<()> {
-    let needs_admin =
-        !request.add_domains.is_empty() || request.sharing.is_some() || request.mirror_space_bytes.is_some();
+    let adds_domain = request.add_domains.iter().any(|added| !name.domains.contains(&domain::canonical(added.trim())));
+    let needs_admin = adds_domain || request.sharing.is_some() || request.mirror_space_bytes.is_some();
     if needs_admin && restricted_user(requester).is_some() {
         return Err(Error::new(
             Code::PermissionDenied,
@@ -58,6 +58,10 @@ pub fn configure(
     name.orphaned &= !request.give_back;
     set_source(name, request)?;
     name.keep = request.keep.unwrap_or(name.keep);
+    name.site = request.site.unwrap_or(name.site);
+    if request.remove_previews {
+        name.previews.clear();
+    }
     name.ttl_seconds = request.ttl_seconds.unwrap_or(name.ttl_seconds);
     name.replication_factor_min = request.replication_factor_min.unwrap_or(name.replication_factor_min);
     name.replication_factor_max = request.replication_factor_max.unwrap_or(name.replication_factor_max);
@@ -192,12 +196,19 @@ fn check_against_others(name: &Name, all: &Names) -> Result<()> {
 
 /// Checks a name from a backup.
 pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
-    let name =
-        Name { revision: 0, released: Vec::new(), removed: false, has_key: false, paused: false, ..saved.clone() };
+    let name = Name {
+        revision: 0,
+        released: Vec::new(),
+        removed: false,
+        has_key: false,
+        paused: false,
+        warnings: Vec::new(),
+        ..saved.clone()
+    };
     if name.encoded_len() > MAX_SAVED_BYTES || name.owner.len() > MAX_USER_BYTES || name.owner.contains(':') {
         return Err(Error::invalid(format!("the name {} is too large, or has an invalid owner", name.name)));
     }
-    for version in name.versions.iter().chain(&name.pending) {
+    for version in name.versions.iter().chain(&name.pending).chain(&name.previews) {
         cid_from_bytes(&version.cid)?;
     }
     if !name.key.is_empty() && key::id(&name.key)? != peer_from_bytes(&name.id)? {

@@ -42,6 +42,24 @@ pub const ABSENT_HOLDERS: u32 = 3;
 /// `Unpin.spares_others` and `removed_owner`, tenants, suspended users, tokens for names, and orphaned names.
 pub const OWN_REQUESTS: u32 = 3;
 
+/// Minor version of the fields of `Name` from `site` on, and of `NameVersion.message` and `restores`.
+pub const SITES: u32 = 3;
+
+fn has_site_fields(name: &types::Name) -> bool {
+    without_site_fields(name.clone()) != *name
+}
+
+/// Returns a name as a peer without [`SITES`] can store it.
+pub fn without_site_fields(mut name: types::Name) -> types::Name {
+    name.site = false;
+    name.previews.clear();
+    for version in name.versions.iter_mut().chain(&mut name.pending) {
+        version.message.clear();
+        version.restores = 0;
+    }
+    name
+}
+
 fn has_request_fields(put: &storage::Put) -> bool {
     let is_new_entry = |entry: &types::OwnerOptions| {
         entry.labels.is_some()
@@ -101,6 +119,7 @@ pub fn needed_by(command: &Kind) -> u32 {
         }
         Kind::MarkStored(marks) if marks.pins.iter().any(|mark| mark.root_bytes.is_some()) => OWN_REQUESTS,
         Kind::SetName(change) if change.value.as_ref().is_some_and(|name| name.orphaned) => OWN_REQUESTS,
+        Kind::SetName(change) if change.value.as_deref().is_some_and(has_site_fields) => SITES,
         Kind::SetAccounts(change) if has_access_fields(change) => OWN_REQUESTS,
         Kind::MarkStored(_) | Kind::SetName(_) => CONTENT,
         Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| peer.witness) => CONTENT,

@@ -7,7 +7,7 @@ use pinfold_common::names::text;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{ConfigureName, Name, PublishName};
+use pinfold_proto::types::{ConfigureName, Name, PublishName, PublishSettings};
 use serde_json::{Value, json};
 
 use super::Call;
@@ -55,14 +55,13 @@ impl Call<'_> {
         self.ipns_base()?;
         let cid = self.operations.resolve(&self.user, &path).await?;
         let label = self.name_of_key().await?;
+        let mut request = PublishName { name: label, cid: cid.to_bytes(), ..PublishName::default() };
         if !self.query.get("ttl").is_empty() {
             let ttl = parse_duration(self.query.get("ttl")).map_err(|error| error.context("parameter ttl invalid"))?;
             let ttl_seconds = Some(u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX).max(1));
-            let request = ConfigureName { name: label.clone(), ttl_seconds, ..ConfigureName::default() };
-            self.operations.configure_name(&self.user, request).await?;
+            request.settings = Some(PublishSettings { ttl_seconds, ..PublishSettings::default() });
         }
 
-        let request = PublishName { name: label, cid: cid.to_bytes(), if_current: None };
         let name = self.operations.publish(&self.user, request).await?;
         let name = self.operations.until_moved(&self.user, name, MAX_WAIT).await?;
         if name.pending.as_ref().is_some_and(|pending| pending.cid == cid.to_bytes()) {

@@ -35,6 +35,7 @@ impl Call<'_> {
             name: name.to_owned(),
             cid: Vec::new(),
             if_current: self.parsed("if-current", parse_condition)?,
+            ..PublishName::default()
         };
         if let Some(cid) = self.parsed("cid", to_cid)? {
             let published = operations.publish(&self.user, PublishName { cid: cid.to_bytes(), ..request }).await?;

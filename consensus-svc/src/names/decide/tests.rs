@@ -1,7 +1,8 @@
 use std::sync::Arc;
 
 use pinfold_common::Cid;
-use pinfold_proto::types::{ConfigureName, Following, Mirroring};
+use pinfold_common::names::current;
+use pinfold_proto::types::{ConfigureName, Following, Mirroring, PublishName, PublishSettings};
 
 use super::*;
 
@@ -32,7 +33,12 @@ impl World {
     }
 
     fn publish(&mut self, number: u8, if_current: Option<Vec<u8>>) -> Result<Name> {
-        self.change(Change::Publish(PublishName { name: "blog".to_owned(), cid: cid(number), if_current }))
+        self.change(Change::Publish(PublishName {
+            name: "blog".to_owned(),
+            cid: cid(number),
+            if_current,
+            ..PublishName::default()
+        }))
     }
 
     fn complete(&mut self) -> Name {
@@ -148,4 +154,57 @@ fn sequence_numbers_rise_above_a_published_record() {
     let report = Change::Outranked(Outranked { name: "blog".to_owned(), own_sequence, found_sequence: 1 << 60 });
     assert_eq!(world.change(report.clone()).unwrap().sequence, (1 << 60) + 1);
     assert_eq!(world.change(report).unwrap().sequence, (1 << 60) + 1, "a peer that lags changes nothing");
+}
+
+fn deployment(number: u8) -> PublishName {
+    PublishName { name: "blog".to_owned(), cid: cid(number), ..PublishName::default() }
+}
+
+#[test]
+fn the_settings_of_a_deployment_apply_only_with_its_version() {
+    let mut world = World::default();
+    world.publish(1, None).unwrap();
+    world.complete();
+    let add_domains = vec!["example.com".to_owned()];
+    let settings = Some(PublishSettings { keep: Some(1), add_domains, ..PublishSettings::default() });
+    let request =
+        |expected| PublishName { settings: settings.clone(), if_current: Some(cid(expected)), ..deployment(2) };
+    assert!(world.change(Change::Publish(request(9))).unwrap_err().message.contains("nothing was published"));
+    let name = world.change(Change::Publish(request(1))).unwrap();
+    assert_eq!((name.keep, name.domains.len(), name.pending.unwrap().cid), (1, 1, cid(2)));
+
+    // The owner cannot add a domain, but can repeat the deployment.
+    world.user = Some(Requester::default());
+    world.change(Change::Publish(request(1))).unwrap();
+}
+
+#[test]
+fn a_rehearsal_lets_a_deployment_pass_that_may_be_a_repetition() {
+    let mut world = World::default();
+    for number in 1..=3 {
+        world.publish(number, None).unwrap();
+        world.complete();
+    }
+    let mut passes = |expected: Vec<u8>| {
+        let request = PublishName { cid: Vec::new(), if_current: Some(expected), ..deployment(0) };
+        world.change(Change::Publish(request)).is_ok()
+    };
+    assert_eq!([cid(3), cid(2), cid(1), Vec::new()].map(&mut passes), [true, true, false, false]);
+}
+
+#[test]
+fn previews_stay_pinned_until_newer_ones_replace_them() {
+    let mut world = World::default();
+    let mut preview =
+        |number| world.change(Change::Publish(PublishName { preview: true, ..deployment(number) })).unwrap();
+    for number in (1..=10).chain([1]) {
+        assert!(preview(number).released.is_empty());
+    }
+    let name = preview(11);
+    assert_eq!((released(&name), pinned(&name).count()), (vec![cid(2)], 10));
+    assert!(name.pending.is_none() && name.versions.is_empty());
+
+    world.publish(11, None).unwrap();
+    let name = world.configure(ConfigureName { remove_previews: true, ..ConfigureName::default() }).unwrap();
+    assert_eq!((pinned(&name).collect::<Vec<_>>(), name.released.len()), (vec![&cid(11)], 10));
 }

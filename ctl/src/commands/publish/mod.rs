@@ -81,7 +81,12 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
     if settings != Settings::default() {
         client.names().configure(settings.request(&name)).await?;
     }
-    let request = PublishName { name, cid: cid.map(|cid| cid.to_bytes()).unwrap_or_default(), if_current };
+    let request = PublishName {
+        name,
+        cid: cid.map(|cid| cid.to_bytes()).unwrap_or_default(),
+        if_current,
+        ..PublishName::default()
+    };
     if cid.is_some() {
         let name = client.names().publish(request).await?.into_inner();
         return waiting.report(client, encoding, name).await;

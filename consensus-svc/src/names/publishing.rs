@@ -1,0 +1,92 @@
+//! Decides what a new version does to a name. Contains only pure functions.
+
+use pinfold_common::names::{current, text};
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::types::{Name, NameVersion, PublishName};
+
+/// Maximum number of versions that wait to be unpinned.
+const MAX_RELEASED: usize = 1000;
+const MAX_PREVIEWS: usize = 10;
+const MAX_MESSAGE_BYTES: usize = 500;
+
+/// A request without a CID is the rehearsal of an upload. It changes nothing, and fails if every CID would be refused.
+pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestamp) -> Result<()> {
+    if request.message.len() > MAX_MESSAGE_BYTES {
+        let bytes = request.message.len();
+        return Err(Error::invalid(format!("message: {bytes} bytes, at most {MAX_MESSAGE_BYTES} allowed")));
+    }
+    if let Some(expected) = &request.if_current
+        && !may_be_repetition(name, &request.cid, expected)
+    {
+        check_current(name, expected)?;
+    }
+    if request.cid.is_empty() {
+        return Ok(());
+    }
+
+    let is_restored = |version: &NameVersion| version.number == request.restores && version.cid == request.cid;
+    let version = NameVersion {
+        cid: request.cid.clone(),
+        user: user.to_owned(),
+        message: request.message.clone(),
+        restores: if name.versions.iter().any(is_restored) { request.restores } else { 0 },
+        ..NameVersion::default()
+    };
+    if request.preview {
+        add_preview(name, version, now)
+    } else if newest(name) == request.cid {
+        Ok(())
+    } else {
+        propose(name, version, now)
+    }
+}
+
+/// The CID to which the name points when it has moved.
+fn newest(name: &Name) -> &[u8] {
+    name.pending.as_ref().map_or(current(name), |pending| &pending.cid)
+}
+
+/// Whether the same request may have succeeded already, so that its condition no longer holds.
+fn may_be_repetition(name: &Name, cid: &[u8], expected: &[u8]) -> bool {
+    if !cid.is_empty() {
+        return cid == newest(name);
+    }
+    let mut history = name.pending.iter().chain(&name.versions).map(|version| version.cid.as_slice());
+    history.next().is_some() && history.next().unwrap_or_default() == expected
+}
+
+/// Fails unless `expected` is the CID of the current version, and no other one is pending.
+fn check_current(name: &Name, expected: &[u8]) -> Result<()> {
+    let state = match (&name.pending, current(name)) {
+        (None, current) if current == expected => return Ok(()),
+        (Some(pending), _) => format!("is about to point to {}", text::cid(&pending.cid)),
+        (None, []) => "has no version".to_owned(),
+        (None, current) => format!("points to {}", text::cid(current)),
+    };
+    Err(Error::rejected(format!("nothing was published, because the name {} {state}", name.name)))
+}
+
+fn check_released(name: &Name) -> Result<()> {
+    if name.released.len() >= MAX_RELEASED {
+        return Err(Error::new(Code::Exhausted, "too many old versions wait to be unpinned; try again in a moment"));
+    }
+    Ok(())
+}
+
+/// Makes a version the pending one. The CID of the current version only cancels the pending one.
+pub fn propose(name: &mut Name, version: NameVersion, now: Timestamp) -> Result<()> {
+    check_released(name)?;
+    let number = name.versions.first().map_or(0, |current| current.number).saturating_add(1);
+    let is_new = version.cid != current(name);
+    name.pending = is_new.then(|| NameVersion { number, time: Some(now.into()), kept: true, ..version });
+    Ok(())
+}
+
+fn add_preview(name: &mut Name, version: NameVersion, now: Timestamp) -> Result<()> {
+    check_released(name)?;
+    name.previews.retain(|preview| preview.cid != version.cid);
+    name.previews.insert(0, NameVersion { time: Some(now.into()), kept: true, ..version });
+    name.previews.truncate(MAX_PREVIEWS);
+    Ok(())
+}
