@@ -8,7 +8,7 @@ use ipfs_unixfs::EntityKind;
 use ipfs_unixfs::content::{BlockSource, ReadError, read_file};
 
 /// Maximum size of a file with rules, as in the specification of `_redirects`.
-pub const MAX_RULE_FILE_BYTES: u64 = 64 * 1024;
+const MAX_RULE_FILE_BYTES: u64 = 64 * 1024;
 
 /// What is wrong with a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
