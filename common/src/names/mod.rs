@@ -6,9 +6,9 @@ pub mod text;
 
 use pinfold_proto::types::{ConfigureName, Name, NameVersion, PublishSettings, Requester};
 
-use crate::ids::{parse_peer_id, peer_id_base36, shorten};
+use crate::ids::{cid_from_bytes, parse_peer_id, peer_id_base36, shorten};
 use crate::pin_owner::{PART_SUFFIX, of_name};
-use crate::{Error, Result, content_address, domain};
+use crate::{Cid, Error, Result, content_address, domain};
 
 pub use crate::pin_owner::{holding_name, payer};
 pub use follow::{NamesView, follow};
@@ -65,6 +65,12 @@ pub fn name_for(followed: &str) -> String {
     let letters = followed.trim_start_matches("/ipns/").chars().take(MAX_NAME_BYTES);
     let name: String = letters.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
     name.trim_matches('-').to_ascii_lowercase()
+}
+
+/// The subdomain at which gateways serve a preview. `None` if its CID is too long for one.
+pub fn preview_label(cid: &[u8]) -> Option<String> {
+    let cid = cid_from_bytes(cid).ok()?;
+    Some(Cid::new_v1(cid.codec(), *cid.hash()).to_string()).filter(|label| is_label(label))
 }
 
 /// The owner of the pins of a name's versions.

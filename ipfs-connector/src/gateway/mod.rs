@@ -10,14 +10,14 @@ use async_trait::async_trait;
 use futures::TryStreamExt as _;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
-use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, PROBE, Search, Site};
+use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, Own, PROBE, Search, Site};
 use ipfs_network::Network;
 use ipfs_network::names::Records;
 
 use ipfs_node::{EmbeddedNode, Reach, Reader};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes, peer_id_base36};
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::names::{NamesView, current};
+use pinfold_common::names::{NamesView, current, preview_label};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Cid, PeerId, Result};
 use pinfold_http::{Body, CloseConnection, Handler, bind, serve};
@@ -68,7 +68,7 @@ impl GatewayPorts {
             let following = async {
                 loop {
                     let known = names.borrow_and_update().clone().unwrap_or_default();
-                    gateway.set_sites(known.iter().filter_map(site));
+                    gateway.set_sites(known.iter().filter_map(site).chain(known.iter().flat_map(previews)));
                     if names.changed().await.is_err() {
                         return;
                     }
@@ -85,7 +85,18 @@ impl GatewayPorts {
 fn site(name: &Name) -> Option<Site> {
     let key = peer_from_bytes(&name.id).ok().map(|id| peer_id_base36(&id));
     let names = name.domains.iter().cloned().chain(key).collect();
-    Some(Site { label: name.name.clone(), names, root: cid_from_bytes(current(name)).ok()? })
+    Some(Site { label: name.name.clone(), names, content: content(name, current(name))? })
+}
+
+/// The label of a preview is its CID. It takes precedence over a name, so that nobody can put other content there.
+fn previews(name: &Name) -> impl Iterator<Item = Site> {
+    name.previews.iter().filter_map(|preview| {
+        Some(Site { label: preview_label(&preview.cid)?, names: Vec::new(), content: content(name, &preview.cid)? })
+    })
+}
+
+fn content(name: &Name, cid: &[u8]) -> Option<Own> {
+    Some(Own { cid: cid_from_bytes(cid).ok()?, ttl: Duration::from_secs(name.ttl_seconds.into()), is_site: name.site })
 }
 
 #[derive(Clone)]

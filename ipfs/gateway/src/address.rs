@@ -110,6 +110,11 @@ impl Resource {
         }
     }
 
+    /// The unescaped path below the root, without a final slash.
+    pub fn path(&self) -> String {
+        self.rest().to_string()
+    }
+
     fn rest(&self) -> BString {
         self.segments.iter().flat_map(|segment| [b"/", segment.as_slice()]).collect()
     }

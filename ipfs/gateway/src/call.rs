@@ -9,13 +9,23 @@ use ipfs_unixfs::content::{BlockSource as _, ReadError, Resolved, resolve};
 use pinfold_base::Cid;
 use pinfold_base::query::{Plus, Query, unescape};
 
-use super::Shared;
 use super::address::{Namespace, Resource};
 use super::denylist::AllowedBlocks;
 use super::etag::{self, Freshness};
 use super::format::RequestedFormat;
 use super::range::Part;
 use super::reply::{Failure, Reply};
+use super::{Shared, media_type};
+
+/// By which rules content is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hosting {
+    Specification,
+    /// A name of this gateway's owner.
+    Name,
+    /// Such a name, if it is a site.
+    Site,
+}
 
 /// A request for content.
 pub struct Call<'a> {
@@ -25,6 +35,7 @@ pub struct Call<'a> {
     pub root: Cid,
     /// Path from `root` to the content. Empty unless an IPNS name or a domain refers to a path inside a DAG.
     pub base: Vec<BString>,
+    pub hosting: Hosting,
     pub freshness: Freshness,
     pub requested: RequestedFormat,
     pub blocks: AllowedBlocks,
@@ -80,6 +91,9 @@ impl Call<'_> {
             return None;
         }
         let tag = tags.iter().find(|tag| etag::matches(header, tag))?;
+        // A compressed file has a weak tag.
+        let weak = format!("W/{tag}");
+        let tag = if self.hosting != Hosting::Specification && header.contains(&weak) { &weak } else { tag };
         Some(self.cached(Reply::new(StatusCode::NOT_MODIFIED).with("etag", tag)))
     }
 
@@ -108,6 +122,18 @@ impl Call<'_> {
         filename(&self.query)
     }
 
+    /// The name that the client has chosen to determine the media type. It must not turn a file of a name into code
+    /// that runs in the name's origin.
+    pub fn name_for_type(&self) -> Option<String> {
+        let is_harmless = |name: &String| media_type::by_name(name).is_some_and(|kind| !media_type::is_code(&kind));
+        self.filename().filter(|name| self.hosting == Hosting::Specification || is_harmless(name))
+    }
+
+    /// The query with its question mark, or an empty string.
+    pub fn query_suffix(&self) -> String {
+        self.raw_query.map(|query| format!("?{query}")).unwrap_or_default()
+    }
+
     pub fn is_download(&self) -> bool {
         self.query.is_true("download")
     }
@@ -132,6 +158,11 @@ pub fn filename(query: &Query<'_>) -> Option<String> {
 pub fn redirect(to: &str, status: u16) -> Result<Reply, Failure> {
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::MOVED_PERMANENTLY);
     Ok(Reply::new(status).with("location", to))
+}
+
+/// Redirects to the path with a final slash, because relative links on a page depend on the slash.
+pub fn add_slash(call: &Call<'_>) -> Result<Reply, Failure> {
+    redirect(&format!("{}/{}", call.resource.url(), call.query_suffix()), 301)
 }
 
 /// Returns the value of the header `X-Ipfs-Roots`: the CIDs on the path, separated by commas.

@@ -4,23 +4,25 @@
 //! which peers have a block.
 //!
 //! [`address`] finds out which content a request names, and [`format`] which format the client wants. The modules
-//! `web`, `trustless` and `tar` create the responses.
+//! `web`, `site`, `trustless` and `tar` create the responses.
 
 mod address;
 mod call;
+mod compression;
 mod config;
 mod denylist;
 mod escape;
 mod etag;
+mod file;
 mod format;
 mod media_type;
-
 mod node;
 mod pages;
 mod range;
 mod reply;
 mod request;
 mod routing;
+mod site;
 mod tar;
 #[cfg(test)]
 mod tests;
@@ -34,16 +36,18 @@ use axum::body::Body;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use ipfs_network::names::{Names, Records};
+use pinfold_base::Result;
 use pinfold_base::memory::MemoryLimit;
 use pinfold_base::shutdown::Shutdown;
-use pinfold_base::{Cid, Result};
 
-use self::reply::{Failure, Reply};
+use self::compression::Compressor;
+use self::reply::Failure;
+use self::site::RuleCache;
 
 pub use config::Options;
 pub use denylist::Rules as DenylistRules;
 pub use denylist::{Denylist, check_denylists};
-pub use ipfs_network::names::BY_DNS;
+pub use ipfs_network::names::{BY_DNS, Own};
 pub use node::{AnyBlockSource, Neighbour, Node, Search};
 
 /// An empty identity CID, with which clients check whether a gateway works.
@@ -55,7 +59,7 @@ pub struct Site {
     pub label: String,
     /// Its domains in lower case, and its IPNS name in base36.
     pub names: Vec<String>,
-    pub root: Cid,
+    pub content: Own,
 }
 
 /// Answers requests. Clones share the node.
@@ -69,6 +73,8 @@ struct Shared {
     names: Names,
     /// Limits the memory for the content of all responses.
     memory: MemoryLimit,
+    compressor: Compressor,
+    rules: RuleCache,
 }
 
 impl Gateway {
@@ -78,7 +84,15 @@ impl Gateway {
         let names = Names::new(config.sites.clone(), records);
         let node = Box::new(node);
         let memory = MemoryLimit::default();
-        Ok(Gateway(Arc::new(Shared { node, config, denylist, names, memory })))
+        Ok(Gateway(Arc::new(Shared {
+            node,
+            config,
+            denylist,
+            names,
+            memory,
+            compressor: Compressor::new(),
+            rules: RuleCache::new(),
+        })))
     }
 
     /// The owner of the gateway has to [watch](Denylist::watch) the lists.
@@ -86,17 +100,17 @@ impl Gateway {
         self.0.denylist.clone()
     }
 
-    /// Replaces the websites that are not in the configuration.
+    /// Replaces the websites that are not in the configuration. If two have one label, the last counts.
     pub fn set_sites(&self, sites: impl IntoIterator<Item = Site>) {
         let gateways: Vec<String> =
             self.0.config.subdomain_hosts.iter().map(|host| address::without_port(host).to_ascii_lowercase()).collect();
 
         let mut subdomains = BTreeMap::new();
         let mut others = BTreeMap::new();
-        for Site { label, names, root } in sites {
+        for Site { label, names, content } in sites {
             let hosts = gateways.iter().map(String::as_str).chain(["localhost"]);
-            subdomains.extend(hosts.map(|host| (format!("{label}.{host}"), root)));
-            others.extend(names.into_iter().map(|name| (name, root)));
+            subdomains.extend(hosts.map(|host| (format!("{label}.{host}"), content)));
+            others.extend(names.into_iter().map(|name| (name, content)));
         }
 
         subdomains.append(&mut others);
@@ -108,7 +122,7 @@ impl Gateway {
     pub async fn answer(&self, head: &Parts, disconnect: Shutdown) -> Response<Body> {
         let answered = match head.method {
             Method::GET | Method::HEAD => request::answer(&self.0, head, disconnect).await,
-            Method::OPTIONS => Ok(Reply::new(StatusCode::NO_CONTENT).with("allow", reply::METHODS)),
+            Method::OPTIONS => Ok(request::preflight(&self.0, head, disconnect).await),
             _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "the gateway is read-only")),
         };
         let reply = answered.unwrap_or_else(|failure| failure.into_reply(&head.headers));

@@ -83,6 +83,11 @@ pub fn is_active(media_type: &str) -> bool {
     essence == "text/html" || essence.ends_with("xml")
 }
 
+/// Whether a browser shows files of this type as pages, or lets pages load them as scripts or styles.
+pub fn is_code(media_type: &str) -> bool {
+    is_active(media_type) || ["script", "text/css", "wasm", "multipart/"].iter().any(|part| media_type.contains(part))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,7 +14,7 @@ use pinfold_base::streamed::streamed;
 
 use super::pages;
 
-pub const METHODS: &str = "GET, HEAD, OPTIONS";
+const METHODS: &str = "GET, HEAD, OPTIONS";
 
 /// CORS headers that allow every web page to read the responses. This is safe, because the content is public and the
 /// gateway has no credentials.
@@ -45,6 +45,10 @@ impl Reply {
         Reply { status, headers: HeaderMap::new(), body: Content::Whole(Bytes::new()) }
     }
 
+    pub fn preflight() -> Reply {
+        Reply::new(StatusCode::NO_CONTENT).with("allow", METHODS)
+    }
+
     pub fn html(status: StatusCode, page: impl Into<Bytes>) -> Reply {
         Reply::new(status)
             .with("content-type", "text/html; charset=utf-8")
@@ -72,6 +76,14 @@ impl Reply {
 
     pub fn has_type(&self, media_type: &str) -> bool {
         self.headers.get("content-type").is_some_and(|own| own == media_type)
+    }
+
+    pub fn has_header(&self, name: &str) -> bool {
+        self.headers.contains_key(name)
+    }
+
+    pub fn status_code(&self) -> StatusCode {
+        self.status
     }
 
     pub fn status(mut self, status: StatusCode) -> Reply {
@@ -114,7 +126,7 @@ impl Reply {
             headers.insert(CONTENT_LENGTH, length.into());
         }
         for (name, value) in CORS {
-            headers.insert(name, HeaderValue::from_static(value));
+            headers.entry(name).or_insert(HeaderValue::from_static(value));
         }
         for (name, value) in extra {
             headers.insert(name.clone(), value.clone());

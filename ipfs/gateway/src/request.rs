@@ -1,29 +1,40 @@
 //! Reads a request, and passes it to the module that responds to it.
 
 use http::request::Parts;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
 use pinfold_base::ids::parse_cid;
 use pinfold_base::query::Query;
 use pinfold_base::shutdown::Shutdown;
 
 use super::address::{HostKind, Namespace, Resource, Route, Target, Trust, route, without_final_dot, without_port};
-use super::call::{Call, filename, header, redirect};
+use super::call::{Call, Hosting, filename, header, redirect};
 use super::etag::Freshness;
 use super::format::{Format, content_location, negotiate};
 use super::reply::{Failure, Reply};
 use super::routing::{self, RoutingRequest};
-use super::{Shared, pages, tar, trustless, web};
+use super::{Shared, pages, site, tar, trustless, web};
 use crate::Search;
+
+/// Answers a request with the method `OPTIONS`. Only a site has its own answer.
+pub async fn preflight(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Reply {
+    if host_kind(shared, &without_final_dot(host(head))) == HostKind::Website
+        && let Ok(reply) = answer(shared, head, disconnect).await
+        && reply.status_code() == StatusCode::NO_CONTENT
+    {
+        return reply;
+    }
+    Reply::preflight()
+}
+
+fn host_kind(shared: &Shared, host: &str) -> HostKind {
+    if shared.names.is_site(&without_port(host).to_ascii_lowercase()) { HostKind::Website } else { HostKind::Gateway }
+}
 
 pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Result<Reply, Failure> {
     let path = head.uri.path();
     let query = head.uri.query();
     let host = &without_final_dot(host(head));
-    let host_kind = if shared.names.is_site(&without_port(host).to_ascii_lowercase()) {
-        HostKind::Website
-    } else {
-        HostKind::Gateway
-    };
+    let host_kind = host_kind(shared, host);
 
     let parameters = Query::parse(query);
     let accept = header(&head.headers, "accept");
@@ -47,17 +58,22 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
     // Blocked names are not resolved.
     shared.denylist.check_path(resource.namespace, &resource.root, &resource.segments)?;
 
-    let (root, base, freshness) = match resource.namespace {
+    let (root, base, freshness, hosting) = match resource.namespace {
         Namespace::Ipfs => {
             let cid = parse_cid(&resource.root).map_err(|error| Failure::invalid(error.message))?;
-            (cid, Vec::new(), Freshness::Immutable)
+            (cid, Vec::new(), Freshness::Immutable, Hosting::Specification)
         }
         Namespace::Ipns if requested.format == Some(Format::IpnsRecord) => {
             return trustless::name_record(shared, &head.headers, &resource, filename(&parameters)).await;
         }
         Namespace::Ipns => {
             let named = shared.names.resolve(&resource.root).await?;
-            (named.cid, named.path.into_iter().map(Into::into).collect(), Freshness::Named(named.ttl))
+            let hosting = match named.own {
+                Some(own) if own.is_site && named.path.is_empty() => Hosting::Site,
+                Some(_) => Hosting::Name,
+                None => Hosting::Specification,
+            };
+            (named.cid, named.path.into_iter().map(Into::into).collect(), Freshness::Named(named.ttl), hosting)
         }
     };
 
@@ -71,6 +87,7 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
         resource,
         root,
         base,
+        hosting,
         freshness,
         requested,
         blocks,
@@ -79,6 +96,9 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
     };
 
     call.check_path(shared, &call.resource.segments)?;
+    if head.method == Method::OPTIONS {
+        return if hosting == Hosting::Site { site::preflight(shared, &call).await } else { Ok(Reply::preflight()) };
+    }
     match dispatch(shared, &call).await {
         Err(failure) if is_cached_only && failure.status == StatusCode::NOT_FOUND => {
             Err(Failure { status: StatusCode::PRECONDITION_FAILED, ..failure })
@@ -95,11 +115,19 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
         Some(Format::IpnsRecord) => {
             return Err(Failure::invalid("format=ipns-record: only paths that begin with /ipns/ have a record"));
         }
+        _ if call.hosting == Hosting::Site && call.requested.is_for_website() => site::answer(shared, call).await?,
         None | Some(Format::DagJson | Format::DagCbor | Format::Json | Format::Cbor) => {
             web::answer(shared, call).await?
         }
     };
-    let reply = reply.with("x-ipfs-path", &call.resource.content_path());
+    let mut reply = reply.with("x-ipfs-path", &call.resource.content_path());
+    if call.hosting != Hosting::Specification {
+        reply = reply.with("vary", "Accept-Encoding");
+        // Without the header, browsers would keep a permanent redirect beyond the next version.
+        if !reply.has_header("cache-control") {
+            reply = call.cached(reply);
+        }
+    }
     // A website is not the document that the URL with the parameter `format` would name.
     let is_document = !call.requested.is_for_website()
         || call.requested.format.is_some_and(|format| reply.has_type(format.media_type()));

@@ -4,28 +4,26 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bstr::{BString, ByteSlice as _};
-use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
+use ipfs_site::pages::{INDEX, segments};
 use ipfs_site::redirects::{self, Action, Dialect, Redirects};
 use ipfs_site::{RuleFileError, read_rule_file};
-use ipfs_unixfs::content::{ReadError, Resolved, list, load, read_block, read_file, resolve};
+use ipfs_unixfs::content::{ReadError, Resolved, list, load, read_block, resolve};
 use ipfs_unixfs::path::decode_value;
-use ipfs_unixfs::{EntityKind, FileNode, codec};
+use ipfs_unixfs::{EntityKind, codec};
 use pinfold_base::Cid;
 use tokio::time::timeout;
 
-use super::call::{Call, header, redirect, roots};
+use super::call::{Call, Hosting, add_slash, header, redirect, roots};
 use super::escape::{Disposition, content_disposition};
+use super::file::{self, File};
 use super::format::Format;
-use super::media_type::{self, SNIFF_BYTES};
 use super::pages::{Entry, EntryKind, Listing, document_page, listing_page};
-use super::range::Part;
 use super::reply::{Failure, Reply};
 use super::trustless::part_of;
 use super::{Shared, etag};
 
-const INDEX: &str = "index.html";
 /// Maximum number of entries on a directory page.
 const MAX_ENTRIES: usize = 10_000;
 /// Maximum total length of the paths on a directory page. Without this limit, long names could fill the memory.
@@ -34,9 +32,6 @@ const MAX_PATHS_BYTES: usize = 4 * 1024 * 1024;
 const MAX_PROBED_ENTRIES: usize = 100;
 const PARALLEL_PROBES: usize = 8;
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
-/// Content security policy of pages that share their origin with other content. Their scripts run in an isolated
-/// origin, without access to browser storage or to other pages.
-const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
 
 pub async fn answer(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     match call.find(&call.resource.segments).await {
@@ -80,8 +75,8 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
     let reply = call.cached(Reply::new(status).with("etag", &tags[0]).with("x-ipfs-roots", &roots(&resolved)));
     match load(&call.blocks, &resolved.cid).await?.kind {
         EntityKind::File(node) => {
-            let name = call.filename().or_else(|| call.resource.segments.last().map(BString::to_string));
-            file(call, reply, node, name.as_deref()).await
+            let name = call.name_for_type().or_else(|| call.resource.segments.last().map(BString::to_string));
+            file::send(shared, call, reply, File { cid: resolved.cid, node, name }).await
         }
         kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
             directory(shared, call, reply, resolved, kind).await
@@ -104,62 +99,6 @@ fn inside_a_block() -> Failure {
 fn not_acceptable(format: Format) -> Failure {
     let message = format!("this content cannot be sent as {}; fetch the block with ?format=raw", format.name());
     Failure::new(StatusCode::NOT_ACCEPTABLE, message)
-}
-
-/// Sends a file or a range of it. `name` determines the media type.
-async fn file(call: &Call<'_>, reply: Reply, node: FileNode, name: Option<&str>) -> Result<Reply, Failure> {
-    let size = node.size_bytes();
-    let (reply, range) = match call.part(&reply, size) {
-        Part::Whole => (reply, 0..size),
-        Part::Bytes(range) => {
-            let header = format!("bytes {}-{}/{size}", range.start, range.end - 1);
-            (reply.status(StatusCode::PARTIAL_CONTENT).with("content-range", &header), range)
-        }
-        Part::Unsatisfiable => {
-            let reply = reply.status(StatusCode::RANGE_NOT_SATISFIABLE);
-            return Ok(reply.with("content-range", &format!("bytes */{size}")));
-        }
-    };
-
-    // Read the first block before the headers are sent, so that a missing block leads to an error status.
-    let mut data = read_file(call.blocks.clone(), &node, range.clone()).boxed();
-    let first = data.try_next().await?.unwrap_or_default();
-    let media_type = match name.and_then(media_type::by_name) {
-        Some(media_type) => media_type,
-        None if range.start == 0 => {
-            let is_whole = first.len() as u64 == size && first.len() <= SNIFF_BYTES;
-            media_type::by_content(&first, is_whole).to_owned()
-        }
-        None => "application/octet-stream".to_owned(),
-    };
-
-    let reply = with_file_headers(call, reply, &media_type);
-    let length = range.end - range.start;
-    if first.len() as u64 == length {
-        return Ok(reply.body(first));
-    }
-    let body = stream::once(async { Ok::<Bytes, ReadError>(first) }).chain(data);
-    Ok(reply.stream(body.boxed(), Some(length)))
-}
-
-fn with_file_headers(call: &Call<'_>, mut reply: Reply, media_type: &str) -> Reply {
-    reply = reply.with("accept-ranges", "bytes").with("content-type", media_type);
-    if let Some(name) = call.filename() {
-        let disposition = if call.is_download() { Disposition::Attachment } else { Disposition::Inline };
-        reply = reply.with("content-disposition", &content_disposition(disposition, &name));
-    } else if call.is_download() {
-        reply = reply.with("content-disposition", "attachment");
-    }
-    if media_type::is_active(media_type) && !call.resource.has_own_origin() {
-        reply = reply.with("content-security-policy", SANDBOX);
-    }
-    reply
-}
-
-/// Redirects to the path with a final slash, because relative links on a page depend on the slash.
-fn add_slash(call: &Call<'_>) -> Result<Reply, Failure> {
-    let query = call.raw_query.map(|query| format!("?{query}")).unwrap_or_default();
-    redirect(&format!("{}/{query}", call.resource.url()), 301)
 }
 
 /// Finds the file `index.html` of a directory. Fails if this file is blocked.
@@ -197,7 +136,9 @@ async fn directory(
     }
     if let Some(index) = find_index(shared, call, &call.resource.segments, resolved.cid).await? {
         return match load(&call.blocks, &index).await?.kind {
-            EntityKind::File(node) => file(call, reply, node, Some(INDEX)).await,
+            EntityKind::File(node) => {
+                file::send(shared, call, reply, File { cid: index, node, name: Some(INDEX.to_owned()) }).await
+            }
             EntityKind::Directory(_) | EntityKind::Shard(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
                 Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, "index.html is not a file"))
             }
@@ -311,8 +252,9 @@ async fn read_redirects(call: &Call<'_>) -> Result<Option<Redirects>, Failure> {
         Err(ReadError::NoSuchLink { .. }) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
+    let dialect = if call.hosting == Hosting::Specification { Dialect::Specification } else { Dialect::Kubo };
     let rules = match read_rule_file(&call.blocks, &file.kind).await {
-        Ok(text) => Redirects::parse(&text, Dialect::Specification),
+        Ok(text) => Redirects::parse(&text, dialect),
         Err(RuleFileError::Unusable(why)) => return Err(unreadable_redirects(format!("redirects {why}"))),
         Err(RuleFileError::Read(error)) => return Err(error.into()),
     };
@@ -325,8 +267,7 @@ async fn read_redirects(call: &Call<'_>) -> Result<Option<Redirects>, Failure> {
 /// Applies the rules of the website to a path that does not exist. Returns `None` if no rule matches.
 async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Reply>, Failure> {
     let Some(rules) = read_redirects(call).await? else { return Ok(None) };
-    let path = format!("/{}", bstr::join("/", &call.resource.segments).as_bstr());
-    let reply = match rules.find(&path, call.raw_query).map_err(unreadable_redirects)? {
+    let reply = match rules.find(&call.resource.path(), call.raw_query).map_err(unreadable_redirects)? {
         None => return Ok(None),
         Some(Action::Redirect { to, status }) => redirect(&to, status)?,
         Some(Action::Serve { path, status }) => {
@@ -339,8 +280,7 @@ async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Repl
 
 /// Sends the file that a rule in `_redirects` names, with the status of the rule.
 async fn serve_rewritten(shared: &Shared, call: &Call<'_>, path: &str, status: StatusCode) -> Result<Reply, Failure> {
-    let mut segments: Vec<BString> =
-        path.split('/').filter(|part| !matches!(*part, "" | ".")).map(Into::into).collect();
+    let mut segments = segments(path);
     call.check_path(shared, &segments)?;
     let resolved = call.find(&segments).await?;
     shared.denylist.check_cids(&resolved.roots)?;
@@ -365,8 +305,7 @@ async fn serve_rewritten(shared: &Shared, call: &Call<'_>, path: &str, status: S
         let message = format!("a rule in _redirects names {path}, which is neither a file nor a folder with {INDEX}");
         return Err(Failure::new(StatusCode::NOT_FOUND, message));
     };
-    let reply = Reply::new(StatusCode::OK).with("etag", &tag).with("x-ipfs-roots", &roots(&resolved));
+    let reply = Reply::new(status).with("etag", &tag).with("x-ipfs-roots", &roots(&resolved));
     let name = segments.last().map(BString::to_string);
-    let reply = file(call, call.cached(reply), node, name.as_deref()).await?;
-    Ok(if status == StatusCode::OK { reply } else { reply.status(status) })
+    file::send(shared, call, call.cached(reply), File { cid, node, name }).await
 }

@@ -57,11 +57,20 @@ pub struct Names {
     /// The content path of each domain in the configuration.
     sites: BTreeMap<String, String>,
     /// The content of the domains and of the keys, in base36, that the owner of this node publishes.
-    own: RwLock<BTreeMap<String, Cid>>,
+    own: RwLock<BTreeMap<String, Own>>,
     records: Records,
     dns: Option<TokioResolver>,
     cache: Option<Cache<PeerId, CachedAnswer>>,
     look_ups: Semaphore,
+}
+
+/// A name that the owner of this node publishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Own {
+    pub cid: Cid,
+    pub ttl: Duration,
+    /// Whether gateways serve it as static hosts serve websites.
+    pub is_site: bool,
 }
 
 /// The record of a key, or the reason why there is none.
@@ -81,6 +90,8 @@ pub struct Named {
     pub ttl: Option<Duration>,
     /// The first key on the way to the content, with the sequence number of its record.
     pub signer: Option<(PeerId, u64)>,
+    /// The last name on the way, if it needed no look-up.
+    pub own: Option<Own>,
 }
 
 impl Names {
@@ -102,7 +113,7 @@ impl Names {
     }
 
     /// Sets the names that need no look-up. The sites of the configuration take precedence.
-    pub fn set_own(&self, mut own: BTreeMap<String, Cid>) {
+    pub fn set_own(&self, mut own: BTreeMap<String, Own>) {
         own.retain(|name, _| !self.sites.contains_key(name));
         *self.own.write() = own;
     }
@@ -123,8 +134,9 @@ impl Names {
                 Some(key) => peer_id_base36(key),
                 None => domain::canonical(&name),
             };
-            if let Some(cid) = self.own.read().get(&spelling).copied() {
-                return Ok(Named { cid, path, ttl, signer });
+            if let Some(own) = self.own.read().get(&spelling).copied() {
+                let ttl = Some(own.ttl.min(ttl.unwrap_or(Duration::MAX)));
+                return Ok(Named { cid: own.cid, path, ttl, signer, own: Some(own) });
             }
 
             let (value, value_ttl) = match key {
@@ -143,7 +155,9 @@ impl Names {
             let (namespace, root) = segments.next().zip(segments.next()).ok_or_else(invalid)?;
             path = segments.chain(path).collect();
             match namespace.as_str() {
-                "ipfs" => return Ok(Named { cid: parse_cid(&root).map_err(|_| invalid())?, path, ttl, signer }),
+                "ipfs" => {
+                    return Ok(Named { cid: parse_cid(&root).map_err(|_| invalid())?, path, ttl, signer, own: None });
+                }
                 "ipns" => name = root,
                 _ => return Err(invalid()),
             }
