@@ -23,6 +23,7 @@ mod publishing;
 mod removals;
 mod restore;
 mod search;
+mod site_check;
 mod status;
 mod usage;
 mod wait;

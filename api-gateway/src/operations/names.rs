@@ -54,7 +54,12 @@ impl Operations {
             self.check_may_end(user, &request.name, "remove a domain", may_end_domains).await?;
         }
         let operation = if request.key.is_some() { "set the key of a name" } else { "configure a name" };
-        self.change_name(user, operation, request.name.clone(), Change::Configure(request)).await
+        let makes_site = request.site();
+        let mut name = self.change_name(user, operation, request.name.clone(), Change::Configure(request)).await?;
+        if makes_site && !name.versions.is_empty() {
+            name.warnings = self.warnings(&name, current(&name)).await?;
+        }
+        Ok(name)
     }
 
     /// A token for deployments must not take away what it could not bring back.

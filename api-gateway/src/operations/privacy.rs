@@ -79,7 +79,8 @@ pub fn removal(viewer: &Viewer, mut removal: Removal) -> Removal {
 /// `None` if the name is hidden.
 pub fn name(viewer: &Viewer, mut name: Name) -> Option<Name> {
     let Some(tenant) = viewer.tenant() else { return Some(name) };
-    for version in name.versions.iter_mut().chain(&mut name.pending).filter(|version| version.user != tenant) {
+    let versions = name.versions.iter_mut().chain(&mut name.pending).chain(&mut name.previews);
+    for version in versions.filter(|version| version.user != tenant) {
         version.user.clear();
     }
     (name.owner == tenant && !name.orphaned).then_some(name)

@@ -48,8 +48,24 @@ impl Operations {
 
     pub async fn publish(&self, user: &User, request: PublishName) -> Result<Name> {
         cid_from_bytes(&request.cid)?;
-        self.rehearse(user, &request).await?;
-        self.commit_version(user, request).await
+        let name = self.rehearse(user, &request).await?;
+        let checked = self.check_version(&name, &request).await;
+        if checked.is_err() {
+            audit::record(user, "publish", &format!("{} {}", request.name, text::cid(&request.cid)), &checked);
+        }
+        let warnings = checked.map_err(|error| privacy::error(&user.viewer(), error))?;
+        Ok(Name { warnings, ..self.commit_version(user, request).await? })
+    }
+
+    /// Publishes a preview. An empty `cid` stands for the newest one.
+    pub async fn promote(&self, user: &User, name: &str, cid: &[u8], if_current: Option<Vec<u8>>) -> Result<Name> {
+        let Name { name, previews, .. } = self.name(user, name).await?;
+        let Some(preview) = previews.into_iter().find(|preview| cid.is_empty() || preview.cid == cid) else {
+            return Err(Error::not_found(format!("{name} has no such preview; see `ctl name history {name}`")));
+        };
+        // An empty preview of a site has been forced already.
+        let NameVersion { cid, message, .. } = preview;
+        self.publish(user, PublishName { name, cid, if_current, message, force: true, ..PublishName::default() }).await
     }
 
     async fn commit_version(&self, user: &User, request: PublishName) -> Result<Name> {

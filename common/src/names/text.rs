@@ -28,6 +28,16 @@ pub fn url(name: &Name, gateway: &str) -> Option<String> {
     }
 }
 
+/// The URL of a preview. At a gateway without subdomains, it is served as plain content.
+pub fn preview_url(preview: &[u8], gateway: &str, has_subdomains: bool) -> String {
+    match (gateway.split_once("://"), super::preview_label(preview)) {
+        (Some((scheme, host)), Some(label)) if has_subdomains || host.split(':').next() == Some("localhost") => {
+            format!("{scheme}://{label}.{host}/")
+        }
+        _ => format!("{gateway}/ipfs/{}/", cid(preview)),
+    }
+}
+
 pub fn kind(name: &Name) -> &'static str {
     match (&name.mirroring, &name.following, &name.sharing) {
         (Some(_), ..) => "mirror",
@@ -101,7 +111,8 @@ pub fn to_json(name: &Name) -> Value {
     let version = |version: &NameVersion| {
         json!({
             "version": version.number, "cid": cid(&version.cid), "time": time(version.time), "user": version.user,
-            "size": version.size_bytes, "kept": version.kept,
+            "size": version.size_bytes, "kept": version.kept, "message": version.message,
+            "restores": (version.restores != 0).then_some(version.restores),
         })
     };
     let following = name.following.as_ref().map(|following| {
@@ -123,6 +134,7 @@ pub fn to_json(name: &Name) -> Value {
         "keep": name.keep, "replication_factor_min": name.replication_factor_min,
         "replication_factor_max": name.replication_factor_max, "domains": name.domains, "ipns": link(name),
         "has_key": name.has_key, "sequence": name.sequence, "ttl": name.ttl_seconds, "following": following,
-        "filters": name.sharing.as_ref().map(|sharing| &sharing.filters), "mirror": mirror,
+        "filters": name.sharing.as_ref().map(|sharing| &sharing.filters), "mirror": mirror, "site": name.site,
+        "previews": name.previews.iter().map(version).collect::<Vec<_>>(), "warnings": name.warnings,
     })
 }

@@ -32,6 +32,10 @@ impl names_server::Names for NamesApi {
         Ok(Response::new(self.0.name(&user_of(&request)?, &request.get_ref().name).await?))
     }
 
+    async fn prepare(&self, request: Request<PublishName>) -> Reply<Name> {
+        Ok(Response::new(self.0.prepare(&user_of(&request)?, request.get_ref()).await?))
+    }
+
     async fn publish(&self, request: Request<PublishName>) -> Reply<Name> {
         Ok(Response::new(self.0.publish(&user_of(&request)?, request.into_inner()).await?))
     }
@@ -54,6 +58,11 @@ impl names_server::Names for NamesApi {
     async fn rollback(&self, request: Request<api::RollbackRequest>) -> Reply<Name> {
         let api::RollbackRequest { name, version } = request.get_ref();
         Ok(Response::new(self.0.roll_back(&user_of(&request)?, name, *version).await?))
+    }
+
+    async fn promote(&self, request: Request<api::PromoteRequest>) -> Reply<Name> {
+        let api::PromoteRequest { name, cid, if_current } = request.get_ref();
+        Ok(Response::new(self.0.promote(&user_of(&request)?, name, cid, if_current.clone()).await?))
     }
 
     async fn configure(&self, request: Request<ConfigureName>) -> Reply<Name> {

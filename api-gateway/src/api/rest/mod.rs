@@ -146,6 +146,7 @@ impl Call<'_> {
             Route::Name { name } => self.name(name).await,
             Route::Publish { name } => self.publish(name, body).await.or_else(names::conflict),
             Route::Rollback { name } => self.roll_back(name).await.or_else(names::conflict),
+            Route::Promote { name } => self.promote(name).await.or_else(names::conflict),
             Route::ConfigureName { name } => self.configure_name(name).await.or_else(names::conflict),
             Route::RemoveName { name } => self.remove_name(name).await,
             Route::Events => self.events().await,

@@ -6,11 +6,11 @@ use std::time::Duration;
 use axum::body::Body;
 use http::StatusCode;
 use pinfold_common::content_address::to_cid;
-use pinfold_common::names::{parse_condition, text};
+use pinfold_common::names::{configuration, parse_condition, text};
 use pinfold_common::size::parse_size;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};
-use pinfold_proto::types::{ConfigureName, Following, Name, PublishName, Sharing};
+use pinfold_proto::types::{ConfigureName, Following, Name, PublishName, PublishSettings, Sharing};
 use tokio::sync::oneshot;
 
 use super::Call;
@@ -33,10 +33,14 @@ impl Call<'_> {
         let wait = self.parsed("wait", parse_duration)?;
         let request = PublishName {
             name: name.to_owned(),
-            cid: Vec::new(),
             if_current: self.parsed("if-current", parse_condition)?,
+            settings: Some(self.settings()?).filter(|settings| *settings != PublishSettings::default()),
+            message: self.query.get("message").to_owned(),
+            preview: self.query.flag("preview", false)?,
+            force: self.query.flag("force", false)?,
             ..PublishName::default()
         };
+        let wait = if request.preview { None } else { wait };
         if let Some(cid) = self.parsed("cid", to_cid)? {
             let published = operations.publish(&self.user, PublishName { cid: cid.to_bytes(), ..request }).await?;
             return self.moved(published, wait).await;
@@ -65,6 +69,14 @@ impl Call<'_> {
         self.moved(published, wait).await
     }
 
+    pub(super) async fn promote(&self, name: &str) -> Result<Answer> {
+        let wait = self.parsed("wait", parse_duration)?;
+        let cid = self.parsed("cid", to_cid)?.map(|cid| cid.to_bytes()).unwrap_or_default();
+        let if_current = self.parsed("if-current", parse_condition)?;
+        let published = self.rest.operations.promote(&self.user, name, &cid, if_current).await?;
+        self.moved(published, wait).await
+    }
+
     /// Answers with status 202 while a version is pending.
     async fn moved(&self, name: Name, wait: Option<Duration>) -> Result<Answer> {
         let name = self.rest.operations.until_moved(&self.user, name, wait.unwrap_or_default()).await?;
@@ -73,34 +85,32 @@ impl Call<'_> {
         Ok(answer)
     }
 
+    fn settings(&self) -> Result<PublishSettings> {
+        Ok(PublishSettings {
+            keep: self.parsed("keep", integer)?,
+            replication_factor_min: self.parsed("replication-min", integer)?,
+            replication_factor_max: self.parsed("replication-max", integer)?,
+            ttl_seconds: self.parsed("ttl", seconds)?,
+            add_domains: self.all("add-domain"),
+            site: if self.query.get("site").is_empty() { None } else { Some(self.query.flag("site", false)?) },
+        })
+    }
+
     pub(super) async fn configure_name(&self, name: &str) -> Result<Answer> {
-        let all = |parameter: &str| {
-            self.query
-                .pairs()
-                .filter(|(key, value)| *key == parameter && !value.is_empty())
-                .map(|(_, value)| value.to_owned())
-                .collect()
-        };
-        let seconds = |text: &str| Ok(u32::try_from(parse_duration(text)?.as_secs()).unwrap_or(u32::MAX));
         let following = Following {
             path: self.query.get("follow").to_owned(),
             max_size_bytes: self.parsed("max-size", parse_size)?.unwrap_or(0),
             interval_seconds: self.parsed("interval", seconds)?.unwrap_or(0),
             ..Following::default()
         };
-        let sharing = Sharing { filters: all("filter") };
+        let sharing = Sharing { filters: self.all("filter") };
         let request = ConfigureName {
-            name: name.to_owned(),
-            keep: self.parsed("keep", integer)?,
-            replication_factor_min: self.parsed("replication-min", integer)?,
-            replication_factor_max: self.parsed("replication-max", integer)?,
-            ttl_seconds: self.parsed("ttl", seconds)?,
-            add_domains: all("add-domain"),
-            remove_domains: all("remove-domain"),
+            remove_domains: self.all("remove-domain"),
+            remove_previews: self.query.flag("remove-previews", false)?,
             following: Some(following).filter(|following| *following != Following::default()),
             sharing: self.query.flag("share", false)?.then_some(sharing),
             approve_list: self.parsed("approve", to_cid)?.map(|cid| cid.to_bytes()).unwrap_or_default(),
-            ..ConfigureName::default()
+            ..configuration(name, &self.settings()?)
         };
         let configured = self.rest.operations.configure_name(&self.user, request).await?;
         Ok(respond::json(&text::to_json(&configured)))
@@ -111,6 +121,12 @@ impl Call<'_> {
         Ok(respond::no_content())
     }
 
+    /// The values of a parameter that can be repeated.
+    fn all(&self, parameter: &str) -> Vec<String> {
+        let pairs = self.query.pairs().filter(|(key, value)| *key == parameter && !value.is_empty());
+        pairs.map(|(_, value)| value.to_owned()).collect()
+    }
+
     /// `None` if the parameter is missing or empty.
     fn parsed<T>(&self, parameter: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Option<T>> {
         let text = self.query.get(parameter);
@@ -119,6 +135,10 @@ impl Call<'_> {
         }
         parse(text).map(Some).map_err(|error| error.context(format!("parameter {parameter} invalid")))
     }
+}
+
+fn seconds(text: &str) -> Result<u32> {
+    Ok(u32::try_from(parse_duration(text)?.as_secs()).unwrap_or(u32::MAX))
 }
 
 fn integer<T: std::str::FromStr>(text: &str) -> Result<T> {

@@ -63,6 +63,9 @@ pub enum Route<'a> {
     Rollback {
         name: &'a str,
     },
+    Promote {
+        name: &'a str,
+    },
     ConfigureName {
         name: &'a str,
     },
@@ -139,20 +142,11 @@ const CONDITIONS: &[&str] = &[
     "max-size",
     "sort",
 ];
-const NAME_SETTINGS: &[&str] = &[
-    "keep",
-    "replication-min",
-    "replication-max",
-    "ttl",
-    "add-domain",
-    "remove-domain",
-    "follow",
-    "max-size",
-    "interval",
-    "share",
-    "filter",
-    "approve",
-];
+const VERSION: &[&str] = &["cid", "if-current", "format", "wrap-with-directory", "message", "preview", "force"];
+/// The settings of a name that can change together with a version, and the others.
+const PUBLISH_SETTINGS: &[&str] = &["keep", "replication-min", "replication-max", "ttl", "add-domain", "site"];
+const NAME_SETTINGS: &[&str] =
+    &["remove-domain", "remove-previews", "follow", "max-size", "interval", "share", "filter", "approve"];
 const PAGE: &[&str] = &["after", "limit"];
 const LOCAL: &[&str] = &["local"];
 const WAIT: &[&str] = &["wait"];
@@ -186,7 +180,7 @@ const fn delete(
     Entry { method: Method::DELETE, pattern, permission, parameters, route }
 }
 
-pub static ROUTES: [Entry; 38] = [
+pub static ROUTES: [Entry; 39] = [
     get("/id", READ, &[], |_| Route::Id),
     get("/version", READ, &[], |_| Route::Version),
     get("/health", None, &[], |_| Route::Health),
@@ -219,12 +213,11 @@ pub static ROUTES: [Entry; 38] = [
     get("/usage", READ, &[], |_| Route::Usage),
     get("/names", READ, &[], |_| Route::Names),
     get("/names/{name}", READ, &[], |name| Route::Name { name }),
-    post("/names/{name}", PIN, &[&["cid", "if-current", "format", "wrap-with-directory"], WAIT], |name| {
-        Route::Publish { name }
-    }),
+    post("/names/{name}", PIN, &[VERSION, PUBLISH_SETTINGS, WAIT], |name| Route::Publish { name }),
     delete("/names/{name}", PIN, &[], |name| Route::RemoveName { name }),
     post("/names/{name}/rollback", PIN, &[&["version"], WAIT], |name| Route::Rollback { name }),
-    post("/names/{name}/settings", PIN, &[NAME_SETTINGS], |name| Route::ConfigureName { name }),
+    post("/names/{name}/promote", PIN, &[&["cid", "if-current"], WAIT], |name| Route::Promote { name }),
+    post("/names/{name}/settings", PIN, &[PUBLISH_SETTINGS, NAME_SETTINGS], |name| Route::ConfigureName { name }),
     get("/events", READ, &[&["after"]], |_| Route::Events),
     get("/openapi.json", READ, &[], |_| Route::OpenApi),
 ];

@@ -21,6 +21,7 @@ mod peers;
 mod picture;
 mod pins;
 mod progress;
+mod publishing;
 mod remarks;
 mod respond;
 mod routes;
@@ -176,6 +177,7 @@ impl Web {
             Page::Add => add::show(self, visitor),
             Page::Names => names::show_list(self, visitor).await,
             Page::Name { name } => names::show(self, visitor, name).await,
+            Page::Warnings { name } => publishing::show_warnings(self, visitor, name).await,
             Page::Peers => peers::show(self, visitor).await,
             Page::Peer { peer } => peer::show(self, visitor, peer).await,
             Page::RemovePeer { peer } => peer::show_removal(self, visitor, peer),
@@ -194,7 +196,7 @@ impl Web {
             return add::upload(self, visitor, head.headers(), body).await;
         }
         if let Action::Publish { name } = action {
-            return names::upload(self, visitor, name, head.headers(), body).await;
+            return publishing::upload(self, visitor, name, head.headers(), body).await;
         }
         let text = read_form(body).await?;
         let form = Query::parse(Some(&text));
@@ -216,7 +218,9 @@ impl Web {
             Action::KeepPeer { peer } => peer::drain(self, visitor, peer, peer::Service::Continue).await,
             Action::RemovePeer { peer } => peer::remove(self, visitor, peer, &form).await,
             Action::CreateName => names::create(self, visitor, &form).await,
-            Action::Rollback { name } => names::roll_back(self, visitor, name, &form).await,
+            Action::Rollback { name } => publishing::roll_back(self, visitor, name, &form).await,
+            Action::Promote { name } => publishing::promote(self, visitor, name, &form).await,
+            Action::SetSite { name } => publishing::set_site(self, visitor, name, &form).await,
             Action::ApproveList { name } => names::approve(self, visitor, name, &form).await,
             Action::RemoveName { name } => names::remove(self, visitor, name, &form).await,
             Action::Invite => peers::invite(self, visitor).await.map(page),

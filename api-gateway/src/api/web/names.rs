@@ -1,10 +1,5 @@
 //! The pages of the names: their list, and the versions of one name, on which a folder can be dropped.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use axum::body::Body;
-use http::HeaderMap;
 use maud::{Markup, html};
 use pinfold_common::Result;
 use pinfold_common::names::{current, text};
@@ -13,25 +8,17 @@ use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::Permission;
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{ConfigureName, MirrorPart, Name, NameVersion, PublishName};
+use pinfold_proto::types::{ConfigureName, MirrorPart, Name, NameVersion};
 
 use super::Web;
-use super::add::{receive, upload_form};
 use super::controls::{Tone, bar, button, button_for, confirmation, input, require_confirmation, tag, token};
 use super::files::{changes_page, files_page};
 use super::layout::{Content, Pace, Section};
+use super::publishing::{page_of, preview_table, publish_card};
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
 use super::text::{sentence, short, size, time};
 use super::visitor::Visitor;
-use crate::operations::add::AddParams;
-
-/// The answer to a form waits this long for the name to move. Afterwards, the page shows the pending version.
-const MOVE_DEADLINE: Duration = Duration::from_secs(3);
-
-fn page_of(name: &str) -> String {
-    format!("{ROOT}names/{name}")
-}
 
 pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
     let names = web.operations.names(&visitor.user).await?;
@@ -50,6 +37,7 @@ pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
                 form.fields method="post" action={ (ROOT) "names" } {
                     (token(visitor))
                     (input("Name, such as my-blog", "name", &[("required", ""), ("autocomplete", "off"), ("autocapitalize", "none")]))
+                    label.check { input type="checkbox" name="site" value="true"; "It is a website: check each version" }
                     div.actions { button.primary { "Create" } }
                 }
             }
@@ -100,7 +88,8 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
     let name = web.operations.name(&visitor.user, label).await?;
     let now = Timestamp::now();
     let page = page_of(label);
-    let url = web.observed.gateway(&web.operations, visitor).await.and_then(|gateway| text::url(&name, &gateway));
+    let gateway = web.observed.gateway(&web.operations, visitor).await;
+    let url = gateway.as_ref().and_then(|gateway| text::url(&name, gateway));
     let is_owner = visitor.user.name() == name.owner;
     let may_change = visitor.may(Permission::Admin) || (visitor.may(Permission::Pin) && is_owner);
     let may_publish = may_change && pinfold_common::names::check_published(&name).is_ok();
@@ -123,12 +112,8 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
         }
         @for warning in text::warnings(&name) { p.notice.bad { (warning) } }
         (mirror)
-        @if may_publish {
-            section.card id="publish" aria-labelledby="publish-heading" data-keep {
-                h2 id="publish-heading" { "Publish a new version" }
-                (upload_form(visitor, &format!("{page}/publish"), "Publish", &html! {}))
-            }
-        }
+        @if may_publish { (publish_card(visitor, &name)) }
+        (preview_table(&name, gateway.as_deref(), may_publish.then_some(visitor), now))
         @if name.versions.is_empty() && name.pending.is_none() {
             p.empty { "There is no version yet." }
         } @else {
@@ -218,6 +203,7 @@ fn version_row(version: &NameVersion, previous: Option<&NameVersion>, now: Times
             td {
                 (time(version.time.unwrap_or_default().into(), now))
                 @if !version.user.is_empty() { " by " (version.user) }
+                @if !version.message.is_empty() { br; small { (version.message) } }
             }
             td { (state) }
         }
@@ -247,32 +233,11 @@ pub async fn create(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<An
     let request = ConfigureName {
         name: form.get("name").trim().to_owned(),
         existence: Existence::MustBeNew.into(),
+        site: form.is_true("site").then_some(true),
         ..ConfigureName::default()
     };
     let created = web.operations.configure_name(&visitor.user, request).await?;
     Ok(redirect(&page_of(&created.name)))
-}
-
-pub async fn upload(web: &Arc<Web>, visitor: &Visitor, name: &str, headers: &HeaderMap, body: Body) -> Result<Answer> {
-    let request = PublishName { name: name.to_owned(), ..PublishName::default() };
-    let operations = web.operations.clone();
-    let user = visitor.user.clone();
-    let asked = request.clone();
-    let params = move |form: crate::api::multipart::Form| async move {
-        Ok(AddParams { wrap_with_directory: form.is_wrapped(), ..operations.version_params(&user, &asked).await? })
-    };
-    let root = receive(web, visitor, headers, body, params).await?;
-    published(web, visitor, web.operations.publish_upload(&visitor.user, request, &root).await?).await
-}
-
-pub async fn roll_back(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
-    published(web, visitor, web.operations.roll_back(&visitor.user, name, form.count("version")?).await?).await
-}
-
-async fn published(web: &Web, visitor: &Visitor, name: Name) -> Result<Answer> {
-    let name = web.operations.until_moved(&visitor.user, name, MOVE_DEADLINE).await?;
-    let notice = if name.pending.is_some() { "publishing" } else { "published" };
-    Ok(redirect(&format!("{}?done={notice}", page_of(&name.name))))
 }
 
 pub async fn approve(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {

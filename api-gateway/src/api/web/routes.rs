@@ -23,6 +23,10 @@ pub enum Page<'a> {
     Name {
         name: &'a str,
     },
+    /// What the check of a version finds.
+    Warnings {
+        name: &'a str,
+    },
     /// A folder of a pin.
     Files {
         cid: &'a str,
@@ -63,6 +67,8 @@ pub enum Action<'a> {
     CreateName,
     Publish { name: &'a str },
     Rollback { name: &'a str },
+    Promote { name: &'a str },
+    SetSite { name: &'a str },
     ApproveList { name: &'a str },
     RemoveName { name: &'a str },
     DrainPeer { peer: &'a str },
@@ -96,6 +102,7 @@ pub fn page(path: &str) -> Option<Page<'_>> {
         ["add"] => Page::Add,
         ["names"] => Page::Names,
         ["names", name] => Page::Name { name },
+        ["names", name, "warnings"] => Page::Warnings { name },
         ["peers"] => Page::Peers,
         ["peers", "rebalance"] => Page::Rebalance,
         ["peers", peer] => Page::Peer { peer },
@@ -123,6 +130,8 @@ pub fn action(path: &str) -> Option<Action<'_>> {
         ["names"] => Action::CreateName,
         ["names", name, "publish"] => Action::Publish { name },
         ["names", name, "rollback"] => Action::Rollback { name },
+        ["names", name, "promote"] => Action::Promote { name },
+        ["names", name, "site"] => Action::SetSite { name },
         ["names", name, "approve"] => Action::ApproveList { name },
         ["names", name, "remove"] => Action::RemoveName { name },
         ["peers", "invite"] => Action::Invite,
