@@ -10,7 +10,7 @@ use crate::output;
 
 const DEADLINE: Duration = Duration::from_secs(2);
 /// An empty block, which every gateway can serve.
-const PROBE: &str = "/ipfs/bafkqaaa?format=raw";
+const PROBE: &str = "/ipfs/bafkqaaa";
 
 /// Prints the URL at which the content can be opened in a browser. Prints nothing if no gateway answers.
 pub async fn show_url(client: &Client, root: &Cid) {
@@ -38,8 +38,17 @@ async fn announced_url(client: &Client) -> Option<String> {
 /// Whether a gateway answers at this URL. A firewall or a container may make it unreachable.
 async fn is_open(url: &str) -> bool {
     // Some gateways answer with a redirect to a subdomain.
+    status(&format!("{url}{PROBE}?format=raw"))
+        .await
+        .is_some_and(|status| status.is_success() || status.is_redirection())
+}
+
+/// Whether a gateway gives content origins of its own.
+pub async fn has_subdomains(url: &str) -> bool {
+    status(&format!("{url}{PROBE}")).await == Some(reqwest::StatusCode::MOVED_PERMANENTLY)
+}
+
+async fn status(url: &str) -> Option<reqwest::StatusCode> {
     let client = pinfold_common::http_client::direct().redirect(reqwest::redirect::Policy::none()).timeout(DEADLINE);
-    let Ok(client) = client.build() else { return false };
-    let answer = client.get(format!("{url}{PROBE}")).send().await;
-    answer.is_ok_and(|answer| answer.status().is_success() || answer.status().is_redirection())
+    Some(client.build().ok()?.get(url).send().await.ok()?.status())
 }

@@ -14,10 +14,14 @@ use crate::client::{Failure, Outcome};
 
 /// Maximum nesting depth of folders, in case mounts or links form a loop.
 const MAX_DEPTH: usize = 128;
+/// The hidden folder in which other programs look for the files of a website (RFC 8615).
+pub const WELL_KNOWN: &str = ".well-known";
 
 pub struct Walk {
     pub options: Files,
     ignored: Gitignore,
+    /// The canonical path of the top folder, if it is a website.
+    site: Option<PathBuf>,
 }
 
 /// A file, folder or link.
@@ -82,7 +86,12 @@ impl Walk {
         for rule in saved.lines().chain(options.ignore.iter().map(String::as_str)) {
             rules.add_line(None, rule).map_err(invalid)?;
         }
-        Ok(Walk { options: options.clone(), ignored: rules.build().map_err(invalid)? })
+        Ok(Walk { options: options.clone(), ignored: rules.build().map_err(invalid)?, site: None })
+    }
+
+    /// Includes the folder `.well-known`, reads what the links within `top` point to, and fails at other links.
+    pub fn for_site(self, top: &Path) -> Outcome<Walk> {
+        Ok(Walk { site: Some(top.canonicalize().map_err(|error| failed(top, error))?), ..self })
     }
 
     /// Visits `top` and everything below it, depth first and sorted by name. Follows `top` if it is a link.
@@ -112,7 +121,8 @@ impl Walk {
 
         found.depth += 1;
         for name in names {
-            if !self.options.hidden && name.as_bytes().starts_with(b".") {
+            let is_public = self.site.is_some() && found.depth == 1 && name == WELL_KNOWN;
+            if !self.options.hidden && !is_public && name.as_bytes().starts_with(b".") {
                 let is_ignored =
                     self.is_ignored(&found.below.join(&name), &std::fs::symlink_metadata(found.path.join(&name)));
                 *(if is_ignored { &mut left_out.ignored } else { &mut left_out.hidden }) += 1;
@@ -141,6 +151,10 @@ impl Walk {
             return Ok(None);
         }
         let metadata = metadata.map_err(|error| failed(path, error))?;
+        let metadata = match &self.site {
+            Some(site) if metadata.is_symlink() => target_in_site(site, found)?.unwrap_or(metadata),
+            Some(_) | None => metadata,
+        };
         if metadata.is_file() || metadata.is_dir() || metadata.is_symlink() {
             return Ok(Some(metadata));
         }
@@ -152,6 +166,23 @@ impl Walk {
     fn is_ignored(&self, below: &Path, metadata: &io::Result<Metadata>) -> bool {
         self.ignored.matched(below, metadata.as_ref().is_ok_and(Metadata::is_dir)).is_ignore()
     }
+}
+
+/// Returns `None` for a link to a folder on its own path. It stays a link, because its copy would have no end.
+fn target_in_site(site: &Path, link: &Found) -> Outcome<Option<Metadata>> {
+    let refused = |why: &str| {
+        let target = std::fs::read_link(&link.path).unwrap_or_default();
+        failed(&link.path, format!("nothing was published, because this link to {} {why}", target.display()))
+    };
+    let target = link.path.canonicalize().map_err(|error| refused(&format!("cannot be followed: {error}")))?;
+    if !target.starts_with(site) {
+        return Err(refused("leads out of the site; put a copy in its place, or leave it out with --ignore"));
+    }
+    let is_above = |folder: &Path| site.join(folder).canonicalize().is_ok_and(|folder| folder == target);
+    if link.below.ancestors().skip(1).any(is_above) {
+        return Ok(None);
+    }
+    std::fs::metadata(&target).map(Some).map_err(|error| failed(&target, error))
 }
 
 fn sorted_names(folder: &Path) -> io::Result<Vec<std::ffi::OsString>> {

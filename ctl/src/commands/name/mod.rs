@@ -6,8 +6,9 @@ pub mod show;
 pub mod waiting;
 
 use pinfold_common::confirmation::{Answer, Confirm, confirm};
-use pinfold_common::names::text;
-use pinfold_proto::api::{NameRequest, RollbackRequest};
+use pinfold_common::content_address::to_cid;
+use pinfold_common::names::{parse_condition, text};
+use pinfold_proto::api::{NameRequest, PromoteRequest, RollbackRequest};
 use pinfold_proto::types::ConfigureName;
 use pinfold_proto::types::configure_name::Existence;
 
@@ -27,9 +28,20 @@ pub enum NameCommand {
     /// Point a name to an earlier version again. The history gets a new entry
     Rollback {
         name: String,
-        /// Number of the version [default: the one before the newest, which cancels a pending version]
+        /// Number of the version [default: cancel a pending version, or else go back by one, also after a rollback]
         #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
         to: Option<u64>,
+        #[command(flatten)]
+        waiting: Waiting,
+    },
+    /// Point a name to a version that `ctl publish --preview` has stored
+    Promote {
+        name: String,
+        /// CID of the preview [default: the newest one]
+        cid: Option<String>,
+        /// Fail unless the name points to this CID; `none` if it must have no version yet
+        #[arg(long, value_name = "CID")]
+        if_current: Option<String>,
         #[command(flatten)]
         waiting: Waiting,
     },
@@ -41,7 +53,10 @@ pub enum NameCommand {
         /// Stop serving the name at this domain; repeatable
         #[arg(long, value_name = "DOMAIN")]
         remove_domain: Vec<String>,
-        /// Time for which others may cache the IPNS record [default: 1m]
+        /// Unpin the previews
+        #[arg(long)]
+        remove_previews: bool,
+        /// Time for which browsers may cache its pages, and IPFS nodes its IPNS record [default: 1m]
         #[arg(long, value_name = "DURATION", value_parser = settings::seconds)]
         ttl: Option<u32>,
         /// Give the name of a removed user to the new user who is called the same; only for administrators
@@ -71,20 +86,43 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
             let name = client.names().rollback(RollbackRequest { name, version: to.unwrap_or(0) }).await?.into_inner();
             waiting.report(client, encoding, name).await
         }
-        NameCommand::Set { name, settings, remove_domain, ttl, give_back } => {
+        NameCommand::Promote { name, cid, if_current, waiting } => {
+            let cid =
+                cid.as_deref().map(to_cid).transpose().map_err(|error| Failure::local("reading the CID", error))?;
+            let cid = cid.map(|cid| cid.to_bytes()).unwrap_or_default();
+            let request = PromoteRequest { name, cid, if_current: condition(if_current.as_deref())? };
+            waiting.report(client, encoding, client.names().promote(request).await?.into_inner()).await
+        }
+        NameCommand::Set { name, settings, remove_previews, remove_domain, ttl, give_back } => {
             let existence = Existence::MustExist.into();
             let request = ConfigureName {
                 existence,
                 remove_domains: remove_domain,
                 ttl_seconds: ttl,
                 give_back,
+                remove_previews,
                 ..settings.request(&name)
             };
-            show::describe(encoding, client.names().configure(request).await?.get_ref())
+            let name = client.names().configure(request).await?.into_inner();
+            if settings.site == Some(true) && !name.site {
+                return Err(needs_upgrade("--site"));
+            }
+            show::warn(&name.warnings);
+            show::describe(encoding, &name)
         }
         NameCommand::Rm { name, force } => remove(client, name, force).await,
         NameCommand::Approve { name } => approve(client, name).await,
     }
+}
+
+/// Parses the value of `--if-current`.
+pub fn condition(text: Option<&str>) -> Outcome<Option<Vec<u8>>> {
+    text.map(parse_condition).transpose().map_err(|error| Failure::local("reading --if-current", error))
+}
+
+/// A peer with an older release ignores the fields that it does not know.
+pub fn needs_upgrade(options: &str) -> Failure {
+    Failure::local(format!("using {options}"), "the peer has a release before 0.4.0; upgrade it first")
 }
 
 async fn approve(client: &Client, name: String) -> Outcome {

@@ -1,11 +1,15 @@
 //! The settings of a name, for all commands that create or change one.
 
-use pinfold_proto::types::ConfigureName;
+use pinfold_common::names::configuration;
+use pinfold_proto::types::{ConfigureName, PublishSettings};
 
 use crate::cli;
 
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 pub struct Settings {
+    /// The name is a website: check each version, and serve it as static hosts do. --site=false ends that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = cli::switch)]
+    pub site: Option<bool>,
     /// Number of versions that stay pinned [default: 3, or 1 for a followed name]
     #[arg(long, value_name = "N")]
     pub keep: Option<u32>,
@@ -25,13 +29,17 @@ pub struct Settings {
 
 impl Settings {
     pub fn request(&self, name: &str) -> ConfigureName {
-        ConfigureName {
-            name: name.to_owned(),
+        configuration(name, &self.for_version())
+    }
+
+    pub fn for_version(&self) -> PublishSettings {
+        PublishSettings {
+            site: self.site,
             keep: self.keep,
             replication_factor_min: self.replication.or(self.replication_min),
             replication_factor_max: self.replication.or(self.replication_max),
             add_domains: self.domain.clone(),
-            ..ConfigureName::default()
+            ttl_seconds: None,
         }
     }
 }

@@ -43,11 +43,14 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
 pub async fn history(client: &Client, encoding: Encoding, name: String) -> Outcome {
     let name = client.names().get(NameRequest { name }).await?.into_inner();
     describe(encoding, &name)?;
-    if encoding == Encoding::Json || name.versions.is_empty() && name.pending.is_none() {
+    if encoding == Encoding::Json || name.versions.is_empty() && name.pending.is_none() && name.previews.is_empty() {
         return Ok(());
     }
     output::print("\n")?;
-    let mut table = Table::new(&["VERSION", "CID", "SIZE", "PUBLISHED", "STATE"]);
+    let mut table = Table::new(&["VERSION", "CID", "SIZE", "PUBLISHED", "STATE", "NOTE"]);
+    for preview in &name.previews {
+        table.add(version_cells(preview, "preview"))?;
+    }
     if let Some(pending) = &name.pending {
         table.add(version_cells(pending, "pending"))?;
     }
@@ -66,7 +69,20 @@ fn version_cells(version: &NameVersion, state: &str) -> Vec<Cell> {
     let size = if version.size_bytes == 0 { "-".to_owned() } else { size_text(version.size_bytes) };
     let by = if version.user.is_empty() { String::new() } else { format!(" by {}", version.user) };
     let published = text::ago(version.time, Timestamp::now()) + &by;
-    vec![version.number.to_string().into(), text::cid(&version.cid).into(), size.into(), published.into(), state.into()]
+    let number = if version.number == 0 { "-".to_owned() } else { version.number.to_string() };
+    let note = match (version.restores, version.message.as_str()) {
+        (0, message) => message.to_owned(),
+        (restored, "") => format!("back to version {restored}"),
+        (restored, message) => format!("back to version {restored}: {message}"),
+    };
+    let cid = text::cid(&version.cid);
+    vec![number.into(), cid.into(), size.into(), published.into(), state.into(), output::one_line(&note).into()]
+}
+
+pub fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::note(format_args!("warning: {}", output::one_line(warning)));
+    }
 }
 
 /// Prints the settings and the problems of a name.
@@ -83,6 +99,9 @@ pub fn describe(encoding: Encoding, name: &Name) -> Outcome {
     let mut lines = vec![format!("{}{owner} keeps up to {}{each}.", name.name, count(name.keep, "version"))];
     if let Some(link) = text::link(name) {
         lines.push(format!("IPNS name: {link}"));
+    }
+    if name.site {
+        lines.push("It is a site: each new version is checked.".to_owned());
     }
     if !name.domains.is_empty() {
         lines.push(format!("Domains: {}", name.domains.join(", ")));

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use pinfold_common::names::{has_moved, text};
 use pinfold_common::status::{TrackerStatus, explanation};
-use pinfold_proto::api::{NameRequest, StatusRequest};
-use pinfold_proto::types::{Name, NameVersion};
+use pinfold_common::{Code, Error};
+use pinfold_proto::api::{NameRequest, PeerStatus, StatusRequest};
+use pinfold_proto::types::{Name, NameVersion, Reason};
 
 use crate::cli::{self, Encoding};
 use crate::client::{Client, Failure, Outcome};
@@ -29,11 +30,13 @@ pub struct Waiting {
 
 impl Waiting {
     pub async fn report(&self, client: &Client, encoding: Encoding, mut name: Name) -> Outcome {
+        super::show::warn(&name.warnings);
         let awaited = name.pending.clone();
         if !self.no_wait
             && let Some(awaited) = &awaited
         {
-            name = self.until_moved(client, encoding, name, awaited).await?;
+            let warnings = name.warnings.clone();
+            name = Name { warnings, ..self.until_moved(client, encoding, name, awaited).await? };
         }
 
         if encoding == Encoding::Json {
@@ -72,7 +75,9 @@ impl Waiting {
                 continue;
             }
 
-            let (complete, problem) = copies(client, &awaited.cid).await.inspect_err(|_| bar.finish_and_clear())?;
+            let peers = statuses(client, &awaited.cid).await;
+            self.check_hope(&peers).inspect_err(|_| bar.finish_and_clear())?;
+            let (complete, problem) = copies(&peers);
             bar.set_position(complete);
             if !is_explained && let Some(problem) = problem {
                 is_explained = true;
@@ -83,24 +88,48 @@ impl Waiting {
         bar.finish_and_clear();
         Ok(name)
     }
+
+    /// Fails if the version will not become complete by itself. A user who has set a time waits for a source until then.
+    fn check_hope(&self, peers: &[PeerStatus]) -> Outcome {
+        let mut failed = with_status(peers, TrackerStatus::PinError);
+        if let Some(peer) = failed.clone().find(|peer| peer.reason() == Reason::OverQuota) {
+            let why = format!("{}; the version stays pending until it fits, or another one replaces it", peer.error);
+            return Err(Failure::Api(Error::new(Code::OverQuota, why)));
+        }
+
+        let holders = peers.len() - with_status(peers, TrackerStatus::Remote).count();
+        let complete = with_status(peers, TrackerStatus::Pinned).count();
+        let has_no_source = failed.clone().filter(|peer| peer.reason() == Reason::NoProviders).count() == holders;
+        let have_given_up = failed.clone().filter(|peer| peer.next_try.is_none()).count() + complete == holders;
+        match failed.next() {
+            Some(peer) if self.wait_timeout.is_zero() && (has_no_source || have_given_up) => {
+                Err(Failure::Api(Error::rejected(format!(
+                    "{} cannot get the content: {}. The version stays pending, and the name moves if it becomes \
+                     complete; `ctl name rollback` cancels it",
+                    peer.peername, peer.error
+                ))))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
 }
 
-/// Returns the number of complete copies, and why a peer has failed. Fails if the version exceeds the quota.
-async fn copies(client: &Client, cid: &[u8]) -> Outcome<(u64, Option<String>)> {
+async fn statuses(client: &Client, cid: &[u8]) -> Vec<PeerStatus> {
     let request = StatusRequest { cid: cid.to_vec(), local: false, former_holders: false };
-    let peers = client.pins().status(request).await.map(|info| info.into_inner().peers).unwrap_or_default();
-    let with =
-        |wanted: TrackerStatus| peers.iter().filter(move |peer| TrackerStatus::from_proto(peer.status) == wanted);
-    if let Some(peer) =
-        with(TrackerStatus::PinError).find(|peer| peer.reason() == pinfold_proto::types::Reason::OverQuota)
-    {
-        let why = format!("{}; the version stays pending until it fits, or another one replaces it", peer.error);
-        return Err(Failure::Api(pinfold_common::Error::new(pinfold_common::Code::OverQuota, why)));
-    }
+    client.pins().status(request).await.map(|info| info.into_inner().peers).unwrap_or_default()
+}
+
+fn with_status(peers: &[PeerStatus], wanted: TrackerStatus) -> impl Iterator<Item = &PeerStatus> + Clone {
+    peers.iter().filter(move |peer| TrackerStatus::from_proto(peer.status) == wanted)
+}
+
+/// Returns the number of complete copies, and why a peer has failed.
+fn copies(peers: &[PeerStatus]) -> (u64, Option<String>) {
+    let with = |wanted| with_status(peers, wanted);
     let failed = with(TrackerStatus::PinError).chain(with(TrackerStatus::ClusterError)).next();
     let problem = failed.map(|peer| {
         let why = explanation(TrackerStatus::from_proto(peer.status), peer.reason(), peer.next_try.is_some());
         format!("{}: {why}", peer.peername)
     });
-    Ok((with(TrackerStatus::Pinned).count() as u64, problem))
+    (with(TrackerStatus::Pinned).count() as u64, problem)
 }

@@ -2,19 +2,24 @@
 
 mod upload;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use pinfold_common::names::{check_name, parse_condition};
+use pinfold_common::names::{check_name, configuration, text};
+use pinfold_common::{Cid, Code};
 use pinfold_proto::api::AddOptions;
-use pinfold_proto::types::PublishName;
+use pinfold_proto::types::{Name, PublishName, PublishSettings};
 
 use self::upload::LocalVersion;
 use super::add::arguments::Files;
 use super::add::content::Reading;
-use super::add::folders::Walk;
+use super::add::folders::{WELL_KNOWN, Walk};
 use super::add::recipe::Recipe;
+use super::gateway;
+use super::name::condition;
 use super::name::settings::Settings;
+use super::name::show::warn;
 use super::name::waiting::Waiting;
+use super::pin::bulk::retrying;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::named::PinArg;
@@ -29,10 +34,19 @@ pub struct Publish {
     /// Fail unless the name points to this CID; `none` if it must have no version yet
     #[arg(long, value_name = "CID")]
     pub if_current: Option<String>,
+    /// Note for the history, such as the commit
+    #[arg(short, long, value_name = "TEXT")]
+    pub message: Option<String>,
+    /// Store the version and print its address, but do not move the name. `ctl name promote` does that
+    #[arg(long)]
+    pub preview: bool,
+    /// Publish a site even if its folder has no files
+    #[arg(long)]
+    pub force: bool,
     /// How to read a file [default: car if its name ends in .car]
     #[arg(long, value_parser = ["unixfs", "car"])]
     pub format: Option<String>,
-    /// Include files whose names begin with a dot, such as .well-known
+    /// Include files whose names begin with a dot. A site always includes .well-known
     #[arg(short = 'H', long)]
     pub hidden: bool,
     /// Leave out the files that match this rule, as in .gitignore; repeatable
@@ -57,50 +71,105 @@ pub struct Publish {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Outcome {
-    let Publish { name, content: path, if_current, format, hidden, ignore, settings, waiting, .. } = arguments;
-    let Publish { preserve_mtime, preserve_mode, profile, rehash, .. } = arguments;
+    let Publish { preserve_mtime, preserve_mode, .. } = arguments;
+    let profile = arguments.profile.clone();
     let recipe = Recipe::of(&AddOptions { preserve_mtime, preserve_mode, profile, ..AddOptions::default() })?;
-    check_name(&name).map_err(|error| Failure::local("reading the name", error))?;
-    let if_current = if_current
-        .as_deref()
-        .map(parse_condition)
-        .transpose()
-        .map_err(|error| Failure::local("reading --if-current", error))?;
-    let cid = if path.exists() {
-        None
-    } else {
-        let unknown =
-            || Failure::local(format!("reading {}", path.display()), "this is neither a file, a folder nor a CID");
-        // A folder that a build has failed to make must not be taken for the name of other content.
-        match path.to_string_lossy().parse::<PinArg>().map_err(|_| unknown())? {
-            PinArg::Name(_) if !path.to_string_lossy().contains('@') => return Err(unknown()),
-            named => Some(named.to_read(client).await?),
-        }
+    check_name(&arguments.name).map_err(|error| Failure::local("reading the name", error))?;
+    let mut request = PublishName {
+        name: arguments.name.clone(),
+        if_current: condition(arguments.if_current.as_deref())?,
+        settings: (arguments.settings != Settings::default()).then(|| arguments.settings.for_version()),
+        message: arguments.message.clone().unwrap_or_default(),
+        preview: arguments.preview,
+        force: arguments.force,
+        cid: stored_content(client, &arguments.content).await?.map(|cid| cid.to_bytes()).unwrap_or_default(),
+        restores: 0,
     };
 
-    if settings != Settings::default() {
-        client.names().configure(settings.request(&name)).await?;
-    }
-    let request = PublishName {
-        name,
-        cid: cid.map(|cid| cid.to_bytes()).unwrap_or_default(),
-        if_current,
-        ..PublishName::default()
+    let prepared = prepare(client, &mut request).await?;
+    let name = if request.cid.is_empty() {
+        send(client, encoding, &arguments, recipe, request, &prepared).await?
+    } else {
+        client.names().publish(request).await?.into_inner()
     };
-    if cid.is_some() {
-        let name = client.names().publish(request).await?.into_inner();
-        return waiting.report(client, encoding, name).await;
+    if arguments.preview {
+        return report_preview(client, encoding, &name).await;
     }
+    arguments.waiting.report(client, encoding, name).await
+}
+
+/// Returns the CID that the argument stands for, or `None` if it is a file or a folder.
+async fn stored_content(client: &Client, path: &Path) -> Outcome<Option<Cid>> {
+    if path.exists() {
+        return Ok(None);
+    }
+    let unknown =
+        || Failure::local(format!("reading {}", path.display()), "this is neither a file, a folder nor a CID");
+    // A folder that a build has failed to make must not be taken for the name of other content.
+    match path.to_string_lossy().parse::<PinArg>().map_err(|_| unknown())? {
+        PinArg::Name(_) if !path.to_string_lossy().contains('@') => Err(unknown()),
+        named => named.to_read(client).await.map(Some),
+    }
+}
+
+/// Returns the name as it will be. A peer with 0.3.0 cannot tell, and gets the settings in a request of their own.
+async fn prepare(client: &Client, request: &mut PublishName) -> Outcome<Name> {
+    match retrying(|| async { client.names().prepare(request.clone()).await }).await {
+        Err(Failure::Api(error)) if error.code == Code::Incompatible && !is_new_in_0_4(request) => {}
+        prepared => return Ok(prepared?.into_inner()),
+    }
+    if let Some(settings) = request.settings.take() {
+        client.names().configure(configuration(&request.name, &settings)).await?;
+    }
+    Ok(Name::default())
+}
+
+fn is_new_in_0_4(request: &PublishName) -> bool {
+    request.preview || !request.message.is_empty() || request.settings.as_ref().is_some_and(PublishSettings::site)
+}
+
+async fn send(
+    client: &Client,
+    encoding: Encoding,
+    arguments: &Publish,
+    recipe: Recipe,
+    request: PublishName,
+    prepared: &Name,
+) -> Outcome<Name> {
+    let path = arguments.content.clone();
+    let walk = Walk::new(&Files { hidden: arguments.hidden, ignore: arguments.ignore.clone(), ..Files::default() })?;
+    let walk = if prepared.site && path.is_dir() { walk.for_site(&path)? } else { walk };
+    let loses_well_known = !prepared.site && !arguments.hidden && path.join(WELL_KNOWN).exists();
 
     let has_suffix = path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("car"));
-    let walk = Walk::new(&Files { hidden, ignore, ..Files::default() })?;
-    let is_car = format.map_or(has_suffix, |format| format == "car");
-    let reading = if rehash { Reading::All } else { Reading::Changed };
+    let is_car = arguments.format.as_ref().map_or(has_suffix, |format| format == "car");
+    let reading = if arguments.rehash { Reading::All } else { Reading::Changed };
     let version = LocalVersion { path, recipe: (!is_car).then_some(recipe), walk, reading };
-    let client = &mut client.clone();
-    let (name, summary) = upload::run(client, encoding, request, version).await?;
+    let (mut name, summary) = upload::run(&mut client.clone(), encoding, request, version).await?;
     if let Some(text) = summary.text().filter(|_| encoding == Encoding::Text || summary.left_out.is_surprising()) {
         output::note(text);
     }
-    waiting.report(client, encoding, name).await
+    if loses_well_known {
+        name.warnings.insert(0, format!("{WELL_KNOWN} is left out; --site includes it"));
+    }
+    Ok(name)
+}
+
+async fn report_preview(client: &Client, encoding: Encoding, name: &Name) -> Outcome {
+    warn(&name.warnings);
+    let preview =
+        name.previews.first().ok_or_else(|| Failure::local("reading the answer", "the preview is missing"))?;
+    let cid = text::cid(&preview.cid);
+    let address = match gateway::url(client).await {
+        Some(gateway) => text::preview_url(&preview.cid, &gateway, gateway::has_subdomains(&gateway).await),
+        None => format!("ipfs://{cid}/"),
+    };
+    if encoding == Encoding::Json {
+        let mut json = text::to_json(name);
+        json["preview"] = serde_json::json!({ "cid": cid, "url": address });
+        return output::print_json(&json);
+    }
+    output::print(&format!("{address}\n"))?;
+    output::note(format_args!("{0} has not moved; to publish this, run: ctl name promote {0} {cid}", name.name));
+    Ok(())
 }
