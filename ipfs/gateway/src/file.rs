@@ -47,7 +47,11 @@ pub async fn send(shared: &Shared, call: &Call<'_>, reply: Reply, file: File) ->
     // Read the first block before the headers are sent, so that a missing block leads to an error status.
     let mut rest = read_file(call.blocks.clone(), &file.node, range.clone()).boxed();
     let first = rest.try_next().await?.unwrap_or_default();
-    let media_type = media_type_of(&file, &range, &first);
+    let mut media_type = media_type_of(&file, &range, &first);
+    // Generators rely on the host to name the encoding. An older page in another one still names it by itself.
+    if call.hosting == Hosting::Site && media_type == "text/html" && may_be_utf8(&first) {
+        media_type.push_str("; charset=utf-8");
+    }
     let reply = with_file_headers(call, reply, &media_type);
 
     let length = range.end - range.start;
@@ -79,6 +83,11 @@ fn media_type_of(file: &File, range: &Range<u64>, first: &[u8]) -> String {
         }
         None => "application/octet-stream".to_owned(),
     }
+}
+
+/// `start` may end in the middle of a character.
+fn may_be_utf8(start: &[u8]) -> bool {
+    std::str::from_utf8(start).err().is_none_or(|error| error.error_len().is_none())
 }
 
 fn with_file_headers(call: &Call<'_>, mut reply: Reply, media_type: &str) -> Reply {
