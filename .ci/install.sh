@@ -45,13 +45,13 @@ has_node node || { echo "CI needs Node.js 22, or micromamba to install it"; retu
 
 [ -x "$tools/python/bin/pip" ] || python3 -m venv --clear "$tools/python"
 "$tools/python/bin/pip" install --quiet --disable-pip-version-check \
-  schemathesis==4.32.5 kubernetes-validate==1.37.0 ruff==0.17.8 mypy==2.5.0
-ln -sf "$tools"/python/bin/{schemathesis,kubernetes-validate,ruff,mypy} "$tools/first/"
+  schemathesis==4.32.5 kubernetes-validate==1.37.0 ruff==0.17.8 mypy==2.5.0 mkdocs==1.6.1
+ln -sf "$tools"/python/bin/{schemathesis,kubernetes-validate,ruff,mypy,mkdocs} "$tools/first/"
 
 # mock-ipfs-pinning-service contains the description of the API, which the compliance checker would download.
 # No package needs its installation script, and some of these scripts download programs from other places.
 npm install --prefix "$tools/npm" --save-exact --ignore-scripts --no-audit --no-fund --loglevel=error \
-  kubo-rpc-client@7.1.0 helia@7.1.15 @helia/verified-fetch@8.0.4 axe-core@4.14.1 \
+  kubo-rpc-client@7.1.0 helia@7.1.15 @helia/verified-fetch@8.0.4 axe-core@4.14.1 vite@8.4.6 astro@6.4.8 \
   @ipfs-shipyard/pinning-service-compliance@1.8.1 mock-ipfs-pinning-service@0.4.2 \
   eslint@10.17.0 @eslint/js@10.0.1 typescript-eslint@8.77.0 typescript@5.9.3 @types/node@22.20.8
 ln -sf "$NODE_PATH"/.bin/{pinning-service-compliance,eslint,tsc} "$tools/first/"

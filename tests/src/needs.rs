@@ -32,6 +32,10 @@ pub enum Need {
     Helia,
     /// The npm package `@helia/verified-fetch`, installed globally or below `NODE_PATH`.
     VerifiedFetch,
+    /// Site generators: two npm packages, installed globally or below `NODE_PATH`, and a program.
+    Vite,
+    Astro,
+    MkDocs,
     /// The UPnP server of many routers, built for nftables.
     Miniupnpd,
     /// Permission to create namespaces with `unshare`.
@@ -82,6 +86,9 @@ impl Need {
             Need::KuboRpcClient => "node with kubo-rpc-client",
             Need::Helia => "node with helia",
             Need::VerifiedFetch => "@helia/verified-fetch (npm)",
+            Need::Vite => "vite (npm)",
+            Need::Astro => "astro (npm)",
+            Need::MkDocs => "mkdocs",
             Need::Miniupnpd => "miniupnpd",
             Need::Namespaces => "permission to create namespaces",
             Need::AxeCore => "axe-core (npm)",
@@ -120,6 +127,7 @@ impl Need {
             | Need::Schemathesis
             | Need::Seaweed
             | Need::Miniupnpd
+            | Need::MkDocs
             | Need::Pebble => {
                 ctl::local::on_path(self.name()).is_some() || Path::new("/usr/sbin").join(self.name()).is_file()
             }
@@ -129,6 +137,8 @@ impl Need {
                 crate::internet::unshare().arg("true").output().is_ok_and(|output| output.status.success())
             }
             Need::VerifiedFetch => npm_package("@helia/verified-fetch").is_some(),
+            Need::Vite => npm_package("vite").is_some(),
+            Need::Astro => npm_package("astro").is_some(),
             Need::AxeCore => npm_package("axe-core").is_some(),
             Need::LoopDevice => Path::new("/dev/loop-control").exists(),
             Need::Tun => Path::new("/dev/net/tun").exists(),

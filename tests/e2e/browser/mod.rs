@@ -1,6 +1,7 @@
 //! Tests what a malicious web page can do in the browser of a user who has access to a peer.
 
 mod folder;
+mod generators;
 mod names;
 mod open_page;
 mod person;

@@ -4,7 +4,7 @@ use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::needs::{self, Need};
 
 use super::person::Person;
-use crate::names::write_site;
+use crate::names::{Folder, write_site};
 
 const TEST: &str = "a_folder_is_dropped_on_a_name_and_rolled_back";
 
@@ -17,6 +17,7 @@ async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
     let (mut person, site) = (Person::new(&cluster, TEST).await, folder.path().join("site"));
     person.open("names").await;
     person.tab.fill("Name, such as my-blog", "blog").await;
+    person.tab.run("document.querySelector('[name=site]').click()").await.unwrap();
     person.tab.click("Create").await;
     person.tab.wait_for_text("There is no version yet").await;
     for (number, text) in [(1, "The first edition"), (2, "The second edition")] {
@@ -32,6 +33,9 @@ async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
             ))
             .await;
     }
+    let preview = Folder::with(&[("index.html", "A draft")]);
+    cluster.ctl_prints(0, &["publish", "blog", preview.top(), "--preview", "--message=A new look"]).await;
+    person.tab.wait_for_text("A new look").await;
     person.look("name").await;
     person.tab.click("changes").await;
     person.tab.wait_for_text("pages/about.html").await;
@@ -50,4 +54,20 @@ async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
     person.open("names/blog").await;
     person.tab.click("Open").await;
     person.tab.wait_for("document.body.innerText.includes('The first edition')").await;
+
+    for (file, rule, answer) in
+        [("_redirects", "/a /b 301!", "_redirects, line 1"), ("_headers", "/*\n Via: a", "Via is left out")]
+    {
+        std::fs::write(site.join(file), rule).unwrap();
+        person.open("names/blog").await;
+        person.tab.drop_file(".drop", &site).await;
+        person.tab.wait_for_text("3 files").await;
+        person.tab.click("Publish").await;
+        person.tab.wait_for_text(answer).await;
+        std::fs::remove_file(site.join(file)).unwrap();
+    }
+    person.look("warnings").await;
+    person.open("names/blog").await;
+    person.tab.click("Promote").await;
+    person.tab.wait_for("document.querySelector('#versions tbody tr')?.innerText.includes('A new look')").await;
 }

@@ -1,16 +1,46 @@
 //! Names that point to the newest complete version. `network::names` tests them on the IPFS network.
 
 mod apis;
+mod deploying;
 mod keys;
 mod serving;
+mod sites;
 mod versions;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pinfold_test_http::{Reply, Request};
 use pinfold_tests::cluster::{TestCluster, eventually};
 use pinfold_tests::sources::root;
 use serde_json::Value;
+
+/// A temporary folder.
+pub struct Folder(tempfile::TempDir);
+
+impl Folder {
+    /// `files` are paths with their content.
+    pub fn with(files: &[(&str, &str)]) -> Folder {
+        let folder = Folder(tempfile::Builder::new().prefix("pinfold-test-site-").tempdir().unwrap());
+        for (path, content) in files {
+            std::fs::create_dir_all(folder.path(path).parent().unwrap()).unwrap();
+            std::fs::write(folder.path(path), content).unwrap();
+        }
+        folder
+    }
+
+    pub fn top(&self) -> &str {
+        self.0.path().to_str().unwrap()
+    }
+
+    pub fn path(&self, below: &str) -> PathBuf {
+        self.0.path().join(below)
+    }
+}
+
+async fn fails(cluster: &TestCluster, arguments: &[&str], why: &str) {
+    let (code, out, err) = cluster.run_ctl(0, arguments).await;
+    assert!(code != 0 && (out.contains(why) || err.contains(why)), "{arguments:?}: {out}{err}");
+}
 
 /// Writes a site whose first page has this text.
 pub fn write_site(folder: &Path, text: &str) {
@@ -43,6 +73,13 @@ pub fn guide_commands(guide: &str) -> Vec<String> {
 
 async fn visit(gateway: &str, host: &str, path: &str) -> Reply {
     Request::new("GET", path).header("Host", host).send(gateway).await.unwrap()
+}
+
+/// Waits until the gateway knows the host of a name, and no longer shows its own first page.
+pub async fn is_served(cluster: &TestCluster, at: usize, host: &str) {
+    let gateway = cluster.port(at, "ipfs.gateway");
+    eventually(host, || async { (!visit(&gateway, host, "/").await.header("x-ipfs-path").is_empty()).then_some(()) })
+        .await;
 }
 
 async fn serves(cluster: &TestCluster, at: usize, host: &str, text: &str) {

@@ -6,12 +6,7 @@ use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
 use serde_json::json;
 
-use super::{publish, serves, state, visit, write_site};
-
-async fn fails(cluster: &TestCluster, arguments: &[&str], why: &str) {
-    let (code, out, err) = cluster.run_ctl(0, arguments).await;
-    assert!(code != 0 && (out.contains(why) || err.contains(why)), "{arguments:?}: {out}{err}");
-}
+use super::{fails, publish, serves, state, visit, write_site};
 
 // guarantees: Y1
 #[tokio::test(flavor = "multi_thread")]

@@ -58,7 +58,10 @@ impl Request {
         if !self.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(HOST.as_str())) {
             request = request.header(HOST, authority);
         }
-        request = request.header("User-Agent", "Go-http-client/1.1").header("Accept-Encoding", "gzip");
+        request = request.header("User-Agent", "Go-http-client/1.1");
+        if !self.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("Accept-Encoding")) {
+            request = request.header("Accept-Encoding", "gzip");
+        }
         for (name, value) in &self.headers {
             request = request.header(name, value);
         }

@@ -1,0 +1,147 @@
+//! A deployment is checked, and is all or nothing.
+
+use std::os::unix::fs::symlink;
+
+use pinfold_test_http::{Part, Request};
+use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::content;
+use serde_json::{Value, json};
+
+use super::{Folder, fails, publish, serves, state, visit};
+use crate::users::{as_ann, start};
+
+async fn everything(cluster: &TestCluster) -> (Value, Vec<String>) {
+    (cluster.rest(0).get("/names").await.json(), cluster.rest(0).allocations().await.into_keys().collect())
+}
+
+// guarantees: Y1
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_deployment_changes_nothing() {
+    let cluster = TestCluster::start(2).await;
+    let first = publish(&cluster, 0, "1", &[]).await;
+    publish(&cluster, 0, "2", &[]).await;
+    let before = everything(&cluster).await;
+
+    let sound = Folder::with(&[("index.html", "3")]);
+    let forced = Folder::with(&[("index.html", "3"), ("_redirects", "# old\n/old /new 301!\n/* /index.html 200\n")]);
+    let linked = Folder::with(&[("index.html", "3")]);
+    symlink(sound.path("index.html"), linked.path("main.css")).unwrap();
+    let empty = Folder::with(&[(".DS_Store", "")]);
+    let absent = content::absent_cid(1).to_string();
+    for name in ["blog", "new"] {
+        for (content, why) in [
+            (forced.top(), "_redirects, line 2"),
+            (linked.top(), "leads out of the site"),
+            (empty.top(), "add --force"),
+            (&absent, "ctl pin add --wait"),
+        ] {
+            fails(&cluster, &["publish", name, content, "--site", "--keep=1", "--domain=a.example"], why).await;
+        }
+        for expected in [&first, &absent] {
+            let arguments = ["publish", name, sound.top(), "--keep=1", "--domain=a.example", "--if-current", expected];
+            fails(&cluster, &arguments, "nothing was published").await;
+        }
+    }
+    let link = Part { content_type: "application/symlink", ..Part::file("site/main.css", b"../shared.css") };
+    let upload = Request::line("POST /names/new?site=true").multipart(&[Part::file("site/index.html", b"3"), link]);
+    let reply = upload.send(&cluster.peer(1).api).await.unwrap();
+    assert!(reply.status == 409 && reply.text().contains("leads out of the site"), "{}", reply.text());
+    eventually("the old state", || async { (everything(&cluster).await == before).then_some(()) }).await;
+
+    let name = cluster.ctl_json(1, &["publish", "blog", empty.top(), "--site", "--force"]).await;
+    assert_eq!((&name["site"], &name["versions"][0]["version"]), (&json!(true), &json!(3)));
+    fails(&cluster, &["publish", "blog", forced.top()], "line 2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_setting_the_cid_stays_and_each_fault_is_a_warning() {
+    let cluster = TestCluster::start(1).await;
+    let folder = Folder::with(&[("index.html", "1"), ("_redirects", "/a /b 301!"), (".well-known/a.json", "{}")]);
+    symlink("index.html", folder.path("main.css")).unwrap();
+    let (code, out, err) = cluster.run_ctl(0, &["publish", "blog", folder.top()]).await;
+    let plain = cluster.ctl_prints(0, &["add", "-rQ", "--only-hash", "--profile=unixfs-v1-2025", folder.top()]).await;
+    assert!(code == 0 && out.contains(plain.trim()), "{out}{err}");
+    for warning in [".well-known is left out", "_redirects, line 1", "the link \"main.css\"", "--site"] {
+        assert!(err.contains(warning), "{warning}: {err}");
+    }
+    let (_, _, err) = cluster.run_ctl(0, &["name", "set", "blog", "--site"]).await;
+    assert!(err.contains("_redirects, line 1") && !err.contains("main.css"), "{err}");
+
+    let name = cluster.ctl_json(0, &["publish", "other", Folder::with(&[]).top()]).await;
+    assert!(name["warnings"][0].as_str().unwrap().contains("no files"), "{name}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_for_one_name_repeats_a_deployment_but_changes_no_setting() {
+    let cluster = start(1).await;
+    let folder = Folder::with(&[("index.html", "1")]);
+    as_ann(&cluster, 0, &["publish", "blog", folder.top(), "--keep=5", "--domain=a.example"], "").await;
+    let token = as_ann(&cluster, 0, &["token", "create", "--role", "pin", "--publish", "blog"], "").await;
+    let first = cluster.rest(0).with_token(token.trim()).get("/names/blog").await.json()["cid"].clone();
+    let deploy = async |query: &str| {
+        let request = Request::line(&format!("POST /names/blog?wait=1m&{query}"));
+        let request = request.header("Authorization", &format!("Bearer {}", token.trim()));
+        request.multipart(&[Part::file("site/index.html", b"2")]).send(&cluster.peer(0).api).await.unwrap()
+    };
+    let query = format!("site=true&keep=5&add-domain=a.example&message=abc123&if-current={}", first.as_str().unwrap());
+    for _ in 0..2 {
+        let name = deploy(&query).await.json();
+        assert_eq!((&name["versions"][0]["version"], &name["versions"][0]["message"]), (&json!(2), &json!("abc123")));
+    }
+    for setting in ["keep=1", "site=false", "add-domain=b.example"] {
+        assert_eq!(deploy(setting).await.status, 403, "{setting}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_rollback_goes_further_back_and_none_waits_in_vain() {
+    let cluster = TestCluster::start(1).await;
+    for text in ["good", "bad", "worse"] {
+        publish(&cluster, 0, text, &["--message", text]).await;
+    }
+    for text in ["bad", "good"] {
+        cluster.ctl_prints(0, &["name", "rollback", "blog"]).await;
+        serves(&cluster, 0, "blog.localhost", text).await;
+    }
+    fails(&cluster, &["name", "rollback", "blog"], "no such earlier version").await;
+    assert!(cluster.ctl_prints(0, &["name", "history", "blog"]).await.contains("back to version 1: good"));
+
+    let absent = content::absent_cid(1).to_string();
+    fails(&cluster, &["publish", "blog", &absent], "cannot get the content").await;
+    cluster.ctl_prints(0, &["name", "rollback", "blog"]).await;
+    cluster.ctl_prints(0, &["name", "set", "blog", "--keep=1"]).await;
+    eventually("one pin", || async { (cluster.rest(0).allocations().await.len() == 1).then_some(()) }).await;
+    let worse = state(&cluster, 0, "blog").await["versions"][2]["cid"].as_str().unwrap().to_owned();
+    eventually("the collection", || async {
+        cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+        (cluster.run_ctl(0, &["ls", &worse]).await.0 != 0).then_some(())
+    })
+    .await;
+    fails(&cluster, &["name", "rollback", "blog", "--to=3"], "no longer stored").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preview_is_served_as_the_site_until_it_is_promoted() {
+    let cluster = TestCluster::start(2).await;
+    publish(&cluster, 0, "live", &["--site"]).await;
+    fails(&cluster, &["name", "promote", "blog"], "no such preview").await;
+    let folder = Folder::with(&[("index.html", "draft"), ("about.html", "about")]);
+    let url = cluster.ctl_prints(0, &["publish", "blog", folder.top(), "--preview", "--message=abc123"]).await;
+    let host = url.trim().strip_prefix("http://").unwrap().trim_end_matches('/');
+    serves(&cluster, 1, host, "draft").await;
+    assert_eq!(visit(&cluster.port(1, "ipfs.gateway"), host, "/about").await.text(), "about");
+    serves(&cluster, 1, "blog.localhost", "live").await;
+    let cid = host.split('.').next().unwrap();
+    fails(&cluster, &["pin", "rm", cid], "a version of the name blog").await;
+
+    for _ in 0..2 {
+        let name = cluster.ctl_json(1, &["name", "promote", "blog"]).await;
+        let version = &name["versions"][0];
+        assert_eq!(
+            (&version["cid"], &version["version"], &version["message"]),
+            (&json!(cid), &json!(2), &json!("abc123"))
+        );
+    }
+    serves(&cluster, 0, "blog.localhost", "draft").await;
+    assert_eq!(cluster.ctl_json(0, &["name", "set", "blog", "--remove-previews"]).await["previews"], json!([]));
+}
