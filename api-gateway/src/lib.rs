@@ -106,7 +106,7 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
     let lists = lists::Lists { operations: apis.operations.clone(), names: names.clone(), worker: apis.lists.clone() };
     tasks.spawn(essential("lists", lists.run(shutdown.clone()), shutdown.clone()));
     if let Some(acme) = config.acme.clone() {
-        let renewing = certificates::keep_all_valid(acme, names.clone(), shutdown.clone());
+        let renewing = certificates::keep_all_valid(acme, cluster.clone(), names.clone(), shutdown.clone());
         tasks.spawn(essential("certificate renewal", renewing, shutdown.clone()));
     }
     if let Some(schedule) = config.content_backups.clone() {

@@ -14,6 +14,7 @@ use ipfs_node::EmbeddedConfig;
 use pinfold_common::files::check_writable;
 use pinfold_common::http_client;
 
+use pinfold_common::acme::Challenges;
 use pinfold_common::config::File;
 use pinfold_common::identity::Identity;
 use pinfold_common::ids::shorten;
@@ -44,6 +45,8 @@ pub struct Config {
     pub backend: Backend,
     /// The IPFS gateway. `None` with Kubo, which has its own.
     pub gateway: Option<GatewayConfig>,
+    /// `None` without an automatic certificate.
+    pub challenges: Option<Challenges>,
     pub web_address: network::WebAddress,
     /// The files with content that strangers do not get, whether or not the gateway is on.
     pub denylists: Vec<PathBuf>,
@@ -102,6 +105,7 @@ impl Config {
         Ok(Config {
             tls: Tls::of_peer(file.folder(), WIRE_VERSION, &file.secret()?, identity, ServiceKind::Connector)?,
             folder: file.folder().to_owned(),
+            challenges: file.acme_files()?.map(|files| files.challenges()),
             peername: file.peername()?,
             gateway: GatewayConfig::from_file(file)?,
             web_address: network::WebAddress::from_file(file)?,

@@ -352,6 +352,7 @@ async fn run_with(
         workers: node.workers().into_iter().chain(ipns.iter().map(|ipns| ipns.worker.clone())).collect(),
         data_folder: data_folder.clone(),
         trigger,
+        challenges: config.challenges,
         peername: config.peername,
         shutdown: shutdown.clone(),
     };

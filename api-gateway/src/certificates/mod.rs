@@ -1,7 +1,7 @@
 //! Obtains and renews the certificate of the public ports, from a certificate authority such as Let's Encrypt. The
-//! authority checks each domain by a TLS connection to port 443 of the domain. Any public port of this peer can answer,
-//! because all of them read the files in [`AcmeFiles`](pinfold_common::acme::AcmeFiles).
+//! authority checks each domain by a TLS connection to port 443 of the domain. Any public port of any peer can answer.
 
+mod answering;
 mod config;
 mod failure;
 mod http_client;
@@ -28,6 +28,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub use config::AcmeConfig;
 use failure::Failure;
 
+use crate::cluster::Cluster;
+
 /// Read the system clock at least this often, because an operator may correct it at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum duration of one attempt to obtain a certificate.
@@ -37,7 +39,7 @@ const PORTS_DEADLINE: Duration = Duration::from_secs(60);
 const PORTS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps the certificate of the configured domains valid, and one for each domain of a name, until `shutdown`.
-pub async fn keep_all_valid(config: AcmeConfig, mut names: NamesView, shutdown: Shutdown) {
+pub async fn keep_all_valid(config: AcmeConfig, cluster: Arc<Cluster>, mut names: NamesView, shutdown: Shutdown) {
     let turn = Arc::new(Mutex::new(()));
     let of_names = async {
         let mut renewals: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
@@ -54,12 +56,17 @@ pub async fn keep_all_valid(config: AcmeConfig, mut names: NamesView, shutdown: 
                         files: config.files.of_domain(domain),
                         ..config.clone()
                     };
-                    AbortOnDropHandle::new(tokio::spawn(keep_valid(own, turn.clone(), shutdown.clone())))
+                    AbortOnDropHandle::new(tokio::spawn(keep_valid(
+                        own,
+                        cluster.clone(),
+                        turn.clone(),
+                        shutdown.clone(),
+                    )))
                 });
             }
         }
     };
-    tokio::join!(keep_valid(config.clone(), turn.clone(), shutdown.clone()), shutdown.race(of_names));
+    tokio::join!(keep_valid(config.clone(), cluster.clone(), turn.clone(), shutdown.clone()), shutdown.race(of_names));
 }
 
 /// Deletes the files of domains that no name has. Valid certificates stay, because a peer that catches up may not know
@@ -77,8 +84,8 @@ fn remove_unused_certificates(config: &AcmeConfig, used_domains: &[&String]) {
 }
 
 /// Obtains and renews one certificate until `shutdown`. After a failure, the previous certificate stays in use. Attempts
-/// take turns, because they share the file that answers the certificate authority.
-async fn keep_valid(config: AcmeConfig, turn: Arc<Mutex<()>>, shutdown: Shutdown) {
+/// take turns, because they share the account.
+async fn keep_valid(config: AcmeConfig, cluster: Arc<Cluster>, turn: Arc<Mutex<()>>, shutdown: Shutdown) {
     let domains = config.domains.join(", ");
     let mut failures = 0;
     // A restart resets the pause between attempts, except for the minimum that the certificate authority requires.
@@ -94,7 +101,7 @@ async fn keep_valid(config: AcmeConfig, turn: Arc<Mutex<()>>, shutdown: Shutdown
         let attempted = async {
             wait_until_due(stored.as_ref(), problem.as_ref(), failures).await;
             let _turn = turn.lock().await;
-            attempt(&config).await
+            attempt(&config, &cluster).await
         };
         match shutdown.race(attempted).await {
             None => return,
@@ -128,14 +135,12 @@ fn covers(certificate: &StoredCertificate, domains: &[String]) -> bool {
     domains.iter().all(|domain| certificate.domains.contains(domain))
 }
 
-async fn attempt(config: &AcmeConfig) -> Result<(), Failure> {
+async fn attempt(config: &AcmeConfig, cluster: &Cluster) -> Result<(), Failure> {
     let unwritable = |error: io::Error| Failure::unwritable(config.files.folder(), &error);
     create_private_folder(config.files.folder()).map_err(unwritable)?;
     // Continue even if a port stays closed, because the certificate authority may reach another one.
     let _ = timeout(PORTS_DEADLINE, wait_for_ports(&config.ports)).await;
-    let obtained = timeout(ATTEMPT_DEADLINE, order::obtain(config)).await;
-    // Ignore errors, because the file has usually been removed already.
-    let _ = std::fs::remove_file(config.files.challenge());
+    let obtained = timeout(ATTEMPT_DEADLINE, order::obtain(config, cluster)).await;
     let pem = obtained.unwrap_or_else(|_| Err(Failure::too_slow(ATTEMPT_DEADLINE)))?;
     check(&pem, &config.domains)?;
     write_atomically(&config.files.certificate(), pem.as_bytes(), PRIVATE).map_err(unwritable)?;

@@ -9,42 +9,41 @@ use instant_acme::{
     Order, OrderStatus, RetryPolicy,
 };
 use pinfold_common::files::{PRIVATE, write_atomically};
-use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use tokio::time::{Instant, sleep};
 
+use super::answering::Answering;
 use super::config::AcmeConfig;
 use super::failure::{Failure, Kind};
 use super::http_client::AcmeClient;
+use crate::cluster::Cluster;
 
-/// Maximum time for the certificate authority to check a domain.
+/// Maximum time for the certificate authority to check a domain. Peers keep a challenge for longer.
 const CHECK_DEADLINE: Duration = Duration::from_secs(120);
 const CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time for the certificate authority to process an order.
 const PROCESSING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
 
 /// Obtains a certificate. Returns the private key and the certificate chain in PEM format.
-pub async fn obtain(config: &AcmeConfig) -> Result<String, Failure> {
-    match order(config).await {
+pub async fn obtain(config: &AcmeConfig, cluster: &Cluster) -> Result<String, Failure> {
+    match order(config, cluster).await {
         // If the certificate authority has been reinstalled, it does not know the old account. The second attempt
         // creates a new account.
         Err(failure)
             if failure.kind == Kind::UnknownAccount && std::fs::remove_file(config.files.account()).is_ok() =>
         {
-            order(config).await
+            order(config, cluster).await
         }
         result => result,
     }
 }
 
-async fn order(config: &AcmeConfig) -> Result<String, Failure> {
+async fn order(config: &AcmeConfig, cluster: &Cluster) -> Result<String, Failure> {
     let failed = |error: instant_acme::Error| Failure::of(&error, &config.directory);
     let account = account(config).await?;
     let names: Vec<Identifier> = config.domains.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(failed)?;
     for index in 0..order.state().authorizations.len() {
-        if answer_check(&mut order, index, config).await? == Check::Running {
-            wait_for_check(&mut order, index, config).await?;
-        }
+        prove_control(&mut order, index, config, cluster).await?;
     }
     if order.poll_ready(&PROCESSING).await.map_err(failed)? != OrderStatus::Ready {
         return Err(Failure::unusable());
@@ -80,34 +79,29 @@ fn stored_account(path: &Path) -> Option<AccountCredentials> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
-/// Whether the certificate authority is checking a domain.
-#[derive(PartialEq, Eq)]
-enum Check {
-    Running,
-    /// The result of a recent check is still valid.
-    Unnecessary,
-}
-
-/// Writes the certificate that answers the check of one domain, and asks the certificate authority to begin the check.
-/// One file is enough, because domains are checked one after the other.
-async fn answer_check(order: &mut Order, index: usize, config: &AcmeConfig) -> Result<Check, Failure> {
+/// Lets the certificate authority check one domain, unless the result of a recent check is still valid.
+async fn prove_control(order: &mut Order, index: usize, config: &AcmeConfig, cluster: &Cluster) -> Result<(), Failure> {
     let failed = |error: instant_acme::Error| Failure::of(&error, &config.directory);
     let mut all = order.authorizations();
     skip(&mut all, index).await;
-    let Some(found) = all.next().await else { return Ok(Check::Unnecessary) };
+    let Some(found) = all.next().await else { return Ok(()) };
     let mut authorization = found.map_err(failed)?;
     if authorization.status == AuthorizationStatus::Valid {
-        return Ok(Check::Unnecessary);
+        return Ok(());
     }
     let domain = authorization.identifier().to_string();
     let mut challenge =
         authorization.challenge(ChallengeType::TlsAlpn01).ok_or_else(|| Failure::no_challenge(&domain))?;
-    let pem = proof(&domain, challenge.key_authorization().digest().as_ref());
-    let pem = pem.map_err(|error| std::io::Error::other(error.to_string()));
-    pem.and_then(|pem| write_atomically(&config.files.challenge(), pem.as_bytes(), PRIVATE))
-        .map_err(|error| Failure::unwritable(config.files.folder(), &error))?;
-    challenge.set_ready().await.map_err(failed)?;
-    Ok(Check::Running)
+
+    let answering = Answering { cluster, challenges: config.files.challenges(), domain };
+    let digest = challenge.key_authorization().digest().as_ref().to_vec();
+    answering.begin(&digest).await.map_err(|error| Failure::unwritable(config.files.folder(), &error))?;
+    let checked = match challenge.set_ready().await {
+        Ok(()) => wait_for_check(order, index, config).await,
+        Err(error) => Err(failed(error)),
+    };
+    answering.end().await;
+    checked
 }
 
 async fn wait_for_check(order: &mut Order, index: usize, config: &AcmeConfig) -> Result<(), Failure> {
@@ -145,13 +139,4 @@ async fn skip(all: &mut Authorizations<'_>, count: usize) {
     for _ in 0..count {
         all.next().await;
     }
-}
-
-/// Creates the key and the certificate that answer the check of a domain. An extension of the certificate contains
-/// `digest`.
-fn proof(domain: &str, digest: &[u8]) -> Result<String, rcgen::Error> {
-    let mut params = CertificateParams::new(vec![domain.to_owned()])?;
-    params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
-    let key = KeyPair::generate()?;
-    Ok(format!("{}{}", key.serialize_pem(), params.self_signed(&key)?.pem()))
 }

@@ -21,6 +21,7 @@ use pinfold_common::tasks::finite;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::blocks_client::BlocksClient;
+use pinfold_proto::connector::challenges_client::ChallengesClient;
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::consensus::accounts_client::AccountsClient;
@@ -209,6 +210,10 @@ impl Cluster {
 
     pub fn blocks(&self, peer: &PeerInfo) -> BlocksClient<Channel> {
         BlocksClient::new(self.connector(&self.channels, peer)).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub fn challenges(&self, peer: &PeerInfo) -> ChallengesClient<Channel> {
+        ChallengesClient::new(self.connector(&self.channels, peer))
     }
 
     pub fn blocks_for_upload(&self, peer: &PeerInfo) -> BlocksClient<Channel> {

@@ -10,7 +10,7 @@ use pinfold_common::acme::{CHALLENGE_PROTOCOL, StoredCertificate};
 use pinfold_common::config::PortCertificate;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
-use pinfold_common::{Error, Result, text};
+use pinfold_common::{Error, Result, domain, text};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -72,11 +72,14 @@ impl ResolvesServerCert for Port {
     fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let is_check = client.alpn().is_some_and(|mut protocols| protocols.any(|name| name == CHALLENGE_PROTOCOL));
         if is_check && let PortCertificate::Acme(files) = &self.source {
-            // Reading this file blocks the thread for only a few microseconds, because the file is small and local.
-            return read_challenge(&files.challenge(), &self.provider).map(Arc::new);
+            // This blocks the thread only briefly, because it reads one small and local file.
+            let (certificate, key) = files.challenges().proof(client.server_name()?)?;
+            // The certificate has an extension that rustls does not know, so rustls cannot compare it with the key.
+            let key = self.provider.key_provider.load_private_key(key).ok()?;
+            return Some(Arc::new(CertifiedKey::new(vec![certificate], key)));
         }
         if let Some(name) = client.server_name()
-            && let Some(certificate) = self.of_domains.read().get(&name.to_ascii_lowercase())
+            && let Some(certificate) = self.of_domains.read().get(&domain::canonical(name))
         {
             return Some(certificate.clone());
         }
@@ -143,14 +146,6 @@ fn load_domains(source: &PortCertificate, provider: &CryptoProvider) -> HashMap<
         Some((domain, Arc::new(read(&path, &path, provider).ok()?)))
     };
     files.domains().into_iter().filter_map(load).collect()
-}
-
-/// Reads the certificate and key that prove control over a domain to the certificate authority. The certificate has an
-/// extension that rustls does not know, so this function cannot check whether the key belongs to the certificate.
-fn read_challenge(path: &Path, provider: &CryptoProvider) -> Option<CertifiedKey> {
-    let certificate = CertificateDer::from_pem_file(path).ok()?;
-    let key = provider.key_provider.load_private_key(PrivateKeyDer::from_pem_file(path).ok()?).ok()?;
-    Some(CertifiedKey::new(vec![certificate], key))
 }
 
 /// Says which of the two files cannot be used, and why.

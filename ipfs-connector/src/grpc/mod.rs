@@ -1,6 +1,7 @@
 //! The gRPC services of the connector. The handlers only decode, call and encode.
 
 mod blocks;
+mod challenges;
 mod followers;
 mod holdings;
 mod node;
@@ -14,6 +15,7 @@ use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::process;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::blocks_server::BlocksServer;
+use pinfold_proto::connector::challenges_server::ChallengesServer;
 use pinfold_proto::connector::holdings_server::HoldingsServer;
 use pinfold_proto::connector::node_server::NodeServer;
 use pinfold_proto::connector::tracker_server::TrackerServer;
@@ -47,6 +49,7 @@ pub struct Shared {
     /// `None` with Kubo.
     pub data_folder: Option<DataFolder>,
     pub trigger: Trigger,
+    pub challenges: Option<pinfold_common::acme::Challenges>,
     pub peername: String,
     pub shutdown: Shutdown,
 }
@@ -55,6 +58,7 @@ pub struct Shared {
 pub fn routes(shared: Shared, folder: &Path) -> Routes {
     let shared = Arc::new(shared);
     Routes::new(NodeServer::new(node::NodeService(shared.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES))
+        .add_service(ChallengesServer::new(challenges::ChallengesService(shared.challenges.clone())))
         .add_service(process::service(folder, shared.workers.clone()))
         .add_service(
             TrackerServer::new(tracker::TrackerService(shared.clone()))

@@ -136,6 +136,7 @@ impl TestPeer {
         Config {
             tls: Tls::new(&self.secret, &self.identity, ServiceKind::Connector).unwrap(),
             folder: self.folder.path().to_owned(),
+            challenges: None,
             peername: "test".to_owned(),
             backend: Backend::Embedded(EmbeddedConfig::new(self.folder.path().join("ipfs"))),
             gateway: None,

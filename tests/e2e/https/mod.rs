@@ -2,6 +2,7 @@
 
 mod pebble;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use pinfold_tests::cluster::{TestCluster, eventually};
 use pinfold_tests::needs::{self, Need};
 use reqwest::{Certificate, Client, tls::TlsInfo};
 use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::doctor::reports;
 use pebble::Pebble;
@@ -122,6 +124,53 @@ async fn a_domain_of_a_name_gets_a_certificate_without_a_restart() {
     crate::names::publish(&cluster, 0, "1", &["--domain", DOMAINS[1]]).await;
     assert_ne!(eventually("the certificate of the name", || certificate(port, DOMAINS[1], &root)).await, own);
     assert_eq!(certificate(port, DOMAINS[0], &root).await, Some(own));
+}
+
+/// Passes each connection to the next of the ports, as DNS does with several addresses.
+async fn take_turns(listener: TcpListener, ports: Vec<String>) {
+    for port in ports.iter().cycle() {
+        let (mut client, _) = listener.accept().await.unwrap();
+        if let Ok(mut peer) = TcpStream::connect(port).await {
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut peer).await });
+        }
+    }
+}
+
+// guarantees: K10
+#[tokio::test(flavor = "multi_thread")]
+async fn each_peer_of_a_domain_obtains_its_own_certificate() {
+    if !needs::are_met("each_peer_of_a_domain_obtains_its_own_certificate", &[Need::Pebble]) {
+        return;
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let pebble = Pebble::new(listener.local_addr().unwrap().port()).await;
+    let (_server, root) = pebble.start(LONG).await;
+    let cluster = TestCluster::start(3).await;
+    crate::names::publish(&cluster, 0, "1", &["--domain", DOMAINS[1]]).await;
+    let addresses: Vec<String> = (0..3).map(|peer| cluster.port(peer, "ipfs.gateway")).collect();
+    let ports: Vec<u16> = addresses.iter().map(|address| address.parse::<SocketAddr>().unwrap().port()).collect();
+    tokio::spawn(take_turns(listener, addresses));
+
+    for (peer, port) in ports.iter().enumerate() {
+        cluster.peer(peer).kill().await;
+        let settings = vec![
+            ("ipfs.gateway.http_listen_multiaddress", json!(format!("/ip4/0.0.0.0/tcp/{port}"))),
+            ("tls.acme_domains", json!([DOMAINS[0]])),
+            ("tls.acme_directory", json!(pebble.directory())),
+            ("tls.acme_ca_file", json!(pebble.ca_file())),
+        ];
+        pinfold_common::config::update(&cluster.peer(peer).folder, settings).unwrap();
+    }
+    for peer in 0..3 {
+        cluster.peer(peer).resume().await;
+    }
+    let mut certificates = BTreeSet::new();
+    for port in ports {
+        for domain in DOMAINS {
+            certificates.insert(eventually(domain, || certificate(port, domain, &root)).await);
+        }
+    }
+    assert_eq!(certificates.len(), 6);
 }
 
 /// The names and permissions of all files in a folder and its subfolders.

@@ -1,6 +1,8 @@
 //! Files of the TLS certificate that `api-gateway` obtains automatically through ACME (RFC 8555). `api-gateway` writes
 //! these files; all public ports and `ctl doctor` read them.
 
+mod challenges;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,6 +14,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::files::{PRIVATE, read_small, write_atomically};
+
+pub use challenges::{Challenges, Claim};
 
 /// ALPN protocol with which a certificate authority checks a domain (RFC 8737).
 pub const CHALLENGE_PROTOCOL: &[u8] = b"acme-tls/1";
@@ -65,10 +69,8 @@ impl AcmeFiles {
         self.authority.join("account.json")
     }
 
-    /// Path of the certificate and key that prove control over a domain. The file exists only while the certificate
-    /// authority checks the domain.
-    pub fn challenge(&self) -> PathBuf {
-        self.authority.join("challenge.pem")
+    pub fn challenges(&self) -> Challenges {
+        Challenges { folder: self.authority.join("challenges") }
     }
 
     fn problem_file(&self) -> PathBuf {
