@@ -6,13 +6,14 @@ use pinfold_tests::sources::{code, module_docs, root, rust_files};
 const SERVICES: [&str; 4] = ["consensus-svc", "monitor-svc", "ipfs-connector", "api-gateway"];
 
 /// The libraries that know nothing of the cluster, each with those that it may use.
-const FOUNDATIONS: [(&str, &[&str]); 9] = [
+const FOUNDATIONS: [(&str, &[&str]); 10] = [
     ("lib/allocator", &[]),
     ("lib/base", &[]),
     ("lib/sqlite", &[]),
     ("ipfs/unixfs", &["lib/base"]),
     ("ipfs/blockstore", &["lib/base", "lib/sqlite", "ipfs/unixfs"]),
-    ("ipfs/network", &["lib/base", "lib/sqlite", "ipfs/unixfs"]),
+    ("ipfs/ipns", &["lib/base"]),
+    ("ipfs/network", &["lib/base", "lib/sqlite", "ipfs/unixfs", "ipfs/ipns"]),
     ("ipfs/node", &["lib/base", "ipfs/unixfs", "ipfs/blockstore", "ipfs/network"]),
     ("ipfs/site", &["lib/base", "ipfs/unixfs"]),
     ("ipfs/gateway", &["lib/base", "ipfs/unixfs", "ipfs/network", "ipfs/site"]),
@@ -53,7 +54,7 @@ const PURE: [&str; 38] = [
     "ipfs/gateway/src/escape",
     "ipfs/gateway/src/format",
     "ipfs/gateway/src/media_type",
-    "ipfs/network/src/ipns",
+    "ipfs/ipns/src/",
     "ipfs/network/src/bitswap/message",
     "ipfs/network/src/dht/message",
     "ipfs/network/src/dht/position",
@@ -104,7 +105,7 @@ fn crates_depend_in_one_direction() {
         ("components/doctor", vec!["proto", "common"]),
         ("components/backup", vec!["lib/sqlite", "ipfs/unixfs", "proto", "common"]),
         ("components/transfer", vec!["ipfs/unixfs", "proto", "common"]),
-        ("consensus-svc", with(&[])),
+        ("consensus-svc", with(&["ipfs/ipns"])),
         ("monitor-svc", with(&[])),
         (
             "ipfs-connector",
