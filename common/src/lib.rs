@@ -40,6 +40,7 @@ pub mod runtime;
 pub mod secret;
 pub mod server;
 pub mod service;
+pub mod shared_list;
 pub mod spread;
 pub mod status;
 pub mod systemd;

@@ -68,7 +68,18 @@ pub fn following(following: &Following, now: Timestamp) -> String {
 pub fn part(part: &MirrorPart) -> String {
     let own = size_text(part.bytes);
     let all = size_text(part.list_bytes);
-    format!("Keeps {} of {}, with {own} of {all}.", number_text(part.pins), count(part.list_pins, "pin"))
+    let pins = count(part.list_pins, "pin");
+    let whole = if part.list_parts == 0 { pins } else { format!("{} of {pins}", count(part.list_parts, "part")) };
+    let mut text = format!("Keeps {} of {whole}, with {own} of {all}.", number_text(part.pins));
+    if part.unread_folders > 0 {
+        let large = count(part.unread_folders, "large item");
+        text.push_str(&format!(" Waits for the first blocks of {large}, to split folders into parts."));
+    }
+    if part.too_large > 0 {
+        let large = count(part.too_large, "item");
+        text.push_str(&format!(" The space is too small for {large} that cannot be split, such as a file."));
+    }
+    text
 }
 
 pub fn has_problem(name: &Name) -> bool {
@@ -94,15 +105,30 @@ pub fn warnings(name: &Name) -> Vec<String> {
              name key renew {label}` for a new IPNS name."
         ));
     }
+    if let Some(problem) = share_problem(name) {
+        warnings.push(format!(
+            "The link keeps its old list for now: {problem}. `ctl import mirror {}` brings its pins back, and `ctl \
+             share {label} --force` replaces it.",
+            link(name).unwrap_or_default()
+        ));
+    }
     let Some(part) = name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()) else { return warnings };
     if part.held_removals > 0 {
         let pins = count(part.held_removals, "pin");
-        warnings.push(format!("The list would remove {pins}. They stay until you run `ctl name approve {label}`."));
+        let why = if part.lacks_room { ", and what is new does not fit beside the old" } else { "" };
+        let until = format!("They stay until you run `ctl name approve {label}`");
+        let otherwise = if part.lacks_room { ", or give the mirror more space" } else { "" };
+        warnings.push(format!("The list would remove {pins}{why}. {until}{otherwise}."));
     }
     if !part.problem.is_empty() {
         warnings.push(format!("The list is not mirrored in full: {}.", part.problem));
     }
     warnings
+}
+
+fn share_problem(name: &Name) -> Option<&str> {
+    let sharing = name.sharing.as_ref().filter(|sharing| sharing.is_taking_over)?;
+    Some(if sharing.problem.is_empty() { "the cluster is looking for it" } else { &sharing.problem })
 }
 
 /// The JSON never contains the key.
@@ -126,6 +152,7 @@ pub fn to_json(name: &Name) -> Value {
         json!({
             "space": mirroring.space_bytes, "list_pins": part.list_pins, "list_size": part.list_bytes, "pins": part.pins,
             "size": part.bytes, "held_removals": part.held_removals, "problem": part.problem,
+            "list_parts": part.list_parts, "too_large": part.too_large,
         })
     });
     json!({
@@ -136,5 +163,6 @@ pub fn to_json(name: &Name) -> Value {
         "has_key": name.has_key, "sequence": name.sequence, "ttl": name.ttl_seconds, "following": following,
         "filters": name.sharing.as_ref().map(|sharing| &sharing.filters), "mirror": mirror, "site": name.site,
         "previews": name.previews.iter().map(version).collect::<Vec<_>>(), "warnings": name.warnings,
+        "share_problem": share_problem(name),
     })
 }

@@ -6,11 +6,12 @@ use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
-use pinfold_proto::consensus::{Checked, Outranked};
+use pinfold_proto::consensus::{Checked, Outranked, TakeOver};
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{MirrorPart, Name, NameVersion, ReleasedVersion, Requester};
 
 use super::publishing::{propose, publish};
+use super::records::{self, next_sequence};
 use super::settings::{self, MAX_VERSIONS};
 use crate::pinset::names::Names;
 use crate::pinset::owners::{name_of, restricted_user};
@@ -37,6 +38,7 @@ pub fn subject(change: &Change) -> &str {
         Change::Checked(checked) => &checked.name,
         Change::Outranked(outranked) => &outranked.name,
         Change::Mirrored(mirrored) => &mirrored.name,
+        Change::TakeOver(report) => &report.name,
     }
 }
 
@@ -55,7 +57,17 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     if name.ttl_seconds != before.ttl_seconds && !name.removed {
         name.sequence = next_sequence(name.sequence, context.now);
     }
+    if let Some(removed) = context.names.get(label).filter(|stored| stored.removed) {
+        name.revision = removed.revision;
+        name.records.extend(removed.records.iter().cloned());
+    }
+    records::end_link(&before, &mut name, context.now)?;
     Ok(with_releases(&before, name, context.now))
+}
+
+/// A removed name may stay for its records. A new name takes its place, and keeps them.
+fn stored<'a>(label: &str, context: &Context<'a>) -> Option<&'a Name> {
+    context.names.get(label).map(AsRef::as_ref).filter(|name: &&Name| !name.removed || !name.released.is_empty())
 }
 
 /// Returns the stored name that a change is about, or a new one if the change may create it.
@@ -68,16 +80,17 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
         | Change::PublishList(_)
         | Change::Checked(_)
         | Change::Outranked(_)
-        | Change::Mirrored(_) => Existence::MustExist,
+        | Change::Mirrored(_)
+        | Change::TakeOver(_) => Existence::MustExist,
     };
 
-    match (context.names.get(label), existence) {
+    match (stored(label, context), existence) {
         (Some(name), Existence::Any | Existence::MustBeNew) if name.removed => {
             Err(Error::unavailable(format!("the name {label} is still being removed; try again in a moment")))
         }
         (Some(_), Existence::MustBeNew) => Err(Error::rejected(format!("the name {label} exists already"))),
         (Some(name), Existence::MustExist) if name.removed => Err(no_such_name(label)),
-        (Some(name), Existence::Any | Existence::MustExist) => Ok(name.as_ref().clone()),
+        (Some(name), Existence::Any | Existence::MustExist) => Ok(name.clone()),
         (None, Existence::MustExist) => Err(no_such_name(label)),
         (None, Existence::Any | Existence::MustBeNew) => {
             check_room(context)?;
@@ -106,6 +119,10 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
     let user = name_of(context.requester);
     match change {
         Change::PublishList(_) if name.sharing.is_none() => return Err(no_such_name(label)),
+        // The list was written before the key was imported.
+        Change::PublishList(_) if name.sharing.as_ref().is_some_and(|sharing| sharing.is_taking_over) => {
+            return Err(Error::rejected(format!("{label} has got another key in the meantime")));
+        }
         Change::PublishList(request) => publish(name, request, user, now)?,
         Change::Publish(request) => {
             names::check_published(name)?;
@@ -125,18 +142,23 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
                 owner: old.owner,
                 revision: old.revision,
                 released: old.released,
+                records: if old.mirroring.is_some() { Vec::new() } else { old.records },
                 removed: true,
                 ..Name::default()
             };
         }
         Change::Restore(saved) => {
-            if !context.names.contains_key(label) {
+            if stored(label, context).is_none() {
                 *name = settings::restored(saved, context.names)?;
                 name.sequence = next_sequence(saved.sequence, now);
             }
         }
         Change::Checked(_) if name.orphaned => {}
-        Change::Checked(report) => checked(name, report, now)?,
+        Change::Checked(report) => {
+            records::keep_found(name, report, now);
+            checked(name, report, now)?;
+        }
+        Change::TakeOver(report) => take_over(name, report, now)?,
         Change::Outranked(Outranked { own_sequence, found_sequence, .. }) => {
             if *own_sequence == name.sequence {
                 name.sequence = next_sequence(name.sequence.max(*found_sequence), now);
@@ -150,13 +172,20 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Sequence numbers also follow the clock, so that they go on rising after a restore from an old backup.
-fn next_sequence(sequence: u64, now: Timestamp) -> u64 {
-    sequence.saturating_add(1).max(u64::try_from(now.seconds).unwrap_or(0).saturating_mul(1000))
-}
-
 fn cut(problem: &str) -> String {
     problem[..problem.floor_char_boundary(MAX_PROBLEM_BYTES)].to_owned()
+}
+
+fn take_over(name: &mut Name, report: &TakeOver, now: Timestamp) -> Result<()> {
+    let Some(sharing) = name.sharing.as_mut().filter(|sharing| sharing.is_taking_over && name.id == report.id) else {
+        return Ok(());
+    };
+    sharing.is_taking_over = !report.problem.is_empty();
+    sharing.problem = cut(&report.problem);
+    match optional_cid(&report.list)? {
+        Some(_) => propose(name, NameVersion { cid: report.list.clone(), ..NameVersion::default() }, now),
+        None => Ok(()),
+    }
 }
 
 fn checked(name: &mut Name, report: &Checked, now: Timestamp) -> Result<()> {

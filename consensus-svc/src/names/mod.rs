@@ -6,6 +6,7 @@
 mod decide;
 mod pace;
 mod publishing;
+mod records;
 mod settings;
 mod upkeep;
 
@@ -44,7 +45,8 @@ pub struct Registry {
 /// Returns a name as clients see it.
 pub fn shown(name: &Name, with_key: bool) -> Name {
     let key = if with_key { name.key.clone() } else { Vec::new() };
-    Name { key, has_key: !name.key.is_empty(), released: Vec::new(), ..name.clone() }
+    let records = if with_key { name.records.clone() } else { Vec::new() };
+    Name { key, records, has_key: !name.key.is_empty(), released: Vec::new(), ..name.clone() }
 }
 
 /// Like [`shown`], with the interval of look-ups that applies now.
@@ -61,13 +63,17 @@ fn needed_version(change: &Change) -> u32 {
             let makes_site = publish.settings.as_ref().is_some_and(|settings| settings.site());
             makes_site || publish.preview || !publish.message.is_empty()
         }
-        Change::Configure(configure) => configure.site(),
+        Change::Configure(configure) => {
+            let shares_names = configure.sharing.as_ref().is_some_and(|sharing| sharing.with_names);
+            configure.site() || shares_names || configure.mirror_slice.is_some()
+        }
         Change::Restore(name) => name.site || !name.previews.is_empty(),
         Change::Remove(_)
         | Change::PublishList(_)
         | Change::Checked(_)
         | Change::Outranked(_)
-        | Change::Mirrored(_) => false,
+        | Change::Mirrored(_)
+        | Change::TakeOver(_) => false,
     };
     if is_new { versions::SITES } else { versions::CONTENT }
 }
@@ -101,7 +107,8 @@ impl Registry {
         let _ = tokio::time::timeout(WATCH_TIME, facts.wait_for(is_news)).await;
         let facts = facts.borrow().clone();
 
-        let mut all = facts.names.values().filter(|name| !name.removed);
+        let mut all =
+            facts.names.values().filter(|name| !name.removed || (request.with_keys && request.name.is_empty()));
         let names = if !is_news(&facts) {
             Vec::new()
         } else if request.name.is_empty() {
@@ -253,7 +260,7 @@ impl Registry {
 
     /// Writes a name whose revision is that of its previous state. Returns the log index.
     async fn commit(&self, term: u64, name: &Name) -> Result<u64> {
-        let is_gone = name.removed && name.released.is_empty();
+        let is_gone = name.removed && name.released.is_empty() && name.records.is_empty();
         let value = (!is_gone).then(|| Box::new(name.clone()));
         let command = SetName { name: name.name.clone(), expected_revision: name.revision, value };
         let (index, outcome) = self.cluster.propose(term, Kind::SetName(command)).await?;

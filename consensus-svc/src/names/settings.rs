@@ -2,11 +2,11 @@
 
 use pinfold_common::factors::Factors;
 use pinfold_common::ids::{cid_from_bytes, optional_cid, peer_from_bytes};
-use pinfold_common::names::{current, key, parse_followed, text};
+use pinfold_common::names::{self, current, key, parse_followed, pinned, text};
 use pinfold_common::pin::MAX_USER_BYTES;
 use pinfold_common::pin_filter::Condition;
 use pinfold_common::{Code, Error, Result, domain};
-use pinfold_proto::types::{ConfigureName, Following, Name, Requester};
+use pinfold_proto::types::{ConfigureName, Following, Name, Requester, Sharing};
 use prost::Message as _;
 
 use crate::pinset::names::Names;
@@ -81,7 +81,18 @@ pub fn configure(
             return Err(Error::rejected(format!("{} follows another name, so it has no key", name.name)));
         }
         name.key = if key.is_empty() { new_key.to_vec() } else { key.clone() };
-        name.id = key::id(&name.key)?.to_bytes();
+        let old_id = std::mem::replace(&mut name.id, key::id(&name.key)?.to_bytes());
+        // The lists so far must not appear under the link of an imported key.
+        if let Some(sharing) = name.sharing.as_mut().filter(|_| !key.is_empty() && old_id != name.id) {
+            sharing.is_taking_over = true;
+            name.versions.clear();
+            name.pending = None;
+        }
+    }
+    if let Some(sharing) = name.sharing.as_mut().filter(|_| request.replace_list && request.sharing.is_some()) {
+        sharing.is_taking_over = false;
+        sharing.problem.clear();
+        name.pending = None;
     }
     if optional_cid(&request.approve_list)?.is_some() {
         let no_mirror = Error::rejected(format!("{} is no mirror", name.name));
@@ -106,15 +117,21 @@ fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
     let is_new = name.revision == 0;
     let is_same_kind =
         follows == name.following.is_some() && shares == name.sharing.is_some() && mirrors == name.mirroring.is_some();
-    if !is_new && !is_same_kind {
+    // `ctl name key import` creates such a name.
+    let has_only_key = names::check_published(name).is_ok() && pinned(name).next().is_none();
+    let becomes_share = shares && !is_new && has_only_key;
+    if !is_new && !is_same_kind && !becomes_share {
         return Err(Error::rejected(format!(
             "{} exists already ({}); choose another name",
             name.name,
             text::kind(name)
         )));
     }
-    name.sharing.clone_from(&request.sharing);
-    if is_new {
+    if let Some(asked) = &request.sharing {
+        let old = name.sharing.take().unwrap_or(Sharing { is_taking_over: becomes_share, ..Sharing::default() });
+        name.sharing = Some(Sharing { filters: asked.filters.clone(), with_names: asked.with_names, ..old });
+    }
+    if is_new || becomes_share {
         name.keep = if request.sharing.is_some() { KEPT_LISTS } else { 1 };
     }
 
@@ -140,6 +157,7 @@ fn set_source(name: &mut Name, request: &ConfigureName) -> Result<()> {
             mirroring.approved = list;
         }
         mirroring.space_bytes = space_bytes;
+        mirroring.slice = request.mirror_slice;
     }
     Ok(())
 }
@@ -156,6 +174,9 @@ fn check(name: &Name, all: &Names) -> Result<()> {
     check_range("the TTL in seconds", name.ttl_seconds, MAX_SECONDS)?;
     if let Some(following) = &name.following {
         check_range("the interval in seconds", following.interval_seconds, MAX_SECONDS)?;
+    }
+    if let Some(slice) = name.mirroring.as_ref().and_then(|mirroring| mirroring.slice) {
+        check_range("the number of the slice", slice.number, slice.count)?;
     }
     if name.replication_factor_min != 0 && name.replication_factor_max != 0 {
         Factors::new(name.replication_factor_min, name.replication_factor_max, Factors { min: -1, max: -1 })?;
@@ -203,6 +224,7 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
         has_key: false,
         paused: false,
         warnings: Vec::new(),
+        records: Vec::new(),
         ..saved.clone()
     };
     if name.encoded_len() > MAX_SAVED_BYTES || name.owner.len() > MAX_USER_BYTES || name.owner.contains(':') {

@@ -14,7 +14,7 @@ use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::types::{Name, Pin, ReleasedVersion};
 use tokio::time::timeout;
 
-use super::{Registry, decide};
+use super::{Registry, decide, records};
 use crate::cluster::{Origin, unreadable};
 use crate::coordinator::quotas::limited;
 use crate::copies::{self, Awaited};
@@ -58,11 +58,16 @@ impl Registry {
         shutdown.race(work).await;
     }
 
-    /// Unpins the released versions that are due. Unless `is_verified`, also pins the versions that are missing.
+    /// Unpins the released versions that are due, and forgets expired records. Unless `is_verified`, also
+    /// pins the versions that are missing.
     async fn update_pins(&self, term: u64, name: &Name, is_verified: bool) -> Result<()> {
         if name.released.iter().any(|released| self.is_due(name, released)) {
             let _turn = self.turn.lock().await;
             self.release(term, &name.name).await?;
+        }
+        if let Some(name) = records::without_expired(name, Timestamp::now()) {
+            let _turn = self.turn.lock().await;
+            self.commit(term, &name).await?;
         }
         if is_verified {
             return Ok(());

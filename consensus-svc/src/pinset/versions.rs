@@ -42,11 +42,14 @@ pub const ABSENT_HOLDERS: u32 = 3;
 /// `Unpin.spares_others` and `removed_owner`, tenants, suspended users, tokens for names, and orphaned names.
 pub const OWN_REQUESTS: u32 = 3;
 
-/// Minor version of the fields of `Name` from `site` on, and of `NameVersion.message` and `restores`.
+/// Minor version of the fields of `Name` from `site` on, and of the fields of its parts that [`without_site_fields`]
+/// removes.
 pub const SITES: u32 = 3;
 
 fn has_site_fields(name: &types::Name) -> bool {
-    without_site_fields(name.clone()) != *name
+    // A share cannot do without this field, because it would replace the list of its link.
+    let is_taking_over = name.sharing.as_ref().is_some_and(|sharing| sharing.is_taking_over);
+    is_taking_over || without_site_fields(name.clone()) != *name
 }
 
 /// Returns a name as a peer without [`SITES`] can store it.
@@ -56,6 +59,21 @@ pub fn without_site_fields(mut name: types::Name) -> types::Name {
     for version in name.versions.iter_mut().chain(&mut name.pending) {
         version.message.clear();
         version.restores = 0;
+    }
+    name.records.clear();
+    if let Some(sharing) = &mut name.sharing {
+        sharing.with_names = false;
+    }
+    if let Some(mirroring) = &mut name.mirroring {
+        mirroring.slice = None;
+        mirroring.part = mirroring.part.take().map(|part| types::MirrorPart {
+            recent: Vec::new(),
+            lacks_room: false,
+            list_parts: 0,
+            unread_folders: 0,
+            too_large: 0,
+            ..part
+        });
     }
     name
 }

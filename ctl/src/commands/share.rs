@@ -5,6 +5,7 @@ use pinfold_common::pin_filter::Condition;
 use pinfold_proto::api::PeersRequest;
 use pinfold_proto::types::{ConfigureName, Sharing};
 
+use super::name::needs_upgrade;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
@@ -17,6 +18,12 @@ pub struct Share {
     /// text; repeatable
     #[arg(long, value_name = "CONDITION", value_parser = checked)]
     pub filter: Vec<String>,
+    /// List the names of the pins too, so that `ctl import mirror` can bring them back. Everybody can read them
+    #[arg(long)]
+    pub with_names: bool,
+    /// Replace the list of an imported key, even if the cluster lacks pins of it
+    #[arg(long)]
+    pub force: bool,
 }
 
 fn checked(text: &str) -> Result<String, String> {
@@ -26,10 +33,21 @@ fn checked(text: &str) -> Result<String, String> {
 pub async fn run(client: &Client, encoding: Encoding, arguments: Share) -> Outcome {
     let request = ConfigureName {
         name: arguments.name,
-        sharing: Some(Sharing { filters: arguments.filter }),
+        sharing: Some(Sharing { filters: arguments.filter, with_names: arguments.with_names, ..Sharing::default() }),
+        replace_list: arguments.force,
         ..ConfigureName::default()
     };
     let name = client.names().configure(request).await?.into_inner();
+    let sharing = name.sharing.clone().unwrap_or_default();
+    if arguments.with_names && !sharing.with_names {
+        return Err(needs_upgrade("--with-names"));
+    }
+    if sharing.is_taking_over {
+        output::note(format_args!(
+            "the link keeps its old list until the cluster has every pin of it; see `ctl name history {}`",
+            name.name
+        ));
+    }
     let link = text::link(&name).unwrap_or_default();
     match encoding {
         Encoding::Json => output::print_json(&text::to_json(&name))?,

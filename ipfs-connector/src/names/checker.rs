@@ -18,7 +18,7 @@ use pinfold_proto::types::{Following, Name};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
-use super::{PARALLEL_NAMES, TICK, look_up, report};
+use super::{PARALLEL_NAMES, TICK, look_up_with_record, report};
 use crate::node::IpfsNode;
 
 /// Pause after a look-up. It doubles with each failure, up to the interval of the name.
@@ -88,7 +88,8 @@ impl Checker {
     async fn check(&self, name: Name) -> (String, bool) {
         let following = name.following.unwrap_or_default();
         let found = match self.resolve(&following.path).await {
-            Ok(found) => found,
+            Ok(found) if name.mirroring.is_some() => found,
+            Ok(found) => Checked { record: Vec::new(), ..found },
             Err(error) => Checked { problem: error.message, ..Checked::default() },
         };
         let has_failed = found.cid.is_empty() || found.sequence < following.sequence;
@@ -100,13 +101,19 @@ impl Checker {
     }
 
     async fn resolve(&self, path: &str) -> Result<Checked> {
-        let found = look_up(&self.resolver, path).await?;
+        let (found, record) = look_up_with_record(&self.resolver, path).await?;
         let cid = match Content::parse(&found.path)? {
             Content::Cid(cid) => cid,
             Content::Path(path) => timeout(PATH_DEADLINE, self.node.resolve(&path))
                 .await
                 .map_err(|_| pinfold_common::Error::unavailable(format!("{path} cannot be fetched")))??,
         };
-        Ok(Checked { cid: cid.to_bytes(), signer: found.signer, sequence: found.sequence, ..Checked::default() })
+        Ok(Checked {
+            cid: cid.to_bytes(),
+            signer: found.signer,
+            sequence: found.sequence,
+            record,
+            ..Checked::default()
+        })
     }
 }

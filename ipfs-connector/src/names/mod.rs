@@ -24,6 +24,11 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Resolves a path that begins with `/ipns/` to one that begins with `/ipfs/`.
 pub async fn look_up(names: &Names, path: &str) -> Result<Resolution> {
+    Ok(look_up_with_record(names, path).await?.0)
+}
+
+/// Also returns the record of the signer, which is empty if there is none.
+async fn look_up_with_record(names: &Names, path: &str) -> Result<(Resolution, Vec<u8>)> {
     let rest = path
         .strip_prefix("/ipns/")
         .ok_or_else(|| Error::invalid(format!("{:?} does not begin with /ipns/", shorten(path))))?;
@@ -32,12 +37,13 @@ pub async fn look_up(names: &Names, path: &str) -> Result<Resolution> {
         http::StatusCode::NOT_FOUND => Error::not_found(failure.message),
         _ => Error::unavailable(failure.message),
     })?;
-    let (signer, sequence) = named.signer.map(|(key, sequence)| (key.to_bytes(), sequence)).unwrap_or_default();
     let below = named.path.iter().map(String::as_str).chain(segments);
-    Ok(Resolution {
-        path: below.fold(format!("/ipfs/{}", named.cid), |path, name| format!("{path}/{name}")),
-        signer,
-        sequence,
+    let path = below.fold(format!("/ipfs/{}", named.cid), |path, name| format!("{path}/{name}"));
+    Ok(match named.signer {
+        Some((key, record)) => {
+            (Resolution { path, signer: key.to_bytes(), sequence: record.sequence }, record.bytes.clone())
+        }
+        None => (Resolution { path, ..Resolution::default() }, Vec::new()),
     })
 }
 

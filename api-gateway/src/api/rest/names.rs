@@ -103,12 +103,17 @@ impl Call<'_> {
             interval_seconds: self.parsed("interval", seconds)?.unwrap_or(0),
             ..Following::default()
         };
-        let sharing = Sharing { filters: self.all("filter") };
+        let sharing = Sharing {
+            filters: self.all("filter"),
+            with_names: self.query.flag("with-names", false)?,
+            ..Sharing::default()
+        };
         let request = ConfigureName {
             remove_domains: self.all("remove-domain"),
             remove_previews: self.query.flag("remove-previews", false)?,
             following: Some(following).filter(|following| *following != Following::default()),
             sharing: self.query.flag("share", false)?.then_some(sharing),
+            replace_list: self.query.flag("force", false)?,
             approve_list: self.parsed("approve", to_cid)?.map(|cid| cid.to_bytes()).unwrap_or_default(),
             ..configuration(name, &self.settings()?)
         };

@@ -145,8 +145,18 @@ const CONDITIONS: &[&str] = &[
 const VERSION: &[&str] = &["cid", "if-current", "format", "wrap-with-directory", "message", "preview", "force"];
 /// The settings of a name that can change together with a version, and the others.
 const PUBLISH_SETTINGS: &[&str] = &["keep", "replication-min", "replication-max", "ttl", "add-domain", "site"];
-const NAME_SETTINGS: &[&str] =
-    &["remove-domain", "remove-previews", "follow", "max-size", "interval", "share", "filter", "approve"];
+const NAME_SETTINGS: &[&str] = &[
+    "remove-domain",
+    "remove-previews",
+    "follow",
+    "max-size",
+    "interval",
+    "share",
+    "filter",
+    "with-names",
+    "force",
+    "approve",
+];
 const PAGE: &[&str] = &["after", "limit"];
 const LOCAL: &[&str] = &["local"];
 const WAIT: &[&str] = &["wait"];

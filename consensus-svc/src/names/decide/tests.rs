@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use pinfold_common::Cid;
 use pinfold_common::names::current;
-use pinfold_proto::types::{ConfigureName, Following, Mirroring, PublishName, PublishSettings};
+use pinfold_proto::types::{ConfigureName, Following, Mirroring, PublishName, PublishSettings, Sharing};
 
 use super::*;
 
@@ -52,7 +52,16 @@ impl World {
     fn check(&mut self, cid: Vec<u8>, sequence: u64) -> Name {
         self.elapsed += 1000;
         let (name, path, problem) = ("blog".to_owned(), FOLLOWED.to_owned(), "no record".to_owned());
-        self.change(Change::Checked(Checked { name, path, cid, signer: vec![1], sequence, problem })).unwrap()
+        self.change(Change::Checked(Checked {
+            name,
+            path,
+            cid,
+            signer: vec![1],
+            sequence,
+            problem,
+            record: Vec::new(),
+        }))
+        .unwrap()
     }
 }
 
@@ -207,4 +216,46 @@ fn previews_stay_pinned_until_newer_ones_replace_them() {
     world.publish(11, None).unwrap();
     let name = world.configure(ConfigureName { remove_previews: true, ..ConfigureName::default() }).unwrap();
     assert_eq!((pinned(&name).collect::<Vec<_>>(), name.released.len()), (vec![&cid(11)], 10));
+}
+
+fn share() -> ConfigureName {
+    ConfigureName { sharing: Some(Sharing::default()), ..ConfigureName::default() }
+}
+
+#[test]
+fn a_share_that_ends_leaves_a_short_record_but_no_key() {
+    let mut world = World::default();
+    world.configure(share()).unwrap();
+    world.change(Change::PublishList(deployment(1))).unwrap();
+    let shared = world.complete();
+    let removed = world.change(Change::Remove("blog".to_owned())).unwrap();
+    let id = pinfold_common::ids::peer_from_bytes(&shared.id).unwrap();
+    let last = ipfs_ipns::Record::verify(&id, removed.records[0].record.clone(), NOW).unwrap();
+    assert!(removed.key.is_empty() && last.sequence > shared.sequence && last.expiry.seconds == NOW.seconds + 86_400);
+    assert_eq!(last.value, format!("/ipfs/{}", names::text::cid(&cid(1))));
+
+    world.store(Name { released: Vec::new(), ..removed.clone() });
+    let again = world.publish(2, None).unwrap();
+    assert!(again.sharing.is_none() && !again.removed && again.revision == 1 && again.records == removed.records);
+    assert_eq!(records::without_expired(&again, NOW), None);
+    assert_eq!(records::without_expired(&again, last.expiry).unwrap().records, []);
+}
+
+#[test]
+fn no_list_appears_under_an_imported_key_before_the_takeover() {
+    let import = ConfigureName { key: Some(names::key::generate().unwrap()), ..ConfigureName::default() };
+    for requests in [[share(), import.clone()], [import, share()]] {
+        let mut world = World::default();
+        let [first, second] = requests;
+        if world.configure(first).unwrap().sharing.is_some() {
+            world.change(Change::PublishList(deployment(1))).unwrap();
+            world.complete();
+        }
+        world.configure(second).unwrap();
+        let name = world.configure(share()).unwrap();
+        assert!(name.versions.is_empty() && name.sharing.unwrap().is_taking_over);
+        assert!(world.change(Change::PublishList(deployment(2))).is_err());
+        world.configure(ConfigureName { replace_list: true, ..share() }).unwrap();
+        world.change(Change::PublishList(deployment(2))).unwrap();
+    }
 }

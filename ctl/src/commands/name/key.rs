@@ -75,6 +75,7 @@ async fn replace(client: &Client, encoding: Encoding, name: String, key: Vec<u8>
 
     let request = ConfigureName { name, key: Some(key), ..ConfigureName::default() };
     let name = client.names().configure(request).await?.into_inner();
+    super::show::warn(&text::warnings(&name));
     match encoding {
         Encoding::Json => output::print_json(&text::to_json(&name)),
         Encoding::Text => output::print(&format!("{}\n", text::link(&name).unwrap_or_default())),

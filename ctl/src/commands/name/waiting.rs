@@ -52,7 +52,7 @@ impl Waiting {
     }
 
     /// Polls the name until it has moved to `awaited`. Explains the first failure of a peer.
-    async fn until_moved(
+    pub async fn until_moved(
         &self,
         client: &Client,
         encoding: Encoding,

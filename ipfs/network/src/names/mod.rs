@@ -88,8 +88,8 @@ pub struct Named {
     pub path: Vec<String>,
     /// How long the answer may be cached, if known.
     pub ttl: Option<Duration>,
-    /// The first key on the way to the content, with the sequence number of its record.
-    pub signer: Option<(PeerId, u64)>,
+    /// The first key on the way to the content, with its record.
+    pub signer: Option<(PeerId, Arc<Record>)>,
     /// The last name on the way, if it needed no look-up.
     pub own: Option<Own>,
 }
@@ -142,7 +142,7 @@ impl Names {
             let (value, value_ttl) = match key {
                 Some(key) => {
                     let record = self.record(&key).await?;
-                    signer = signer.or(Some((key, record.sequence)));
+                    signer = signer.or(Some((key, record.clone())));
                     (record.value.clone(), Some(record.max_age(Timestamp::now())))
                 }
                 None => self.domain(&spelling).await?,
