@@ -44,7 +44,6 @@ use self::index::{FollowedServices, Index};
 use self::operations::Operations;
 
 pub use config::Config;
-pub use lists::ListReader;
 pub use operations::add;
 pub use program::main;
 

@@ -2,13 +2,13 @@
 
 #![no_main]
 
-use api_gateway::ListReader;
 use libfuzzer_sys::fuzz_target;
 use pinfold_common::names::{key, parse_followed};
+use pinfold_common::shared_list::Reader;
 
 fuzz_target!(|data: &[u8]| {
     let read = |size: usize| {
-        let mut reader = ListReader::default();
+        let mut reader = Reader::default();
         let entries: Vec<_> = data.chunks(size).map(|piece| reader.feed(piece)).collect::<Result<_, _>>().ok()?;
         reader.finish().ok().map(|()| entries.concat())
     };

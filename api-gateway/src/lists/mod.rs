@@ -1,11 +1,12 @@
 //! Lists of pins for mirrors. On the peer that leads, [`share`] writes the lists of this cluster, and [`mirror`] pins its
 //! part of the lists of others. Both compare the whole pinset with the list, so they can be interrupted at any time.
 
-mod choice;
-mod format;
 mod mirror;
 mod pinset;
+mod reading;
 mod share;
+mod takeover;
+mod writer;
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,12 +16,10 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::workers::Worker;
 use pinfold_proto::consensus::Consistency;
-use pinfold_proto::types::Name;
+use pinfold_proto::types::{Name, Slice};
 use tokio::time::{Instant, sleep};
 
 use crate::operations::Operations;
-
-pub use format::Reader as ListReader;
 
 const TICK: Duration = Duration::from_millis(500);
 /// While a list keeps changing or failing, the pause doubles up to this limit.
@@ -49,10 +48,23 @@ struct Round {
     next: Instant,
 }
 
+/// What is left after a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    /// Nothing, until the input changes.
+    Done,
+    /// The same, but the next list should not follow at once.
+    Published,
+    /// The round has changed something, and the next one goes on from there.
+    Advanced,
+    /// The round has changed nothing, but a later one may.
+    Waiting,
+}
+
 #[derive(PartialEq)]
 enum Input {
     Share { log_index: u64 },
-    Mirror { list: Vec<u8>, approved: Vec<u8>, space_bytes: u64, period: i64 },
+    Mirror { list: Vec<u8>, approved: Vec<u8>, space_bytes: u64, slice: Option<Slice>, period: i64 },
 }
 
 impl Lists {
@@ -104,6 +116,7 @@ impl Lists {
                 list,
                 approved,
                 space_bytes: mirroring.space_bytes,
+                slice: mirroring.slice,
                 period: now / MIRROR_SECONDS,
             });
         }
@@ -120,17 +133,22 @@ impl Lists {
     async fn round(&self, name: &Name, all: &[Name], input: Input, last_pause: Duration) -> Round {
         let run = self.worker.begin().await;
         let started = Instant::now();
-        let is_busy = match input {
+        let is_taking_over = name.sharing.as_ref().is_some_and(|sharing| sharing.is_taking_over);
+        let progress = match input {
+            Input::Share { .. } if is_taking_over => takeover::update(&self.operations, name, all).await,
             Input::Share { .. } => share::update(&self.operations, name, all, &run).await,
             Input::Mirror { .. } => mirror::update(&self.operations, name, &run).await,
         };
-        let is_busy = is_busy.map_err(|error| error.context(format!("the list {}", name.name)));
-        run.finish(&is_busy);
+        let progress = progress.map_err(|error| error.context(format!("the list {}", name.name)));
+        run.finish(&progress);
 
-        let pause = if is_busy == Ok(false) { TICK } else { (last_pause * 2).min(MAX_PAUSE) };
+        let pause = match progress {
+            Ok(Progress::Done | Progress::Advanced) => TICK,
+            Ok(Progress::Published | Progress::Waiting) | Err(_) => (last_pause * 2).min(MAX_PAUSE),
+        };
         let rest = (started.elapsed() * REST_FACTOR).min(MAX_REST);
         let next = Instant::now() + pause.max(rest);
-        let is_done = is_busy.is_ok_and(|is_busy| !is_busy || matches!(input, Input::Share { .. }));
+        let is_done = matches!(progress, Ok(Progress::Done | Progress::Published));
         Round { input: is_done.then_some(input), pause, next }
     }
 }

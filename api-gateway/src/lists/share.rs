@@ -8,15 +8,17 @@ use ipfs_unixfs::content::inventory;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::names::{current, holding_name};
-use pinfold_common::pin::{PinMode, known_size};
+use pinfold_common::pin::{PinMode, known_size, label};
 use pinfold_common::pin_filter::{Condition, matching_parts};
+use pinfold_common::shared_list::Entry;
 use pinfold_common::workers::Run;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::types::{Name, Pin, PublishName};
 
-use super::format::{Entry, Writer};
+use super::Progress;
 use super::pinset::pins;
+use super::writer::Writer;
 use crate::auth::User;
 use crate::operations::Operations;
 use crate::operations::add::AddContext;
@@ -25,8 +27,7 @@ use crate::operations::add::version::{self, Piece};
 /// Maximum number of blocks of the current list that are remembered, so that they are not sent again.
 const MAX_KNOWN_BLOCKS: usize = 1 << 20;
 
-/// Returns whether the list has changed.
-pub async fn update(operations: &Operations, name: &Name, all: &[Name], run: &Run) -> Result<bool> {
+pub async fn update(operations: &Operations, name: &Name, all: &[Name], run: &Run) -> Result<Progress> {
     let mut encoder = Encoder {
         selection: Selection::new(name, all)?,
         known: known_blocks(operations, name).await?,
@@ -49,11 +50,11 @@ pub async fn update(operations: &Operations, name: &Name, all: &[Name], run: &Ru
     let params = version::params(cluster, name).await?;
     let root = version::store(&context, &params, pieces).await?.to_bytes();
     if root == current(name) && name.pending.is_none() {
-        return Ok(false);
+        return Ok(Progress::Done);
     }
     let publish = PublishName { name: name.name.clone(), cid: root, ..PublishName::default() };
     cluster.change_name(None, Change::PublishList(publish)).await?;
-    Ok(true)
+    Ok(Progress::Published)
 }
 
 /// Returns the binary CIDs of the blocks that need not be sent again.
@@ -68,22 +69,24 @@ async fn known_blocks(operations: &Operations, name: &Name) -> Result<HashSet<Ve
 }
 
 /// Decides which pins a name shares.
-struct Selection<'a> {
+pub struct Selection<'a> {
     filters: Vec<Condition>,
+    with_names: bool,
     /// The names of all shared lists. A list that listed itself would never stop changing.
     lists: HashSet<&'a str>,
 }
 
 impl<'a> Selection<'a> {
-    fn new(name: &Name, all: &'a [Name]) -> Result<Selection<'a>> {
+    pub fn new(name: &Name, all: &'a [Name]) -> Result<Selection<'a>> {
         let texts = name.sharing.iter().flat_map(|sharing| &sharing.filters);
         let filters: Vec<Condition> = texts.map(|text| text.parse().map_err(Error::invalid)).collect::<Result<_>>()?;
         let lists = all.iter().filter(|name| name.sharing.is_some()).map(|name| name.name.as_str()).collect();
-        Ok(Selection { filters, lists })
+        let with_names = name.sharing.as_ref().is_some_and(|sharing| sharing.with_names);
+        Ok(Selection { filters, with_names, lists })
     }
 
     /// `None` if the pin is not shared.
-    fn entry(&self, pin: &Pin) -> Option<Entry> {
+    pub fn entry(&self, pin: &Pin) -> Option<Entry> {
         let is_list = pin.owners.iter().any(|owner| holding_name(owner).is_some_and(|name| self.lists.contains(name)));
         if is_list {
             return None;
@@ -93,7 +96,8 @@ impl<'a> Selection<'a> {
         let size_bytes = known_size(pin)?;
         let cid = cid_from_bytes(&pin.cid).ok()?;
         let is_direct = PinMode::of_depth(pin.max_depth) == PinMode::Direct;
-        Some(Entry { cid, size_bytes, is_direct })
+        let name = if self.with_names { label(pin).to_owned() } else { String::new() };
+        Some(Entry { cid, size_bytes, is_direct, name })
     }
 }
 

@@ -11,7 +11,7 @@ use pinfold_common::phrases::reachability;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::{IdRequest, NameRequest, SummaryRequest};
-use pinfold_proto::types::{ConfigureName, Following};
+use pinfold_proto::types::{ConfigureName, Following, Slice};
 use serde_json::json;
 
 use super::name::settings::seconds;
@@ -39,6 +39,9 @@ pub struct Mirror {
     /// Disk space to give, such as 200GB
     #[arg(long, value_name = "SIZE", value_parser = cli::size)]
     pub space: u64,
+    /// Take this slice of the list first, such as 2/3. Three mirrors with 1/3, 2/3 and 3/3 then have all of it together
+    #[arg(long, value_name = "N/COUNT", value_parser = slice)]
+    pub slice: Option<Slice>,
     /// Folder for the mirror's data. Use the same folder again to continue
     #[arg(long, default_value = "pinfold-mirror")]
     pub folder: PathBuf,
@@ -51,6 +54,14 @@ pub struct Mirror {
     /// Set a value in service.json, such as ipfs.embedded.upload_limit=2MB; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
+}
+
+fn slice(text: &str) -> Result<Slice, String> {
+    let numbers = text.split_once('/').and_then(|(number, count)| number.parse().ok().zip(count.parse().ok()));
+    match numbers {
+        Some((number, count)) if (1..=count).contains(&number) => Ok(Slice { number, count }),
+        Some(_) | None => Err("write which of how many slices this mirror takes, such as 2/3".to_owned()),
+    }
 }
 
 pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
@@ -110,6 +121,7 @@ async fn follow_list(client: &Client, arguments: &Mirror, path: String) -> Outco
         name: NAME.to_owned(),
         following: Some(following),
         mirror_space_bytes: Some(arguments.space),
+        mirror_slice: arguments.slice,
         ..ConfigureName::default()
     };
     client.names().configure(request).await?;
@@ -190,7 +202,7 @@ async fn status_lines(client: &Client, bar: &ProgressBar) -> Outcome<Vec<String>
     bar.set_position(complete);
     bar.set_message(format!("list checked {}", text::ago(following.checked, Timestamp::now())));
     lines.push(text::part(&part));
-    if summary.pins_error.is_empty() && (complete == part.pins || bar.is_hidden()) {
+    if summary.pins_error.is_empty() && part.unread_folders == 0 && (complete == part.pins || bar.is_hidden()) {
         lines.push(format!("fetched {} of {}", number_text(complete), output::count(part.pins, "pin")));
     }
     Ok(lines)

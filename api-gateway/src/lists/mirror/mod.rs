@@ -1,0 +1,250 @@
+//! Makes the pins of a mirror follow its part of a list. A list that cannot be read in full removes nothing.
+//!
+//! [`parts`] finds what the mirror can choose from, in the [`order`] of this mirror. [`plan`] compares that with its
+//! pins, and [`loss`] says which removals wait for the operator.
+
+mod loss;
+mod order;
+mod parts;
+mod plan;
+
+use std::future::ready;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::names::{current, part_holder};
+use pinfold_common::pin::{PinMode, PinOptions, PinRequest, known_size, label};
+use pinfold_common::time::Timestamp;
+use pinfold_common::workers::Run;
+use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_proto::consensus::change_name_call::Change;
+use pinfold_proto::consensus::{Mirrored, UnpinCall};
+use pinfold_proto::types::{MirrorPart, Mirroring, Name};
+
+use self::loss::{Amount, History};
+use self::order::Order;
+use self::parts::{Parts, Splitter};
+use self::plan::{Held, Plan, Situation, budget, plan};
+use super::Progress;
+use super::pinset::pins;
+use super::reading::{MAX_PINS, read_list};
+use crate::operations::Operations;
+
+const PINS_AT_ONCE: usize = 500;
+const PARALLEL_UNPINS: usize = 32;
+/// The name of the direct pins that keep the blocks above the parts of a folder.
+const FOLDER_BLOCK: &str = "first block of something large";
+
+/// Records the result in the name, also after a failure.
+pub async fn update(operations: &Operations, name: &Name, run: &Run) -> Result<Progress> {
+    let mirroring = name.mirroring.clone().unwrap_or_default();
+    let mut mirror = Mirror { operations, name, part: mirroring.part.clone().unwrap_or_default() };
+    let updated = mirror.update(&mirroring, run).await;
+    mirror.part.problem = updated.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
+    if mirroring.part.as_ref() != Some(&mirror.part) {
+        let mirrored = Mirrored { name: name.name.clone(), part: Some(mirror.part) };
+        operations.cluster.change_name(None, Change::Mirrored(mirrored)).await?;
+    }
+    updated
+}
+
+struct Mirror<'a> {
+    operations: &'a Operations,
+    name: &'a Name,
+    part: MirrorPart,
+}
+
+impl Mirror<'_> {
+    async fn update(&mut self, mirroring: &Mirroring, run: &Run) -> Result<Progress> {
+        let list = current(self.name);
+        let (file_bytes, listed) = self.measure_list().await?;
+        run.count(listed.pins);
+        let own = self.operations.cluster.view().peerset.cluster_id.clone();
+        let order = Order::new(own, mirroring.slice, listed.bytes);
+        let held = self.held(&order).await?;
+        let is_approved = mirroring.approved == list;
+        let budget_bytes = budget(mirroring.space_bytes, file_bytes);
+
+        let mut splitter = Splitter::new(&order, &held, budget_bytes, listed.bytes);
+        if is_approved {
+            splitter.break_up_whole_folders();
+        }
+        let (_, mut entries) = read_list(self.operations, list).await?;
+        while let Some(entry) = entries.try_next().await? {
+            splitter.push(&entry);
+        }
+        let parts = splitter.finish(self.operations).await?;
+        let budget_bytes = budget_bytes.saturating_sub(parts.folder_bytes);
+
+        let now = Timestamp::now().seconds;
+        let mut history = if is_approved { History::default() } else { self.history(&held, now) };
+        let mut folders: Vec<u64> = parts.folders.iter().map(|cid| order.id(&cid.to_bytes())).collect();
+        folders.sort_unstable();
+        let is_list_known = parts.unread_folders == 0;
+        let candidates = &parts.candidates;
+        let plan = plan(&Situation {
+            candidates,
+            held: &held,
+            folders: &folders,
+            is_list_known,
+            budget_bytes,
+            is_approved,
+            history: &history,
+        });
+
+        // The parts of these folders should not find the space taken by something that comes later in the order.
+        let has_new_folders = self.pin_folders(&order, &parts, &held).await?;
+        if has_new_folders && !is_list_known {
+            self.describe(listed, &parts, budget_bytes);
+            history.store(&mut self.part);
+            self.part.held_removals = 0;
+            return Ok(Progress::Advanced);
+        }
+
+        self.pin_parts(&order, &parts, &plan).await?;
+        self.unpin(&order, &plan).await?;
+        if !is_approved {
+            history.note_removals(plan.removed_pins, now);
+        }
+        self.describe(listed, &parts, budget_bytes);
+        history.store(&mut self.part);
+        self.part.pins = plan.kept.pins;
+        self.part.bytes = plan.kept.bytes;
+        self.part.held_removals = plan.held_removals;
+        self.part.lacks_room = plan.lacks_room;
+
+        let has_changed = !plan.pin.is_empty() || !plan.unpin.is_empty();
+        // A folder that has been unpinned as a whole needs its first block again.
+        let is_open = plan.is_waiting || !is_list_known || (!plan.unpin.is_empty() && !folders.is_empty());
+        Ok(match (is_open, has_changed) {
+            (false, _) => Progress::Done,
+            (true, false) => Progress::Waiting,
+            (true, true) => Progress::Advanced,
+        })
+    }
+
+    /// Returns the size of the list's file, and the sum of its lines.
+    async fn measure_list(&self) -> Result<(u64, Amount)> {
+        let (file_bytes, mut entries) = read_list(self.operations, current(self.name)).await?;
+        let mut listed = Amount::default();
+        while let Some(entry) = entries.try_next().await? {
+            if listed.pins == MAX_PINS {
+                return Err(Error::invalid(format!("the list has more than {MAX_PINS} pins")));
+            }
+            listed.add(entry.size_bytes);
+        }
+        Ok((file_bytes, listed))
+    }
+
+    /// Returns the pins of this mirror, sorted by ID.
+    async fn held(&self, order: &Order) -> Result<Vec<Held>> {
+        let holder = part_holder(self.name).user;
+        let mut held = Vec::new();
+        let mut pins = pins(self.operations).await?;
+        while let Some(pin) = pins.try_next().await? {
+            if pin.owners.contains(&holder) {
+                let is_direct = PinMode::of_depth(pin.max_depth) == PinMode::Direct;
+                held.push(Held {
+                    id: order.id(&pin.cid),
+                    size_bytes: known_size(&pin),
+                    is_complete: pin.stored,
+                    is_direct,
+                    is_folder_block: is_direct && label(&pin) == FOLDER_BLOCK,
+                });
+            }
+        }
+        held.sort_unstable_by_key(|held| held.id);
+        Ok(held)
+    }
+
+    /// If the list is new, notes what the mirror had of the previous one.
+    fn history(&self, held: &[Held], now_seconds: i64) -> History {
+        let mut history = History::of(&self.part, now_seconds);
+        if self.part.list == current(self.name) {
+            return history;
+        }
+        let mut complete = Amount::default();
+        for pin in held.iter().filter(|pin| pin.is_complete && !pin.is_folder_block) {
+            complete.add(pin.size_bytes.unwrap_or(0));
+        }
+        // Old versions that wait for their successors must not count beside them.
+        if self.part.held_removals == 0 {
+            complete = Amount { pins: complete.pins.min(self.part.pins), bytes: complete.bytes.min(self.part.bytes) };
+        }
+        history.note_holdings(complete, now_seconds);
+        history
+    }
+
+    fn describe(&mut self, listed: Amount, parts: &Parts, budget_bytes: u64) {
+        self.part.list = current(self.name).to_vec();
+        self.part.list_pins = listed.pins;
+        self.part.list_bytes = listed.bytes;
+        self.part.list_parts = if parts.split_folders == 0 { 0 } else { parts.candidates.len() as u64 };
+        self.part.unread_folders = parts.unread_folders;
+        self.part.too_large = parts.candidates.iter().filter(|one| one.size_bytes > budget_bytes).count() as u64;
+    }
+
+    /// Returns whether there were folders without a pin.
+    async fn pin_folders(&self, order: &Order, parts: &Parts, held: &[Held]) -> Result<bool> {
+        let is_new = |cid: &&Cid| held.binary_search_by_key(&order.id(&cid.to_bytes()), |held| held.id).is_err();
+        let new: Vec<&Cid> = parts.folders.iter().filter(is_new).collect();
+        for batch in new.chunks(PINS_AT_ONCE) {
+            let requests = batch.iter().map(|cid| self.request(**cid, PinMode::Direct, FOLDER_BLOCK));
+            self.operations.cluster.pin_all(requests.collect()).await?;
+        }
+        Ok(!new.is_empty())
+    }
+
+    async fn pin_parts(&self, order: &Order, parts: &Parts, plan: &Plan) -> Result<()> {
+        if plan.pin.is_empty() {
+            return Ok(());
+        }
+        let (_, entries) = read_list(self.operations, current(self.name)).await?;
+        let inner = stream::iter(&parts.inner).map(|cid| cid_from_bytes(cid));
+        let mut cids = entries.map_ok(|entry| entry.cid).chain(inner).boxed();
+        let mut is_done = vec![false; plan.pin.len()];
+        let mut batch = Vec::new();
+        while let Some(cid) = cids.try_next().await? {
+            let id = order.id(&cid.to_bytes());
+            if let Ok(at) = plan.pin.binary_search(&id)
+                && !std::mem::replace(&mut is_done[at], true)
+                && let Ok(listed) = parts.candidates.binary_search_by_key(&id, |candidate| candidate.id)
+            {
+                let mode = if parts.candidates[listed].is_direct { PinMode::Direct } else { PinMode::Recursive };
+                batch.push(self.request(cid, mode, ""));
+            }
+            if batch.len() == PINS_AT_ONCE {
+                self.operations.cluster.pin_all(std::mem::take(&mut batch)).await?;
+            }
+        }
+        self.operations.cluster.pin_all(batch).await
+    }
+
+    fn request(&self, cid: Cid, mode: PinMode, name: &str) -> PinRequest {
+        let options = PinOptions {
+            name: name.to_owned(),
+            replication_factor_min: self.name.replication_factor_min,
+            replication_factor_max: self.name.replication_factor_max,
+            ..PinOptions::default()
+        };
+        PinRequest { options, max_depth: mode.depth(), requester: Some(part_holder(self.name)), ..PinRequest::new(cid) }
+    }
+
+    async fn unpin(&self, order: &Order, plan: &Plan) -> Result<()> {
+        if plan.unpin.is_empty() {
+            return Ok(());
+        }
+        let all = pins(self.operations).await?.map_ok(|pin| pin.cid);
+        let cids: Vec<Vec<u8>> =
+            all.try_filter(|cid| ready(plan.unpin.binary_search(&order.id(cid)).is_ok())).try_collect().await?;
+        stream::iter(cids).map(Ok).try_for_each_concurrent(PARALLEL_UNPINS, |cid| self.unpin_one(cid)).await
+    }
+
+    async fn unpin_one(&self, cid: Vec<u8>) -> Result<()> {
+        let request = UnpinCall { cid, requester: Some(part_holder(self.name)), ..UnpinCall::default() };
+        match self.operations.cluster.unpin(request).await {
+            Err(error) if error.code != Code::NotFound => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
