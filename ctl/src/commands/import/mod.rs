@@ -1,4 +1,4 @@
-//! `ctl import`: copies the pins of a hosted pinning service or a Kubo node to the cluster.
+//! `ctl import`: copies the pins of a hosted pinning service, a Kubo node or a shared list to the cluster.
 //!
 //! The command reads the list of pins page by page, and pins each page before it reads the next one. It is safe to
 //! repeat an interrupted command, because pins that already exist in the cluster keep their options.
@@ -6,6 +6,7 @@
 mod copy;
 mod http;
 mod kubo;
+mod mirror;
 mod service;
 
 use std::collections::{BTreeMap, HashSet};
@@ -22,6 +23,7 @@ use pinfold_common::{Cid, ids};
 use pinfold_proto::{api, types};
 
 use self::kubo::Kubo;
+use self::mirror::SharedList;
 use self::service::Service;
 use super::pin::bulk::{Bulk, Run};
 use super::pin::find;
@@ -37,6 +39,16 @@ pub enum Import {
     Service(ImportService),
     /// Import the pins of a Kubo node, and copy their content through its RPC API
     Kubo(ImportKubo),
+    /// Import the pins of a shared list, and fetch their content from its mirrors
+    Mirror(ImportMirror),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ImportMirror {
+    /// The link that `ctl share` has printed
+    pub link: String,
+    #[command(flatten)]
+    pub options: ImportOptions,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -109,6 +121,7 @@ struct Planned {
 enum PinProvider {
     Service(Service),
     Kubo { kubo: Kubo, copies_content: bool },
+    Mirror(SharedList),
 }
 
 impl PinProvider {
@@ -117,6 +130,7 @@ impl PinProvider {
         match self {
             PinProvider::Service(service) => service.next_page().await,
             PinProvider::Kubo { kubo, .. } => kubo.next_page().await,
+            PinProvider::Mirror(list) => list.next_page(),
         }
     }
 }
@@ -131,6 +145,9 @@ pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcom
             let kubo = Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?;
             let copies_content = !arguments.no_copy && !arguments.options.dry_run;
             (PinProvider::Kubo { kubo, copies_content }, arguments.options)
+        }
+        Import::Mirror(arguments) => {
+            (PinProvider::Mirror(SharedList::fetch(client, encoding, &arguments.link).await?), arguments.options)
         }
     };
     let mut bulk = Bulk::new(client, encoding, Run::of(options.dry_run), "imported");
