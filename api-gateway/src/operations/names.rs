@@ -35,7 +35,7 @@ impl Operations {
 
     async fn change_name(&self, user: &User, operation: &'static str, object: String, change: Change) -> Result<Name> {
         match &change {
-            Change::Configure(request) if only_creates(request) => user.require_publisher(&request.name)?,
+            Change::Configure(request) if is_for_publishers(request) => user.require_publisher(&request.name)?,
             _ => drop(user.require_own(Permission::Pin)?),
         }
         let changed = self.cluster.change_name(user.requester(), change).await;
@@ -138,9 +138,10 @@ impl Operations {
     }
 }
 
-/// Whether a request sets nothing, and only makes sure that the name exists.
-fn only_creates(request: &ConfigureName) -> bool {
-    *request == ConfigureName { name: request.name.clone(), existence: request.existence, ..ConfigureName::default() }
+/// Whether a request sets nothing, and only makes sure that the name exists, or removes its previews.
+fn is_for_publishers(request: &ConfigureName) -> bool {
+    let ConfigureName { existence, remove_previews, .. } = *request;
+    *request == ConfigureName { name: request.name.clone(), existence, remove_previews, ..ConfigureName::default() }
 }
 
 /// Fails unless the user is an administrator, or the owner with a password.

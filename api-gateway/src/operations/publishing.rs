@@ -20,7 +20,7 @@ use super::{MAX_WAIT, Operations, Permission, audit, privacy};
 use crate::auth::User;
 
 impl Operations {
-    /// Returns the name with the settings that a deployment would give it, and fails if the deployment would be refused
+    /// Returns the name as a deployment would leave it until its version is complete. Fails if the deployment would be refused
     /// whatever its content is. Changes nothing.
     pub async fn prepare(&self, user: &User, request: &PublishName) -> Result<Name> {
         let name = self.rehearse(user, request).await?;
@@ -49,6 +49,7 @@ impl Operations {
     pub async fn publish(&self, user: &User, request: PublishName) -> Result<Name> {
         cid_from_bytes(&request.cid)?;
         let name = self.rehearse(user, &request).await?;
+        let name = Name { site: names::is_site_with(&name, request.settings.as_ref()), ..name };
         let checked = self.check_version(&name, &request).await;
         if checked.is_err() {
             audit::record(user, "publish", &format!("{} {}", request.name, text::cid(&request.cid)), &checked);
@@ -57,15 +58,24 @@ impl Operations {
         Ok(Name { warnings, ..self.commit_version(user, request).await? })
     }
 
-    /// Publishes a preview. An empty `cid` stands for the newest one.
-    pub async fn promote(&self, user: &User, name: &str, cid: &[u8], if_current: Option<Vec<u8>>) -> Result<Name> {
-        let Name { name, previews, .. } = self.name(user, name).await?;
-        let Some(preview) = previews.into_iter().find(|preview| cid.is_empty() || preview.cid == cid) else {
-            return Err(Error::not_found(format!("{name} has no such preview; see `ctl name history {name}`")));
+    /// Publishes a preview with its settings. An empty `cid` stands for the newest one, unless the name has moved since.
+    pub async fn promote(&self, user: &User, label: &str, cid: &[u8], if_current: Option<Vec<u8>>) -> Result<Name> {
+        let name = self.name(user, label).await?;
+        let newest_number = name.versions.first().map_or(0, |version| version.number);
+        let is_meant =
+            |preview: &&NameVersion| if cid.is_empty() { preview.number > newest_number } else { preview.cid == cid };
+        // The same request may have succeeded already.
+        let promoted = name.versions.first().filter(|version| version.cid == cid);
+        let Some(preview) = name.previews.iter().find(is_meant).or(promoted).cloned() else {
+            let which =
+                if cid.is_empty() { "no preview that is newer than its current version" } else { "no such preview" };
+            return Err(Error::not_found(format!("{label} has {which}; see `ctl name history {label}`")));
         };
+        let NameVersion { cid, message, settings, .. } = preview;
         // An empty preview of a site has been forced already.
-        let NameVersion { cid, message, .. } = preview;
-        self.publish(user, PublishName { name, cid, if_current, message, force: true, ..PublishName::default() }).await
+        let request =
+            PublishName { name: name.name, cid, if_current, message, settings, force: true, ..PublishName::default() };
+        self.publish(user, request).await
     }
 
     async fn commit_version(&self, user: &User, request: PublishName) -> Result<Name> {
@@ -96,6 +106,12 @@ impl Operations {
     pub async fn roll_back(&self, user: &User, name: &str, number: u64) -> Result<Name> {
         let name = self.name(user, name).await?;
         names::check_published(&name)?;
+        if name.versions.is_empty() {
+            return Err(Error::not_found(format!(
+                "{0} has no version to go back to; `ctl name rm {0}` removes it",
+                name.name
+            )));
+        }
         let version = match number {
             0 if name.pending.is_some() => name.versions.first(),
             0 => previous(&name.versions),
@@ -116,7 +132,10 @@ impl Operations {
             restores: version.number,
             ..PublishName::default()
         };
-        self.commit_version(user, request).await
+        let rolled_back = self.commit_version(user, request).await?;
+        // The version may be from a time when the name was no site.
+        let warnings = if name.site { self.warnings(&name, &version.cid).await? } else { Vec::new() };
+        Ok(Name { warnings, ..rolled_back })
     }
 
     /// Fails if the blocks of an unpinned version have been collected, because the name would wait for them in vain.

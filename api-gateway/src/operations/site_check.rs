@@ -20,7 +20,7 @@ const WARNING_DEADLINE: Duration = Duration::from_secs(3);
 /// Clients of gRPC receive an error in a header, so it must be short.
 const MAX_LISTED_FAULTS: usize = 5;
 const MAX_LISTED_WARNINGS: usize = 20;
-const EMPTY: &str = "the folder has no files";
+const EMPTY: &str = "there are no files for visitors";
 
 impl Operations {
     /// Returns the warnings about a new version, or fails if the name must not move to it.

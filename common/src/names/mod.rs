@@ -6,15 +6,17 @@ pub mod text;
 
 use pinfold_proto::types::{ConfigureName, Name, NameVersion, PublishSettings, Requester};
 
-use crate::ids::{cid_from_bytes, parse_peer_id, peer_id_base36, shorten};
+use crate::ids::{parse_peer_id, peer_id_base36, shorten};
 use crate::pin_owner::{PART_SUFFIX, of_name};
-use crate::{Cid, Error, Result, content_address, domain};
+use crate::{Error, Result, content_address, domain};
 
 pub use crate::pin_owner::{holding_name, payer};
 pub use follow::{NamesView, follow};
 
 /// Maximum length of a name, which is that of a DNS label.
 pub const MAX_NAME_BYTES: usize = 63;
+const PREVIEW: &str = "preview-";
+const PREVIEW_HASH_BYTES: usize = 12;
 const MAX_FOLLOWED_BYTES: usize = 512;
 
 fn is_label(text: &str) -> bool {
@@ -67,10 +69,20 @@ pub fn name_for(followed: &str) -> String {
     name.trim_matches('-').to_ascii_lowercase()
 }
 
-/// The subdomain at which gateways serve a preview. `None` if its CID is too long for one.
-pub fn preview_label(cid: &[u8]) -> Option<String> {
-    let cid = cid_from_bytes(cid).ok()?;
-    Some(Cid::new_v1(cid.codec(), *cid.hash()).to_string()).filter(|label| is_label(label))
+/// The subdomain at which gateways serve a preview of a name.
+pub fn preview_label(name: &str, cid: &[u8]) -> String {
+    let hash = ring::digest::digest(&ring::digest::SHA256, &[name.as_bytes(), b"/", cid].concat());
+    format!("{PREVIEW}{}", hex::encode(&hash.as_ref()[..PREVIEW_HASH_BYTES]))
+}
+
+/// No new name has such a label, so that nobody can put other content at the address of a preview.
+pub fn is_preview_label(label: &str) -> bool {
+    label.strip_prefix(PREVIEW).is_some_and(|hash| hex::decode(hash).is_ok_and(|hash| hash.len() == PREVIEW_HASH_BYTES))
+}
+
+/// Whether a version that comes with these settings is served as a site.
+pub fn is_site_with(name: &Name, settings: Option<&PublishSettings>) -> bool {
+    settings.and_then(|settings| settings.site).unwrap_or(name.site)
 }
 
 /// The owner of the pins of a name's versions.

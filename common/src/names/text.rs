@@ -29,10 +29,10 @@ pub fn url(name: &Name, gateway: &str) -> Option<String> {
 }
 
 /// The URL of a preview. At a gateway without subdomains, it is served as plain content.
-pub fn preview_url(preview: &[u8], gateway: &str, has_subdomains: bool) -> String {
-    match (gateway.split_once("://"), super::preview_label(preview)) {
-        (Some((scheme, host)), Some(label)) if has_subdomains || host.split(':').next() == Some("localhost") => {
-            format!("{scheme}://{label}.{host}/")
+pub fn preview_url(name: &Name, preview: &[u8], gateway: &str, has_subdomains: bool) -> String {
+    match gateway.split_once("://") {
+        Some((scheme, host)) if has_subdomains || host.split(':').next() == Some("localhost") => {
+            format!("{scheme}://{}.{host}/", super::preview_label(&name.name, preview))
         }
         _ => format!("{gateway}/ipfs/{}/", cid(preview)),
     }

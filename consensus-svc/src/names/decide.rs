@@ -8,7 +8,7 @@ use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{Checked, Outranked, TakeOver};
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{MirrorPart, Name, NameVersion, ReleasedVersion, Requester};
+use pinfold_proto::types::{MirrorPart, Name, NameVersion, PublishName, PublishSettings, ReleasedVersion, Requester};
 
 use super::publishing::{propose, publish};
 use super::records::{self, next_sequence};
@@ -94,6 +94,9 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
         (None, Existence::MustExist) => Err(no_such_name(label)),
         (None, Existence::Any | Existence::MustBeNew) => {
             check_room(context)?;
+            if names::is_preview_label(label) {
+                return Err(Error::invalid(format!("the name {label} is reserved for previews")));
+            }
             settings::new_name(label, name_of(context.requester), context.new_key)
         }
     }
@@ -126,11 +129,8 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         Change::PublishList(request) => publish(name, request, user, now)?,
         Change::Publish(request) => {
             names::check_published(name)?;
-            if let Some(settings) = &request.settings {
-                let settings = names::configuration(label, settings);
-                settings::configure(name, &settings, context.names, context.requester, context.new_key)?;
-            }
-            publish(name, request, user, now)?;
+            let settings = apply_due_settings(name, request, context)?;
+            publish(name, &PublishName { settings, ..request.clone() }, user, now)?;
         }
         Change::Configure(request) => {
             settings::configure(name, request, context.names, context.requester, context.new_key)?;
@@ -170,6 +170,25 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Checks the settings of a deployment, and returns those that wait for its version. A deployment that never becomes
+/// complete must not cost the versions before it.
+fn apply_due_settings(name: &mut Name, request: &PublishName, context: &Context) -> Result<Option<PublishSettings>> {
+    let Some(asked) = &request.settings else { return Ok(None) };
+    let mut configured = name.clone();
+    let all = names::configuration(&name.name, asked);
+    settings::configure(&mut configured, &all, context.names, context.requester, context.new_key)?;
+    if request.preview {
+        return Ok(Some(asked.clone()));
+    }
+    if name.versions.is_empty() || request.cid == names::current(name) {
+        *name = configured;
+        return Ok(None);
+    }
+    name.replication_factor_min = configured.replication_factor_min;
+    name.replication_factor_max = configured.replication_factor_max;
+    Ok(Some(PublishSettings { replication_factor_min: None, replication_factor_max: None, ..asked.clone() }))
 }
 
 fn cut(problem: &str) -> String {
@@ -250,9 +269,13 @@ pub fn abandoned(before: &Name, now: Timestamp) -> Name {
 }
 
 /// Returns a name after its pending version has become the current one.
-pub fn moved(before: &Name, size_bytes: u64, now: Timestamp) -> Name {
+pub fn moved(before: &Name, all: &Names, size_bytes: u64, now: Timestamp) -> Name {
     let mut name = before.clone();
-    if let Some(pending) = name.pending.take() {
+    if let Some(mut pending) = name.pending.take() {
+        if let Some(asked) = pending.settings.take() {
+            settings::apply_accepted(&mut name, &asked, all);
+        }
+        name.previews.retain(|preview| preview.cid != pending.cid);
         // An approval must not apply again when a later list returns to the approved one.
         if let Some(mirroring) = name.mirroring.as_mut().filter(|mirroring| mirroring.approved != pending.cid) {
             mirroring.approved.clear();

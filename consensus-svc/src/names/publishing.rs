@@ -31,15 +31,26 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
         user: user.to_owned(),
         message: request.message.clone(),
         restores: if name.versions.iter().any(is_restored) { request.restores } else { 0 },
+        settings: request.settings.clone(),
         ..NameVersion::default()
     };
     if request.preview {
-        add_preview(name, version, now)
-    } else if newest(name) == request.cid {
-        Ok(())
-    } else {
-        propose(name, version, now)
+        return add_preview(name, version, now);
     }
+    if request.cid == current(name) {
+        name.previews.retain(|preview| preview.cid != request.cid);
+    }
+    match name.pending.as_mut().filter(|pending| pending.cid == request.cid) {
+        Some(pending) => {
+            pending.settings = version.settings.or(pending.settings.take());
+            Ok(())
+        }
+        None => propose(name, version, now),
+    }
+}
+
+fn next_number(name: &Name) -> u64 {
+    name.versions.first().map_or(0, |current| current.number).saturating_add(1)
 }
 
 /// The CID to which the name points when it has moved.
@@ -77,7 +88,7 @@ fn check_released(name: &Name) -> Result<()> {
 /// Makes a version the pending one. The CID of the current version only cancels the pending one.
 pub fn propose(name: &mut Name, version: NameVersion, now: Timestamp) -> Result<()> {
     check_released(name)?;
-    let number = name.versions.first().map_or(0, |current| current.number).saturating_add(1);
+    let number = next_number(name);
     let is_new = version.cid != current(name);
     name.pending = is_new.then(|| NameVersion { number, time: Some(now.into()), kept: true, ..version });
     Ok(())
@@ -86,7 +97,7 @@ pub fn propose(name: &mut Name, version: NameVersion, now: Timestamp) -> Result<
 fn add_preview(name: &mut Name, version: NameVersion, now: Timestamp) -> Result<()> {
     check_released(name)?;
     name.previews.retain(|preview| preview.cid != version.cid);
-    name.previews.insert(0, NameVersion { time: Some(now.into()), kept: true, ..version });
+    name.previews.insert(0, NameVersion { number: next_number(name), time: Some(now.into()), kept: true, ..version });
     name.previews.truncate(MAX_PREVIEWS);
     Ok(())
 }

@@ -6,7 +6,7 @@ use pinfold_common::names::{self, current, key, parse_followed, pinned, text};
 use pinfold_common::pin::MAX_USER_BYTES;
 use pinfold_common::pin_filter::Condition;
 use pinfold_common::{Code, Error, Result, domain};
-use pinfold_proto::types::{ConfigureName, Following, Name, Requester, Sharing};
+use pinfold_proto::types::{ConfigureName, Following, Name, PublishSettings, Requester, Sharing};
 use prost::Message as _;
 
 use crate::pinset::names::Names;
@@ -99,6 +99,18 @@ pub fn configure(
         name.mirroring.as_mut().ok_or(no_mirror)?.approved.clone_from(&request.approve_list);
     }
     check(name, others)
+}
+
+/// Applies the settings that have waited for a version. Leaves out domains that have become unavailable since.
+pub fn apply_accepted(name: &mut Name, asked: &PublishSettings, others: &Names) {
+    let without_domains = PublishSettings { add_domains: Vec::new(), ..asked.clone() };
+    for settings in [asked, &without_domains] {
+        let mut configured = name.clone();
+        if configure(&mut configured, &names::configuration(&name.name, settings), others, None, &[]).is_ok() {
+            *name = configured;
+            return;
+        }
+    }
 }
 
 /// Sets where the versions come from. A name keeps its kind, so that nobody replaces a website by mistake.

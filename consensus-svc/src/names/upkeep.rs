@@ -118,8 +118,8 @@ impl Registry {
             let after = match size {
                 _ if name.orphaned && name.following.is_some() => decide::abandoned(name, Timestamp::now()),
                 Some(size) if limit > 0 && size > limit => decide::refused(name, Timestamp::now()),
-                Some(size) if is_complete => decide::moved(name, size, Timestamp::now()),
-                None if limit == 0 => decide::moved(name, 0, Timestamp::now()),
+                Some(size) if is_complete => decide::moved(name, &self.names(), size, Timestamp::now()),
+                None if limit == 0 => decide::moved(name, &self.names(), 0, Timestamp::now()),
                 Some(_) | None => continue,
             };
             let _turn = self.turn.lock().await;

@@ -59,6 +59,7 @@ pub fn without_site_fields(mut name: types::Name) -> types::Name {
     for version in name.versions.iter_mut().chain(&mut name.pending) {
         version.message.clear();
         version.restores = 0;
+        version.settings = None;
     }
     name.records.clear();
     if let Some(sharing) = &mut name.sharing {

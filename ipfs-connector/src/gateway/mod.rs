@@ -17,7 +17,7 @@ use ipfs_network::names::Records;
 use ipfs_node::{EmbeddedNode, Reach, Reader};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes, peer_id_base36};
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::names::{NamesView, current, preview_label};
+use pinfold_common::names::{NamesView, current, is_site_with, preview_label};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Cid, PeerId, Result};
 use pinfold_http::{Body, CloseConnection, Handler, bind, serve};
@@ -88,10 +88,10 @@ fn site(name: &Name) -> Option<Site> {
     Some(Site { label: name.name.clone(), names, content: content(name, current(name))? })
 }
 
-/// The label of a preview is its CID. It takes precedence over a name, so that nobody can put other content there.
 fn previews(name: &Name) -> impl Iterator<Item = Site> {
     name.previews.iter().filter_map(|preview| {
-        Some(Site { label: preview_label(&preview.cid)?, names: Vec::new(), content: content(name, &preview.cid)? })
+        let content = Own { is_site: is_site_with(name, preview.settings.as_ref()), ..content(name, &preview.cid)? };
+        Some(Site { label: preview_label(&name.name, &preview.cid), names: Vec::new(), content })
     })
 }
 

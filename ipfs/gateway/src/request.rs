@@ -108,14 +108,16 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
 }
 
 async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
+    // An application may use the parameter `format` too, and no page of a site may lose its headers by it.
+    let is_page = call.hosting == Hosting::Site && !call.requested.format.is_some_and(Format::is_verifiable);
     let reply = match call.requested.format {
+        _ if is_page => site::answer(shared, call).await?,
         Some(Format::Car) => trustless::car(shared, call).await?,
         Some(Format::Raw) => trustless::block(shared, call).await?,
         Some(Format::Tar) => tar::archive(shared, call).await?,
         Some(Format::IpnsRecord) => {
             return Err(Failure::invalid("format=ipns-record: only paths that begin with /ipns/ have a record"));
         }
-        _ if call.hosting == Hosting::Site && call.requested.is_for_website() => site::answer(shared, call).await?,
         None | Some(Format::DagJson | Format::DagCbor | Format::Json | Format::Cbor) => {
             web::answer(shared, call).await?
         }
@@ -133,6 +135,7 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
         || call.requested.format.is_some_and(|format| reply.has_type(format.media_type()));
     if call.requested.is_from_header
         && is_document
+        && !is_page
         && let Some(format) = call.requested.format
     {
         return Ok(reply.with("content-location", &content_location(call.raw_path, call.raw_query, format)));

@@ -62,25 +62,29 @@ async fn rule_text(call: &Call<'_>, name: &str) -> Result<String, Failure> {
 
 pub async fn answer(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     let rules = shared.rules.of(call).await?;
+    let mut paths = vec![call.resource.path()];
     let reply = match find_page(&call.blocks, call.root, &call.resource.segments, call.resource.has_slash).await? {
-        Some(page) if page.has_slash == call.resource.has_slash => send(shared, call, page, StatusCode::OK).await?,
+        Some(page) if page.has_slash == call.resource.has_slash => {
+            paths.push(format!("/{}", bstr::join("/", &page.asked).as_bstr()));
+            send(shared, call, page, StatusCode::OK).await?
+        }
         Some(page) if page.has_slash => add_slash(call)?,
         Some(_) => redirect(&format!("{}{}", call.resource.url(), call.query_suffix()), 301)?,
         None => missing(shared, call, rules.as_deref()).await?,
     };
-    Ok(with_headers(call, reply, rules.as_deref()))
+    Ok(with_headers(&paths, reply, rules.as_deref()))
 }
 
 /// Adds the headers of the site to the answer to a preflight request.
 pub async fn preflight(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
-    Ok(with_headers(call, Reply::preflight(), shared.rules.of(call).await?.as_deref()))
+    Ok(with_headers(&[call.resource.path()], Reply::preflight(), shared.rules.of(call).await?.as_deref()))
 }
 
-fn with_headers(call: &Call<'_>, mut reply: Reply, rules: Option<&Rules>) -> Reply {
+fn with_headers(paths: &[String], mut reply: Reply, rules: Option<&Rules>) -> Reply {
     let Some(rules) = rules else { return reply };
     let has_content =
         matches!(reply.status_code(), StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
-    for header in rules.headers.of(&call.resource.path()) {
+    for header in rules.headers.of(paths) {
         if has_content || header.scope == Scope::All {
             reply = reply.with(header.name, &header.value);
         }

@@ -39,7 +39,7 @@ pub struct Findings {
     pub faults: Vec<String>,
     /// What works, but not as its author may expect.
     pub remarks: Vec<String>,
-    /// The content is a folder without any file.
+    /// The content has nothing for visitors: at most folders, rules and hidden files.
     pub is_empty: bool,
 }
 
@@ -53,7 +53,10 @@ pub async fn check<S: BlockSource>(
     let mut check = Check { source, root, serving, findings };
     match load(source, &root).await?.kind {
         kind if is_folder(&kind) => {}
-        EntityKind::File(_) => return Ok(()),
+        EntityKind::File(file) => {
+            check.findings.is_empty = file.size_bytes() == 0;
+            return Ok(());
+        }
         _ if serving == Serving::Plain => return Ok(()),
         _ => {
             check.findings.faults.push("the content is neither a folder nor a file".to_owned());
@@ -167,7 +170,8 @@ impl<S: BlockSource> Check<'_, S> {
                     self.give_up();
                     return Ok(());
                 }
-                has_file |= kind != EntryKind::Folder;
+                let is_rule_file = path == redirects::FILE_NAME || path == headers::FILE_NAME;
+                has_file |= kind != EntryKind::Folder && !is_rule_file && !path.starts_with(b".");
                 match kind {
                     EntryKind::Folder => folders.push((path, cid)),
                     EntryKind::Symlink { target } => self.link(&path, &target).await?,

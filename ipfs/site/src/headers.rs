@@ -119,12 +119,12 @@ impl Headers {
         Ok(())
     }
 
-    /// Returns the headers for an unescaped path. If several rules set one, the last of them counts.
-    pub fn of(&self, path: &str) -> Vec<&Header> {
-        let path = path.trim_end_matches('/').to_lowercase();
-        let with_slash = format!("{path}/");
+    /// Returns the headers for a page with these unescaped paths. If several rules set one, the last of them counts.
+    pub fn of(&self, paths: &[impl AsRef<str>]) -> Vec<&Header> {
+        let plain = paths.iter().map(|path| path.as_ref().trim_end_matches('/').to_lowercase());
+        let forms: Vec<String> = plain.flat_map(|path| [format!("{path}/"), path]).collect();
         let mut found: Vec<&Header> = Vec::new();
-        for rule in self.rules.iter().filter(|rule| rule.matches(&path) || rule.matches(&with_slash)) {
+        for rule in self.rules.iter().filter(|rule| forms.iter().any(|path| rule.matches(path))) {
             found.retain(|earlier| rule.headers.iter().all(|header| header.name != earlier.name));
             found.extend(&rule.headers);
         }
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     fn headers(file: &str, path: &str) -> Vec<String> {
-        Headers::parse(file).of(path).iter().map(|header| format!("{}: {}", header.name, header.value)).collect()
+        Headers::parse(file).of(&[path]).iter().map(|header| format!("{}: {}", header.name, header.value)).collect()
     }
 
     #[test]
@@ -214,7 +214,7 @@ mod tests {
         let text = "/*\n Set-Cookie: a=b\n Strict-Transport-Security: max-age=9\n Clear-Site-Data: \"*\"\n\
             https://example.com/*\n Expires: 0";
         let file = Headers::parse(text);
-        assert!(file.of("/").is_empty() && file.problems.is_empty());
+        assert!(file.of(&["/"]).is_empty() && file.problems.is_empty());
         assert_eq!(file.left_out.iter().map(|problem| problem.line).collect::<Vec<_>>(), [2, 3, 4, 5]);
         assert!(file.left_out[0].why.starts_with("Set-Cookie is left out"));
     }

@@ -128,6 +128,7 @@ async fn a_sound_site_has_no_findings_unless_it_is_served_as_plain_content() {
 async fn folders_without_files_are_empty() {
     assert!(findings(&[], Serving::Site).await.is_empty);
     assert!(findings(&[("assets/js/", "")], Serving::Plain).await.is_empty);
+    assert!(findings(&[("_redirects", ""), (".well-known/a", "")], Serving::Site).await.is_empty);
     let found = findings(&[("dist/index.html", "")], Serving::Site).await;
     assert!(!found.is_empty && found.remarks == ["the top folder has no index.html"]);
 }

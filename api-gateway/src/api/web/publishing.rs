@@ -64,7 +64,7 @@ pub fn preview_table(name: &Name, gateway: Option<&str>, publisher: Option<&Visi
                     tbody {
                         @for preview in &name.previews {
                             @let cid = text::cid(&preview.cid);
-                            @let url = gateway.map(|gateway| text::preview_url(&preview.cid, gateway, false));
+                            @let url = gateway.map(|gateway| text::preview_url(name, &preview.cid, gateway, false));
                             tr {
                                 th scope="row" { a href=(url.unwrap_or(format!("{ROOT}pins/{cid}"))) { (short(&cid)) } }
                                 td {
@@ -89,7 +89,10 @@ pub fn preview_table(name: &Name, gateway: Option<&str>, publisher: Option<&Visi
 pub async fn show_warnings(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> {
     let name = web.operations.name(&visitor.user, label).await?;
     let warnings = match name.pending.as_ref().or(name.versions.first()) {
-        Some(version) => web.operations.warnings(&name, &version.cid).await?,
+        Some(version) => {
+            let site = pinfold_common::names::is_site_with(&name, version.settings.as_ref());
+            web.operations.warnings(&Name { site, ..name.clone() }, &version.cid).await?
+        }
         None => Vec::new(),
     };
     let title = format!("Warnings about {label}");

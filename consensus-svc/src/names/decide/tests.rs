@@ -42,7 +42,7 @@ impl World {
     }
 
     fn complete(&mut self) -> Name {
-        self.store(moved(&self.names["blog"], 1, NOW))
+        self.store(moved(&self.names["blog"], &self.names, 1, NOW))
     }
 
     fn configure(&mut self, request: ConfigureName) -> Result<Name> {
@@ -92,7 +92,10 @@ fn the_approval_of_a_list_ends_with_the_next_list() {
     let pending = Some(NameVersion { cid: cid(2), ..NameVersion::default() });
     let approved_after = |approved| {
         let mirroring = Some(Mirroring { approved, ..Mirroring::default() });
-        moved(&Name { pending: pending.clone(), mirroring, ..Name::default() }, 1, NOW).mirroring.unwrap().approved
+        moved(&Name { pending: pending.clone(), mirroring, ..Name::default() }, &Names::new(), 1, NOW)
+            .mirroring
+            .unwrap()
+            .approved
     };
     assert_eq!((approved_after(cid(1)), approved_after(cid(2))), (Vec::new(), cid(2)));
 }
@@ -179,8 +182,13 @@ fn the_settings_of_a_deployment_apply_only_with_its_version() {
     let request =
         |expected| PublishName { settings: settings.clone(), if_current: Some(cid(expected)), ..deployment(2) };
     assert!(world.change(Change::Publish(request(9))).unwrap_err().message.contains("nothing was published"));
-    let name = world.change(Change::Publish(request(1))).unwrap();
-    assert_eq!((name.keep, name.domains.len(), name.pending.unwrap().cid), (1, 1, cid(2)));
+    for preview in [true, false] {
+        let name = world.change(Change::Publish(PublishName { preview, ..request(1) })).unwrap();
+        assert_eq!((name.keep, name.domains.len()), (3, 0));
+    }
+    let name = world.complete();
+    assert_eq!((name.keep, name.domains.len(), current(&name)), (1, 1, cid(2).as_slice()));
+    assert!(name.previews.is_empty() && name.versions[0].settings.is_none());
 
     // The owner cannot add a domain, but can repeat the deployment.
     world.user = Some(Requester::default());

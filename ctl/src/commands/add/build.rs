@@ -3,7 +3,7 @@
 
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bstr::BString;
 use ipfs_unixfs::{Attributes, ClosedDirectory, FileBuilder, Node, Splitter, TreeBuilder, symlink};
@@ -156,7 +156,7 @@ impl<'a> Builder<'a> {
     }
 
     fn found(&mut self, top: &[u8], found: &Found) -> Outcome {
-        let Found { path, below, depth, metadata } = found;
+        let Found { path, below, depth, metadata, link_target } = found;
         self.close_folders(*depth)?;
         let name = below.file_name().map_or(top, |name| name.as_bytes());
         let attributes = self.recipe.attributes(Some(metadata));
@@ -168,7 +168,7 @@ impl<'a> Builder<'a> {
             return Ok(());
         }
 
-        let is_stored = metadata.is_file() || metadata.is_symlink();
+        let is_stored = metadata.is_file() || (metadata.is_symlink() && link_target.is_none());
         let stamp = if is_stored && self.built.recorder.is_some() { Stamp::of_file(below, metadata) } else { None };
         let entry = match self.unchanged(stamp) {
             Some(entry) => {
@@ -176,7 +176,9 @@ impl<'a> Builder<'a> {
                 self.built.unread_bytes += metadata.len();
                 entry
             }
-            None if metadata.is_symlink() => Entry { node: self.link(path, attributes)?, stamp, unread: None },
+            None if metadata.is_symlink() => {
+                Entry { node: self.link(path, link_target.clone(), attributes)?, stamp, unread: None }
+            }
             None => {
                 let file = std::fs::File::open(path).map_err(|error| failed(path, error))?;
                 Entry {
@@ -257,8 +259,8 @@ impl<'a> Builder<'a> {
         Ok(root.unwrap_or_else(|| unreachable!("a folder has at least one block")))
     }
 
-    fn link(&mut self, path: &Path, attributes: Attributes) -> Outcome<Node> {
-        let target = std::fs::read_link(path).map_err(|error| failed(path, error))?;
+    fn link(&mut self, path: &Path, target: Option<PathBuf>, attributes: Attributes) -> Outcome<Node> {
+        let target = target.map_or_else(|| std::fs::read_link(path), Ok).map_err(|error| failed(path, error))?;
         let (block, node) = symlink(self.recipe.format, target.as_os_str().as_bytes(), attributes);
         self.outbox.block(block)?;
         Ok(node)

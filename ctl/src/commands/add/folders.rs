@@ -1,5 +1,6 @@
 //! Decides which entries of a folder `ctl add` reads, and what they are.
 
+use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,6 +11,7 @@ use pinfold_common::phrases::count;
 use pinfold_common::text;
 
 use super::arguments::Files;
+use super::site_links::SiteLink;
 use crate::client::{Failure, Outcome};
 
 /// Maximum nesting depth of folders, in case mounts or links form a loop.
@@ -32,6 +34,8 @@ pub struct Found {
     /// The number of names in `below`.
     pub depth: usize,
     pub metadata: Metadata,
+    /// What to store as the target of a link, if not its own.
+    pub link_target: Option<PathBuf>,
 }
 
 /// The entries that a walk has not visited. A folder counts once.
@@ -98,7 +102,7 @@ impl Walk {
     pub fn visit(&self, top: &Path, mut visit: impl FnMut(&Found) -> Outcome) -> Outcome<LeftOut> {
         let metadata = std::fs::metadata(top).map_err(|error| failed(top, error))?;
         let mut left_out = LeftOut::default();
-        let mut found = Found { path: top.to_owned(), below: PathBuf::new(), depth: 0, metadata };
+        let mut found = Found { path: top.to_owned(), below: PathBuf::new(), depth: 0, metadata, link_target: None };
         self.visit_below(&mut found, &mut visit, &mut left_out)?;
         Ok(left_out)
     }
@@ -121,8 +125,7 @@ impl Walk {
 
         found.depth += 1;
         for name in names {
-            let is_public = self.site.is_some() && found.depth == 1 && name == WELL_KNOWN;
-            if !self.options.hidden && !is_public && name.as_bytes().starts_with(b".") {
+            if self.is_hidden(&name, found.depth) {
                 let is_ignored =
                     self.is_ignored(&found.below.join(&name), &std::fs::symlink_metadata(found.path.join(&name)));
                 *(if is_ignored { &mut left_out.ignored } else { &mut left_out.hidden }) += 1;
@@ -142,7 +145,8 @@ impl Walk {
     }
 
     /// Returns `None` for an entry that is left out.
-    fn examine(&self, found: &Found, left_out: &mut LeftOut) -> Outcome<Option<Metadata>> {
+    fn examine(&self, found: &mut Found, left_out: &mut LeftOut) -> Outcome<Option<Metadata>> {
+        found.link_target = None;
         let path = &found.path;
         let metadata =
             if self.options.dereference_symlinks { std::fs::metadata(path) } else { std::fs::symlink_metadata(path) };
@@ -152,7 +156,13 @@ impl Walk {
         }
         let metadata = metadata.map_err(|error| failed(path, error))?;
         let metadata = match &self.site {
-            Some(site) if metadata.is_symlink() => target_in_site(site, found)?.unwrap_or(metadata),
+            Some(site) if metadata.is_symlink() => match self.link_in_site(site, found)? {
+                SiteLink::Copy(target) => target,
+                SiteLink::Relative(target) => {
+                    found.link_target = Some(target);
+                    metadata
+                }
+            },
             Some(_) | None => metadata,
         };
         if metadata.is_file() || metadata.is_dir() || metadata.is_symlink() {
@@ -163,26 +173,28 @@ impl Walk {
         Ok(None)
     }
 
+    /// `depth` is 1 for an entry of the top folder.
+    fn is_hidden(&self, name: &OsStr, depth: usize) -> bool {
+        let is_public = self.site.is_some() && depth == 1 && name == WELL_KNOWN;
+        !self.options.hidden && !is_public && name.as_bytes().starts_with(b".")
+    }
+
+    fn link_in_site(&self, site: &Path, link: &Found) -> Outcome<SiteLink> {
+        let is_left_out = |below: &Path| {
+            below.ancestors().any(|path| {
+                let is_hidden = path.file_name().is_some_and(|name| self.is_hidden(name, path.components().count()));
+                is_hidden || (path.file_name().is_some() && self.is_ignored(path, &std::fs::metadata(site.join(path))))
+            })
+        };
+        SiteLink::of(site, &link.path, &link.below, is_left_out).map_err(|why| {
+            let target = std::fs::read_link(&link.path).unwrap_or_default();
+            failed(&link.path, format!("nothing was published, because this link to {} {why}", target.display()))
+        })
+    }
+
     fn is_ignored(&self, below: &Path, metadata: &io::Result<Metadata>) -> bool {
         self.ignored.matched(below, metadata.as_ref().is_ok_and(Metadata::is_dir)).is_ignore()
     }
-}
-
-/// Returns `None` for a link to a folder on its own path. It stays a link, because its copy would have no end.
-fn target_in_site(site: &Path, link: &Found) -> Outcome<Option<Metadata>> {
-    let refused = |why: &str| {
-        let target = std::fs::read_link(&link.path).unwrap_or_default();
-        failed(&link.path, format!("nothing was published, because this link to {} {why}", target.display()))
-    };
-    let target = link.path.canonicalize().map_err(|error| refused(&format!("cannot be followed: {error}")))?;
-    if !target.starts_with(site) {
-        return Err(refused("leads out of the site; put a copy in its place, or leave it out with --ignore"));
-    }
-    let is_above = |folder: &Path| site.join(folder).canonicalize().is_ok_and(|folder| folder == target);
-    if link.below.ancestors().skip(1).any(is_above) {
-        return Ok(None);
-    }
-    std::fs::metadata(&target).map(Some).map_err(|error| failed(&target, error))
 }
 
 fn sorted_names(folder: &Path) -> io::Result<Vec<std::ffi::OsString>> {

@@ -12,6 +12,7 @@ pub mod inputs;
 mod outbox;
 pub mod recipe;
 pub mod sending;
+mod site_links;
 pub mod steps;
 pub mod tally;
 pub mod unchanged;

@@ -9,8 +9,8 @@ use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::content_address::to_cid;
 use pinfold_common::names::{parse_condition, text};
 use pinfold_proto::api::{NameRequest, PromoteRequest, RollbackRequest};
-use pinfold_proto::types::ConfigureName;
 use pinfold_proto::types::configure_name::Existence;
+use pinfold_proto::types::{ConfigureName, PublishName};
 
 use self::settings::Settings;
 use self::waiting::Waiting;
@@ -37,7 +37,7 @@ pub enum NameCommand {
     /// Point a name to a version that `ctl publish --preview` has stored
     Promote {
         name: String,
-        /// CID of the preview [default: the newest one]
+        /// CID of the preview [default: the newest one, unless the name has moved since]
         cid: Option<String>,
         /// Fail unless the name points to this CID; `none` if it must have no version yet
         #[arg(long, value_name = "CID")]
@@ -103,10 +103,10 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
                 remove_previews,
                 ..settings.request(&name)
             };
-            let name = client.names().configure(request).await?.into_inner();
-            if settings.site == Some(true) && !name.site {
-                return Err(needs_upgrade("--site"));
+            if settings.site == Some(true) {
+                check_knows_sites(client, &name).await?;
             }
+            let name = client.names().configure(request).await?.into_inner();
             show::warn(&name.warnings);
             show::describe(encoding, &name)
         }
@@ -123,6 +123,13 @@ pub fn condition(text: Option<&str>) -> Outcome<Option<Vec<u8>>> {
 /// A peer with an older release ignores the fields that it does not know.
 pub fn needs_upgrade(options: &str) -> Failure {
     Failure::local(format!("using {options}"), "the peer has a release before 0.4.0; upgrade it first")
+}
+
+async fn check_knows_sites(client: &Client, name: &str) -> Outcome {
+    match client.names().prepare(PublishName { name: name.to_owned(), ..PublishName::default() }).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => Err(needs_upgrade("--site")),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 async fn approve(client: &Client, name: String) -> Outcome {

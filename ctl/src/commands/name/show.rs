@@ -49,7 +49,7 @@ pub async fn history(client: &Client, encoding: Encoding, name: String) -> Outco
     output::print("\n")?;
     let mut table = Table::new(&["VERSION", "CID", "SIZE", "PUBLISHED", "STATE", "NOTE"]);
     for preview in &name.previews {
-        table.add(version_cells(preview, "preview"))?;
+        table.add(version_cells(&NameVersion { number: 0, ..preview.clone() }, "preview"))?;
     }
     if let Some(pending) = &name.pending {
         table.add(version_cells(pending, "pending"))?;

@@ -105,7 +105,7 @@ impl Waiting {
             Some(peer) if self.wait_timeout.is_zero() && (has_no_source || have_given_up) => {
                 Err(Failure::Api(Error::rejected(format!(
                     "{} cannot get the content: {}. The version stays pending, and the name moves if it becomes \
-                     complete; `ctl name rollback` cancels it",
+                     complete. `ctl name rollback` cancels it, or `ctl name rm` if it is the first",
                     peer.peername, peer.error
                 ))))
             }

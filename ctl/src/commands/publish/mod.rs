@@ -4,10 +4,11 @@ mod upload;
 
 use std::path::{Path, PathBuf};
 
-use pinfold_common::names::{check_name, configuration, text};
-use pinfold_common::{Cid, Code};
+use pinfold_common::names::{check_name, configuration, is_site_with, text};
+use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::AddOptions;
-use pinfold_proto::types::{Name, PublishName, PublishSettings};
+use pinfold_proto::types::{ConfigureName, Name, PublishName, PublishSettings};
+use tonic::Response;
 
 use self::upload::LocalVersion;
 use super::add::arguments::Files;
@@ -70,6 +71,13 @@ pub struct Publish {
     pub waiting: Waiting,
 }
 
+/// How a folder is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Site,
+    Plain,
+}
+
 pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Outcome {
     let Publish { preserve_mtime, preserve_mode, .. } = arguments;
     let profile = arguments.profile.clone();
@@ -86,12 +94,19 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
         restores: 0,
     };
 
-    let prepared = prepare(client, &mut request).await?;
-    let name = if request.cid.is_empty() {
-        send(client, encoding, &arguments, recipe, request, &prepared).await?
+    let prepared = prepare(client, &request).await?;
+    let late_settings = if prepared.is_none() { settings_for_old_peer(client, &mut request).await? } else { None };
+    let prepared = prepared.unwrap_or_default();
+    let published = if request.cid.is_empty() {
+        let is_site = is_site_with(&prepared, request.settings.as_ref());
+        send(client, encoding, &arguments, recipe, request, if is_site { Kind::Site } else { Kind::Plain }).await
     } else {
-        client.names().publish(request).await?.into_inner()
+        client.names().publish(request).await.map(Response::into_inner).map_err(Failure::from)
     };
+    let mut name = published.map_err(|failure| with_hint_on_previews(failure, &prepared))?;
+    if let Some(settings) = late_settings {
+        name = Name { warnings: name.warnings, ..client.names().configure(settings).await?.into_inner() };
+    }
     if arguments.preview {
         return report_preview(client, encoding, &name).await;
     }
@@ -112,16 +127,33 @@ async fn stored_content(client: &Client, path: &Path) -> Outcome<Option<Cid>> {
     }
 }
 
-/// Returns the name as it will be. A peer with 0.3.0 cannot tell, and gets the settings in a request of their own.
-async fn prepare(client: &Client, request: &mut PublishName) -> Outcome<Name> {
+/// Returns the name, or `None` if the peer has 0.3.0.
+async fn prepare(client: &Client, request: &PublishName) -> Outcome<Option<Name>> {
     match retrying(|| async { client.names().prepare(request.clone()).await }).await {
-        Err(Failure::Api(error)) if error.code == Code::Incompatible && !is_new_in_0_4(request) => {}
-        prepared => return Ok(prepared?.into_inner()),
+        Err(Failure::Api(error)) if error.code == Code::Incompatible && !is_new_in_0_4(request) => Ok(None),
+        prepared => Ok(Some(prepared?.into_inner())),
     }
-    if let Some(settings) = request.settings.take() {
-        client.names().configure(configuration(&request.name, &settings)).await?;
+}
+
+/// A peer with 0.3.0 takes settings only by themselves. Sends those that the version needs, and returns all of them.
+async fn settings_for_old_peer(client: &Client, request: &mut PublishName) -> Outcome<Option<ConfigureName>> {
+    let Some(settings) = request.settings.take() else { return Ok(None) };
+    let PublishSettings { replication_factor_min, replication_factor_max, .. } = settings;
+    let factors = PublishSettings { replication_factor_min, replication_factor_max, ..PublishSettings::default() };
+    if factors != PublishSettings::default() {
+        client.names().configure(configuration(&request.name, &factors)).await?;
     }
-    Ok(Name::default())
+    Ok(Some(configuration(&request.name, &settings)))
+}
+
+fn with_hint_on_previews(failure: Failure, name: &Name) -> Failure {
+    match failure {
+        Failure::Api(error) if error.code == Code::OverQuota && !name.previews.is_empty() => {
+            let hint = format!("previews count too, and `ctl name set {} --remove-previews` unpins them", name.name);
+            Failure::Api(Error::new(error.code, format!("{}; {hint}", error.message)))
+        }
+        other => other,
+    }
 }
 
 fn is_new_in_0_4(request: &PublishName) -> bool {
@@ -134,12 +166,12 @@ async fn send(
     arguments: &Publish,
     recipe: Recipe,
     request: PublishName,
-    prepared: &Name,
+    kind: Kind,
 ) -> Outcome<Name> {
     let path = arguments.content.clone();
     let walk = Walk::new(&Files { hidden: arguments.hidden, ignore: arguments.ignore.clone(), ..Files::default() })?;
-    let walk = if prepared.site && path.is_dir() { walk.for_site(&path)? } else { walk };
-    let loses_well_known = !prepared.site && !arguments.hidden && path.join(WELL_KNOWN).exists();
+    let walk = if kind == Kind::Site && path.is_dir() { walk.for_site(&path)? } else { walk };
+    let loses_well_known = kind == Kind::Plain && !arguments.hidden && path.join(WELL_KNOWN).exists();
 
     let has_suffix = path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("car"));
     let is_car = arguments.format.as_ref().map_or(has_suffix, |format| format == "car");
@@ -161,7 +193,7 @@ async fn report_preview(client: &Client, encoding: Encoding, name: &Name) -> Out
         name.previews.first().ok_or_else(|| Failure::local("reading the answer", "the preview is missing"))?;
     let cid = text::cid(&preview.cid);
     let address = match gateway::url(client).await {
-        Some(gateway) => text::preview_url(&preview.cid, &gateway, gateway::has_subdomains(&gateway).await),
+        Some(gateway) => text::preview_url(name, &preview.cid, &gateway, gateway::has_subdomains(&gateway).await),
         None => format!("ipfs://{cid}/"),
     };
     if encoding == Encoding::Json {
