@@ -12,7 +12,7 @@ use pinfold_http::{BrowserPolicy, HttpConfig};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::types::KeyValue;
 
-use crate::certificates::AcmeConfig;
+use crate::acme_config::AcmeConfig;
 use crate::content_backup_schedule::Schedule;
 
 pub struct Config {

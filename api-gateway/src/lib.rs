@@ -6,6 +6,7 @@
 //! its files again. They contain the last known peerset, an `index` of the pins for searches, and the automatic
 //! certificate, which `certificates` renews.
 
+mod acme_config;
 mod api;
 mod auth;
 mod certificates;

@@ -2,7 +2,6 @@
 //! authority checks each domain by a TLS connection to port 443 of the domain. Any public port of any peer can answer.
 
 mod answering;
-mod config;
 mod failure;
 mod http_client;
 mod order;
@@ -25,9 +24,9 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-pub use config::AcmeConfig;
 use failure::Failure;
 
+use crate::acme_config::AcmeConfig;
 use crate::cluster::Cluster;
 
 /// Read the system clock at least this often, because an operator may correct it at any time.

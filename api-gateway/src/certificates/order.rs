@@ -12,9 +12,9 @@ use pinfold_common::files::{PRIVATE, write_atomically};
 use tokio::time::{Instant, sleep};
 
 use super::answering::Answering;
-use super::config::AcmeConfig;
 use super::failure::{Failure, Kind};
 use super::http_client::AcmeClient;
+use crate::acme_config::AcmeConfig;
 use crate::cluster::Cluster;
 
 /// Maximum time for the certificate authority to check a domain. Peers keep a challenge for longer.

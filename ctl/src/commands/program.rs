@@ -196,7 +196,7 @@ pub enum Command {
     ///
     /// If the command is interrupted, run it again.
     Migrate(Migrate),
-    /// Import pins from a hosted pinning service or a Kubo node.
+    /// Import pins from a hosted pinning service, a Kubo node or the mirrors of a shared list.
     ///
     /// The content comes from the old service or node, which must stay online until the command ends. If
     /// the command is interrupted, run it again: pins that already exist keep their options. If some content cannot be
@@ -227,8 +227,9 @@ pub enum Command {
     Name(NameCommand),
     /// Publish a list of pins that volunteers can mirror, and keep it current.
     ///
-    /// The list has only CIDs and sizes: no names, metadata or owners. A filter does not hide the other pins, because a
-    /// public cluster serves and announces all of them. To stop sharing, use `ctl name rm`.
+    /// The list has CIDs and sizes, names only on request, and no metadata or owners. A filter does not hide the
+    /// other pins, because a public cluster serves and announces all of them.
+    /// To stop sharing, use `ctl name rm`.
     Share(Share),
     /// Give some disk space to the content that another cluster shares.
     ///
