@@ -158,7 +158,7 @@ fn modules_of_the_gateway_depend_downwards() {
         ("index", &["index"]),
         ("cluster", &["cluster", "config"]),
         ("auth", &["auth", "config"]),
-        ("certificates", &[]),
+        ("certificates", &["acme_config", "cluster"]),
     ];
     for (module, below) in allowed {
         let files: Vec<_> = rust_files("api-gateway/src")

@@ -104,9 +104,12 @@ async fn a_manual_of_mkdocs_can_be_searched() {
     }
     let project = Folder::with(&[
         // The theme would load its highlighter from another host.
-        ("mkdocs.yml", "site_name: Manual\nsite_dir: dist\ntheme: { name: mkdocs, highlightjs: false }"),
-        ("docs/index.md", "# Welcome"),
-        ("docs/guide/sheep.md", "# Shearing\nWool grows again."),
+        (
+            "mkdocs.yml",
+            "site_name: Manual\ndocs_dir: pages\nsite_dir: dist\ntheme: { name: mkdocs, highlightjs: false }",
+        ),
+        ("pages/index.md", "# Welcome"),
+        ("pages/guide/sheep.md", "# Shearing\nWool grows again."),
     ]);
     let (_cluster, mut tab, url) = deploy(&project, "mkdocs build").await;
     tab.open(&format!("{url}guide/sheep")).await;

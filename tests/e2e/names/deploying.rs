@@ -26,12 +26,15 @@ async fn a_refused_deployment_changes_nothing() {
     let forced = Folder::with(&[("index.html", "3"), ("_redirects", "# old\n/old /new 301!\n/* /index.html 200\n")]);
     let linked = Folder::with(&[("index.html", "3")]);
     symlink(sound.path("index.html"), linked.path("main.css")).unwrap();
+    let leaking = Folder::with(&[("index.html", "3"), (".git/config", "secret")]);
+    symlink(".git/config", leaking.path("config")).unwrap();
     let empty = Folder::with(&[(".DS_Store", "")]);
     let absent = content::absent_cid(1).to_string();
     for name in ["blog", "new"] {
         for (content, why) in [
             (forced.top(), "_redirects, line 2"),
             (linked.top(), "leads out of the site"),
+            (leaking.top(), "hidden or ignored"),
             (empty.top(), "add --force"),
             (&absent, "ctl pin add --wait"),
         ] {
@@ -107,8 +110,8 @@ async fn each_rollback_goes_further_back_and_none_waits_in_vain() {
     assert!(cluster.ctl_prints(0, &["name", "history", "blog"]).await.contains("back to version 1: good"));
 
     let absent = content::absent_cid(1).to_string();
-    fails(&cluster, &["publish", "blog", &absent], "cannot get the content").await;
-    cluster.ctl_prints(0, &["name", "rollback", "blog"]).await;
+    fails(&cluster, &["publish", "blog", &absent, "--keep=1"], "cannot get the content").await;
+    assert_eq!(cluster.ctl_json(0, &["name", "rollback", "blog"]).await["keep"], 3);
     cluster.ctl_prints(0, &["name", "set", "blog", "--keep=1"]).await;
     eventually("one pin", || async { (cluster.rest(0).allocations().await.len() == 1).then_some(()) }).await;
     let worse = state(&cluster, 0, "blog").await["versions"][2]["cid"].as_str().unwrap().to_owned();
@@ -123,25 +126,54 @@ async fn each_rollback_goes_further_back_and_none_waits_in_vain() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preview_is_served_as_the_site_until_it_is_promoted() {
     let cluster = TestCluster::start(2).await;
-    publish(&cluster, 0, "live", &["--site"]).await;
-    fails(&cluster, &["name", "promote", "blog"], "no such preview").await;
+    publish(&cluster, 0, "live", &[]).await;
+    fails(&cluster, &["name", "promote", "blog"], "no preview").await;
+    let older = Folder::with(&[("index.html", "older")]);
+    cluster.ctl_prints(0, &["publish", "blog", older.top(), "--preview"]).await;
     let folder = Folder::with(&[("index.html", "draft"), ("about.html", "about")]);
-    let url = cluster.ctl_prints(0, &["publish", "blog", folder.top(), "--preview", "--message=abc123"]).await;
+    let arguments = ["publish", "blog", folder.top(), "--site", "--keep=1", "--preview", "--message=abc123"];
+    let url = cluster.ctl_prints(0, &arguments).await;
     let host = url.trim().strip_prefix("http://").unwrap().trim_end_matches('/');
+    cluster.ctl_prints(0, &["publish", "other", folder.top(), "--preview"]).await;
+    fails(&cluster, &["publish", host.split('.').next().unwrap(), older.top()], "reserved for previews").await;
     serves(&cluster, 1, host, "draft").await;
     assert_eq!(visit(&cluster.port(1, "ipfs.gateway"), host, "/about").await.text(), "about");
     serves(&cluster, 1, "blog.localhost", "live").await;
-    let cid = host.split('.').next().unwrap();
-    fails(&cluster, &["pin", "rm", cid], "a version of the name blog").await;
+    let name = state(&cluster, 0, "blog").await;
+    assert_eq!((&name["site"], &name["keep"]), (&json!(false), &json!(3)));
+    let cid = name["previews"][0]["cid"].as_str().unwrap();
+    fails(&cluster, &["pin", "rm", cid], "a version of the name").await;
 
-    for _ in 0..2 {
-        let name = cluster.ctl_json(1, &["name", "promote", "blog"]).await;
-        let version = &name["versions"][0];
-        assert_eq!(
-            (&version["cid"], &version["version"], &version["message"]),
-            (&json!(cid), &json!(2), &json!("abc123"))
-        );
+    for arguments in [&["name", "promote", "blog"][..], &["name", "promote", "blog", cid]] {
+        let name = cluster.ctl_json(1, arguments).await;
+        assert_eq!((&name["cid"], &name["site"], &name["keep"]), (&json!(cid), &json!(true), &json!(1)));
+        assert_eq!((&name["versions"][0]["version"], &name["versions"][0]["message"]), (&json!(2), &json!("abc123")));
+        assert_eq!(name["previews"].as_array().unwrap().len(), 1);
     }
+    fails(&cluster, &["name", "promote", "blog"], "no preview that is newer").await;
     serves(&cluster, 0, "blog.localhost", "draft").await;
     assert_eq!(cluster.ctl_json(0, &["name", "set", "blog", "--remove-previews"]).await["previews"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_recipe_for_ci_works_with_its_token() {
+    let cluster = start(1).await;
+    let token = as_ann(&cluster, 0, &["token", "create", "--role", "pin", "--publish", "blog"], "").await;
+    let guide = std::fs::read_to_string(pinfold_tests::sources::root().join("docs/guides/website.md")).unwrap();
+    let recipe = guide.split("```bash\n").nth(1).unwrap().split("```").next().unwrap();
+    let programs = TestCluster::ctl().parent().unwrap().display().to_string();
+    for branch in ["main", "main", "draft", "draft"] {
+        let project = Folder::with(&[("dist/index.html", branch)]);
+        let mut job = tokio::process::Command::new("sh");
+        job.args(["-c", &format!("PATH={programs}:$PATH; {recipe}")]).current_dir(project.top());
+        job.envs([("BRANCH", branch), ("COMMIT", "abc123"), ("XDG_CACHE_HOME", project.top())]);
+        job.envs([("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", token.trim())]);
+        let output = job.output().await.unwrap();
+        assert!(output.status.success(), "{}", output.stderr.escape_ascii());
+    }
+    let rest = cluster.rest(0).with_token(token.trim());
+    let name = rest.get("/names/blog").await.json();
+    assert_eq!([&name["versions"], &name["previews"]].map(|list| list.as_array().unwrap().len()), [1, 1]);
+    assert_eq!(rest.post("/names/blog/settings?remove-previews=true").await.json()["previews"], json!([]));
+    serves(&cluster, 0, "blog.localhost", "main").await;
 }

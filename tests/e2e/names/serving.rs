@@ -61,23 +61,23 @@ async fn the_guide_for_websites_works() {
     let folder = tempfile::tempdir().unwrap();
     write_site(folder.path(), "second");
     let commands = guide_commands("website.md");
-    assert_eq!(commands.len(), 4);
-    for (command, shown) in commands.iter().zip(["second", "second", "first", "first"]) {
+    assert_eq!(commands.len(), 6);
+    for (command, shown) in commands.iter().zip(["second", "second", "first", "first", "second", "second"]) {
         let words =
-            command.split(' ').skip(1).map(|word| if word == "site" { folder.path().to_str().unwrap() } else { word });
+            command.split(' ').skip(1).map(|word| if word == "dist" { folder.path().to_str().unwrap() } else { word });
         cluster.ctl_prints(0, &words.collect::<Vec<_>>()).await;
         serves(&cluster, 1, "blog.localhost:8080", shown).await;
     }
-    serves(&cluster, 1, "WWW.example.com", "first").await;
-    serves(&cluster, 1, "blog.sites.example", "first").await;
+    serves(&cluster, 1, "WWW.example.com", "second").await;
+    serves(&cluster, 1, "blog.sites.example", "second").await;
     let (gateway, link) =
         (cluster.port(1, "ipfs.gateway"), state(&cluster, 0, "blog").await["ipns"].as_str().unwrap().to_owned());
-    assert_eq!(visit(&gateway, &gateway, &format!("{link}/pages/about.html")).await.text(), "about first");
+    assert_eq!(visit(&gateway, &gateway, &format!("{link}/pages/about.html")).await.text(), "about second");
 
     cluster.peer(1).kill().await;
     cluster.peer(1).resume().await;
     cluster.peer(1).wait_ready(pinfold_tests::cluster::TIMEOUT, |_| {}).await.unwrap();
-    serves(&cluster, 1, "www.example.com", "first").await;
+    serves(&cluster, 1, "www.example.com", "second").await;
     cluster.ctl_prints(0, &["name", "rm", "--force", "blog"]).await;
     assert!(cluster.rest(0).allocations().await.is_empty());
     eventually("the end of the site", || async {

@@ -32,6 +32,8 @@ async fn a_site_has_short_paths_links_and_a_page_for_errors() {
         ("about.html", "about"),
         ("404.html", "missing"),
         ("v2/index.html", "docs"),
+        ("en/index.html", "hello"),
+        ("de/index.html", "hallo"),
         ("files/notes.txt", "<script>"),
         (".well-known/assetlinks.json", "{}"),
         (".env", "secret"),
@@ -39,14 +41,19 @@ async fn a_site_has_short_paths_links_and_a_page_for_errors() {
     ]);
     symlink("v2", folder.path("latest")).unwrap();
     symlink(folder.path("files/notes.txt"), folder.path("absolute.txt")).unwrap();
-    symlink("..", folder.path("v2/top")).unwrap();
+    symlink(folder.top(), folder.path("en/top")).unwrap();
+    symlink("../de", folder.path("en/de")).unwrap();
+    symlink("../en", folder.path("de/en")).unwrap();
     let (gateway, cid, link) = deploy(&cluster, &folder, &["--site", "--domain=my_site.example."]).await;
     for (path, status, text) in [
         ("/about", 200, "about"),
         ("/about/?a=1", 301, "/about?a=1"),
         ("/latest", 301, "/latest/"),
         ("/latest/", 200, "docs"),
-        ("/latest/top/about", 200, "about"),
+        ("/en/top/about", 200, "about"),
+        ("/en/de/en/de/", 200, "hallo"),
+        ("/app/search?format=json", 200, "about"),
+        ("/files/?format=tar", 404, "missing"),
         ("/absolute.txt", 200, "<script>"),
         ("/.well-known/assetlinks.json", 200, "{}"),
         ("/old", 301, "/about"),
@@ -115,7 +122,8 @@ async fn every_name_has_its_ttl_and_compressed_text() {
 async fn a_site_sets_allowed_headers_on_its_own_hosts() {
     let cluster = TestCluster::start(1).await;
     let rules = "/*\n  Content-Security-Policy: default-src *\n  Set-Cookie: a=b\n\
-        /assets/*\n  Cache-Control: immutable\n  Content-Type: text/x-own\n  Access-Control-Allow-Headers: X-Key\n";
+        /assets/*\n  Cache-Control: immutable\n  Content-Type: text/x-own\n  Access-Control-Allow-Headers: X-Key\n\
+        /index.html\n  X-Frame-Options: DENY";
     let folder = Folder::with(&[("index.html", "home"), ("404.html", "no"), ("assets/a", "a"), ("_headers", rules)]);
     let (code, _, err) = cluster.run_ctl(0, &["publish", "blog", folder.top(), "--site"]).await;
     assert!(code == 0 && err.contains("_headers, line 3: Set-Cookie is left out"), "{err}");
@@ -127,12 +135,13 @@ async fn a_site_sets_allowed_headers_on_its_own_hosts() {
         ["content-security-policy", "cache-control", "content-type"].map(|name| reply.header(name).concat())
     };
     assert_eq!(headers("blog.localhost", "/assets/a").await, ["default-src *", "immutable", "text/x-own"]);
-    for path in ["/", "/assets/missing"] {
+    for path in ["/", "/index.html?format=json", "/assets/missing"] {
         assert_eq!(
             headers("blog.localhost", path).await,
             ["default-src *", "public, max-age=60", "text/html; charset=utf-8"]
         );
     }
+    assert_eq!(visit(&gateway, "blog.localhost", "/").await.header("x-frame-options"), ["DENY"]);
     assert!(headers(&gateway, &format!("{link}/")).await[0].starts_with("sandbox"));
     assert_eq!(headers(&format!("{cid}.ipfs.localhost"), "/").await[0], "");
     let preflight = Request::new("OPTIONS", "/assets/a").header("Host", "blog.localhost").send(&gateway).await.unwrap();

@@ -49,10 +49,12 @@ async fn a_mirror_serves_its_part_after_the_cluster_is_gone() {
         command
     };
     let [share, mirror, approve]: [String; 3] = guide_commands("mirrors.md").try_into().unwrap();
-    let link = String::from_utf8(shell(&share, &cluster.peer(0).api).output().await.unwrap().stdout)
-        .unwrap()
-        .trim()
-        .to_owned();
+    let link = String::from_utf8(
+        shell(&share.replace(" --with-names", ""), &cluster.peer(0).api).output().await.unwrap().stdout,
+    )
+    .unwrap()
+    .trim()
+    .to_owned();
     let list =
         eventually("the list", || async { String::from_utf8(servers[1].try_run(&["cat", &link]).await.ok()?).ok() })
             .await;

@@ -1,5 +1,6 @@
 //! The embedded node on the IPFS network, with stock Kubo and Helia as the other nodes.
 
+mod archives;
 mod at_home;
 mod browsers;
 mod fetching;
