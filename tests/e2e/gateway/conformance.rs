@@ -52,7 +52,7 @@ impl Results {
         self.0.iter().filter(|(_, passed)| !**passed).map(|(name, _)| name)
     }
 
-    /// A page for `docs/`.
+    /// The results by group, as Markdown.
     fn report(&self) -> String {
         let mut groups: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
         for (name, passed) in &self.0 {
@@ -64,7 +64,7 @@ impl Results {
         let mut text = format!(
             "# Conformance of the IPFS gateway\n\nResults of \
              [gateway-conformance](https://github.com/ipfs/gateway-conformance), the test suite of the IPFS project.\n\
-             `tests/gateway-conformance.sh` runs it and writes this page.\n\n\
+             `tests/gateway-conformance.sh` runs it and prints this report.\n\n\
              **{passed} of {all} tests pass.**\n\n| Group | Passed | Tests |\n|---|---:|---:|\n"
         );
         for (name, (passed, all)) in groups {
