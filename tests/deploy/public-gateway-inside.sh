@@ -52,7 +52,7 @@ mkdir /tmp/site
 echo 'Hello, visitor' > /tmp/site/index.html
 echo '/old /index.html 200' > /tmp/site/_redirects
 cid=$(ctl add -Q -r /tmp/site)
-run_guide docs/guides/public-gateway.md
+run_guide docs/guides/ipfs-network.md
 eventually visit "https://gateway.example.com/ipfs/$cid/"
 visit "https://gateway.example.com/ipfs/$cid/" | grep 'Hello, visitor'
 visit --head "http://gateway.example.com/ipfs/$cid/" | grep -i "^location: https://gateway.example.com/ipfs/$cid/"
