@@ -17,7 +17,7 @@ const EXAMPLES: [&str; 13] = [
     "ctl cat QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA",
     "ctl pin verify QmekUAwXHJ7EjqUEe6gG8AkG5UHv9qACaa3UL7vt841ZZA",
     "ctl add -r site",
-    "ctl publish blog site",
+    "ctl publish blog dist --site",
     "ctl add picture.jpg",
     "ctl health metrics freespace",
     "ctl peers invite",
@@ -26,20 +26,14 @@ const EXAMPLES: [&str; 13] = [
 ];
 /// Commands that this test does not run. They need other programs, or a peer that has failed, stopped or moved its
 /// pins.
-const LEFT_OUT: [&str; 13] = [
+const LEFT_OUT: [&str; 7] = [
     "consensus-svc state export > /dev/null",
-    "consensus-svc state recover",
     "ctl doctor",
-    "ctl health",
     "ctl peers rm 12D3KooWQfwS…URW4",
     "ctl rebalance --dry-run",
     "ctl repin status",
-    "ctl secret rotate",
     "ctl up",
     "ctl watch",
-    "docker compose -f compose.peer.yml exec pinfold ctl peers invite",
-    "kubectl get pods -l app.kubernetes.io/name=pinfold",
-    "sudo ctl --config /var/lib/pinfold peers invite",
 ];
 /// In the output of an example, this line stands for any number of omitted lines.
 const ELLIPSIS: &str = "…";
@@ -116,6 +110,8 @@ async fn the_guides_show_what_the_programs_print() {
     for file in [folder.path().join("picture.jpg"), site.join("index.html"), site.join("img/a.bin")] {
         std::fs::write(&file, file.to_str().unwrap()).unwrap();
     }
+    std::fs::create_dir(folder.path().join("dist")).unwrap();
+    std::fs::write(folder.path().join("dist/index.html"), "A blog").unwrap();
     std::fs::write(folder.path().join("hello.txt"), "Hello, Pinfold\n").unwrap();
 
     let programs = TestCluster::ctl().parent().unwrap().display().to_string();
