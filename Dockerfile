@@ -33,4 +33,7 @@ EXPOSE 4001 8080 9094 9095 9096 9097 9098 9099
 STOPSIGNAL SIGTERM
 # Runs a whole peer: ctl supervises its four services. The configuration comes from environment variables, so an empty
 # volume is enough. docker-compose.yml runs each service in its own container instead.
-CMD ["sh", "-c", "ctl init --if-missing && exec ctl daemon"]
+# PINFOLD_NEW_PEER and PINFOLD_NEW_CLUSTER are options for the first start. An invited peer ignores the second, and
+# takes the number of copies from its cluster.
+CMD ["sh", "-c", "[ -z \"$PINFOLD_INVITATION\" ] || PINFOLD_NEW_CLUSTER=; \
+ctl init --if-missing $PINFOLD_NEW_PEER $PINFOLD_NEW_CLUSTER && exec ctl daemon"]

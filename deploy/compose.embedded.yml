@@ -14,6 +14,11 @@ services:
       CLUSTER_ANNOUNCEMULTIADDRESS: ${ANNOUNCE:?set it to the address of this machine, such as /ip4/10.0.0.1/tcp/9096}
       # From `ctl peers invite` on a member. Without it, the first start creates a new cluster.
       PINFOLD_INVITATION: ${INVITATION:-}
+      # Only for the first start of a new cluster: two copies of each pin
+      PINFOLD_NEW_CLUSTER: --set cluster.replication_factor_min=2 --set cluster.replication_factor_max=2
+      # Only for the first start: further options of `ctl init`, such as --zone and --capacity
+      PINFOLD_NEW_PEER: --ipfs embedded ${OPTIONS:-}
+      # Existing peers depend on this variable: their service.json may name Kubo.
       CLUSTER_IPFS_BACKEND: embedded
       # "public" serves and announces the pins of all users on the IPFS network, which cannot be undone.
       CLUSTER_EMBEDDED_NETWORK: ${NETWORK:-fetch}

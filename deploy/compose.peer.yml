@@ -1,5 +1,5 @@
-# One peer and its Kubo daemon, for a cluster with one peer on each machine. docs/guides/containers.md describes how to
-# add the other machines.
+# One peer and its Kubo daemon, for a cluster with one peer on each machine. compose.embedded.yml needs no Kubo, but
+# an existing peer must keep its file. docs/guides/containers.md describes how to add the other machines.
 #   cd deploy
 #   echo ANNOUNCE=/ip4/10.0.0.1/tcp/9096 > .env
 #   echo PEERNAME=$(hostname) >> .env
@@ -33,6 +33,10 @@ services:
       CLUSTER_ANNOUNCEMULTIADDRESS: ${ANNOUNCE:?set it to the address of this machine, such as /ip4/10.0.0.1/tcp/9096}
       # From `ctl peers invite` on a member. Without it, the first start creates a new cluster.
       PINFOLD_INVITATION: ${INVITATION:-}
+      # Only for the first start of a new cluster: two copies of each pin
+      PINFOLD_NEW_CLUSTER: --set cluster.replication_factor_min=2 --set cluster.replication_factor_max=2
+      # Only for the first start: further options of `ctl init`, such as --zone
+      PINFOLD_NEW_PEER: ${OPTIONS:-}
       CLUSTER_IPFSHTTP_NODEMULTIADDRESS: /dns4/kubo/tcp/5001
       # Only this machine reaches the published port of the API, so it needs neither credentials nor TLS.
       CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS: /ip4/0.0.0.0/tcp/9094

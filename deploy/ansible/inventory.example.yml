@@ -10,8 +10,11 @@ pinfold:
     pinfold_programs: ../../target/release
     # Create it with `openssl rand -hex 32`, and keep it in a vault.
     pinfold_secret: ""
+    # Options of `ctl init`, for new peers only. Set them for each host to add --zone, --data and --capacity.
+    pinfold_new_peer: --ipfs embedded
+    # These settings apply to existing peers too.
     pinfold_environment:
-      # Or "kubo", if each host runs a Kubo daemon
+      # Or "kubo", here and above, if each host runs a Kubo daemon
       CLUSTER_IPFS_BACKEND: embedded
       # "public" serves and announces the pins of all users on the IPFS network, which cannot be undone.
       CLUSTER_EMBEDDED_NETWORK: fetch

@@ -1,5 +1,6 @@
 # Three Pinfold peers, each with its own Kubo daemon:
 #   ./create-secret.sh && kubectl apply -k .
+# For a new cluster, prefer ../kubernetes-embedded, which builds on these files and needs no Kubo.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
@@ -8,7 +9,8 @@ resources:
   - services.yaml
   - disruption-budget.yaml
 
-# For embedded IPFS nodes instead of Kubo, remove the # before the first start. They do not read what Kubo has stored.
+# Without the #, this folder equals ../kubernetes-embedded. Never change this line for an existing cluster: embedded
+# nodes and Kubo do not read what the other has stored.
 #components: [embedded]
 
 # The image is built with the Dockerfile of this repository. Enter the registry to which you have pushed it.

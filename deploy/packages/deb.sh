@@ -30,7 +30,9 @@ for unit in deploy/systemd/pinfold*.service; do
   (cat "$unit"; echo; cat deploy/systemd/common.conf) > "$units/$(basename "$unit")"
 done
 install -D -m 644 deploy/systemd/sysusers.conf "$root/usr/lib/sysusers.d/pinfold.conf"
-install -D -m 600 deploy/systemd/environment "$root/etc/default/pinfold"
+# postinst copies this file to /etc/default/pinfold. As a conffile, an upgrade could replace it, and with it the
+# variables that choose the IPFS node and the copies of a running peer.
+install -D -m 644 deploy/systemd/environment "$root/usr/share/pinfold/environment"
 documentation=$root/usr/share/doc/pinfold
 install -D -m 644 -t "$documentation" deploy/packages/debian/{README.Debian,copyright} {CHANGELOG,SECURITY}.md \
   "${documents[@]}"
@@ -44,7 +46,6 @@ mkdir -p "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,f
 gzip -9n "$root"/usr/share/man/man1/*
 
 install -D -t "$root/DEBIAN" deploy/packages/debian/{postinst,prerm,postrm}
-echo /etc/default/pinfold > "$root/DEBIAN/conffiles"
 (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
   -e "s/@SIZE@/$(du -sk --exclude=DEBIAN "$root" | cut -f1)/" \

@@ -14,6 +14,11 @@ const PROGRAMS: &str = "/usr/bin/";
 const PACKAGED_UNIT: &str = "usr/lib/systemd/system/pinfold.service";
 /// The units cannot access these folders, because systemd hides them.
 const HIDDEN_FOLDERS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+/// Path of the peer's environment variables, relative to the root folder.
+const SETTINGS: &str = "etc/default/pinfold";
+/// The line of [`ENVIRONMENT`] that chooses the IPFS node of a new peer, and its replacement for `--kubo`.
+const NEW_EMBEDDED_PEER: &str = "PINFOLD_NEW_PEER=\"--ipfs embedded\"";
+const NEW_KUBO_PEER: &str = "PINFOLD_NEW_PEER=\"--ipfs kubo\"";
 const COMMON: &str = include_str!("../../../deploy/systemd/common.conf");
 const SERVICES: [(&str, &str); 5] = [
     ("pinfold.service", include_str!("../../../deploy/systemd/pinfold.service")),
@@ -32,7 +37,7 @@ const UNIT_OF_ONE_USER: &str = include_str!("../../../deploy/systemd/user.servic
 const NEXT_STEPS: &str = "
 next steps:
   sudo systemd-sysusers                   # creates the user pinfold
-  sudo nano /etc/default/pinfold          # choose the IPFS node, or a cluster to join
+  sudo nano /etc/default/pinfold          # set the zone and the data disk, or a cluster to join
   sudo systemctl enable --now pinfold     # starts the peer now and at every boot
 To run each service in a unit of its own, enable pinfold.target instead of pinfold.
 ";
@@ -40,7 +45,7 @@ const NEXT_STEPS_WITH_KUBO: &str = "
 next steps:
   sudo systemd-sysusers                        # creates the users pinfold and ipfs
   sudo systemctl enable --now ipfs pinfold     # starts both now and at every boot
-docs/guides/production.md lists settings of Kubo for large repositories.
+docs/guides/kubo.md lists settings of Kubo for large repositories.
 ";
 const NEXT_STEPS_OF_ONE_USER: &str = "
 next steps:
@@ -60,7 +65,7 @@ pub struct InstallSystemd {
     /// Write a unit for your own user (`systemctl --user`) that uses the configuration in ~/.ipfs-cluster
     #[arg(long)]
     pub user: bool,
-    /// Also write a unit that runs the Kubo daemon (`ipfs` on the PATH)
+    /// Also write a unit that runs the Kubo daemon (`ipfs` on the PATH), and let a new peer use it
     #[arg(long, conflicts_with = "user")]
     pub kubo: bool,
     /// Print the files instead of writing them
@@ -111,6 +116,10 @@ fn systemd(arguments: &InstallSystemd) -> Outcome {
     for file in &files {
         install(file).map_err(|error| Failure::local(format!("writing {}", file.path.display()), error))?;
     }
+    if arguments.kubo {
+        let path = arguments.root.join(SETTINGS);
+        choose_kubo(&path).map_err(|error| Failure::local(format!("writing {}", path.display()), error))?;
+    }
     if arguments.user {
         output::note(NEXT_STEPS_OF_ONE_USER.trim_end());
     } else if arguments.root == Path::new("/") {
@@ -153,7 +162,7 @@ fn system_files(root: &Path, programs: &str) -> Vec<NewFile> {
     files.push(file(units.join("pinfold.target"), TARGET.to_owned()));
     files.push(file(root.join("etc/sysusers.d/pinfold.conf"), SYSTEM_USER.to_owned()));
     // Only the owner may read this file, because it can contain the cluster secret.
-    let settings = file(root.join("etc/default/pinfold"), ENVIRONMENT.to_owned());
+    let settings = file(root.join(SETTINGS), ENVIRONMENT.to_owned());
     files.push(NewFile { mode: files::PRIVATE, is_setting: true, ..settings });
     files
 }
@@ -169,6 +178,19 @@ fn kubo_files(root: &Path) -> Outcome<[NewFile; 2]> {
     let unit = KUBO_UNIT.replace("/usr/bin/ipfs", unit_path(&program)?);
     let file = |path: &str, text: String| NewFile { path: root.join(path), text, mode: 0o644, is_setting: true };
     Ok([file("etc/systemd/system/ipfs.service", unit), file("etc/sysusers.d/ipfs.conf", KUBO_USER.to_owned())])
+}
+
+/// Makes Kubo the IPFS node of a new peer, unless the user has changed that setting. An existing peer ignores it.
+fn choose_kubo(path: &Path) -> std::io::Result<()> {
+    let text = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        result => result?,
+    };
+    if !text.contains(NEW_EMBEDDED_PEER) {
+        return Ok(());
+    }
+    let text = text.replace(NEW_EMBEDDED_PEER, NEW_KUBO_PEER);
+    install(&NewFile { path: path.to_owned(), text, mode: files::PRIVATE, is_setting: false })
 }
 
 fn user_file(programs: &str) -> Outcome<NewFile> {

@@ -4,6 +4,9 @@ pinfold_programs: ""
 # Secret of the cluster: 64 hexadecimal digits, the same on all hosts
 pinfold_secret: ""
 
+# Options of `ctl init`, such as "--ipfs embedded --zone room-a". They change no existing peer.
+pinfold_new_peer: ""
+
 # Settings as environment variables, such as CLUSTER_PEERNAME for cluster.peername in service.json
 pinfold_environment: {}
 

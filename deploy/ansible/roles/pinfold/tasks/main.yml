@@ -33,7 +33,7 @@
 
 - name: Create the configuration and the identity of the peer
   ansible.builtin.command:
-    cmd: runuser -u pinfold -- /usr/local/bin/ctl --config /var/lib/pinfold init --if-missing
+    cmd: runuser -u pinfold -- /usr/local/bin/ctl --config /var/lib/pinfold init --if-missing {{ pinfold_new_peer }}
     creates: /var/lib/pinfold/service.json
   environment:
     CLUSTER_SECRET: "{{ pinfold_secret }}"
