@@ -32,8 +32,8 @@ junit=target/nextest/default/junit.xml
 rm -f "$junit"
 touch "$logs/durations"
 # These scripts wait for timers most of the time.
-run_scripts tests/deploy/{production,three-machines,public-gateway,kubernetes,monitoring,systemd}.sh \
-  tests/deploy/{packages,ansible,training,containers}.sh tests/compose.sh </dev/null &
+run_scripts tests/deploy/{kubo,three-machines,public-gateway,kubernetes,monitoring,systemd}.sh \
+  tests/deploy/{upgrades,packages,ansible,training,containers}.sh tests/compose.sh </dev/null &
 if command -v cargo-nextest >/dev/null; then
   "$cargo" nextest run --workspace || status=1
 else

@@ -11,8 +11,8 @@ pinfold:
   vars:
     pinfold_programs: /opt/pinfold
     pinfold_secret: $(printf 'ab%.0s' $(seq 32))
+    pinfold_new_peer: --ipfs embedded
     pinfold_environment:
-      CLUSTER_IPFS_BACKEND: embedded
       CLUSTER_PEERNAME: peer0
 EOF
 # Pipelining saves several processes for each task, and the role uses no facts about the host.
@@ -27,8 +27,10 @@ grep 'changed=0' /tmp/play
 play | grep 'failed=0'
 grep 'changed=0' /tmp/play
 
-# A new setting restarts the peer.
+# A new setting restarts the peer. Options for new peers do not change it.
+sed -i 's/--ipfs embedded/--ipfs kubo/' /tmp/inventory.yml
 sed -i 's/CLUSTER_PEERNAME: peer0/CLUSTER_PEERNAME: renamed/' /tmp/inventory.yml
 play
 grep 'changed=2' /tmp/play
 /usr/local/bin/ctl id | grep renamed
+/usr/local/bin/ctl --config /var/lib/pinfold config show | grep '^ipfs.backend = "embedded"'

@@ -79,6 +79,12 @@ rm -rf "$root"/{etc,lib}/systemd/system/*.wants
 units=$root/run/systemd/system
 mkdir -p "$units"
 for unit in network-online.target systemd-journald-audit.socket; do ln -s /dev/null "$units/$unit"; done
+# No peer contacts the public routers and bootstrap nodes, and Kubo sends no telemetry.
+mkdir "$root/run/systemd/system.conf.d"
+cat > "$root/run/systemd/system.conf.d/offline.conf" <<'UNIT'
+[Manager]
+DefaultEnvironment=CLUSTER_IPFS_ROUTERS= CLUSTER_EMBEDDED_BOOTSTRAP= IPFS_TELEMETRY=off
+UNIT
 cat > "$units/test.target" <<'UNIT'
 [Unit]
 Wants=systemd-journald.service test.service

@@ -38,7 +38,8 @@ in_container() {
       mount --bind "/pods/$0/ipfs" /blocks
       mount --bind /identity.json /first-peer/identity.json
       exec setpriv --reuid 1000 --regid 1000 --clear-groups "$@"' \
-    "$pod" env -i PATH="$PATH" HOME=/tmp IPFS_CLUSTER_PATH=/data "${environment[@]}" "$@"
+    "$pod" env -i PATH="$PATH" HOME=/tmp IPFS_CLUSTER_PATH=/data CLUSTER_IPFS_ROUTERS= CLUSTER_EMBEDDED_BOOTSTRAP= \
+    "${environment[@]}" "$@"
 }
 
 command_of() {

@@ -6,14 +6,16 @@ source "$(dirname "$0")/lib.sh"
 need kubectl jq curl
 
 # This folder must not be in /tmp, because boot.sh hides the content of /tmp.
-work=$(mktemp -d -p target)
-trap 'rm -rf "$work"' EXIT
-cp -r deploy/kubernetes/. "$work"
+copy=$(mktemp -d -p target)
+trap 'rm -rf "$copy"' EXIT
+cp -r deploy/kubernetes deploy/kubernetes-embedded "$copy"
+work=$copy/kubernetes
 rm -rf "$work/secret"
 PATH="$programs:$PATH" "$work/create-secret.sh"
 kubectl kustomize "$work" > "$work/manifests.yaml"
+kubectl kustomize "$copy/kubernetes-embedded" > "$work/embedded.yaml"
 sed -i 's/^#components:/components:/' "$work/kustomization.yaml"
-kubectl kustomize "$work" > "$work/embedded.yaml"
+kubectl kustomize "$work" | diff - "$work/embedded.yaml" || fail "the component differs from kubernetes-embedded"
 if grep -q ipfs/kubo "$work/embedded.yaml"; then fail "the pods with embedded nodes run Kubo"; fi
 # Converts the manifests to JSON.
 kubectl annotate --local -f "$work/embedded.yaml" checked=yes -o json > "$work/manifests.json"

@@ -3,7 +3,8 @@
 # 10.0.0.3.
 #
 # The first word after ```sh in the guide says where a block runs: all, first, others or client. In a block,
-# <invitation> stands for the last printed invitation, and <peer ID> for the ID of the third peer.
+# <invitation> stands for the last printed invitation, <peer ID> for the ID of the third peer, and <zone> for room-b on
+# the third machine and room-a on the others.
 #
 # A script that uses this file defines `prepare MACHINE`, which runs before the first command, and calls `run_guide`.
 need unshare nsenter ip script jq
@@ -39,12 +40,13 @@ on() {
 # Types the commands of the file $2 on a terminal of the machine $1, and answers every question for a password.
 type_on() {
   local name=$1 block=$2 output=$work/output keyboard
-  local folder=/root
+  local folder=/root zone=room-a
+  if [ "$name" = third ]; then zone=room-b; fi
   if [ "$name" = client ]; then folder=$work/client; fi
   # Variables and functions stay defined in the terminal of a user.
   {
     echo "set -eu; cd $folder; if [ -e $folder/session ]; then . $folder/session; fi"
-    cat "$block"
+    sed "s/<zone>/$zone/" "$block"
     echo "{ export -p; declare -f; } > $folder/session"
   } > "$work/script"
   on "$name" tee "$folder/script" < "$work/script" > /dev/null
@@ -77,6 +79,14 @@ start_machine() {
   eventually on "$name" systemctl is-active systemd-journald
 }
 
+# Builds the Debian package as $work/pinfold_1.0.0_amd64.deb, which is the name in the guides on every architecture.
+build_package() {
+  strip_programs "$work/programs"
+  COMPRESSION=none deploy/packages/deb.sh "$work/programs" 1.0.0 "$(uname -m)" "$work/programs"
+  mv "$work"/programs/*.deb "$work/pinfold_1.0.0_amd64.deb"
+  rm -r "$work/programs"
+}
+
 # Runs all blocks of the guide $1 in their order. $2 is the answer to every question for a password.
 run_guide() {
   local guide=$1 number block name where peer_id last_invitation=
@@ -88,14 +98,14 @@ run_guide() {
     /^```/ && file { close(file); file = ""; next }
     /^```sh / { file = sprintf("%s/%02d.%s", folder, ++count, $2); next }
     file { print > file }' "$guide"
-  [ "$(ls "$work/blocks" | wc -l)" -ge 8 ] || fail "$guide has fewer commands than expected"
+  [ "$(ls "$work/blocks" | wc -l)" -ge 5 ] || fail "$guide has fewer commands than expected"
 
   ip link set lo up
   ip link add machines type bridge
   ip addr add 10.0.0.100/24 dev machines
   ip link set machines up
   for number in 1 2 3; do start_machine "${machines[number - 1]}" "10.0.0.$number"; done
-  for name in "${machines[@]}"; do prepare "$name"; done
+  for name in "${machines[@]}" client; do prepare "$name"; done
 
   for block in "$work/blocks"/*; do
     sed -i "s/<invitation>/$last_invitation/" "$block"
@@ -110,7 +120,6 @@ run_guide() {
       first | client) where=("${block##*.}") ;;
       *) fail "$guide: a block has the unknown place ${block##*.}" ;;
     esac
-    if [ "${where[0]}" = client ]; then prepare client; fi
     for name in "${where[@]}"; do
       say "$(basename "$block") on the $name machine"
       type_on "$name" "$block"

@@ -16,7 +16,8 @@ dpkg -i "$1"/pinfold_1.0.0_*.deb
 ctl install systemd
 [ ! -e /etc/systemd/system/pinfold.service ]
 
-sed -i 's/^CLUSTER_IPFS_BACKEND=.*/CLUSTER_IPFS_BACKEND=embedded/' /etc/default/pinfold
+# A single peer cannot keep two copies.
+echo PINFOLD_NEW_CLUSTER= >> /etc/default/pinfold
 systemctl enable --now pinfold
 echo kept > /tmp/file
 cid=$(ctl add --wait --wait-timeout 60s -Q /tmp/file)
@@ -44,3 +45,13 @@ dpkg --purge pinfold
 if pgrep -u pinfold; then exit 1; fi
 [ ! -e /var/lib/pinfold ]
 [ ! -e /etc/default/pinfold ]
+
+# An upgrade from a package with a conffile asks nothing and keeps that file, whether it was edited or not.
+for node in kubo embedded; do
+  dpkg -i "$1/old.deb"
+  echo "CLUSTER_IPFS_BACKEND=$node" > /etc/default/pinfold
+  dpkg -i "$1"/pinfold_1.0.1_*.deb < /dev/null
+  [ "$(cat /etc/default/pinfold)" = "CLUSTER_IPFS_BACKEND=$node" ]
+  dpkg --purge pinfold
+  [ ! -e /etc/default/pinfold ]
+done

@@ -13,6 +13,14 @@ for version in 1.0.0 1.0.1; do
 done
 rm -r "$work/programs"
 
+# A package that has /etc/default/pinfold as a conffile, like those up to 0.3.0.
+dpkg-deb --raw-extract "$work"/pinfold_1.0.0_*.deb "$work/old"
+install -D -m 600 /dev/stdin "$work/old/etc/default/pinfold" <<< CLUSTER_IPFS_BACKEND=kubo
+echo /etc/default/pinfold > "$work/old/DEBIAN/conffiles"
+sed -i 's/^Version: .*/Version: 0.3.0/' "$work/old/DEBIAN/control"
+dpkg-deb --root-owner-group -Znone --build "$work/old" "$work/old.deb" >/dev/null
+rm -r "$work/old"
+
 "$programs/ctl" install systemd --root "$work/installed" --programs /usr/bin 2>/dev/null
 dpkg-deb --extract "$work"/pinfold_1.0.0_*.deb "$work/package"
 diff -r "$work/package/usr/lib/systemd/system" "$work/installed/etc/systemd/system" \

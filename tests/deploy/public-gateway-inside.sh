@@ -48,18 +48,18 @@ run_guide() {
 }
 visit() { on_internet curl -sS --fail-with-body --cacert /tmp/root.pem "$@"; }
 
-mkdir /tmp/site
-echo 'Hello, visitor' > /tmp/site/index.html
-echo '/old /index.html 200' > /tmp/site/_redirects
-cid=$(ctl add -Q -r /tmp/site)
+mkdir /tmp/dist
+echo 'Hello, visitor' > /tmp/dist/index.html
+echo '/old /index.html 200' > /tmp/dist/_redirects
+cid=$(ctl add -Q -r /tmp/dist)
 run_guide docs/guides/ipfs-network.md
 eventually visit "https://gateway.example.com/ipfs/$cid/"
 visit "https://gateway.example.com/ipfs/$cid/" | grep 'Hello, visitor'
 visit --head "http://gateway.example.com/ipfs/$cid/" | grep -i "^location: https://gateway.example.com/ipfs/$cid/"
 
 # The guide publishes a second version, and goes back to this one.
-ctl publish blog /tmp/site
-echo 'A mistake' > /tmp/site/index.html
+ctl publish blog /tmp/dist
+echo 'A mistake' > /tmp/dist/index.html
 run_guide docs/guides/website.md
 eventually visit https://www.example.com/
 visit https://www.example.com/old | grep 'Hello, visitor'

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# The part of systemd.sh that runs in a container with its own systemd (see boot.sh). It follows docs/guides/systemd.md.
+# The part of systemd.sh that runs in a container with its own systemd (see boot.sh).
 source "$(dirname "$0")/lib.sh"
 set -x
 trap 'journalctl --no-pager | tail -n 60' ERR
 
 ctl install systemd
 systemd-sysusers
-sed -i 's/^CLUSTER_IPFS_BACKEND=.*/CLUSTER_IPFS_BACKEND=embedded/' /etc/default/pinfold
+# A single peer cannot keep two copies.
+echo PINFOLD_NEW_CLUSTER= >> /etc/default/pinfold
 
 # Systemd reports the start only when the peer is ready.
 systemctl enable --now pinfold
