@@ -57,9 +57,12 @@ eventually visit "https://gateway.example.com/ipfs/$cid/"
 visit "https://gateway.example.com/ipfs/$cid/" | grep 'Hello, visitor'
 visit --head "http://gateway.example.com/ipfs/$cid/" | grep -i "^location: https://gateway.example.com/ipfs/$cid/"
 
-# The guide publishes a second version, and goes back to this one.
+# The guide publishes a second version, goes back to this one, and then promotes a preview of the second.
 ctl publish blog /tmp/dist
 echo 'A mistake' > /tmp/dist/index.html
 run_guide docs/guides/website.md
 eventually visit https://www.example.com/
-visit https://www.example.com/old | grep 'Hello, visitor'
+visit https://www.example.com/old | grep 'A mistake'
+ctl name rollback blog
+is_first_version() { visit https://www.example.com/old | grep 'Hello, visitor'; }
+eventually is_first_version
