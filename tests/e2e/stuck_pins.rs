@@ -1,8 +1,11 @@
 //! Tests how `ctl` explains pins that do not complete, and unpins that wait for approval.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 
 use ctl::local::cluster::Ipfs;
+use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_common::Cid;
 use pinfold_common::tls::ServiceKind;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
 use pinfold_tests::rest::PinStatus;
@@ -162,4 +165,35 @@ async fn a_mass_unpin_after_an_import_waits_for_approval() {
         (tracked.len() == 10 && tracked.values().all(|(status, _)| status == "pinned")).then_some(())
     })
     .await;
+}
+
+/// The source of these blocks may be their last one, and may be gone before the next attempt.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_attempt_fetches_all_blocks_in_reach_although_one_is_missing() {
+    const DAG_JSON: u64 = 0x0129;
+    let mut blocks = BTreeMap::new();
+    let mut chain: Vec<Cid> = Vec::new();
+    for level in 0..50 {
+        let links = chain.last().copied().into_iter().chain([content::absent_cid(level)]);
+        let data = serde_json::Value::from_iter(links.map(|cid| json!({"/": cid.to_string()}))).to_string();
+        let cid = Cid::new_v1(DAG_JSON, Code::Sha2_256.digest(data.as_bytes()));
+        blocks.insert(cid.hash().digest().to_vec(), data.into_bytes());
+        chain.push(cid);
+    }
+    let served = Arc::new(Mutex::new(BTreeSet::new()));
+    let noted = served.clone();
+    let gateway = router::serve("application/vnd.ipld.raw", move |cid| {
+        let block = blocks.get(cid.parse::<Cid>().ok()?.hash().digest())?;
+        noted.lock().unwrap().insert(block.clone());
+        Some(block.clone())
+    })
+    .await;
+    let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: vec![gateway] }, Vec::new()).await;
+    let root = chain[49].to_string();
+    cluster.ctl_prints(0, &["pin", "add", &root, "--no-status"]).await;
+    eventually("the first error", || async {
+        cluster.ctl_prints(0, &["status", &root]).await.contains("no_providers").then_some(())
+    })
+    .await;
+    assert_eq!(served.lock().unwrap().len(), chain.len());
 }

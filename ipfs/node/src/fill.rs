@@ -27,6 +27,10 @@ const PARALLEL_BATCHES: usize = 2;
 const GROUP_BLOCKS: usize = 256;
 /// Maximum size of the blocks whose links wait until the blocks are on disk.
 const WAITING_BYTES: usize = 32 * 1024 * 1024;
+/// After a block that no source has, the attempt goes on with the others, because they may be the last copies. It ends
+/// when this many blocks in a row are missing, or none has arrived for this time.
+const MAX_MISSES: usize = BATCH_BLOCKS * PARALLEL_BATCHES;
+const AFTER_MISS: Duration = Duration::from_secs(20);
 /// Minimum interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -83,12 +87,14 @@ impl<'a> Fill<'a> {
     async fn fill(&mut self, roots: Vec<Cid>) -> Result<()> {
         self.push(roots).await?;
         let inner = self.inner;
-        let timeout = self.inner.config.pin_timeout;
+        let mut timeout = self.inner.config.pin_timeout;
         let mut batches: SelectAll<Groups<'a>> = SelectAll::new();
         // Links are followed only when their block is on disk. From then on, the store keeps what they lead to.
         let mut storing: FuturesOrdered<BoxFuture<'a, Result<Vec<Verified>>>> = FuturesOrdered::new();
         let mut waiting_bytes = 0;
         let mut stalled_at = Instant::now() + timeout;
+        let mut first_miss = None;
+        let mut misses = 0;
         loop {
             while batches.len() < PARALLEL_BATCHES {
                 let cids = self.pop().await?;
@@ -98,7 +104,7 @@ impl<'a> Fill<'a> {
                 batches.push(stream::once(find(inner, self.root, self.mode, cids)).flatten().boxed());
             }
             if batches.is_empty() && storing.is_empty() {
-                return Ok(());
+                return first_miss.map_or(Ok(()), Err);
             }
             let running = batches.len();
             tokio::select! {
@@ -110,9 +116,20 @@ impl<'a> Fill<'a> {
                     }
                 }
                 group = next_or_end(&mut batches, running), if running > 0 && waiting_bytes < WAITING_BYTES => {
-                    match group.transpose()? {
-                        Some(group) if group.blocks.is_empty() => (self.report)(PinEvent::Waiting),
-                        Some(group) => {
+                    match group {
+                        Some(Err(error @ NodeError::NoProviders(_))) if misses < MAX_MISSES => {
+                            if first_miss.is_none() {
+                                first_miss = Some(error);
+                                timeout = timeout.min(AFTER_MISS);
+                                stalled_at = Instant::now() + timeout;
+                            }
+                            misses += 1;
+                            continue;
+                        }
+                        Some(Err(error)) => return Err(error),
+                        Some(Ok(group)) if group.blocks.is_empty() => (self.report)(PinEvent::Waiting),
+                        Some(Ok(group)) => {
+                            misses = 0;
                             let (stored, parents) = self.store(group).await?;
                             waiting_bytes += parents.iter().map(|block| block.data().len()).sum::<usize>();
                             storing.push_back(async move { stored.await.map(|()| parents) }.boxed());
@@ -122,7 +139,8 @@ impl<'a> Fill<'a> {
                 }
                 () = sleep_until(stalled_at) => {
                     let PinProgress { blocks, bytes } = self.progress;
-                    return Err(NodeError::Stalled(format!("no progress for {timeout:?} after {blocks} blocks and {bytes} bytes")));
+                    let stalled = format!("no progress for {timeout:?} after {blocks} blocks and {bytes} bytes");
+                    return Err(first_miss.unwrap_or(NodeError::Stalled(stalled)));
                 }
             }
             stalled_at = Instant::now() + timeout;
