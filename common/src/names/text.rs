@@ -71,6 +71,9 @@ pub fn part(part: &MirrorPart) -> String {
     let pins = count(part.list_pins, "pin");
     let whole = if part.list_parts == 0 { pins } else { format!("{} of {pins}", count(part.list_parts, "part")) };
     let mut text = format!("Keeps {} of {whole}, with {own} of {all}.", number_text(part.pins));
+    if part.held_removals > 0 {
+        text.push_str(&format!(" Also keeps {} of earlier lists.", count(part.held_removals, "pin")));
+    }
     if part.unread_folders > 0 {
         let large = count(part.unread_folders, "large item");
         text.push_str(&format!(" Waits for the first blocks of {large}, to split folders into parts."));
@@ -121,7 +124,7 @@ pub fn warnings(name: &Name) -> Vec<String> {
         warnings.push(format!("The list would remove {pins}{why}. {until}{otherwise}."));
     }
     if !part.problem.is_empty() {
-        warnings.push(format!("The list is not mirrored in full: {}.", part.problem));
+        warnings.push(format!("The list is not mirrored in full: {}.", part.problem.trim_end_matches('.')));
     }
     warnings
 }

@@ -1,13 +1,14 @@
 //! `ctl share <name>`: publishes a list of pins for mirrors.
 
+use pinfold_common::Code;
 use pinfold_common::names::text;
 use pinfold_common::pin_filter::Condition;
-use pinfold_proto::api::PeersRequest;
+use pinfold_proto::api::{NameRequest, PeersRequest};
 use pinfold_proto::types::{ConfigureName, Sharing};
 
 use super::name::needs_upgrade;
 use crate::cli::Encoding;
-use crate::client::{Client, Outcome};
+use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -21,7 +22,8 @@ pub struct Share {
     /// List the names of the pins too, so that `ctl import mirror` can bring them back. Everybody can read them
     #[arg(long)]
     pub with_names: bool,
-    /// Replace the list of an imported key, even if the cluster lacks pins of it
+    /// Replace the list of an imported key, even if the cluster lacks pins of it. Keeps the present filters, unless
+    /// others are given, and --with-names
     #[arg(long)]
     pub force: bool,
 }
@@ -30,7 +32,24 @@ fn checked(text: &str) -> Result<String, String> {
     text.parse::<Condition>().map(|_| text.to_owned())
 }
 
-pub async fn run(client: &Client, encoding: Encoding, arguments: Share) -> Outcome {
+/// The settings of the share with this name, or the defaults if there is none.
+async fn present(client: &Client, name: &str) -> Outcome<Sharing> {
+    match client.names().get(NameRequest { name: name.to_owned() }).await.map_err(Failure::from) {
+        Ok(name) => Ok(name.into_inner().sharing.unwrap_or_default()),
+        Err(Failure::Api(error)) if error.code == Code::NotFound => Ok(Sharing::default()),
+        Err(failure) => Err(failure),
+    }
+}
+
+pub async fn run(client: &Client, encoding: Encoding, mut arguments: Share) -> Outcome {
+    // Whoever only adds --force to go on does not mean to publish all pins.
+    if arguments.force {
+        let present = present(client, &arguments.name).await?;
+        arguments.with_names |= present.with_names;
+        if arguments.filter.is_empty() {
+            arguments.filter = present.filters;
+        }
+    }
     let request = ConfigureName {
         name: arguments.name,
         sharing: Some(Sharing { filters: arguments.filter, with_names: arguments.with_names, ..Sharing::default() }),

@@ -224,3 +224,62 @@ async fn a_partial_mirror_follows_new_versions_and_keeps_its_parts_when_the_sour
     .await;
     assert!(parts(&mirror).await.is_superset(&after));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_splits_its_folder_for_less_space_and_follows_a_change_in_every_part() {
+    let name = "network::archives::a_mirror_splits_its_folder_for_less_space_and_follows_a_change_in_every_part";
+    let Some(internet) = Internet::enter(name, &[Need::Kubo]) else { return };
+    let servers = dht(&internet, 2).await;
+    let source = &servers[1];
+    let folder = Folder::with(&[]);
+    let publish = async |seed: u64| {
+        for number in 0..50 {
+            std::fs::write(folder.path(&format!("scan{number}")), bytes(seed + number, 400_000)).unwrap();
+        }
+        let cid = source.run(&["add", "-rQ", folder.top()]).await;
+        let list = source.add(format!("pinfold-list 1\n{cid} 20010000\n").as_bytes()).await;
+        source.run(&["name", "publish", &list]).await;
+        cid
+    };
+    let first = publish(0).await;
+    let home = Folder::with(&[]);
+    let link = format!("/ipns/{}", source.id);
+    let address = source.address().await;
+    let mirror = Mirror::start(&home.path(""), 0, &link, &address, &["--space=30MB"]);
+    mirror.settles(|part| part["pins"] == 1).await;
+    drop(mirror);
+    eventually("the end of the mirror", || async {
+        let is_free = |port: &u16| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok();
+        [4001, 9094, 9096, 9098, 9099].iter().all(is_free).then_some(())
+    })
+    .await;
+
+    let mirror = Mirror::start(&home.path(""), 0, &link, &address, &["--space=15MB"]);
+    let is_split = |part: &Value| part["list_parts"] == 50 && part["pins"] == 33;
+    mirror.settles(is_split).await;
+    eventually("the end of the whole folder", || async {
+        let pin = mirror.rest.get(&format!("/allocations/{first}")).await.json();
+        (pin["mode"] == "direct").then_some(())
+    })
+    .await;
+
+    let before = parts(&mirror).await;
+    publish(100).await;
+    eventually("the new parts", || async { parts(&mirror).await.is_disjoint(&before).then_some(()) }).await;
+    assert_eq!(mirror.settles(is_split).await["held_removals"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_keeps_the_filters_of_a_share() {
+    let cluster = TestCluster::start(1).await;
+    let public = add(&cluster, b"for all", &["--name=public"]).await;
+    let private = add(&cluster, b"salaries", &["--name=private"]).await;
+    cluster.ctl_prints(0, &["share", "archive", "--with-names", "--filter=name=public*"]).await;
+    cluster.ctl_prints(0, &["share", "archive", "--force"]).await;
+    let later = add(&cluster, b"for all, too", &["--name=public too"]).await;
+    let list = eventually("the list", || async {
+        Some(cluster.run_ctl(0, &["cat", "archive"]).await.1).filter(|list| list.contains(&later))
+    })
+    .await;
+    assert!(list.contains(&public) && list.contains("name=public") && !list.contains(&private), "{list}");
+}

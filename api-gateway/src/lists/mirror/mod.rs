@@ -32,8 +32,11 @@ use crate::operations::Operations;
 
 const PINS_AT_ONCE: usize = 500;
 const PARALLEL_UNPINS: usize = 32;
-/// The name of the direct pins that keep the blocks above the parts of a folder.
+/// The names of the direct pins that keep the blocks above the parts of a folder: its own, and those further down.
 const FOLDER_BLOCK: &str = "first block of something large";
+const PART_BLOCK: &str = "first block of a large part";
+/// The name of the pins that keep the parts.
+const PART: &str = "part of a large folder";
 
 /// Records the result in the name, also after a failure.
 pub async fn update(operations: &Operations, name: &Name, run: &Run) -> Result<Progress> {
@@ -82,10 +85,11 @@ impl Mirror<'_> {
         folders.sort_unstable();
         let is_list_known = parts.unread_folders == 0;
         let candidates = &parts.candidates;
-        let plan = plan(&Situation {
+        let mut plan = plan(&Situation {
             candidates,
             held: &held,
             folders: &folders,
+            listed_folders: parts.listed_folders.len() as u64,
             is_list_known,
             budget_bytes,
             is_approved,
@@ -102,6 +106,12 @@ impl Mirror<'_> {
         }
 
         self.pin_parts(&order, &parts, &plan).await?;
+        // Until the parts are pinned, only the whole folder keeps their blocks from the collection.
+        let unfinished = held.iter().filter(|held| !held.is_complete).map(|held| &held.id);
+        if unfinished.chain(&plan.pin).any(|id| parts.successors.contains(id)) {
+            plan.unpin.retain(|id| folders.binary_search(id).is_err());
+            plan.is_waiting = true;
+        }
         self.unpin(&order, &plan).await?;
         if !is_approved {
             history.note_removals(plan.removed_pins, now);
@@ -149,7 +159,8 @@ impl Mirror<'_> {
                     size_bytes: known_size(&pin),
                     is_complete: pin.stored,
                     is_direct,
-                    is_folder_block: is_direct && label(&pin) == FOLDER_BLOCK,
+                    is_folder_block: is_direct && [FOLDER_BLOCK, PART_BLOCK].contains(&label(&pin)),
+                    is_part: [PART, PART_BLOCK].contains(&label(&pin)),
                 });
             }
         }
@@ -164,8 +175,12 @@ impl Mirror<'_> {
             return history;
         }
         let mut complete = Amount::default();
-        for pin in held.iter().filter(|pin| pin.is_complete && !pin.is_folder_block) {
-            complete.add(pin.size_bytes.unwrap_or(0));
+        for pin in held.iter().filter(|pin| pin.is_complete) {
+            // A split folder counts as one pin.
+            complete.pins += u64::from(!pin.is_part);
+            if !pin.is_folder_block {
+                complete.bytes = complete.bytes.saturating_add(pin.size_bytes.unwrap_or(0));
+            }
         }
         // Old versions that wait for their successors must not count beside them.
         if self.part.held_removals == 0 {
@@ -189,8 +204,8 @@ impl Mirror<'_> {
         let is_new = |cid: &&Cid| held.binary_search_by_key(&order.id(&cid.to_bytes()), |held| held.id).is_err();
         let new: Vec<&Cid> = parts.folders.iter().filter(is_new).collect();
         for batch in new.chunks(PINS_AT_ONCE) {
-            let requests = batch.iter().map(|cid| self.request(**cid, PinMode::Direct, FOLDER_BLOCK));
-            self.operations.cluster.pin_all(requests.collect()).await?;
+            let name = |cid: &Cid| if parts.listed_folders.contains(cid) { FOLDER_BLOCK } else { PART_BLOCK };
+            self.pin_all(batch.iter().map(|cid| self.request(**cid, PinMode::Direct, name(cid))).collect()).await?;
         }
         Ok(!new.is_empty())
     }
@@ -210,14 +225,31 @@ impl Mirror<'_> {
                 && !std::mem::replace(&mut is_done[at], true)
                 && let Ok(listed) = parts.candidates.binary_search_by_key(&id, |candidate| candidate.id)
             {
-                let mode = if parts.candidates[listed].is_direct { PinMode::Direct } else { PinMode::Recursive };
-                batch.push(self.request(cid, mode, ""));
+                let candidate = &parts.candidates[listed];
+                let mode = if candidate.is_direct { PinMode::Direct } else { PinMode::Recursive };
+                batch.push(self.request(cid, mode, if candidate.is_part { PART } else { "" }));
             }
             if batch.len() == PINS_AT_ONCE {
-                self.operations.cluster.pin_all(std::mem::take(&mut batch)).await?;
+                self.pin_all(std::mem::take(&mut batch)).await?;
             }
         }
-        self.operations.cluster.pin_all(batch).await
+        self.pin_all(batch).await
+    }
+
+    /// A mirror that has got less space is full, so its peer is given no pins. But it can free space only when it has
+    /// pinned the parts that stay. If it is a single peer, a copy on every peer is the same, and is never refused.
+    async fn pin_all(&self, mut requests: Vec<PinRequest>) -> Result<()> {
+        let cluster = &self.operations.cluster;
+        match cluster.pin_all(requests.clone()).await {
+            Err(error) if error.code == Code::StorageFull && cluster.view().peerset.storing().count() == 1 => {
+                for request in &mut requests {
+                    request.options.replication_factor_min = -1;
+                    request.options.replication_factor_max = -1;
+                }
+                cluster.pin_all(requests).await
+            }
+            pinned => pinned,
+        }
     }
 
     fn request(&self, cid: Cid, mode: PinMode, name: &str) -> PinRequest {

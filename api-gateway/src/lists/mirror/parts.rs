@@ -35,6 +35,10 @@ pub struct Parts {
     pub inner: Vec<Vec<u8>>,
     /// What has been examined for splitting, or is about to be. The mirror keeps the first block of each.
     pub folders: Vec<Cid>,
+    /// Those of `folders` that are lines of the list.
+    pub listed_folders: HashSet<Cid>,
+    /// The IDs of the parts that are to replace a folder which the mirror has as a whole.
+    pub successors: HashSet<u64>,
     pub folder_bytes: u64,
     pub split_folders: u64,
     pub unread_folders: u64,
@@ -99,6 +103,7 @@ impl<'a> Splitter<'a> {
             size_bytes: entry.size_bytes,
             is_direct: entry.is_direct,
             is_covered: false,
+            is_part: false,
         };
         self.add(Large { cid: entry.cid, candidate, span, path: None }, self.max_pin_bytes);
     }
@@ -152,6 +157,9 @@ impl<'a> Splitter<'a> {
             }
 
             self.parts.folders.push(large.cid);
+            if large.path.is_none() {
+                self.parts.listed_folders.insert(large.cid);
+            }
             match self.read_links(operations, &large.cid).await? {
                 FirstBlock::Absent => {
                     seen.insert(large.candidate.id);
@@ -194,6 +202,7 @@ impl<'a> Splitter<'a> {
         self.parts.split_folders += 1;
         let is_whole = self.pin_of(&folder.candidate).is_some_and(|held| held.is_complete && !held.is_direct);
         let is_covered = folder.candidate.is_covered || (is_whole && self.keeps_whole_folders);
+        let is_breaking_up = (is_whole && !is_covered) || self.parts.successors.contains(&folder.candidate.id);
         let sizes: Vec<u64> = links.iter().map(|link| link.dag_bytes).collect();
         for (link, span) in links.iter().zip(divide(&folder.span, &sizes)) {
             let path = path(folder.path.unwrap_or(0), &link.name);
@@ -206,7 +215,11 @@ impl<'a> Splitter<'a> {
                     .clamp(span.end - span.start, folder.candidate.size_bytes.max(span.end - span.start)),
                 is_direct: false,
                 is_covered,
+                is_part: true,
             };
+            if is_breaking_up {
+                self.parts.successors.insert(candidate.id);
+            }
             self.add(Large { cid: link.cid, candidate, span, path: Some(path) }, self.budget_bytes / PART_DIVISOR);
         }
     }

@@ -17,6 +17,8 @@ pub struct Candidate {
     pub is_direct: bool,
     /// It lies in a folder that the mirror has as a whole.
     pub is_covered: bool,
+    /// It lies in a split folder, and is no line of the list.
+    pub is_part: bool,
 }
 
 /// A pin of the mirror.
@@ -28,6 +30,8 @@ pub struct Held {
     pub is_direct: bool,
     /// It keeps the first block of something large, which the mirror reads to split it.
     pub is_folder_block: bool,
+    /// It was pinned as a part of a split folder, or as the first block of such a part.
+    pub is_part: bool,
 }
 
 pub struct Situation<'a> {
@@ -36,6 +40,8 @@ pub struct Situation<'a> {
     pub held: &'a [Held],
     /// The IDs of the folders that are split, and of what is examined for that.
     pub folders: &'a [u64],
+    /// How many of `folders` are lines of the list.
+    pub listed_folders: u64,
     /// Whether all folders have been read. Otherwise, any pin may be a part of one.
     pub is_list_known: bool,
     pub budget_bytes: u64,
@@ -48,7 +54,7 @@ pub struct Plan {
     /// Sorted IDs.
     pub pin: Vec<u64>,
     pub unpin: Vec<u64>,
-    /// How many of `unpin` are complete and have left the list.
+    /// How many of `unpin` are complete and have left the list. A split folder counts as one.
     pub removed_pins: u64,
     /// How many such pins stay until the operator approves.
     pub held_removals: u64,
@@ -86,6 +92,8 @@ struct Stock {
     /// The chosen pins that the mirror has, or is fetching.
     wanted: Amount,
     is_fetching: bool,
+    /// How many of the wanted, missing and displaced pins are lines of the list.
+    remaining_lines: u64,
     /// The chosen pins that it lacks, in its order.
     missing: Vec<PinSize>,
     /// Complete pins that are on the list, but no longer chosen.
@@ -125,6 +133,7 @@ impl Stock {
             match matching {
                 Some(at) if std::mem::take(&mut is_missing[at]) => {
                     stock.wanted.add(size_bytes);
+                    stock.remaining_lines += u64::from(!candidates[at].is_part);
                     stock.is_fetching |= !held.is_complete;
                 }
                 None if held.is_direct && (is_folder || listed.is_some()) => continue,
@@ -139,7 +148,10 @@ impl Stock {
                     continue;
                 }
                 None if !is_folder => stock.dropped.push((held.id, size_bytes)),
-                Some(_) | None => stock.displaced.push((held.id, size_bytes)),
+                Some(_) | None => {
+                    stock.displaced.push((held.id, size_bytes));
+                    stock.remaining_lines += u64::from(!held.is_part && !is_folder);
+                }
             }
             stock.used_bytes = stock.used_bytes.saturating_add(size_bytes);
             if held.is_complete {
@@ -147,9 +159,18 @@ impl Stock {
             }
         }
 
-        let missing = chosen.into_iter().filter(|at| is_missing[*at]);
-        stock.missing = missing.map(|at| (candidates[at].id, candidates[at].size_bytes)).collect();
+        for candidate in chosen.into_iter().filter(|at| is_missing[*at]).map(|at| &candidates[at]) {
+            stock.missing.push((candidate.id, candidate.size_bytes));
+            stock.remaining_lines += u64::from(!candidate.is_part);
+        }
         stock
+    }
+
+    /// The number of lines of earlier lists that the mirror still has. A split folder counts once, by its first block.
+    /// Otherwise, a new version of one folder would look like the removal of many pins.
+    fn dropped_lines(&self, held: &[Held]) -> u64 {
+        let is_line = |id: &u64| held.binary_search_by_key(id, |held| held.id).is_ok_and(|at| !held[at].is_part);
+        self.dropped.iter().map(|(id, _)| id).chain(&self.old_folders).filter(|id| is_line(id)).count() as u64
     }
 }
 
@@ -191,7 +212,11 @@ pub fn plan(situation: &Situation) -> Plan {
     let mut stock = Stock::of(situation);
     let dropped = amount(Amount::default(), &stock.dropped);
     let remaining = amount(stock.wanted, stock.missing.iter().chain(&stock.displaced));
-    let is_mass_removal = is_list_known && !is_approved && situation.history.needs_approval(dropped, remaining);
+    let dropped_lines = stock.dropped_lines(situation.held);
+    let lost = Amount { pins: dropped_lines.max(1), ..dropped };
+    let remaining = Amount { pins: stock.remaining_lines + situation.listed_folders, ..remaining };
+    let is_mass_removal =
+        is_list_known && !is_approved && dropped.pins > 0 && situation.history.needs_approval(lost, remaining);
     let may_remove = is_list_known && !is_mass_removal;
     let has_everything = stock.missing.is_empty() && !stock.is_fetching;
 
@@ -229,7 +254,7 @@ pub fn plan(situation: &Situation) -> Plan {
     let is_fetching = stock.is_fetching || !added.is_empty();
     let has_dropped = !stock.dropped.is_empty();
     plan.lacks_room = may_remove && has_dropped && !left.is_empty() && (stock.has_room_for_list || !is_fetching);
-    plan.removed_pins = dropped.pins - stock.dropped.len() as u64;
+    plan.removed_pins = dropped_lines - stock.dropped_lines(situation.held);
     plan.held_removals = if is_mass_removal || plan.lacks_room { stock.dropped.len() as u64 } else { 0 };
     plan.kept = amount(stock.wanted, added.iter().chain(&stock.displaced));
     plan.is_waiting = is_fetching && (has_dropped || !left.is_empty());

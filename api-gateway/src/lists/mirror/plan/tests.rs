@@ -14,6 +14,8 @@ struct World {
     history: History,
     is_approved: bool,
     has_unread_folder: bool,
+    /// Whether the pins are the parts of one folder.
+    is_split: bool,
 }
 
 fn list(pins: Range<u64>, size_bytes: u64) -> Vec<PinSize> {
@@ -31,7 +33,14 @@ impl World {
     fn round(&mut self, list: &[PinSize]) -> Plan {
         let candidate = |(id, size_bytes): &PinSize| {
             let rank = hash(&[&[self.mirror], &id.to_be_bytes()]);
-            Candidate { id: *id, rank, size_bytes: *size_bytes, is_direct: false, is_covered: false }
+            Candidate {
+                id: *id,
+                rank,
+                size_bytes: *size_bytes,
+                is_direct: false,
+                is_covered: false,
+                is_part: self.is_split,
+            }
         };
         let mut candidates: Vec<Candidate> = list.iter().map(candidate).collect();
         candidates.sort_by_key(|candidate| candidate.id);
@@ -39,6 +48,7 @@ impl World {
             candidates: &candidates,
             held: &self.held.values().copied().collect::<Vec<_>>(),
             folders: &[],
+            listed_folders: u64::from(self.is_split),
             is_list_known: !self.has_unread_folder,
             budget_bytes: self.budget_bytes,
             is_approved: self.is_approved,
@@ -49,7 +59,14 @@ impl World {
             let size_bytes = Some(*size_bytes);
             self.held.insert(
                 *id,
-                Held { id: *id, size_bytes, is_complete: false, is_direct: false, is_folder_block: false },
+                Held {
+                    id: *id,
+                    size_bytes,
+                    is_complete: false,
+                    is_direct: false,
+                    is_folder_block: false,
+                    is_part: self.is_split,
+                },
             );
         }
         plan
@@ -173,4 +190,13 @@ fn less_space_is_followed_at_once() {
     let mut world = World::with(900, &pins);
     (world.budget_bytes, world.is_approved) = (500, true);
     assert_eq!(world.settle(&pins).kept, Amount { pins: 2, bytes: 400 });
+}
+
+#[test]
+fn new_versions_of_all_parts_of_a_folder_need_no_approval_unless_it_shrinks_much() {
+    let mut world = World { budget_bytes: 800, is_split: true, ..World::default() };
+    world.settle(&list(0..200, 10));
+    assert_eq!(world.settle(&list(200..400, 10)).held_removals, 0);
+    assert!(world.ids().len() == 80 && world.ids()[0] >= 200);
+    assert_eq!(world.settle(&list(400..410, 10)).held_removals, 80);
 }
