@@ -1,6 +1,7 @@
 //! Parses pin options from the query string of requests that pin or add content.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::address::parse_multiaddr;
@@ -8,12 +9,12 @@ use pinfold_common::ids::{parse_cid, parse_peer_id, shorten};
 use pinfold_common::json::mode_from_name;
 use pinfold_common::pin::{MAX_NAME_BYTES, MAX_ORIGINS, MAX_USER_ALLOCATIONS, PinMode, PinOptions, check_metadata};
 use pinfold_common::query::Query;
-use pinfold_common::time::{Timestamp, parse_duration};
+use pinfold_common::time::{Period, Timestamp};
 use pinfold_common::{Error, PeerId, Result};
 
 const METADATA_PREFIX: &str = "meta-";
 /// Minimum value of `expire-in`.
-const MIN_EXPIRY_SECONDS: u64 = 1;
+const MIN_EXPIRY: Duration = Duration::from_secs(1);
 
 /// The pin options of a query.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -123,12 +124,12 @@ fn expire_at(query: &Query<'_>, now: Timestamp) -> Result<Timestamp> {
     }
     let too_short = || Error::invalid("expire-in duration too short");
     let positive = text.strip_prefix('-').unwrap_or(text);
-    let duration = parse_duration(positive)
+    let period = Period::parse(positive)
         .map_err(|error| Error::invalid(format!("expire-in cannot be parsed: {}", error.message)))?;
-    if positive != text || duration.as_secs() < MIN_EXPIRY_SECONDS {
+    if positive != text || period.is_shorter_than(MIN_EXPIRY) {
         return Err(too_short());
     }
-    now.checked_add(duration).ok_or_else(|| Error::invalid("expire-in cannot be parsed: too far in the future"))
+    period.after(now).ok_or_else(|| Error::invalid("expire-in cannot be parsed: too far in the future"))
 }
 
 pub fn metadata(query: &Query<'_>) -> Result<BTreeMap<String, String>> {
@@ -180,6 +181,14 @@ mod tests {
         let query = "mode=recursive&name=&replication-max=0&replication-min=0&shard-size=0&user-allocations=";
         assert_eq!(read(query).unwrap(), Options::default());
         assert_eq!(read("").unwrap(), Options::default());
+    }
+
+    #[test]
+    fn an_expiry_counts_calendar_years_and_months() {
+        let expiry = |query: &str| read(query).unwrap().pin.expire_at.to_string();
+        assert_eq!(NOW.to_string(), "2027-01-15T08:00:00Z");
+        assert_eq!(expiry("expire-in=10y"), "2037-01-15T08:00:00Z");
+        assert_eq!(expiry("expire-in=6mo"), "2027-07-15T08:00:00Z");
     }
 
     #[test]

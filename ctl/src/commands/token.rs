@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use pinfold_common::time::Timestamp;
+use pinfold_common::time::{Period, Timestamp};
 use pinfold_proto::api;
 use pinfold_proto::types::Role;
 use serde_json::json;
 
 use super::user::RoleName;
 use super::user::{role_name, time};
-use crate::cli;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
@@ -35,7 +34,7 @@ pub struct TokenCreate {
     /// Allow no change except new versions of this name, as a deployment needs; repeatable
     #[arg(long, value_name = "NAME")]
     pub publish: Vec<String>,
-    /// Time until the token expires, such as 30d or 12h, or `never`
+    /// Time until the token expires, such as 12h, 30d, 6mo or 1y, or `never`
     #[arg(long, value_name = "DURATION", default_value = "90d")]
     pub expires_in: Lifetime,
     /// Description, such as the name of the program that uses the token
@@ -48,7 +47,7 @@ pub struct TokenCreate {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
-    Limited(Duration),
+    Limited(Period),
     Unlimited,
 }
 
@@ -62,8 +61,8 @@ impl std::str::FromStr for Lifetime {
         }
         let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
         match days {
-            Some(days) => Ok(Lifetime::Limited(Duration::from_secs(u64::from(days) * DAY_SECONDS))),
-            None => cli::duration(text).map(Lifetime::Limited),
+            Some(days) => Ok(Lifetime::Limited(Duration::from_secs(u64::from(days) * DAY_SECONDS).into())),
+            None => Period::parse(text).map(Lifetime::Limited).map_err(|error| error.message),
         }
     }
 }
@@ -73,9 +72,7 @@ pub async fn create(client: &Client, encoding: Encoding, arguments: TokenCreate)
     let TokenCreate { role, publish, expires_in, name, owner } = arguments;
     let expire_at_seconds = match expires_in {
         Lifetime::Unlimited => 0,
-        Lifetime::Limited(duration) => {
-            Timestamp::now().seconds.saturating_add(i64::try_from(duration.as_secs()).unwrap_or(i64::MAX))
-        }
+        Lifetime::Limited(period) => period.after(Timestamp::now()).map_or(i64::MAX, |end| end.seconds),
     };
     let role = role.map_or(Role::Pin, Role::from).into();
     let owner = owner.unwrap_or_default();
@@ -138,8 +135,9 @@ mod tests {
     #[test]
     fn token_lifetimes_can_be_given_in_days() {
         let parse = |text: &str| text.parse::<Lifetime>().ok();
-        assert_eq!(parse("30d"), Some(Lifetime::Limited(Duration::from_secs(30 * 24 * 3600))));
-        assert_eq!(parse("12h"), Some(Lifetime::Limited(Duration::from_secs(12 * 3600))));
+        assert_eq!(parse("30d"), Some(Lifetime::Limited(Duration::from_secs(30 * 24 * 3600).into())));
+        assert_eq!(parse("12h"), Some(Lifetime::Limited(Duration::from_secs(12 * 3600).into())));
+        assert_eq!(parse("1y"), Some(Lifetime::Limited(Period::parse("12mo").unwrap())));
         assert_eq!(
             (parse("never"), parse("d"), parse("-1d"), parse("")),
             (Some(Lifetime::Unlimited), None, None, None)

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ::time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use ::time::{Date, OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::ids::shorten;
 use crate::{Error, Result};
@@ -117,36 +117,54 @@ const MAX_DURATION_TEXT_BYTES: usize = 64;
 /// Parses a duration such as `300ms`, `1.5h`, `2h45m`, `30d` or `2 weeks`. Negative durations are refused.
 pub fn parse_duration(text: &str) -> Result<Duration> {
     let bad = || Error::invalid(format!("invalid duration {:?}; write it like 90s, 12h or 30d", shorten(text)));
+    terms(text).and_then(|terms| sum(&terms)).ok_or_else(bad)
+}
+
+/// A number with its unit, such as `45m` in `2h45m`.
+struct Term<'a> {
+    number: &'a str,
+    unit: &'a str,
+}
+
+fn terms(text: &str) -> Option<Vec<Term<'_>>> {
     let mut rest = text.trim();
     rest = rest.strip_prefix('+').unwrap_or(rest);
     if rest == "0" {
-        return Ok(Duration::ZERO);
+        return Some(Vec::new());
     }
     if rest.is_empty() || rest.len() > MAX_DURATION_TEXT_BYTES {
-        return Err(bad());
+        return None;
     }
 
+    let mut found = Vec::new();
+    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        found.push(Term { number, unit: unit.trim() });
+        rest = tail;
+    }
+    Some(found)
+}
+
+fn sum(terms: &[Term<'_>]) -> Option<Duration> {
     // Whole numbers are added as integers, because `f64` cannot represent large ones exactly.
     let mut whole_ns: u128 = 0;
     let mut fractional_ns: f64 = 0.0;
-    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character)).ok_or_else(bad)?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let unit_ns = nanoseconds_of(unit.trim()).ok_or_else(bad)?;
-        match number.parse::<u64>() {
+    for term in terms {
+        let unit_ns = nanoseconds_of(term.unit)?;
+        match term.number.parse::<u64>() {
             Ok(whole) => whole_ns += u128::from(whole) * unit_ns,
-            Err(_) => fractional_ns += number.parse::<f64>().map_err(|_| bad())? * unit_ns as f64,
+            Err(_) => fractional_ns += term.number.parse::<f64>().ok()? * unit_ns as f64,
         }
-        rest = tail;
     }
 
     // A number that is too large becomes the largest integer, which the next check refuses.
     let nanos = whole_ns.saturating_add(fractional_ns.round() as u128);
     if nanos > i64::MAX as u128 {
-        return Err(bad());
+        return None;
     }
-    Ok(Duration::from_nanos(nanos as u64))
+    Some(Duration::from_nanos(nanos as u64))
 }
 
 fn nanoseconds_of(unit: &str) -> Option<u128> {
@@ -167,6 +185,68 @@ fn nanoseconds_of(unit: &str) -> Option<u128> {
         _ => return None,
     };
     Some(seconds * SECOND_NS)
+}
+
+/// Maximum number of months in a period: 292 years, like the longest duration.
+const MAX_MONTHS: u16 = 292 * 12;
+
+/// The time until something expires. Unlike in a duration, years and months are those of the calendar.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Period {
+    months: u16,
+    rest: Duration,
+}
+
+impl Period {
+    /// Parses a duration that may contain whole years and months, such as `10y`, `6mo` or `1y 6mo 2d`. A year with a
+    /// fraction, such as `1.5y`, has 365 days.
+    pub fn parse(text: &str) -> Result<Period> {
+        let forms = "write it like 90s, 12h or 30d, or like 6mo or 10y";
+        let bad = || Error::invalid(format!("invalid duration {:?}; {forms}", shorten(text)));
+        let mut months: u16 = 0;
+        let mut others = Vec::new();
+        for term in terms(text).ok_or_else(bad)? {
+            match (term.number.parse::<u16>(), months_of(term.unit)) {
+                (Ok(number), Some(unit)) => months = months.saturating_add(number.saturating_mul(unit)),
+                (Err(_), _) | (_, None) => others.push(term),
+            }
+        }
+        if months > MAX_MONTHS {
+            return Err(bad());
+        }
+        Ok(Period { months, rest: sum(&others).ok_or_else(bad)? })
+    }
+
+    pub fn is_shorter_than(self, limit: Duration) -> bool {
+        // No month has fewer than 28 days.
+        let months = Duration::from_secs(u64::from(self.months) * 28 * DAY_SECONDS as u64);
+        months.saturating_add(self.rest) < limit
+    }
+
+    /// Returns the end of the period, or `None` if that is out of range. Months are counted in UTC. If the last month
+    /// lacks the day of `start`, its last day is used.
+    pub fn after(self, start: Timestamp) -> Option<Timestamp> {
+        let time = OffsetDateTime::from_unix_timestamp(start.seconds).ok()?;
+        let months_since_january = u16::from(u8::from(time.month())) - 1 + self.months;
+        let year = time.year() + i32::from(months_since_january / 12);
+        let month = time.month().nth_next((self.months % 12) as u8);
+        let date = Date::from_calendar_date(year, month, time.day().min(month.length(year))).ok()?;
+        Timestamp { seconds: time.replace_date(date).unix_timestamp(), nanos: start.nanos }.checked_add(self.rest)
+    }
+}
+
+impl From<Duration> for Period {
+    fn from(duration: Duration) -> Period {
+        Period { months: 0, rest: duration }
+    }
+}
+
+fn months_of(unit: &str) -> Option<u16> {
+    match unit.to_ascii_lowercase().as_str() {
+        "mo" | "month" | "months" => Some(1),
+        "y" | "year" | "years" => Some(12),
+        _ => None,
+    }
 }
 
 /// Which moment a date without a time of day stands for.
@@ -235,6 +315,26 @@ mod tests {
         }
         for ambiguous in ["30", "1M", "1 month", "1,5h", "d"] {
             assert!(parse_duration(ambiguous).unwrap_err().message.contains("like 90s"), "{ambiguous}");
+        }
+    }
+
+    #[test]
+    fn years_and_months_of_a_period_follow_the_calendar() {
+        for (start, text, end) in [
+            ("2026-12-30T08:00:00.5Z", "10y", "2036-12-30T08:00:00.5Z"),
+            ("2026-12-30T08:00:00Z", "6mo", "2027-06-30T08:00:00Z"),
+            ("2026-01-31T08:00:00Z", "1 Month", "2026-02-28T08:00:00Z"),
+            ("2028-02-29T08:00:00Z", "1y", "2029-02-28T08:00:00Z"),
+            ("2026-06-01T08:00:00Z", "1y 6mo 2d1m", "2027-12-03T08:01:00Z"),
+            ("2026-01-01T00:00:00Z", "0.5y", "2026-07-02T12:00:00Z"),
+            ("2026-01-01T00:00:00Z", "292y", "2318-01-01T00:00:00Z"),
+            ("2026-01-01T00:00:00Z", "0", "2026-01-01T00:00:00Z"),
+        ] {
+            let found = Period::parse(text).unwrap().after(Timestamp::parse(start).unwrap());
+            assert_eq!(found.unwrap().to_string(), end, "{start} + {text}");
+        }
+        for bad in ["", "mo", "1M", "1.5mo", "-1y", "293y", "60000y", "99999999999mo"] {
+            assert!(Period::parse(bad).unwrap_err().message.contains("6mo or 10y"), "{bad}");
         }
     }
 

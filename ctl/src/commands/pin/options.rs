@@ -1,8 +1,6 @@
 //! The options of a pin, for all commands that create or change pins.
 
-use std::time::Duration;
-
-use pinfold_common::time::{OfDay, Timestamp, parse_time};
+use pinfold_common::time::{OfDay, Period, Timestamp, parse_time};
 
 use crate::cli;
 use crate::commands::wait::Wait;
@@ -22,7 +20,7 @@ pub struct PinOptions {
     /// Name of the pin; "" for no name
     #[arg(short, long, alias = "pin-name")]
     pub name: Option<String>,
-    /// Unpin automatically after this time, such as 12h or 30d, or after a date; "never" for no expiry
+    /// Unpin automatically after this time, such as 12h, 30d, 6mo or 10y, or after a date; "never" for no expiry
     #[arg(long, value_name = "DURATION")]
     pub expire_in: Option<Expiry>,
     /// IPFS nodes to fetch the content from: multiaddresses with /p2p/<peer ID>, separated by commas; "" for none
@@ -37,7 +35,7 @@ pub struct PinOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     Never,
-    After(Duration),
+    After(Period),
     At(Timestamp),
 }
 
@@ -52,7 +50,7 @@ impl std::str::FromStr for Expiry {
         if is_date {
             parse_time(text, OfDay::End).map(Expiry::At).map_err(|error| error.message)
         } else {
-            cli::duration(text).map(Expiry::After)
+            Period::parse(text).map(Expiry::After).map_err(|error| error.message)
         }
     }
 }
