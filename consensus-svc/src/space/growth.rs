@@ -12,7 +12,7 @@ const WINDOW: i64 = 7 * DAY;
 /// Minimum time between two samples.
 const STEP: i64 = 6 * 3600;
 /// There is no estimate from a shorter time.
-const MIN_OBSERVED: i64 = 60;
+const MIN_OBSERVED: i64 = 3600;
 
 pub struct History(Vec<Sample>);
 
@@ -93,5 +93,12 @@ mod tests {
         assert_eq!((growth.full_in_seconds.unwrap() as f64 / DAY as f64).round(), 10.0);
         assert_eq!(history.growth(30 * DAY, 100, Some(1)).unwrap().full_in_seconds, None);
         assert_eq!(History::of(&BTreeMap::new()).growth(DAY, 100, Some(1)), None);
+    }
+
+    #[test]
+    fn there_is_no_estimate_in_the_first_hour() {
+        let history = History(vec![Sample { time: 0, bytes: 100 }]);
+        assert_eq!(history.growth(3599, 200, Some(100)), None);
+        assert_eq!(history.growth(3600, 200, Some(100)).unwrap().full_in_seconds, Some(3600));
     }
 }

@@ -1,5 +1,5 @@
 //! Reports what takes up the space of the cluster, and keeps running transfers within the quotas of their users. The
-//! sums come from [`crate::pinset::tally`]. See docs/guides/space.md.
+//! sums come from [`crate::pinset::tally`]. See docs/guides/peers.md#see-what-takes-up-the-space.
 
 mod growth;
 pub mod meter;

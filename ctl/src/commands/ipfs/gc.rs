@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
-use crate::output;
+use crate::output::{self, Style};
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -45,7 +45,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: IpfsGc) -> Outc
     let failed = parts.values().any(|part| !part.error.is_empty());
     match encoding {
         Encoding::Json => output::print_json(&GlobalRepoGcJson { peer_map: parts })?,
-        Encoding::Text => output::print(&text(&parts))?,
+        Encoding::Text => output::print(&format!("{}{}", text(&parts), total(&parts, output::style())))?,
     }
     if !before.present.is_empty() || before.has_more {
         note_final_removals(&before, &Undoable::read(client).await);
@@ -138,12 +138,23 @@ fn text(parts: &BTreeMap<String, RepoGcJson>) -> String {
     text
 }
 
+/// Returns the last line of the output. Only the output for terminals has it, because scripts read the other formats.
+fn total(parts: &BTreeMap<String, RepoGcJson>, style: Style) -> String {
+    if !matches!(style, Style::Tables) {
+        return String::new();
+    }
+    let removed = parts.values().flat_map(|part| &part.keys).filter(|key| key.key.is_some()).count();
+    let failed = parts.values().filter(|part| !part.error.is_empty()).count();
+    let failures = if failed == 0 { String::new() } else { format!("; {} failed", output::count(failed, "peer")) };
+    format!("Total: {} removed on {}{failures}\n", output::count(removed, "block"), output::count(parts.len(), "peer"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn text_output_shows_errors_of_peers_and_of_single_blocks() {
+    fn text_output_shows_errors_of_peers_and_of_single_blocks_and_a_total_on_a_terminal() {
         let key = |key: Option<&str>, error: &str| GcKeyJson { key: key.map(str::to_owned), error: error.to_owned() };
         let part = |name: &str, keys, error: &str| RepoGcJson {
             peer: "12D3".to_owned(),
@@ -159,5 +170,8 @@ mod tests {
         let expected =
             format!("{:<15}\n  > CIDs:\n    - Qm1\n    - ERROR: busy\n{:<15} | ERROR: down\n  > CIDs:\n", "node0", "b");
         assert_eq!(text(&parts), expected);
+        assert_eq!(total(&parts, Style::Tables), "Total: 1 block removed on 2 peers; 1 peer failed\n");
+        assert_eq!(total(&parts, Style::Plain), "");
+        assert_eq!(total(&parts, Style::Original), "");
     }
 }
