@@ -60,6 +60,10 @@ pub struct ImportArgs {
     /// Cluster join one by one
     #[arg(long)]
     pub await_holders: bool,
+    /// Number of copies of every pin; overrides the file
+    #[arg(long, allow_negative_numbers = true, value_name = "N")]
+    #[arg(conflicts_with_all = ["replication_min", "replication_max"])]
+    pub replication: Option<i32>,
     /// Minimum number of copies of every pin; overrides the file
     #[arg(long, alias = "rmin", default_value_t = 0, allow_negative_numbers = true, value_name = "N")]
     pub replication_min: i32,

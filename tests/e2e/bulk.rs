@@ -57,6 +57,56 @@ async fn one_command_pins_changes_and_unpins_many_cids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pin_ls_and_status_show_what_pin_rm_would_remove() {
+    let cluster = TestCluster::start(1).await;
+    let names = ["backup-1", "backup-2", "photos"];
+    let cids = names.map(|name| identity_cid(name).to_string());
+    for ((name, cid), metadata) in names.into_iter().zip(&cids).zip(["disk=a", "disk=b", "disk=a"]) {
+        cluster.ctl_prints(0, &["pin", "add", "--wait", "--name", name, "--metadata", metadata, cid.as_str()]).await;
+    }
+    let shown = async |line: &str| {
+        let out = cluster.ctl_prints(0, &line.split(' ').collect::<Vec<_>>()).await;
+        cids.each_ref().map(|cid| out.contains(cid.as_str()))
+    };
+
+    for (filter, expected) in [
+        ("--filter name=backup-*", [true, true, false]),
+        ("--filter name=backup-* --filter meta.disk=a", [true, false, false]),
+        ("--filter name=backup", [false; 3]),
+    ] {
+        for command in ["pin rm --dry-run", "pin ls", "pin ls --filter pin", "status", "status --filter pinned"] {
+            assert_eq!(shown(&format!("{command} {filter}")).await, expected, "{command} {filter}");
+        }
+    }
+    assert_eq!(shown("pin ls --filter shard-pin --filter name=*").await, [false; 3]);
+    assert_eq!(shown("status --filter error --filter name=*").await, [false; 3]);
+    assert_eq!(shown("status --filter pinned").await, [true; 3]);
+
+    let (code, out, errors) = cluster.run_ctl(0, &["status", "--filter", "name=*", cids[0].as_str()]).await;
+    assert!(code == 1 && format!("{out}{errors}").contains("not both"), "{out}{errors}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn add_and_pin_update_choose_the_number_of_copies() {
+    let cluster = TestCluster::start(1).await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("notes.txt").display().to_string();
+    std::fs::write(&file, "first version").unwrap();
+    let options = async |cid: &str| {
+        let out = cluster.ctl_prints(0, &["pin", "ls", "-o", "json", cid]).await;
+        let pin: serde_json::Value = serde_json::from_str(&out).unwrap();
+        serde_json::json!([pin["name"], pin["replication_factor_min"], pin["replication_factor_max"]])
+    };
+
+    let old = cluster.ctl_prints(0, &["add", "-Q", "--name", "notes", "--replication", "1", &file]).await;
+    assert_eq!(options(old.trim()).await, serde_json::json!(["notes", 1, 1]));
+    let new = identity_cid("second version").to_string();
+    cluster.ctl_prints(0, &["pin", "update", "--wait", "--replication", "-1", old.trim(), &new]).await;
+    assert_eq!(options(&new).await, serde_json::json!(["notes", -1, -1]));
+    assert_eq!(options(old.trim()).await, serde_json::json!(["notes", 1, 1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lists_are_tables_on_a_terminal_and_lines_for_programs() {
     let cluster = TestCluster::start(1).await;
     let cid = identity_cid("listed").to_string();

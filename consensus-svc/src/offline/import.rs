@@ -182,7 +182,10 @@ impl Overrides {
     fn of(config: &Config, arguments: &ImportArgs) -> Result<Overrides> {
         Ok(Overrides {
             defaults: config.factors,
-            factors: Factors { min: arguments.replication_min, max: arguments.replication_max },
+            factors: Factors {
+                min: arguments.replication.unwrap_or(arguments.replication_min),
+                max: arguments.replication.unwrap_or(arguments.replication_max),
+            },
             allocations: parse_peers(&arguments.allocations)?,
             holders: if arguments.await_holders { Holders::Awaited } else { Holders::Replaced },
         })

@@ -1,13 +1,21 @@
 //! The command `ctl status [cid]…`.
 
+use std::collections::BTreeSet;
+
+use pinfold_common::pin_filter::Condition;
 use pinfold_common::status::Filter;
 use pinfold_proto::api::{HeldRequest, StatusAllRequest, StatusRequest};
 
+use super::pin::bulk::Selection;
+use super::pin::filter::{FilterArg, Filters};
 use super::pin::note_other_version;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::named::PinArg;
 use crate::output;
+
+/// Maximum number of CIDs in one `StatusAllRequest`.
+const MAX_REQUEST_CIDS: usize = 1000;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Status {
@@ -16,13 +24,19 @@ pub struct Status {
     /// Ask only the contacted peer
     #[arg(long)]
     pub local: bool,
-    /// Show only pins with one of these statuses, separated by commas: pinned, pinning, pin_queued, pin_error, …;
-    /// `error` for all errors, `queued` for all queued operations
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub filter: String,
+    /// Show only pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for
+    /// any text, as in `ctl pin rm`. If this option is repeated, a pin must match every pattern. A value without = names
+    /// the statuses to show, separated by commas: pinned, pinning, pin_queued, pin_error, …; `error` for all errors,
+    /// `queued` for all queued operations
+    #[arg(long, value_name = "FIELD=PATTERN|STATUS")]
+    pub filter: Vec<FilterArg>,
 }
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outcome {
+    let filters = Filters::of(arguments.filter);
+    if !arguments.cids.is_empty() {
+        filters.refuse_conditions()?;
+    }
     let mut cids = Vec::new();
     for named in &arguments.cids {
         cids.push(named.to_read(client).await?);
@@ -34,7 +48,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
         return Ok(());
     }
     let filter =
-        Filter::parse(&arguments.filter).map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
+        Filter::parse(&filters.keywords).map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
     let request = StatusAllRequest {
         after: Vec::new(),
         limit: 0,
@@ -42,10 +56,14 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
         local: arguments.local,
         cids: cids.iter().map(|cid| cid.to_bytes()).collect(),
     };
-    let mut stream = client.pins().status_all(request).await?.into_inner();
     let mut list = output::Statuses::new(encoding);
-    while let Some(chunk) = stream.message().await? {
-        chunk.items.iter().try_for_each(|item| list.add(item))?;
+    if filters.conditions.is_empty() {
+        let mut stream = client.pins().status_all(request).await?.into_inner();
+        while let Some(chunk) = stream.message().await? {
+            chunk.items.iter().try_for_each(|item| list.add(item))?;
+        }
+    } else {
+        add_matching(client, request, &filters.conditions, &mut list).await?;
     }
     list.finish()?;
     for cid in &cids {
@@ -53,6 +71,32 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
     }
     if arguments.cids.is_empty() {
         note_waiting_unpins(client).await?;
+    }
+    Ok(())
+}
+
+/// Adds the statuses of the pins that meet all conditions to the list.
+async fn add_matching(
+    client: &Client,
+    mut request: StatusAllRequest,
+    conditions: &[Condition],
+    list: &mut output::Statuses,
+) -> Outcome {
+    let mut selection = Selection::new(client, conditions).await?;
+    let mut cids = BTreeSet::new();
+    while let Some(pins) = selection.next().await? {
+        cids.extend(pins.into_iter().map(|pin| pin.cid));
+    }
+    if cids.is_empty() {
+        return Ok(());
+    }
+    // Asking for a few CIDs is faster than listing all pins, but the peer then ignores the filter for statuses.
+    if request.filter == Filter::ALL.0 && cids.len() <= MAX_REQUEST_CIDS {
+        request.cids = cids.iter().cloned().collect();
+    }
+    let mut stream = client.pins().status_all(request).await?.into_inner();
+    while let Some(chunk) = stream.message().await? {
+        chunk.items.iter().filter(|item| cids.contains(&item.cid)).try_for_each(|item| list.add(item))?;
     }
     Ok(())
 }

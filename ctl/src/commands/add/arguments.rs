@@ -48,6 +48,10 @@ pub struct Add {
     pub format: String,
     #[command(flatten)]
     pub shape: Shape,
+    /// Number of copies; 0 for the configured default, -1 for a copy on every peer
+    #[arg(long, allow_negative_numbers = true, value_name = "N")]
+    #[arg(conflicts_with_all = ["replication_min", "replication_max"])]
+    pub replication: Option<i32>,
     #[command(flatten)]
     pub options: PinOptions,
     #[command(flatten)]

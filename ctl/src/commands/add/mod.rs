@@ -240,8 +240,8 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
     let given = &arguments.options;
     let options = options(given)?;
     let pin = api::RootPinOptions {
-        replication_factor_min: given.replication_min,
-        replication_factor_max: given.replication_max,
+        replication_factor_min: arguments.replication.or(given.replication_min),
+        replication_factor_max: arguments.replication.or(given.replication_max),
         name: given.name.clone(),
         metadata: options.metadata,
         expire_at_seconds: given.expire_in.map(|_| options.expire_at_seconds),

@@ -92,12 +92,13 @@ pub fn arguments(given: &Given) -> Outcome<Add> {
             hash: text("hash", "sha2-256"),
             ..Shape::default()
         },
+        replication: None,
         options: PinOptions {
             replication_min: Some(given.integer("replication-min").unwrap_or(0)),
             replication_max: Some(given.integer("replication-max").unwrap_or(0)),
             allocations: allocations.map(PeerArg::Id).collect(),
             name: Some(text("name", "")),
-            expire_in: Some(expire_in(given)?.map_or(Expiry::Never, Expiry::After)),
+            expire_in: Some(expire_in(given)?.map_or(Expiry::Never, |duration| Expiry::After(duration.into()))),
             origins: Some(Vec::new()),
             metadata: metadata(given)?,
         },

@@ -179,7 +179,7 @@ async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
             let arguments = pin::ls::PinLs {
                 removed: false,
                 cid,
-                filter: filter.to_owned(),
+                filter: vec![pin::filter::FilterArg::Keywords(filter.to_owned())],
                 conditions: pin::conditions::Conditions::default(),
                 sort: Default::default(),
             };

@@ -2,6 +2,7 @@
 
 use pinfold_common::json::PinSource;
 use pinfold_common::pin::PinType;
+use pinfold_common::pin_filter::selects;
 use pinfold_common::status::Filter;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::{api, types};
@@ -9,6 +10,7 @@ use pinfold_proto::{api, types};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::conditions::Conditions;
+use crate::commands::pin::filter::{FilterArg, Filters};
 use crate::named::PinArg;
 use crate::output;
 use crate::peer_names::PeerArg;
@@ -20,9 +22,11 @@ const PAGE: u32 = 1000;
 pub struct PinLs {
     /// CID of the pin to show. If omitted, all pins are listed
     pub cid: Option<PinArg>,
-    /// Types of pins to list: all, pin, meta-pin, clusterdag-pin, shard-pin
-    #[arg(long, default_value = "all")]
-    pub filter: String,
+    /// List only pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for
+    /// any text, as in `ctl pin rm`. If this option is repeated, a pin must match every pattern. A value without = names
+    /// the types of pins to list: all, pin, meta-pin, clusterdag-pin, shard-pin
+    #[arg(long, default_value = "all", value_name = "FIELD=PATTERN|TYPE")]
+    pub filter: Vec<FilterArg>,
     /// List the pins that were removed or have expired in the last 30 days, the newest first
     #[arg(long, conflicts_with_all = ["cid", "filter", "Conditions"])]
     pub removed: bool,
@@ -47,33 +51,50 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinLs) -> Outco
     if arguments.removed {
         return super::removed::list(client, encoding).await;
     }
+    let filters = Filters::of(arguments.filter);
     if let Some(cid) = arguments.cid {
+        filters.refuse_conditions()?;
         let request = api::GetRequest { cid: cid.to_read(client).await?.to_bytes(), consistent: false };
         let pin = client.pins().get(request).await?.into_inner().pin;
         let pin = pin.ok_or_else(|| Failure::Api(pinfold_common::Error::not_in_pinset()))?;
         return output::print_pin(encoding, pin, PinSource::State);
     }
-    let types = PinType::parse_filter(&arguments.filter)
-        .map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
-    let types: Vec<i32> = types.into_iter().map(|kind| kind.to_proto() as i32).collect();
     if arguments.conditions != Conditions::default() || arguments.sort.is_some() {
         let order = match arguments.sort {
             None | Some(Sort::Time) => Order::Newest,
             Some(Sort::Size) => Order::Largest,
             Some(Sort::Owner) => Order::Owner,
         };
-        return search(client, encoding, arguments.conditions, order, &types).await;
+        return search(client, encoding, arguments.conditions, order, &filters).await;
     }
-    let request = api::ListRequest { types, ..api::ListRequest::default() };
+    let request = api::ListRequest { types: pin_types(&filters)?, ..api::ListRequest::default() };
     let mut stream = client.pins().list(request).await?.into_inner();
     let mut list = output::Pins::new(encoding);
     while let Some(chunk) = stream.message().await? {
-        chunk.pins.into_iter().try_for_each(|pin| list.add(pin))?;
+        chunk.pins.into_iter().filter(|pin| selects(&filters.conditions, pin)).try_for_each(|pin| list.add(pin))?;
     }
     list.finish()
 }
 
-async fn search(client: &Client, encoding: Encoding, conditions: Conditions, order: Order, types: &[i32]) -> Outcome {
+/// Returns the types of pins to list. An empty result stands for all types.
+fn pin_types(filters: &Filters) -> Outcome<Vec<i32>> {
+    // Like `ctl pin rm --filter`, skip the internal pins of sharded content.
+    if filters.keywords.is_empty() && !filters.conditions.is_empty() {
+        return Ok(vec![types::PinType::Data.into()]);
+    }
+    let kinds = PinType::parse_filter(&filters.keywords)
+        .map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
+    Ok(kinds.into_iter().map(|kind| kind.to_proto() as i32).collect())
+}
+
+async fn search(
+    client: &Client,
+    encoding: Encoding,
+    conditions: Conditions,
+    order: Order,
+    filters: &Filters,
+) -> Outcome {
+    let types = pin_types(filters)?;
     let peer = PeerArg::bytes(conditions.peer.as_ref(), client).await?;
     let mut request = request(conditions, peer)?;
     request.set_order(order);
@@ -82,7 +103,9 @@ async fn search(client: &Client, encoding: Encoding, conditions: Conditions, ord
         let reply = client.pins().search(request.clone()).await?.into_inner();
         let pins = reply.pins.into_iter().filter_map(|found| found.pin);
         for pin in pins.filter(|pin| types.is_empty() || types.contains(&pin.r#type)) {
-            list.add(pin)?;
+            if selects(&filters.conditions, &pin) {
+                list.add(pin)?;
+            }
         }
         if reply.next.is_empty() {
             list.finish()?;

@@ -5,6 +5,7 @@ mod audit;
 pub mod bulk;
 pub mod conditions;
 pub mod explain;
+pub mod filter;
 pub mod follow;
 mod list_file;
 pub mod ls;
@@ -19,7 +20,7 @@ pub mod update;
 pub mod verify;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use pinfold_common::content_address::{Content, other_version, to_cid};
 use pinfold_common::json::PinSource;
@@ -160,9 +161,9 @@ fn expire_at(expiry: Expiry) -> Outcome<Timestamp> {
     match expiry {
         Expiry::Never => Ok(Timestamp::default()),
         Expiry::At(time) => Ok(time),
-        Expiry::After(duration) => Timestamp::from(SystemTime::now())
-            .checked_add(duration)
-            .ok_or_else(|| Failure::local("reading --expire-in", "too far in the future")),
+        Expiry::After(period) => {
+            period.after(Timestamp::now()).ok_or_else(|| Failure::local("reading --expire-in", "too far in the future"))
+        }
     }
 }
 
@@ -200,9 +201,10 @@ pub async fn own_target(client: &Client, target: &str) -> Outcome<Content> {
         return Ok(Content::Cid(cid));
     }
     parse_target(target).map_err(|failure| match failure {
-        Failure::Local { action, message } => {
-            Failure::local(action, format!("{message}; none of your pins has this name either"))
-        }
+        Failure::Local { action, message } => Failure::local(
+            action,
+            format!("{message}; and none of your pins has the name {:?}", pinfold_common::ids::shorten(target)),
+        ),
         other => other,
     })
 }

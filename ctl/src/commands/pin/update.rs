@@ -1,5 +1,7 @@
 //! `ctl pin update <existing> <new>`: pins new content with the options of an existing pin, which stays pinned.
 
+use pinfold_common::content_address::Content;
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::json::PinSource;
 use pinfold_common::pin::Pin;
 
@@ -9,10 +11,11 @@ use super::add::submit;
 use super::{expire_at, parse_target, print_result};
 
 use crate::cli::Encoding;
-use crate::client::{Client, Outcome};
+use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::{Expiry, PinResult};
 use crate::commands::wait::Target;
 use crate::named::PinArg;
+use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinUpdate {
@@ -24,9 +27,14 @@ pub struct PinUpdate {
     /// Name of the new pin. If empty, the name of the existing pin is used
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub name: String,
-    /// Time after which the new pin expires, such as 12h or 30d, or a date
+    /// Time after which the new pin expires, such as 12h, 30d, 6mo or 10y, or a date
     #[arg(long, value_name = "DURATION")]
     pub expire_in: Option<Expiry>,
+    /// Number of copies of the new pin; 0 for the configured default, -1 for a copy on every peer. If omitted, the
+    /// number of the existing pin is used
+    #[arg(short, long, allow_negative_numbers = true, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
+    pub replication: Option<i32>,
     #[command(flatten)]
     pub result: PinResult,
 }
@@ -40,8 +48,28 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinUpdate) -> O
         pin_update: arguments.existing.to_change(client).await?.to_bytes(),
         ..api::PinRequest::default()
     };
-    let item = submit(client, content, request).await?;
+    let mut item = submit(client, content, request).await?;
+    if let Some(copies) = arguments.replication {
+        item = set_copies(client, &item, copies).await?;
+    }
     let source = PinSource::Submitted { user_allocations: &[] };
     let target = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };
     print_result(client, encoding, item, &arguments.result, source, target).await
+}
+
+/// Changes the number of copies of the new pin. This needs a second request, because an update always takes the number
+/// of the existing pin, as in IPFS Cluster.
+async fn set_copies(client: &Client, updated: &api::PinnedItem, copies: i32) -> Outcome<api::PinnedItem> {
+    let pin = updated.pin.as_ref().ok_or_else(|| Failure::local("reading the answer", "the pin is missing"))?;
+    let cid = cid_from_bytes(&pin.cid)?;
+    let request = api::PinRequest {
+        replication_factor_min: Some(copies),
+        replication_factor_max: Some(copies),
+        ..api::PinRequest::default()
+    };
+    submit(client, Content::Cid(cid), request).await.inspect_err(|_| {
+        output::note(format_args!(
+            "{cid} is pinned with as many copies as the existing pin; to change that, use `ctl pin add --replication`"
+        ));
+    })
 }
