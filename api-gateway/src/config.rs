@@ -7,19 +7,23 @@ use pinfold_common::config::File;
 use pinfold_common::identity::Identity;
 use pinfold_common::memory::MemoryLimit;
 use pinfold_common::tls::{ServiceKind, Tls};
-use pinfold_common::{Error, Result};
+use pinfold_common::{Error, Result, zone};
 use pinfold_http::{BrowserPolicy, HttpConfig};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::types::KeyValue;
 
 use crate::acme_config::AcmeConfig;
 use crate::content_backup_schedule::Schedule;
+use crate::webhook::Webhook;
 
 pub struct Config {
     /// The whole configuration of the peer, which `ctl doctor` examines.
     pub file: File,
     pub tls: Arc<Tls>,
     pub peername: String,
+    /// The tag that holds the zones of the peers.
+    pub zone_tag: String,
+    pub(crate) webhook: Option<Webhook>,
     /// The folder `gateway/` in the peer's folder.
     pub folder: PathBuf,
     pub services: ServiceAddresses,
@@ -95,6 +99,8 @@ impl Config {
             file: file.clone(),
             tls: Tls::of_peer(file.folder(), WIRE_VERSION, &file.secret()?, identity, ServiceKind::Gateway)?,
             peername: file.peername()?,
+            zone_tag: zone::tag(file)?,
+            webhook: Webhook::of(file)?,
             folder: file.folder().join("gateway"),
             services: ServiceAddresses {
                 consensus: file.local(ServiceKind::Consensus)?,

@@ -17,8 +17,10 @@ mod content_backups;
 mod index;
 mod lists;
 mod metric_help;
+mod notifications;
 mod operations;
 mod program;
+mod webhook;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,6 +121,10 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
         let withdrawing = content_backups::withdraw_failure(cluster.clone(), shutdown.clone());
         tasks.spawn(finite("content backups", withdrawing, shutdown.clone()));
     }
+    if let Some(webhook) = config.webhook.clone() {
+        let notifier = notifications::Notifier::new(cluster.clone(), webhook, &config.folder);
+        tasks.spawn(essential("notifications", notifier.run(shutdown.clone()), shutdown.clone()));
+    }
     let reporting = operations::report_readiness(cluster, shutdown.clone());
     tasks.spawn(finite("readiness report", reporting, shutdown.clone()));
     if let Some(listener) = listeners.metrics {
@@ -194,7 +200,7 @@ impl Apis {
         let operations = Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor);
         let operations = operations.with_workers(config.content_backups.iter().map(|schedule| schedule.worker.clone()));
         let lists = Worker::in_one_step("lists", "pin");
-        let operations = operations.with_workers([lists.clone()]);
+        let operations = operations.with_workers([lists.clone()]).with_webhook(config.webhook.clone());
         let credentials = credentials_of(&config.rest);
         let pinning = config.pinning.as_ref().map(|(port, browsers)| {
             let access_control = access_control(&credentials_of(port), browsers);

@@ -281,6 +281,8 @@ pub struct IdJson {
     pub disk: Option<DiskJson>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
 }
 
 impl TryFrom<&api::PeerId> for IdJson {
@@ -304,6 +306,7 @@ impl TryFrom<&api::PeerId> for IdJson {
             departure: peer.departure.as_ref().map(DepartureJson::new),
             disk: peer.disk.map(DiskJson::from),
             witness: peer.witness,
+            zone: peer.zone.clone(),
         })
     }
 }

@@ -52,6 +52,7 @@ pub mod viewer;
 pub mod wire_version;
 
 pub mod workers;
+pub mod zone;
 
 pub use pinfold_base::{Cid, Code, Error, PeerId, Result, VERSION};
 pub use pinfold_base::{

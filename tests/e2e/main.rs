@@ -29,6 +29,7 @@ mod metrics;
 mod migration;
 mod names;
 mod network;
+mod notifications;
 mod original_programs;
 mod peers;
 mod pinning;

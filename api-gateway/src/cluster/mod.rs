@@ -66,6 +66,8 @@ const DIRECTORY_TTL: Duration = Duration::from_secs(1);
 pub struct Cluster {
     pub own: PeerId,
     pub peername: String,
+    /// The tag that holds the zones of the peers.
+    pub zone_tag: String,
     pub peers: PeersHandle,
     channels: Channels,
     /// The connections for [`Streams`].
@@ -116,7 +118,8 @@ impl Cluster {
         let file = config.folder.join("peerset.pb");
         let peers =
             PeersHandle::follow(channels.clone(), own, config.services.consensus.clone(), file, shutdown.clone());
-        let cluster = Cluster::with_peers(config.peername.clone(), &config.services, channels, peers);
+        let mut cluster = Cluster::with_peers(config.peername.clone(), &config.services, channels, peers);
+        cluster.zone_tag.clone_from(&config.zone_tag);
         let streaming = cluster.pin_stream.clone().keep_open(cluster.own_consensus.clone(), shutdown.clone());
         tokio::spawn(finite("stream for pins", streaming, shutdown));
         cluster
@@ -136,6 +139,7 @@ impl Cluster {
         Cluster {
             own,
             peername,
+            zone_tag: pinfold_common::zone::DEFAULT_TAG.to_owned(),
             transfers: Transfers::new(channels.clone(), peers.clone(), Some(services.connector.clone())),
             peers,
             services: services.clone(),

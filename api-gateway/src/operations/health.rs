@@ -10,7 +10,7 @@ use pinfold_common::peerset::{PeerState, View};
 use pinfold_common::readiness::monitor_problem;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Result, systemd};
+use pinfold_common::{Code, Error, Result, systemd, zone};
 use pinfold_doctor::Report;
 use pinfold_proto::api;
 use pinfold_proto::api::health_reply::Service as ServiceHealth;
@@ -20,9 +20,10 @@ use pinfold_proto::monitor::verdict::State;
 use pinfold_proto::monitor::{Alert, AlertsCall, LatestMetricsCall, MetricNamesCall, Verdict, VerdictsCall};
 use pinfold_proto::types::{Backup, Metric};
 
-use super::{Operations, Permission};
+use super::{Operations, Permission, audit};
 use crate::auth::User;
 use crate::cluster::{Cluster, READ_DEADLINE, fanout};
+use crate::webhook;
 
 /// A service that does not answer within this time is reported as not ready.
 const HEALTH_DEADLINE: Duration = Duration::from_secs(2);
@@ -59,6 +60,19 @@ impl Operations {
         alerts(&self.cluster).await
     }
 
+    /// Posts a test message from this peer.
+    pub async fn test_webhook(&self, user: &User) -> Result<()> {
+        user.require(Permission::Admin)?;
+        let Some(webhook) = &self.webhook else {
+            let (name, key) = (&self.cluster.peername, webhook::KEY);
+            let why = format!("{name} has no webhook; run `ctl config set {key} <URL>` there, and restart it");
+            return Err(Error::new(Code::Rejected, why));
+        };
+        let posted = webhook.post("Test: alerts will arrive here.").await;
+        audit::record(user, "test the webhook", &audit::WHOLE, &posted);
+        posted
+    }
+
     /// The health of the whole cluster. If a service does not answer, the reply contains the error in place of its
     /// data.
     pub async fn summary(&self, user: &User) -> Result<api::SummaryReply> {
@@ -76,7 +90,7 @@ impl Operations {
         };
         let (counted, alerts, (held, verdicts)) = tokio::join!(counted, alerts(&self.cluster), peers);
         let reported = verdicts.and_then(|verdicts| Ok((verdicts, alerts?)));
-        Ok(summarize(&self.cluster.view(), counted, reported, &held))
+        Ok(summarize(&self.cluster.view(), &self.cluster.zone_tag, counted, reported, &held))
     }
 
     /// Returns the CIDs of the pins in one of these groups. If there are more than 10,000, some are missing. The result
@@ -182,6 +196,7 @@ fn public_alert(alert: Alert) -> api::Alert {
 
 fn summarize(
     view: &View,
+    zone_tag: &str,
     counted: Result<ReplicationReply>,
     reported: Result<(Vec<Verdict>, Vec<api::Alert>)>,
     held: &HashMap<Vec<u8>, u64>,
@@ -208,13 +223,13 @@ fn summarize(
         lost_cids: counts.lost_cids.into_iter().take(MAX_LOST_CIDS).collect(),
         at_least: counts.partial,
         pins_error,
-        peers: verdicts.into_iter().map(|verdict| peer_health(view, verdict, held)).collect(),
+        peers: verdicts.into_iter().map(|verdict| peer_health(view, zone_tag, verdict, held)).collect(),
         firing: alerts,
         monitor_error,
     }
 }
 
-fn peer_health(view: &View, verdict: Verdict, held: &HashMap<Vec<u8>, u64>) -> api::PeerHealth {
+fn peer_health(view: &View, zone_tag: &str, verdict: Verdict, held: &HashMap<Vec<u8>, u64>) -> api::PeerHealth {
     let row = peer_from_bytes(&verdict.peer_id).ok().and_then(|peer| view.peerset.get(&peer));
     let is_draining = row.is_some_and(|row| row.state == PeerState::Draining);
     let state = match (verdict.state(), is_draining) {
@@ -225,6 +240,8 @@ fn peer_health(view: &View, verdict: Verdict, held: &HashMap<Vec<u8>, u64>) -> a
         (State::Unspecified, false) => "unknown",
     };
     api::PeerHealth {
+        zone: zone::in_tags(&verdict.tags, zone_tag).unwrap_or_default().to_owned(),
+        witness: row.is_some_and(|row| row.witness),
         public: verdict.ipfs.is_some_and(|ipfs| ipfs.public),
         held_unpins: held.get(&verdict.peer_id).copied().unwrap_or(0),
         peer_id: verdict.peer_id,
@@ -237,8 +254,6 @@ fn peer_health(view: &View, verdict: Verdict, held: &HashMap<Vec<u8>, u64>) -> a
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::Error;
-
     use super::*;
 
     #[test]
@@ -254,12 +269,14 @@ mod tests {
     fn a_summary_without_one_service_has_the_data_of_the_other() {
         let counts = ReplicationReply { pins: 9, lost: 2, ..ReplicationReply::default() };
         let held = HashMap::from([(vec![1], 3)]);
-        let summary = summarize(&View::default(), Ok(counts), Err(Error::unavailable("monitor is away")), &held);
+        let summary =
+            summarize(&View::default(), "group", Ok(counts), Err(Error::unavailable("monitor is away")), &held);
         assert_eq!((summary.pins, summary.lost, summary.monitor_error.as_str()), (9, 2, "monitor is away"));
         let resolved = api::Alert { resolved_at: Some(Default::default()), ..api::Alert::default() };
         let verdict = Verdict { peer_id: vec![1], state: State::Suspect as i32, ipfs_down: true, ..Verdict::default() };
         let reported = Ok((vec![verdict], vec![resolved, api::Alert::default()]));
-        let summary = summarize(&View::default(), Err(Error::unavailable("consensus is away")), reported, &held);
+        let summary =
+            summarize(&View::default(), "group", Err(Error::unavailable("consensus is away")), reported, &held);
         assert_eq!((summary.firing.len(), summary.pins_error.as_str()), (1, "consensus is away"));
         let peer = &summary.peers[0];
         assert_eq!((peer.state.as_str(), peer.ipfs_down, peer.held_unpins), ("suspect", true, 3));

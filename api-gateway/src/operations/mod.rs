@@ -40,6 +40,7 @@ use pinfold_proto::types::KeyValue;
 use crate::auth::Accounts;
 use crate::cluster::Cluster;
 use crate::index::Index;
+use crate::webhook::Webhook;
 
 pub use crate::index::{NameMatch, Query as SearchQuery};
 pub use content::{ClusterBlocks, follow};
@@ -64,6 +65,7 @@ pub struct Operations {
     doctor: Doctor,
     /// The workers of this process.
     workers: Vec<Worker>,
+    webhook: Option<Webhook>,
 }
 
 impl Operations {
@@ -76,7 +78,11 @@ impl Operations {
     ) -> Operations {
         let uploads = add::AddContext::new(cluster.clone());
         let workers = vec![index.worker.clone()];
-        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers }
+        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers, webhook: None }
+    }
+
+    pub fn with_webhook(self, webhook: Option<Webhook>) -> Operations {
+        Operations { webhook, ..self }
     }
 
     pub fn with_workers(mut self, workers: impl IntoIterator<Item = Worker>) -> Operations {

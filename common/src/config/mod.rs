@@ -42,13 +42,18 @@ pub use ipfs_gateway::IpfsGateway;
 pub use load::{FILE_NAME, Ignored, closest_name};
 pub use repeated::Repeated;
 pub use secrets::{displayed_value, without_secrets};
-pub use shared::shared_setting;
+pub use shared::{is_for_all_peers, shared_setting};
 pub use values::from_text;
-pub use write::{Overrides, update, write_new};
+pub use write::{Overrides, replace, update, write_new};
 
 /// Keys whose new values take effect without a restart (see `service`).
 const RELOADED: [&str; 3] = ["logging.level", "logging.max_file_bytes", "logging.keep"];
 const SECRET: &str = "cluster.secret";
+
+/// Whether a running peer applies a new value of this key at SIGHUP.
+pub fn is_reloaded(path: &str) -> bool {
+    RELOADED.contains(&path)
+}
 
 /// Command-line flags that all programs have in common.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -12,7 +12,7 @@ use crate::Result;
 const HIDDEN: &str = "hidden";
 
 /// Keys with secret values.
-const SECRETS: [&str; 7] = [
+const SECRETS: [&str; 8] = [
     "cluster.secret",
     "cluster.private_key",
     "api.restapi.basic_auth_credentials",
@@ -20,6 +20,7 @@ const SECRETS: [&str; 7] = [
     "api.pinsvcapi.basic_auth_credentials",
     "api.pinsvcapi.private_key",
     "ipfs_connector.ipfshttp.auth_secret",
+    "monitor.notify_url",
 ];
 
 /// Whether the value of a key must not be shown.

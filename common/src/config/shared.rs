@@ -32,6 +32,12 @@ fn shared_keys() -> impl Iterator<Item = &'static Key> {
     Key::all().filter(|key| SHARED.contains(&key.path))
 }
 
+/// Whether all peers need the same value of this key.
+pub fn is_for_all_peers(path: &str) -> bool {
+    // Invitations leave out the webhook, because it is a secret.
+    SHARED.contains(&path) || path == "monitor.notify_url"
+}
+
 impl File {
     /// Returns the shared settings that differ from the defaults that `ctl init` writes, with their values as JSON.
     pub fn shared_settings(&self) -> Vec<KeyValue> {

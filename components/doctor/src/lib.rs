@@ -13,6 +13,7 @@ mod own;
 mod peers;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ use pinfold_common::member::RemovedMarker;
 use pinfold_common::peerset::{PeerInfo, PeerSet, load_peerset};
 use pinfold_common::time::Timestamp;
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Error, PeerId, Result, address, files};
+use pinfold_common::{Error, PeerId, Result, address, files, zone};
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{NodeSettingsCall, NodeSettingsReply, NodeStatusCall};
@@ -120,6 +121,12 @@ impl Doctor {
         }
         findings.extend(own::alerts(&alerts, &reported));
         findings.extend(copies.iter().flat_map(content::copies));
+        if let Some(monitor) = &own.monitor {
+            let tagged = zones::tagged_peers(&peerset, monitor);
+            let zone_tag = zone::tag(&self.file)?;
+            findings.extend(zones::missing(&tagged, &zone_tag, &zone::required_tags(&self.file)?));
+            findings.extend(zones::majority(&tagged, &zone_tag));
+        }
         let election_timeout = election_timeout(&own);
         let uptime = uptime(&own);
         let peers: Vec<AskedPeer> = std::iter::once(own.peer).chain(others).collect();

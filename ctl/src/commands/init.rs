@@ -1,7 +1,7 @@
 //! `ctl init`: creates a peer's folder with service.json, identity.json and the peerstore.
 
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pinfold_common::address;
 use pinfold_common::config::{Args, FILE_NAME, File, Overrides, keys::KEYS, shared_setting, write_new};
@@ -10,7 +10,9 @@ use pinfold_common::files::create_private_folder;
 use pinfold_common::identity::{IDENTITY_FILE, Identity};
 use pinfold_common::invitation::INVITATION_VARIABLE;
 use pinfold_common::invitation::Invitation;
+use pinfold_common::size::parse_size;
 use pinfold_common::tls::ClusterSecret;
+use pinfold_common::zone;
 use serde_json::{Value, json};
 
 use super::config;
@@ -46,6 +48,10 @@ pub struct Init {
     /// separated by commas
     #[arg(long, value_delimiter = ',')]
     pub peers: Vec<String>,
+    /// Number of copies of each pin, unless the pin asks for another. Invitations pass it on [default: a copy on every
+    /// peer]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    pub replication: Option<u16>,
     #[command(flatten)]
     pub machine: Machine,
     /// Accepted for compatibility with ipfs-cluster-service; must be raft
@@ -54,11 +60,20 @@ pub struct Init {
 }
 
 /// Options of `ctl init` and `ctl join` that describe the machine of the new peer.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct Machine {
     /// Type of IPFS node: kubo or embedded
     #[arg(long, default_value = "kubo")]
     pub ipfs: String,
+    /// Room or site of this machine. The copies of a pin are spread over the zones
+    #[arg(long, value_name = "NAME")]
+    pub zone: Option<String>,
+    /// Folder in which the embedded node stores content, such as one on a data disk [default: in the peer's folder]
+    #[arg(long, value_name = "FOLDER")]
+    pub data: Option<PathBuf>,
+    /// Most content that the embedded node stores, such as 2TB [default: 90 % of the space that other files leave]
+    #[arg(long, value_name = "SIZE")]
+    pub capacity: Option<String>,
     /// What the embedded node does on the IPFS network [default: fetch]
     #[arg(long)]
     pub network: Option<Network>,
@@ -106,9 +121,22 @@ pub fn run(global: &Global, arguments: Init) -> Outcome {
             return Ok(());
         }
     }
-    let settings = if arguments.if_missing { Vec::new() } else { environment() };
+    let mut settings = if arguments.if_missing { Vec::new() } else { environment() };
     let origin = origin(arguments.join.as_deref(), arguments.secret.as_deref())?;
-    create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &arguments.peers, settings })
+    let is_invited = matches!(origin, Origin::Invitation(_));
+    // An invitation has the number of copies that the cluster uses.
+    if let Some(copies) = arguments.replication.filter(|_| !is_invited) {
+        settings.push(("cluster.replication_factor_min", json!(copies)));
+        settings.push(("cluster.replication_factor_max", json!(copies)));
+    }
+    create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &arguments.peers, settings })?;
+
+    let file = File::load(&config::args(global));
+    let uses_kubo = file.is_ok_and(|file| file.string("ipfs.backend").is_ok_and(|backend| backend == "kubo"));
+    if uses_kubo && !is_invited && !output::is_original() {
+        output::note("This peer needs Kubo. For the recommended peer, use `ctl init --ipfs embedded --replication 2`.");
+    }
+    Ok(())
 }
 
 /// Chooses between an invitation and a secret. Ignores an empty invitation, because a Compose file may set
@@ -220,8 +248,55 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
     if machine.offline {
         keys.extend(network::offline());
     }
+    let file = configuration_with(&given);
+    keys.extend(storage(machine, &file)?);
     keys.extend(explicit);
+    keys.extend(zone_setting(machine, &file)?);
     Ok(keys)
+}
+
+/// The default configuration with these settings. Invalid ones are left out, and reported when they are written.
+fn configuration_with(settings: &Overrides) -> File {
+    let with = |file: File, (key, value): &(&str, Value)| file.clone().try_with(key, value.clone()).unwrap_or(file);
+    settings.iter().fold(File::defaults(), with)
+}
+
+/// The settings for `--data` and `--capacity`.
+fn storage(machine: &Machine, file: &File) -> Outcome<Overrides> {
+    let is_embedded = file.string("ipfs.backend").is_ok_and(|backend| backend == "embedded");
+    if !is_embedded && (machine.data.is_some() || machine.capacity.is_some()) {
+        let flag = if machine.data.is_some() { "reading --data" } else { "reading --capacity" };
+        return Err(Failure::local(flag, "needs --ipfs embedded; Kubo has its own settings"));
+    }
+    let mut keys = Overrides::new();
+    if let Some(capacity) = &machine.capacity {
+        let bytes = parse_size(capacity).map_err(|error| Failure::local("reading --capacity", error))?;
+        keys.push(("ipfs.embedded.storage_max_bytes", json!(bytes)));
+    }
+    if let Some(data) = &machine.data {
+        // In service.json, a relative path would mean a folder in that of the peer.
+        let data = std::path::absolute(data).map_err(|error| Failure::local("reading --data", error))?;
+        let text = data.to_str().ok_or_else(|| Failure::local("reading --data", "the path must be UTF-8"))?;
+        keys.push(("ipfs.embedded.folder", json!(text)));
+    }
+    Ok(keys)
+}
+
+/// The setting for `--zone`. Without one, warns if the peer lacks a tag that it needs to get pins.
+fn zone_setting(machine: &Machine, file: &File) -> Outcome<Option<(&'static str, Value)>> {
+    let failed = |error: pinfold_common::Error| Failure::local("reading --zone", error);
+    if let Some(name) = &machine.zone {
+        return zone::setting(file, name).map(Some).map_err(failed);
+    }
+    let tag = zone::tag(file).map_err(failed)?;
+    let is_lacking = zone::required_tags(file).map_err(failed)?.contains(&tag)
+        && !file.map(zone::TAGS_KEY).map_err(failed)?.contains_key(&tag);
+    if is_lacking && !file.bool("cluster.witness").map_err(failed)? {
+        output::note(format_args!(
+            "Warning: this peer gets no pins until it has a {tag}. Run `ctl config set zone <{tag}>`, and restart it."
+        ));
+    }
+    Ok(None)
 }
 
 /// `given` has the other settings with which the peer will run. Later entries override earlier ones.
@@ -312,8 +387,7 @@ mod tests {
     fn the_identity_exists_before_the_configuration() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join(FILE_NAME)).unwrap();
-        let machine =
-            Machine { network: None, offline: false, ipfs: "embedded".to_owned(), port_offset: 0, set: Vec::new() };
+        let machine = Machine { ipfs: "embedded".to_owned(), ..Machine::default() };
         let origin = Origin::Secret(ClusterSecret::generate());
         let new = NewPeer { origin, machine: &machine, founders: &[], settings: Vec::new() };
         assert!(create(folder.path(), new).is_err());
@@ -325,7 +399,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let founders = ["/ip4/192.0.2.1/tcp/9096/p2p/12D3KooWRN8KRjpyg9rsW2w7StbBRGper65psTZm68cjud9KAkaW".to_owned()];
         let set = vec!["cluster.peerstore_file=known_peers".to_owned()];
-        let machine = Machine { network: None, offline: false, ipfs: "embedded".to_owned(), port_offset: 0, set };
+        let machine = Machine { ipfs: "embedded".to_owned(), set, ..Machine::default() };
         let origin = Origin::Secret(ClusterSecret::generate());
         create(folder.path(), NewPeer { origin, machine: &machine, founders: &founders, settings: Vec::new() })
             .unwrap();

@@ -59,6 +59,10 @@ pub fn run(global: &Global, mut arguments: Join) -> Outcome {
             ));
         }
         output::note(format_args!("using the existing configuration in {}", path.display()));
+        let Machine { zone, data, capacity, .. } = &arguments.machine;
+        if zone.is_some() || data.is_some() || capacity.is_some() {
+            output::note("--zone, --data and --capacity apply only to a new peer; use `ctl config set` for this one");
+        }
     } else {
         let origin = Origin::Invitation(invitation);
         let settings = init::environment();

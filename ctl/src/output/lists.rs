@@ -144,20 +144,32 @@ fn tone(status: TrackerStatus) -> Tone {
 pub struct Peers {
     encoding: Encoding,
     list: List,
+    /// Why peers do not work. These texts are too long for a table, so they follow it.
+    reasons: Vec<String>,
 }
 
 impl Peers {
     pub fn new(encoding: Encoding) -> Peers {
-        Peers { encoding, list: List::new(encoding, &["ID", "NAME", "STATE", "DISK", "ROLE", "VERSION"]) }
+        Peers {
+            encoding,
+            list: List::new(encoding, &["ID", "NAME", "STATE", "DISK", "ZONE", "ROLE", "VERSION"]),
+            reasons: Vec::new(),
+        }
     }
 
     pub fn add(&mut self, peer: &api::PeerId) -> Outcome {
         let encoding = self.encoding;
+        let ipfs_error = peer.ipfs.as_ref().map(|ipfs| ipfs.error.as_str()).unwrap_or_default();
+        let reason = if peer.error.is_empty() { ipfs_error } else { &peer.error };
+        if self.list.0.is_some() && !reason.is_empty() {
+            self.reasons.push(format!("{}: {reason}\n", peer.peername));
+        }
         self.list.add(|| peer_cells(peer), || print_peer(encoding, peer))
     }
 
     pub fn finish(self) -> Outcome {
-        self.list.finish()
+        self.list.finish()?;
+        super::print(&self.reasons.concat())
     }
 }
 
@@ -168,8 +180,8 @@ fn peer_cells(peer: &api::PeerId) -> Outcome<Vec<Cell>> {
         ("", "", Some(departure)) if departure.removing => Cell::new("being removed", Tone::Busy),
         ("", "", Some(departure)) if departure.phase() == Phase::Drained => Cell::new("drained", Tone::Good),
         ("", "", Some(_)) => Cell::new("draining", Tone::Busy),
-        ("", error, _) => Cell::new(format!("IPFS node: {error}"), Tone::Bad),
-        (error, _, _) => Cell::new(error, Tone::Bad),
+        ("", _, _) => Cell::new("IPFS down", Tone::Bad),
+        _ => Cell::new("no answer", Tone::Bad),
     };
     let id = ids::peer_from_bytes(&peer.id)?;
     Ok(vec![
@@ -177,6 +189,7 @@ fn peer_cells(peer: &api::PeerId) -> Outcome<Vec<Cell>> {
         (&peer.peername).into(),
         state,
         disk_cell(peer.disk, peer.witness),
+        (if peer.zone.is_empty() { "-" } else { &peer.zone }).into(),
         (&peer.role).into(),
         (&peer.version).into(),
     ])

@@ -9,8 +9,19 @@ use serde_json::Value;
 use crate::cli::Format;
 
 /// Keys that Pinfold adds to the JSON of IPFS Cluster.
-const ADDED_KEYS: [&str; 10] =
-    ["leaving", "reason", "next_try", "departure", "resolved_at", "what", "disk", "witness", "owners", "file_name"];
+const ADDED_KEYS: [&str; 11] = [
+    "leaving",
+    "reason",
+    "next_try",
+    "departure",
+    "resolved_at",
+    "what",
+    "disk",
+    "witness",
+    "zone",
+    "owners",
+    "file_name",
+];
 /// Users choose the keys in this JSON object, so none of them is removed.
 const METADATA: &str = "metadata";
 

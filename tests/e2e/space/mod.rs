@@ -4,6 +4,7 @@ mod placing;
 mod quotas;
 mod sizes;
 mod witness;
+mod zones;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;

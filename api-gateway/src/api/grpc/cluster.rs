@@ -112,6 +112,14 @@ impl cluster_server::Cluster for ClusterApi {
         Ok(Response::new(api::AlertsReply { alerts, now: Some(Timestamp::now().into()) }))
     }
 
+    async fn test_webhook(
+        &self,
+        request: Request<api::TestWebhookRequest>,
+    ) -> Result<Response<api::TestWebhookReply>, Status> {
+        self.0.test_webhook(&user_of(&request)?).await?;
+        Ok(Response::new(api::TestWebhookReply {}))
+    }
+
     async fn summary(&self, request: Request<api::SummaryRequest>) -> Result<Response<api::SummaryReply>, Status> {
         Ok(Response::new(self.0.summary(&user_of(&request)?).await?))
     }

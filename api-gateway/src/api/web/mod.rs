@@ -1,5 +1,5 @@
 //! The web page of the cluster, below `/ui/`. The server renders complete pages, and all changes are made with HTML
-//! forms, so everything important works without scripts. See `docs/guides/web-page.md`.
+//! forms, so everything important works without scripts. See `docs/guides/getting-started.md#use-the-web-page`.
 //!
 //! To add a page, add it to [`routes`] and to [`Web::render`]. [`live`] keeps open pages up to date.
 

@@ -61,20 +61,24 @@ fn figures(picture: &Picture) -> Markup {
         (Some(pins), _) => PinCount::Exactly(pins),
     };
     let pins = summary.map_or(PinCount::Unknown, |summary| PinCount::Exactly(summary.pins));
-    let space =
-        html! { (size(picture.used_bytes())) " on " (count(picture.view.peerset.storing().count() as u64, "peer")) };
+    let space = html! { (size(picture.used_bytes())) " of disk used on " (count(picture.view.peerset.storing().count() as u64, "peer")) };
     let few = of(summary.map(|summary| summary.under_replicated));
     let lost = of(summary.map(|summary| summary.lost));
     let text = |text: &str| html! { (text) };
+    let note = |pins: PinCount, if_none: &str, if_any: &str| match pins {
+        PinCount::Exactly(0) => text(if_none),
+        PinCount::Unknown => text("not known yet"),
+        PinCount::Exactly(_) | PinCount::AtLeast(_) => text(if_any),
+    };
     let failures = match summary.map_or(0, |summary| summary.unavailable) {
-        0 => text("will be retried"),
+        0 => note(picture.resources.failed, "nothing is stuck", "will be retried"),
         pins => text(&format!("{} never available", number(pins))),
     };
     html! {
         ul.figures {
             (figure("pins", pins, "pins", Tone::Plain, &space))
-            (figure("pins?show=few", few, "too few copies", Tone::Warning, &text("below their minimum")))
-            (figure("pins?show=lost", lost, "lost", Tone::Bad, &text("no complete copy is in reach")))
+            (figure("pins?show=few", few, "too few copies", Tone::Warning, &note(few, "all have enough", "below their minimum")))
+            (figure("pins?show=lost", lost, "lost", Tone::Bad, &note(lost, "nothing is missing", "no complete copy is in reach")))
             (figure("pins?show=failed", picture.resources.failed, "failed", Tone::Warning, &failures))
         }
     }
@@ -115,6 +119,7 @@ pub fn peer_table(peers: &[PeerRow<'_>]) -> Markup {
                         th scope="row" {
                             a href={ (ROOT) "peers/" (peer.info.peer_id.to_string()) } { (peer.name) }
                             @if peer.is_leader { " " small { "leader" } }
+                            @if let Some(zone) = peer.zone { " " small { "in " (zone) } }
                         }
                         td { (tag(peer.tone, &peer.state)) }
                         td.number.wide { (peer.disk.map_or_else(|| "–".to_owned(), |disk| number(disk.pinned_items))) }
@@ -130,13 +135,15 @@ pub fn peer_table(peers: &[PeerRow<'_>]) -> Markup {
 }
 
 pub fn disk_of(peer: &PeerRow<'_>) -> Markup {
+    if peer.info.witness {
+        return html! { span.soft { "witness" } };
+    }
     let Some(disk) = peer.disk.filter(|disk| disk.capacity_bytes > 0) else { return html! { "–" } };
-    let free = disk.capacity_bytes.saturating_sub(disk.used_bytes);
     let is_nearly_full = percent(disk.used_bytes, disk.capacity_bytes) >= NEARLY_FULL;
     let tone = if is_nearly_full { Tone::Warning } else { Tone::Plain };
     html! {
         (bar(disk.used_bytes, disk.capacity_bytes, tone))
-        small { (size(free)) " free" }
+        small { (size(disk.used_bytes)) " of " (size(disk.capacity_bytes)) }
     }
 }
 

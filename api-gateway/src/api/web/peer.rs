@@ -48,6 +48,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
                     dt { "Disk" }
                     dd { (disk_of(&peer)) }
                     @if let Some(queue) = peer.queue { dt { "Queue" } dd { (count(queue, "pin")) } }
+                    @if let Some(zone) = peer.zone { dt { "Zone" } dd { (zone) } }
                     dt { "Role" }
                     dd { (role(&peer)) }
                     @if !peer.info.version.is_empty() { dt { "Version" } dd { (peer.info.version) } }

@@ -82,6 +82,7 @@ pub struct PeerRow<'a> {
     pub info: &'a PeerInfo,
     pub name: String,
     pub is_leader: bool,
+    pub zone: Option<&'a str>,
     pub tone: Tone,
     pub state: String,
     pub disk: Option<&'a Metric>,
@@ -242,9 +243,10 @@ impl Picture {
             info,
             name: name_of(info),
             is_leader: self.view.leader == Some(info.peer_id),
+            zone: self.health(&info.peer_id).map(|health| health.zone.as_str()).filter(|zone| !zone.is_empty()),
             tone,
             state,
-            disk: self.resources.disks.get(&id),
+            disk: self.resources.disks.get(&id).filter(|_| !info.witness),
             queue: self.resources.queues.get(&id).copied(),
             departure: self.resources.departures.iter().find(|departure| departure.peer_id == id),
         }
@@ -268,9 +270,10 @@ impl Picture {
         (tone, text.to_owned())
     }
 
-    /// The size of all repositories together.
+    /// The used space of all peers that store content.
     pub fn used_bytes(&self) -> u64 {
-        self.resources.disks.values().map(|disk| disk.used_bytes).sum()
+        let disks = self.view.peerset.storing().filter_map(|peer| self.resources.disks.get(&peer.peer_id.to_bytes()));
+        disks.map(|disk| disk.used_bytes).sum()
     }
 }
 

@@ -1,17 +1,18 @@
 //! Builds the records of the members, as returned by `GET /peers`. Each member reports its version, name and IPFS node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use pinfold_common::channel::call;
 use pinfold_common::peerset::{PeerInfo, PeerState, View};
-use pinfold_common::{PeerId, Result, VERSION};
+use pinfold_common::{PeerId, Result, VERSION, zone};
 use pinfold_proto::connector::{DescribeCall, DescribeReply};
 use pinfold_proto::consensus::DeparturesCall;
 use pinfold_proto::consensus::peers_client::PeersClient;
-use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
+use pinfold_proto::monitor::{VerdictsCall, VerdictsReply};
 use pinfold_proto::{api, types};
 use tonic::transport::Channel;
 
@@ -47,20 +48,24 @@ const DEPARTURES_DEADLINE: Duration = Duration::from_secs(2);
 pub fn peers(cluster: &Cluster) -> BoxStream<'static, api::PeerId> {
     let view = cluster.view();
     let departures = departures(cluster.peerset()).boxed().shared();
-    let sites = sites(cluster.monitor()).boxed().shared();
+    let verdicts = verdicts(cluster.monitor()).boxed().shared();
     let asked: FuturesUnordered<_> = members(&view, cluster.own, Scope::AllPeers)
         .into_iter()
         .map(|peer| {
             let mut tracker = cluster.tracker(&peer);
             let view = view.clone();
             let departures = departures.clone();
-            let sites = sites.clone();
+            let verdicts = verdicts.clone();
+            let zone_tag = cluster.zone_tag.clone();
             async move {
                 let answer = call("describe the peer", PEER_DEADLINE, tracker.describe(DescribeCall {})).await;
                 let mut record = record_of_answer(&view, &peer.peer_id, answer);
                 record.departure = departures.await.into_iter().find(|departure| departure.peer_id == record.id);
-                let site = sites.await.into_iter().find(|site| site.peer_id == record.id);
-                record.disk = site.and_then(|site| site.disk);
+                let VerdictsReply { sites, verdicts, .. } = &*verdicts.await;
+                record.disk = sites.iter().find(|site| site.peer_id == record.id).and_then(|site| site.disk);
+                let verdict = verdicts.iter().find(|verdict| verdict.peer_id == record.id);
+                let zone = verdict.and_then(|verdict| zone::in_tags(&verdict.tags, &zone_tag));
+                zone.unwrap_or_default().clone_into(&mut record.zone);
                 record.witness = peer.witness;
                 record
             }
@@ -69,10 +74,10 @@ pub fn peers(cluster: &Cluster) -> BoxStream<'static, api::PeerId> {
     asked.boxed()
 }
 
-/// Returns the disks of the peers. The list is empty if monitor-svc does not respond.
-async fn sites(mut monitor: MonitorClient<Channel>) -> Vec<types::Site> {
+/// Returns the disks and the tags of the peers. The reply is empty if monitor-svc does not respond.
+async fn verdicts(mut monitor: MonitorClient<Channel>) -> Arc<VerdictsReply> {
     let reply = call("read the disks of the peers", DEPARTURES_DEADLINE, monitor.verdicts(VerdictsCall {})).await;
-    reply.map(|reply| reply.sites).unwrap_or_default()
+    Arc::new(reply.unwrap_or_default())
 }
 
 /// Returns how far each draining peer has moved its pins. The list is empty if consensus-svc does not respond.
@@ -100,7 +105,12 @@ pub async fn describe_added(cluster: &Cluster, added: PeerInfo) -> api::PeerId {
 fn record_of_answer(view: &View, peer: &PeerId, answer: Result<DescribeReply>) -> api::PeerId {
     match answer {
         Ok(described) => record(view, peer, described),
-        Err(error) => api::PeerId { id: peer.to_bytes(), error: error.message, ..api::PeerId::default() },
+        Err(error) => api::PeerId {
+            id: peer.to_bytes(),
+            peername: name(view.peerset.get(peer)),
+            error: error.message,
+            ..api::PeerId::default()
+        },
     }
 }
 
@@ -125,6 +135,7 @@ fn record(view: &View, peer: &PeerId, described: DescribeReply) -> api::PeerId {
         departure: None,
         gateway: described.gateway,
         disk: None,
+        zone: String::new(),
         witness: own.is_some_and(|peer| peer.witness),
     }
 }

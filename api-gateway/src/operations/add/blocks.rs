@@ -27,8 +27,8 @@ pub struct BlockUpload {
 }
 
 pub enum Uploaded {
-    Pinned(Done),
-    Published(Name),
+    Pinned(Box<Done>),
+    Published(Box<Name>),
 }
 
 impl Operations {
@@ -63,8 +63,10 @@ impl Operations {
         audit::record(user, if is_restore { "restore from a backup" } else { "add" }, &root, &added);
         let added = shown(user, added);
         match publish {
-            Some(publish) => self.publish_upload(user, publish, &added?.root).await.map(Uploaded::Published),
-            None => added.map(Uploaded::Pinned),
+            Some(publish) => {
+                self.publish_upload(user, publish, &added?.root).await.map(Box::new).map(Uploaded::Published)
+            }
+            None => added.map(Box::new).map(Uploaded::Pinned),
         }
     }
 

@@ -25,7 +25,7 @@ pub const SECTIONS: &[Section] = &[
     section("services.gateway", "Addresses of `api-gateway`. Its listen addresses are in the `api` sections."),
     section(
         "tls",
-        "Automatic TLS certificates for public ports. See [Certificates](../guides/public-gateway.md#certificates).",
+        "Automatic TLS certificates for public ports. See [Certificates](../guides/ipfs-network.md#certificates).",
     ),
     section("api", "The public APIs."),
     section("api.restapi", "The port of the REST and gRPC APIs."),
@@ -51,7 +51,7 @@ pub const SECTIONS: &[Section] = &[
         "repin",
         "When and how fast the cluster replaces the copies of failed peers. The settings of the leader apply.",
     ),
-    section("logging", "Logs of the services. See [Logs](../guides/logs.md)."),
+    section("logging", "Logs of the services. See [Logs](../guides/monitoring.md#logs)."),
     section("observations", "Metrics and traces."),
     section("observations.metrics", "Metrics for Prometheus."),
     section("observations.tracing", "Traces for OpenTelemetry."),
@@ -545,6 +545,9 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum delay before a failed pin is tried again.
     "pin_tracker.stateless.last_retry_delay", Duration, "\"6h0m0s\"", Hidden;
 
+    /// Webhook to which alerts and their ends are posted, as `{"text": "…"}`. Set it on every peer, because normally
+    /// only the leader posts. It is a secret.
+    "monitor.notify_url", Text, "\"\"", Hidden;
     /// Interval at which all peers are checked. Problems raise alerts.
     "monitor.pubsubmon.check_interval", Duration, "\"15s\"", Shown;
     /// A peer is suspected to have failed as soon as neither its pings nor its Raft messages arrive. Use `repin.grace`

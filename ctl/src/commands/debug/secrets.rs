@@ -13,9 +13,9 @@ const HIDDEN: &str = "[hidden]";
 /// Files of a peer that contain secrets.
 const FILES: [&str; 3] = [FILE_NAME, SECRETS_FILE, IDENTITY_FILE];
 /// JSON fields whose values are secret, including all nested values.
-const FIELDS: [&str; 5] = ["secret", "auth_secret", "accepted", "private_key", "basic_auth_credentials"];
+const FIELDS: [&str; 6] = ["notify_url", "secret", "auth_secret", "accepted", "private_key", "basic_auth_credentials"];
 /// Environment variables with secrets.
-const VARIABLES: [&str; 2] = [SECRET_VARIABLE, PRIVATE_KEY_VARIABLE];
+const VARIABLES: [&str; 3] = [SECRET_VARIABLE, PRIVATE_KEY_VARIABLE, "CLUSTER_MONITOR_NOTIFYURL"];
 /// Prefixes that mark a secret: an API token, a password hash or HTTP credentials.
 const PREFIXES: [&str; 4] = [TOKEN_PREFIX, "$argon2", "Bearer ", "Basic "];
 const TOKEN_PREFIX: &str = "pinfold_";

@@ -1,15 +1,21 @@
 //! `ctl peers invite`: prints the command that adds a new machine to the cluster.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+
 use pinfold_common::address::{host_port, is_loopback};
-use pinfold_common::config::File;
+use pinfold_common::config::{Args, FILE_NAME, File};
 use pinfold_common::invitation::Invitation;
 use pinfold_common::tls::ClusterSecret;
-use pinfold_proto::api::{IdRequest, InviteRequest};
+use pinfold_proto::api::{IdRequest, InviteRequest, SummaryRequest};
 
 use crate::cli::{Encoding, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::config;
 use crate::output;
+
+/// The first peer that `ctl up` creates in the current folder.
+const PEER_OF_UP: &str = ".pinfold/peer0";
 
 pub async fn run(global: &Global, client: &Client) -> Outcome {
     let reply = client.cluster().invite(InviteRequest {}).await?.into_inner();
@@ -39,6 +45,14 @@ pub async fn run(global: &Global, client: &Client) -> Outcome {
          The command contains the cluster secret. Treat it like a password.",
         addresses.join(" or ")
     ));
+    let summary =
+        client.cluster().summary(SummaryRequest {}).await.map(tonic::Response::into_inner).unwrap_or_default();
+    let zones: BTreeSet<String> =
+        summary.peers.into_iter().map(|peer| peer.zone).filter(|zone| !zone.is_empty()).collect();
+    if !zones.is_empty() {
+        let zones = Vec::from_iter(zones).join(", ");
+        output::note(format_args!("Add --zone with the room or site of the new machine. Zones so far: {zones}."));
+    }
     if addresses.iter().all(|address| is_loopback(address)) {
         output::note(
             "Warning: other machines cannot reach this address. Set services.consensus.announce_multiaddress to one \
@@ -51,8 +65,14 @@ pub async fn run(global: &Global, client: &Client) -> Outcome {
 /// Reads the cluster secret from the configuration of the local peer. While the cluster has no users, the API does not
 /// reveal the secret, because any program on the machine could request it.
 fn own_secret(global: &Global, fingerprint: &str) -> Outcome<ClusterSecret> {
-    let secret = File::load(&config::args(global)).and_then(|file| file.secret());
-    let problem = match secret {
+    let secret_in = |args: &Args| File::load(args).and_then(|file| file.secret());
+    let of_up = secret_in(&Args { folder: Some(Path::new(PEER_OF_UP).to_owned()), ..Args::default() });
+    if let Some(secret) = of_up.ok().filter(|secret| global.config.is_none() && secret.fingerprint() == fingerprint) {
+        return Ok(secret);
+    }
+    let folder = config::folder(global)?;
+    let problem = match secret_in(&config::args(global)) {
+        Err(_) if !folder.join(FILE_NAME).exists() => format!("there is no peer in {}", folder.display()),
         Ok(secret) if secret.fingerprint() == fingerprint => return Ok(secret),
         Ok(_) => "the local configuration belongs to another cluster".to_owned(),
         Err(error) => error.message,

@@ -105,8 +105,8 @@ fn reply_of_notice(notice: Notice) -> Reply {
 
 fn last_reply(uploaded: Uploaded) -> api::UploadReply {
     let reply = match uploaded {
-        Uploaded::Pinned(pinned) => Reply::Done(done(pinned)),
-        Uploaded::Published(name) => Reply::Published(name),
+        Uploaded::Pinned(pinned) => Reply::Done(done(*pinned)),
+        Uploaded::Published(name) => Reply::Published(*name),
     };
     api::UploadReply { reply: Some(reply) }
 }
