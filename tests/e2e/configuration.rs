@@ -178,3 +178,46 @@ async fn a_repeated_section_fails_the_check_and_stops_a_peer_only_if_it_drops_pa
     let refusal = peer.wait_ready(TIMEOUT, |_| {}).await.unwrap_err().to_string();
     assert!(refusal.contains("basic_auth_credentials would be dropped"), "{refusal}");
 }
+
+#[tokio::test]
+async fn a_setting_is_checked_before_it_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    Identity::generate().save(folder).unwrap();
+    let cluster = json!({"secret": "5e".repeat(32), "mdns_interval": "10s"});
+    write(folder, &json!({"cluster": cluster, "informer": {"disk": {}, "tags": {"tags": {"disk": "ssd"}}}}));
+    let text = || std::fs::read_to_string(folder.join("service.json")).unwrap();
+
+    let before = text();
+    let wrong = [
+        ("repin.grase", "1h"),
+        ("repin.grace", "soon"),
+        ("consensus.raft.max_voters", "4"),
+        ("monitor.notify_url", "chat.example"),
+        ("cluster.secret", &"00".repeat(32)),
+    ];
+    for (key, value) in wrong {
+        assert_eq!(ctl_config(folder, &["set", key, value], &[]).await.0, 1, "{key}");
+    }
+    assert_eq!(ctl_config(folder, &["set", "repin.grace", "1h"], &[("CLUSTER_REPIN_GRACE", "2h")]).await.0, 1);
+    assert_eq!(text(), before);
+
+    let right = [
+        ("cluster.peername", "007", "007", "Restart"),
+        ("cluster.replication_factor_min", "-1", "-1", "Restart"),
+        ("ipfs.embedded.storage_max_bytes", "2TB", "2000000000000", "Restart"),
+        ("api.allowed_hosts", r#"["a", "b"]"#, r#"["a","b"]"#, "Restart"),
+        ("monitor.notify_url", "https://chat.example/hook", "hidden", "Restart"),
+        ("logging.level", "debug", "debug", "No restart"),
+        ("zone", "attic", "attic", "Restart"),
+        ("zone", "attic", "attic", "already"),
+    ];
+    for (key, value, shown, effect) in right {
+        let (code, out) = ctl_config(folder, &["set", key, value], &[]).await;
+        assert!(code == 0 && out.contains(effect), "{key}: {out}");
+        assert_eq!(ctl_config(folder, &["get", key], &[]).await, (0, format!("{shown}\n")));
+    }
+    let saved: Value = serde_json::from_str(&text()).unwrap();
+    assert_eq!(saved["cluster"]["mdns_interval"], "10s");
+    assert_eq!(saved["informer"]["tags"]["tags"], json!({"disk": "ssd", "group": "attic"}));
+}

@@ -14,6 +14,7 @@ mod export;
 mod gateway;
 mod get;
 mod health;
+mod help;
 mod id;
 mod import;
 mod init;
@@ -89,7 +90,10 @@ fn stdout_of(command: &Command) -> Stdout {
 async fn exit_code(global: &Global, stdout: Stdout, result: Outcome) -> u8 {
     match result {
         Ok(()) => 0,
-        Err(failure) => output::report(global.encoding(), stdout, &client::explain(global, failure).await),
+        Err(failure) => {
+            let failure = crate::peer_names::in_failure(global, client::explain(global, failure).await).await;
+            output::report(global.encoding(), stdout, &failure)
+        }
     }
 }
 
@@ -101,6 +105,8 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Daemon(arguments) => daemon::run(&global, arguments).await,
         Command::Init(arguments) => init::run(&global, arguments),
         Command::Config(Config::Show { keys }) => config::show::run(&global, &keys),
+        Command::Config(Config::Get { key }) => config::set::get(&global, &key),
+        Command::Config(Config::Set { key, value }) => config::set::set(&global, &key, &value).await,
         Command::Config(Config::Check) => config::check::run(&global).await,
         Command::Join(arguments) => join::run(&global, arguments),
         Command::Doctor => doctor::run(&global).await,
@@ -210,7 +216,10 @@ async fn dispatch(cli: Cli) -> Outcome {
             Some(Health::Metrics { name }) => {
                 health::metrics::run(&Client::connect(&global).await?, encoding, name).await
             }
-            Some(Health::Alerts) => health::alerts::run(&Client::connect(&global).await?, encoding).await,
+            Some(Health::Alerts { test: true }) => health::alerts::test(&Client::connect(&global).await?).await,
+            Some(Health::Alerts { test: false }) => {
+                health::alerts::run(&Client::connect(&global).await?, encoding).await
+            }
             Some(Health::Graph(graph)) => health::graph::run(&Client::connect(&global).await?, graph).await,
         },
     }

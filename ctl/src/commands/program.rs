@@ -21,6 +21,7 @@ use super::diff::Diff;
 use super::export::Export;
 use super::get::Get;
 use super::health::HealthPage;
+use super::help::{self, FIRST_STEPS, GLOBAL_OPTIONS};
 use super::import::Import;
 use super::init::Init;
 use super::install::Install;
@@ -55,21 +56,9 @@ use crate::named::ContentArg;
 /// What `--version` prints after the name of the program. Scripts read the number, so it stays the second word.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (Pinfold)");
 
-const AFTER_HELP: &str = "\
-Exit codes: 0 success; 1 local or network error; 2 the cluster returned an error; 62 --wait timed out.
-
-First steps:
-  ctl up                        run a local cluster of three peers with a web page
-  ctl add --wait picture.jpg    add a file and wait until it is pinned
-  ctl status <cid>              show the status of a CID on each peer
-  ctl get <cid>                 save the file on this machine";
-
-/// Heading of the options that every command has. Help texts list them after the options of the command itself.
-const GLOBAL_OPTIONS: &str = "Global options";
-
 /// Manages a Pinfold cluster, which keeps content pinned on a set of IPFS nodes.
 #[derive(Debug, Parser)]
-#[command(name = "ctl", version = VERSION, after_help = AFTER_HELP, propagate_version = true)]
+#[command(name = "ctl", version = VERSION, after_help = FIRST_STEPS, propagate_version = true)]
 pub struct Cli {
     #[command(flatten, next_help_heading = GLOBAL_OPTIONS)]
     pub global: Global,
@@ -83,14 +72,19 @@ const FORMAT_FLAG: &str = "format-of-output";
 impl Cli {
     /// The definition of the command line. Every command has `-o FORMAT`, unless it uses `-o` for something else.
     pub fn definition() -> clap::Command {
-        with_format_flag(Cli::command())
+        help::with_examples(with_format_flag(Cli::command()))
     }
 
     /// Parses the arguments. The first one is the name of the program.
     pub fn parse_arguments(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
-        let mut definition = Cli::definition();
+        let mut definition = help::shorten(Cli::definition());
         let arguments = without_switch_values(&definition, arguments);
-        let matches = definition.try_get_matches_from_mut(arguments)?;
+        let matches = match definition.try_get_matches_from_mut(&arguments) {
+            Err(error) if help::asks_for_all(&error, &arguments) => {
+                return Err(Cli::definition().try_get_matches_from(["ctl", "--help"]).err().unwrap_or(error));
+            }
+            parsed => parsed?,
+        };
         let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
         cli.global.format = format_flag(&matches).or(cli.global.format);
         // `doctor` examines only one peer. If both --config and PINFOLD_HOST name one, --config takes precedence.
@@ -339,10 +333,14 @@ mod tests {
     }
 
     #[test]
-    fn help_lists_the_options_of_a_command_before_the_global_ones() {
-        let help = parse(&["ctl", "get", "--help"]).unwrap_err().to_string();
-        let [own, heading, global] = ["--force", GLOBAL_OPTIONS, "--host"].map(|text| help.find(text).unwrap());
-        assert!(own < heading && heading < global, "{help}");
+    fn add_and_pin_update_take_a_number_of_copies() {
+        let Command::Add(add) = parse(&["ctl", "add", "-r", "--replication", "-1", "photos"]).unwrap().command else {
+            panic!()
+        };
+        assert!(add.recursive && add.replication == Some(-1));
+        let both = parse(&["ctl", "add", "--replication", "2", "--rmin", "1", "photos"]).unwrap_err();
+        assert_eq!(both.kind(), clap::error::ErrorKind::ArgumentConflict);
+        assert!(parse(&["ctl", "pin", "update", "bafkqaaa", "bafkqaaa", "--replication", "-1"]).is_ok());
     }
 
     #[test]

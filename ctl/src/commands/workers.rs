@@ -37,7 +37,7 @@ pub enum Action {
         /// Name of the worker, as shown by `ctl workers`
         name: String,
     },
-    /// Begin a new run of `announce` or `scrub` now
+    /// Begin a new run of a worker now, such as `announce`, `scrub` or `content-backups`
     Start {
         /// Name of the worker, as shown by `ctl workers`
         name: String,

@@ -1,6 +1,7 @@
 //! The commands `ctl config …`.
 
 pub mod check;
+pub mod set;
 pub mod show;
 
 use std::path::PathBuf;
@@ -17,6 +18,20 @@ pub enum Config {
     Show {
         /// Show and explain only these keys or sections, such as `repin` or `cluster.peername`
         keys: Vec<String>,
+    },
+    /// Print the value of one setting. Secrets are hidden
+    Get {
+        /// A key, such as `repin.grace`, or `zone`
+        key: String,
+    },
+    /// Change one setting in service.json. Checks the value first, and says whether the peer must be restarted
+    Set {
+        /// A key, such as `repin.grace`, or `zone`
+        key: String,
+        /// The new value. Separate the items of a list by commas, or use JSON. Use - to read a secret from standard
+        /// input
+        #[arg(allow_negative_numbers = true)]
+        value: String,
     },
     /// Check the configuration for errors and for settings without effect. The exit code is 1 if the peer could not
     /// start

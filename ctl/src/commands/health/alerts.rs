@@ -4,7 +4,7 @@ use pinfold_common::alert::METRIC_PREFIX;
 use pinfold_common::ids;
 use pinfold_common::json::AlertJson;
 use pinfold_common::time::Timestamp;
-use pinfold_proto::api::{Alert, AlertsRequest};
+use pinfold_proto::api::{Alert, AlertsRequest, TestWebhookRequest};
 
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
@@ -23,6 +23,12 @@ pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     for alert in &reply.alerts {
         output::print(&line(alert, &members, now, output::style())?)?;
     }
+    Ok(())
+}
+
+pub async fn test(client: &Client) -> Outcome {
+    client.cluster().test_webhook(TestWebhookRequest {}).await?;
+    output::note("The webhook has accepted a test message from this peer.");
     Ok(())
 }
 

@@ -5,6 +5,7 @@ pub mod graph;
 pub mod metrics;
 pub mod ready;
 pub mod summary;
+mod verdict;
 
 use crate::commands::health::graph::HealthGraph;
 
@@ -25,7 +26,11 @@ pub enum Health {
         name: Option<String>,
     },
     /// List alerts about the peers, newest first, including resolved ones
-    Alerts,
+    Alerts {
+        /// Post a test message from the contacted peer to the webhook in `monitor.notify_url`
+        #[arg(long)]
+        test: bool,
+    },
     /// Print the connections between peers and IPFS nodes as a Graphviz graph
     Graph(HealthGraph),
 }

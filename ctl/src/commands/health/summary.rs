@@ -9,6 +9,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_proto::api::{PeerHealth, SummaryReply, SummaryRequest};
 use pinfold_proto::types::{ContentBackups, FailedBackup};
 
+use super::verdict;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
 use crate::output;
@@ -16,7 +17,7 @@ use crate::output;
 pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
     let summary = client.cluster().summary(SummaryRequest {}).await?.into_inner();
     match encoding {
-        Encoding::Text => output::print(&text(&summary)?),
+        Encoding::Text => output::print(&format!("{}\n{}", verdict::text(&summary), text(&summary)?)),
         Encoding::Json => output::print_json(&json(&summary)?),
     }
 }
@@ -132,6 +133,8 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
                 "degraded": peer.degraded,
                 "held_unpins": peer.held_unpins,
                 "public": peer.public,
+                "zone": peer.zone,
+                "witness": peer.witness,
             }))
         })
         .collect::<Outcome<_>>()?;
@@ -139,6 +142,7 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
     let lost_cids: Vec<String> = lost_cids.collect::<Outcome<_>>()?;
     let firing: Vec<AlertJson> = summary.firing.iter().map(AlertJson::try_from).collect::<Result<_, _>>()?;
     Ok(serde_json::json!({
+        "well": verdict::concerns(summary).is_empty(),
         "pins": summary.pins,
         "under_replicated": summary.under_replicated,
         "over_replicated": summary.over_replicated,

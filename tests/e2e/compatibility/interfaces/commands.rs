@@ -14,7 +14,7 @@ const HIDDEN: [&str; 7] = [
     "consensus-svc state import --rmin 1",
     "consensus-svc state import --rmax 1",
 ];
-/// The section that repeats the same options for every command of `ctl`.
+/// The section in which older releases repeat the same options for every command of `ctl`.
 const GLOBAL_OPTIONS: &str = "Global options";
 /// Maximum indentation of the first line of an option. Its further lines are indented more.
 const OPTION_INDENT: usize = 6;
@@ -30,6 +30,13 @@ struct Entry<'a> {
 
 pub async fn describe(release: &Release) -> Facts {
     let help = async |command: &str| {
+        // `ctl --help` is only an overview. Releases without `help all` have the details there.
+        if command == "ctl" {
+            let output = release.output("ctl", &["help", "all"], "").await;
+            if output.status.success() {
+                return Some(String::from_utf8(output.stdout).unwrap());
+            }
+        }
         let words: Vec<&str> = command.split(' ').chain(["--help"]).collect();
         let output = release.output(words[0], &words[1..], "").await;
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
