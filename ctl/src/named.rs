@@ -18,6 +18,8 @@ use crate::output;
 /// Maximum number of the parts of a path that are tried as the name of a pin.
 const MAX_NAME_PARTS: usize = 8;
 const MAX_LISTED_PINS: usize = 10;
+/// Usual CIDs are longer than this, and usual names are shorter.
+const MIN_CID_LENGTH: usize = 40;
 
 /// Text that is no CID.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +40,11 @@ pub enum PinArg {
 pub enum ContentArg {
     Path(ContentPath),
     Name(Unresolved),
+}
+
+fn resembles_cid(text: &str) -> bool {
+    let first = text.split('/').next().unwrap_or_default();
+    first.len() >= MIN_CID_LENGTH || first.starts_with("Qm") || first.starts_with("baf")
 }
 
 /// An address of content is never a name.
@@ -138,18 +145,19 @@ impl Unresolved {
     }
 
     fn not_found(&self) -> Failure {
-        let lists = "`ctl name ls` and `ctl pin ls` list them";
         self.failure(format!(
-            "no published name and none of your pins has this name ({lists}), and it is no CID: {}",
-            self.why_no_cid
+            "no published name and none of your pins has this name (`ctl name ls` and `ctl pin ls` list them), and {}",
+            self.no_cid()
         ))
     }
 
     fn not_owned(&self) -> Failure {
-        self.failure(format!(
-            "none of your pins has this name (`ctl pin ls` lists them), and it is no CID: {}",
-            self.why_no_cid
-        ))
+        self.failure(format!("none of your pins has this name (`ctl pin ls` lists them), and {}", self.no_cid()))
+    }
+
+    /// The reason helps only with text that was meant as a CID.
+    fn no_cid(&self) -> String {
+        if resembles_cid(&self.text) { format!("it is no CID: {}", self.why_no_cid) } else { "it is no CID".to_owned() }
     }
 }
 

@@ -4,6 +4,7 @@
 //! Names and error messages may come from other users and peers, and contain control characters that hide or forge
 //! output. On a terminal, `ctl` therefore shows these characters as escapes such as `\u{1b}`, or `\u001b` in JSON.
 
+mod failure;
 mod lists;
 mod style;
 mod table;
@@ -142,12 +143,16 @@ fn peer_text(peer: &IdJson, record: &api::PeerId, style: Style) -> String {
         Some(departure) => format!("  > Draining: {}\n", departure::text(departure)),
     };
     if !peer.error.is_empty() {
-        return format!("{} | ERROR: {}\n{departure}", peer.id, peer.error);
+        let name = if record.peername.is_empty() { String::new() } else { format!("  > Name: {}\n", record.peername) };
+        return format!("{} | ERROR: {}\n{name}{departure}", peer.id, peer.error);
     }
     let others = peer.cluster_peers.as_ref().map_or(0, |peers| peers.len().saturating_sub(1));
     let mut text = format!("{} | {} | Sees {others} other peers\n", peer.id, peer.peername);
     if !record.role.is_empty() {
         let _ = writeln!(text, "  > Role: {}", record.role);
+    }
+    if !record.zone.is_empty() {
+        let _ = writeln!(text, "  > Zone: {}", one_line(&record.zone));
     }
     if record.disk.is_some() || record.witness {
         let _ = writeln!(text, "  > Disk: {}", disk_text(record.disk, record.witness));
@@ -277,12 +282,12 @@ pub fn pin_text(pin: &Pin) -> String {
     text
 }
 
-/// Prints a failure to stdout or stderr, like `ipfs-cluster-ctl`, and returns the exit code.
+/// Prints a failure, and returns the exit code.
 ///
-/// Errors go to standard error. Only those of the API stay on standard output if programs expect them there: in JSON, and
-/// under the names of IPFS Cluster's programs.
+/// Errors go to standard error. Those of the API have the form of `ipfs-cluster-ctl`, on standard output, only where
+/// programs expect that: in JSON, and under the names of IPFS Cluster's programs.
 pub fn report(encoding: Encoding, stdout: Stdout, failure: &Failure) -> u8 {
-    let print_api_error = |code: u16, message: &str| {
+    let print_api_error = |code: u16, message: &str, sentences: String| {
         let text = format!("An error occurred:\n  Code: {code}\n  Message: {message}");
         let json = ErrorJson { code, message: message.to_owned() };
         // Ignore errors while printing, because the command has already failed.
@@ -290,7 +295,8 @@ pub fn report(encoding: Encoding, stdout: Stdout, failure: &Failure) -> u8 {
             (Encoding::Text, Stdout::Results) if is_original() => {
                 let _ = print(&format!("{text}\n"));
             }
-            (Encoding::Text, Stdout::Results | Stdout::Content) => note(text),
+            (Encoding::Text, Stdout::Content) if is_original() => note(text),
+            (Encoding::Text, Stdout::Results | Stdout::Content) => note(sentences),
             (Encoding::Json, Stdout::Results) => {
                 let _ = print_json(&json);
             }
@@ -303,11 +309,11 @@ pub fn report(encoding: Encoding, stdout: Stdout, failure: &Failure) -> u8 {
             1
         }
         Failure::Network(message) => {
-            print_api_error(0, message);
+            print_api_error(0, message, failure::unreachable(message));
             1
         }
         Failure::Api(error) | Failure::Broken(error) => {
-            print_api_error(error.code.http(), &error.message);
+            print_api_error(error.code.http(), &error.message, failure::refused(error));
             2
         }
         Failure::WaitTimedOut => {

@@ -4,6 +4,7 @@ use pinfold_common::ids::{parse_peer_id, peer_from_bytes, shorten};
 use pinfold_common::{Error, PeerId};
 use pinfold_proto::api::MembersRequest;
 
+use crate::cli::{Encoding, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, Style};
 
@@ -50,6 +51,27 @@ impl PeerArg {
             None => Ok(Vec::new()),
         }
     }
+}
+
+/// Replaces the IDs of members in an error for people with their names.
+pub async fn in_failure(global: &Global, failure: Failure) -> Failure {
+    let Failure::Api(mut error) = failure else { return failure };
+    let is_for_people = global.encoding() == Encoding::Text && !output::is_original();
+    // A second connection would ask for the password again.
+    let asks_for_password = global.basic_auth.as_deref().is_some_and(|pair| !pair.contains(':'));
+    let has_id = error.message.split(|letter: char| !letter.is_alphanumeric()).any(|word| parse_peer_id(word).is_ok());
+    if is_for_people
+        && has_id
+        && !asks_for_password
+        && let Ok(client) = Client::connect(global).await
+    {
+        let members = Members::for_messages(&client).await;
+        for (id, _) in &members.0 {
+            // In an address or a command, the ID must stay.
+            error.message = error.message.replace(&format!(" {id}: "), &format!(" {}: ", members.label(id)));
+        }
+    }
+    Failure::Api(error)
 }
 
 /// The members of the cluster with their names.

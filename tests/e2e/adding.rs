@@ -231,7 +231,7 @@ async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &data).unwrap();
     let (code, printed, errors) = finish(add(&peer.cluster, &["-Q", file.path().to_str().unwrap()]), b"").await;
-    assert!(code == 2 && errors.contains("Code: 507") && errors.contains(FULL), "{code} {printed:?} {errors}");
+    assert!(code == 2 && errors.contains("`ctl usage`") && errors.contains(FULL), "{code} {printed:?} {errors}");
     assert_eq!(printed, "");
     peer.assert_no_pins().await;
     drop(peer);

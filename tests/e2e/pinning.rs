@@ -206,9 +206,12 @@ async fn ctl_commands_of_the_readme_work() {
     let (code, text, errors) = ctl(&["pin", "rm", "--wait", &cid]).await;
     assert!(code == 0 && text.matches(": UNPINNED").count() == 3, "{text} {errors}");
     let (code, _, text) = ctl(&["pin", "rm", &cid]).await;
-    assert!(code == 2 && text.contains("Code: 404") && text.contains("pin is not part of the pinset"), "{text}");
+    assert!(
+        code == 2 && text.contains("`ctl pin ls` lists") && text.contains("pin is not part of the pinset"),
+        "{text}"
+    );
     let (code, _, text) = ctl_at("/ip4/127.0.0.1/tcp/1", &["id"]).await;
-    assert!(code == 1 && text.contains("Code: 0"), "{text}");
+    assert!(code == 1 && text.contains("Error: cannot connect to"), "{text}");
     let (code, _, errors) = ctl(&["add", "/nonexistent"]).await;
     assert!(code == 1 && errors.contains("/nonexistent"), "{errors}");
     let (code, _, errors) = ctl(&["add", folder.path().to_str().unwrap()]).await;

@@ -1,4 +1,4 @@
-//! The blocks and pins of the embedded IPFS node on disk. `docs/background/block-store.md` explains the design.
+//! The blocks and pins of the embedded IPFS node on disk. `docs/background/design.md` explains the design.
 //!
 //! Small blocks, the links between all blocks, and the pins are in one SQLite database. Large blocks are files. A block
 //! is kept while a pin or a temporary pin leads to it. Every block is hashed when it is read. This crate does not use

@@ -39,7 +39,10 @@ pub fn parse_cid(text: &str) -> Result<Cid> {
     } else {
         multibase::decode(fold_case(text)).map(|(_, bytes)| bytes)
     };
-    let bytes = decoded.map_err(|error| bad(&error))?;
+    let bytes = decoded.map_err(|error| match error {
+        multibase::Error::UnknownBase(_) => bad(&"this is no CID; most CIDs begin with baf or Qm"),
+        error @ multibase::Error::InvalidBaseString => bad(&error),
+    })?;
     let cid = Cid::try_from(bytes.as_slice()).map_err(|error| bad(&error))?;
     if cid.encoded_len() != bytes.len() {
         return Err(bad(&"trailing bytes"));

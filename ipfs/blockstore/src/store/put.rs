@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ipfs_unixfs::Verified;
+use pinfold_base::size::size_text;
 use pinfold_sqlite::lists::pieces;
 use serde_json::json;
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection};
@@ -306,8 +307,9 @@ fn refuse_excess(shared: &Shared, batch: &mut Vec<Group>, stored: &HashMap<Key, 
             batch.push(group);
         } else {
             group.end(Err(StoreError::DiskFull(format!(
-                "embedded node: cannot store a block: the storage limit is reached ({used} of {} bytes are used)",
-                usage.max_bytes
+                "embedded node: cannot store a block: the storage limit is reached ({} of {} are used)",
+                size_text(used),
+                size_text(usage.max_bytes)
             ))));
         }
     }
