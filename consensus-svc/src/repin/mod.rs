@@ -7,7 +7,7 @@
 //!
 //! Each loop compares the replicated state with the desired one, so a new leader continues where the last one stopped.
 //! Every command contains the expected revision of the pin, so two leaders cannot move the same pin twice. See
-//! docs/reference/replication.md.
+//! docs/reference/cluster.md.
 
 mod balancing;
 pub mod control;

@@ -1,6 +1,6 @@
 //! Everything that the embedded IPFS node has to do with the world outside. Over HTTP: delegated routers, providers,
 //! gateways and the records of IPNS names. Over libp2p: bitswap and the DHT, which [`Network`] runs.
-//! `docs/background/ipfs-network.md` explains the design.
+//! `docs/background/design.md` explains the design.
 
 pub mod announce;
 pub mod bitswap;

@@ -3,7 +3,7 @@
 //!
 //! `status` is what users see, and `pending` is the operation that remains to be done on the IPFS node. `next_try_ms`
 //! is set only while the pending operation is scheduled. Pins that were given up are not scheduled, and neither are
-//! unpin operations that wait for approval. See `docs/reference/pin-life-cycle.md`.
+//! unpin operations that wait for approval. See `docs/reference/pins.md`.
 
 use std::time::Duration;
 
