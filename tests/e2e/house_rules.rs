@@ -144,7 +144,7 @@ fn modules_of_the_gateway_depend_downwards() {
     const SHARED: [&str; 4] = ["api::multipart", "api::pin_options", "api::pipeline", "api::revocation"];
     let all = [&SHARED[..], &["auth", "cluster", "config", "operations"]].concat();
     let web = [&all[..], &["api::web"]].concat();
-    let allowed: [(&str, &[&str]); 14] = [
+    let allowed: [(&str, &[&str]); 15] = [
         ("api/web", &web),
         ("api/rest", &all),
         ("api/pinning", &all),
