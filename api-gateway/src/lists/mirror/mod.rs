@@ -37,6 +37,8 @@ const FOLDER_BLOCK: &str = "first block of something large";
 const PART_BLOCK: &str = "first block of a large part";
 /// The name of the pins that keep the parts.
 const PART: &str = "part of a large folder";
+/// The key of the metadata in which such a pin has its position in the order of the mirror.
+const RANK: &str = "rank";
 
 /// Records the result in the name, also after a failure.
 pub async fn update(operations: &Operations, name: &Name, run: &Run) -> Result<Progress> {
@@ -154,7 +156,10 @@ impl Mirror<'_> {
         while let Some(pin) = pins.try_next().await? {
             if pin.owners.contains(&holder) {
                 let is_direct = PinMode::of_depth(pin.max_depth) == PinMode::Direct;
+                let metadata = pin.options.iter().flat_map(|options| &options.metadata);
+                let rank = metadata.filter(|entry| entry.key == RANK).find_map(|entry| entry.value.parse().ok());
                 held.push(Held {
+                    rank,
                     id: order.id(&pin.cid),
                     size_bytes: known_size(&pin),
                     is_complete: pin.stored,
@@ -227,7 +232,12 @@ impl Mirror<'_> {
             {
                 let candidate = &parts.candidates[listed];
                 let mode = if candidate.is_direct { PinMode::Direct } else { PinMode::Recursive };
-                batch.push(self.request(cid, mode, if candidate.is_part { PART } else { "" }));
+                let mut request = self.request(cid, mode, "");
+                if candidate.is_part {
+                    PART.clone_into(&mut request.options.name);
+                    request.options.metadata.insert(RANK.to_owned(), candidate.rank.to_string());
+                }
+                batch.push(request);
             }
             if batch.len() == PINS_AT_ONCE {
                 self.pin_all(std::mem::take(&mut batch)).await?;

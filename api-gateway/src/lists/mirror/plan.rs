@@ -3,6 +3,8 @@
 //! A mirror with room for the whole list gives up nothing before it has everything that is new. Another mirror has to
 //! make room, and does so in steps, so that a source that fails costs it little.
 
+use std::collections::HashSet;
+
 use super::loss::{Amount, History};
 
 /// To make room, a mirror lets its complete pins fall short of its budget by at most this share.
@@ -32,6 +34,8 @@ pub struct Held {
     pub is_folder_block: bool,
     /// It was pinned as a part of a split folder, or as the first block of such a part.
     pub is_part: bool,
+    /// The rank that a part had when it was pinned. Its next version has the same.
+    pub rank: Option<u64>,
 }
 
 pub struct Situation<'a> {
@@ -98,7 +102,7 @@ struct Stock {
     missing: Vec<PinSize>,
     /// Complete pins that are on the list, but no longer chosen.
     displaced: Vec<PinSize>,
-    /// Complete pins that have left the list.
+    /// Complete pins that have left the list. The last one is the least loss.
     dropped: Vec<PinSize>,
     /// The blocks of folders that have left the list.
     old_folders: Vec<u64>,
@@ -114,6 +118,10 @@ fn amount<'a>(mut total: Amount, pins: impl IntoIterator<Item = &'a PinSize>) ->
     total
 }
 
+fn find(held: &[Held], id: u64) -> Option<&Held> {
+    held.binary_search_by_key(&id, |held| held.id).ok().map(|at| &held[at])
+}
+
 impl Stock {
     fn of(situation: &Situation) -> Stock {
         let Situation { candidates, folders, .. } = situation;
@@ -124,6 +132,7 @@ impl Stock {
             is_missing[*at] = !candidates[*at].is_covered;
         }
 
+        let mut complete_ranks = HashSet::new();
         for held in situation.held {
             let listed = candidates.binary_search_by_key(&held.id, |candidate| candidate.id).ok();
             let is_folder = folders.binary_search(&held.id).is_ok();
@@ -135,6 +144,7 @@ impl Stock {
                     stock.wanted.add(size_bytes);
                     stock.remaining_lines += u64::from(!candidates[at].is_part);
                     stock.is_fetching |= !held.is_complete;
+                    complete_ranks.extend(held.rank.filter(|_| held.is_complete));
                 }
                 None if held.is_direct && (is_folder || listed.is_some()) => continue,
                 None if held.is_folder_block => {
@@ -159,6 +169,11 @@ impl Stock {
             }
         }
 
+        // If the source fails while a folder is being replaced, each part should be there in one of its versions.
+        stock.dropped.sort_by_cached_key(|(id, _)| {
+            let rank = find(situation.held, *id).and_then(|held| held.rank);
+            (rank.is_some_and(|rank| complete_ranks.contains(&rank)), rank)
+        });
         for candidate in chosen.into_iter().filter(|at| is_missing[*at]).map(|at| &candidates[at]) {
             stock.missing.push((candidate.id, candidate.size_bytes));
             stock.remaining_lines += u64::from(!candidate.is_part);
@@ -169,7 +184,7 @@ impl Stock {
     /// The number of lines of earlier lists that the mirror still has. A split folder counts once, by its first block.
     /// Otherwise, a new version of one folder would look like the removal of many pins.
     fn dropped_lines(&self, held: &[Held]) -> u64 {
-        let is_line = |id: &u64| held.binary_search_by_key(id, |held| held.id).is_ok_and(|at| !held[at].is_part);
+        let is_line = |id: &u64| find(held, *id).is_some_and(|held| !held.is_part);
         self.dropped.iter().map(|(id, _)| id).chain(&self.old_folders).filter(|id| is_line(id)).count() as u64
     }
 }

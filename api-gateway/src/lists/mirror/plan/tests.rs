@@ -5,6 +5,9 @@ use pinfold_common::shared_list::hash;
 
 use super::*;
 
+/// The number of parts of a split folder. The next version of a part has an ID that is higher by this much.
+const PARTS: u64 = 200;
+
 /// A mirror whose pins are numbers.
 #[derive(Default)]
 struct World {
@@ -29,10 +32,15 @@ impl World {
         world
     }
 
+    fn rank(&self, id: u64) -> u64 {
+        let path = if self.is_split { id % PARTS } else { id };
+        hash(&[&[self.mirror], &path.to_be_bytes()])
+    }
+
     /// One round. Its new pins stay incomplete.
     fn round(&mut self, list: &[PinSize]) -> Plan {
         let candidate = |(id, size_bytes): &PinSize| {
-            let rank = hash(&[&[self.mirror], &id.to_be_bytes()]);
+            let rank = self.rank(*id);
             Candidate {
                 id: *id,
                 rank,
@@ -57,6 +65,7 @@ impl World {
         self.held.retain(|id, _| plan.unpin.binary_search(id).is_err());
         for (id, size_bytes) in list.iter().filter(|(id, _)| plan.pin.binary_search(id).is_ok()) {
             let size_bytes = Some(*size_bytes);
+            let rank = self.is_split.then(|| self.rank(*id));
             self.held.insert(
                 *id,
                 Held {
@@ -66,6 +75,7 @@ impl World {
                     is_direct: false,
                     is_folder_block: false,
                     is_part: self.is_split,
+                    rank,
                 },
             );
         }
@@ -199,4 +209,19 @@ fn new_versions_of_all_parts_of_a_folder_need_no_approval_unless_it_shrinks_much
     assert_eq!(world.settle(&list(200..400, 10)).held_removals, 0);
     assert!(world.ids().len() == 80 && world.ids()[0] >= 200);
     assert_eq!(world.settle(&list(400..410, 10)).held_removals, 80);
+}
+
+#[test]
+fn the_first_parts_of_a_mirror_are_always_there_in_one_version() {
+    let mut world = World { budget_bytes: 800, is_split: true, ..World::default() };
+    world.settle(&list(0..PARTS, 10));
+    let mut first = world.ids();
+    first.sort_by_key(|id| world.rank(*id));
+    first.truncate(70);
+    while world.ids()[0] < PARTS {
+        world.round(&list(PARTS..2 * PARTS, 10));
+        let has = |id: u64| world.held.get(&id).is_some_and(|held| held.is_complete);
+        assert!(first.iter().all(|id| has(*id) || has(id + PARTS)));
+        world.held.values_mut().for_each(|held| held.is_complete = true);
+    }
 }
