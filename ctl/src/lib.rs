@@ -6,6 +6,7 @@ pub mod cli;
 pub mod client;
 pub mod commands;
 pub mod content;
+mod data_folder;
 pub mod local;
 mod named;
 pub mod output;

@@ -23,10 +23,11 @@ use crate::local::cluster::addresses;
 use crate::local::network::{self, Exposure, Network};
 use crate::local::peer::describe_addresses;
 use crate::local::ports::Ports;
-use crate::output;
+use crate::{data_folder, output};
 
 /// Maximum length of an invitation on standard input.
 const MAX_INVITATION_BYTES: u64 = 64 * 1024;
+const MIN_CAPACITY_BYTES: u64 = 1_000_000;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Init {
@@ -68,7 +69,8 @@ pub struct Machine {
     /// Room or site of this machine. The copies of a pin are spread over the zones
     #[arg(long, value_name = "NAME")]
     pub zone: Option<String>,
-    /// Folder in which the embedded node stores content, such as one on a data disk [default: in the peer's folder]
+    /// Folder in which the embedded node stores content, such as one on a data disk. If it has other files, its
+    /// subfolder `pinfold` is used [default: in the peer's folder]
     #[arg(long, value_name = "FOLDER")]
     pub data: Option<PathBuf>,
     /// Most content that the embedded node stores, such as 2TB [default: 90 % of the space that other files leave]
@@ -271,12 +273,15 @@ fn storage(machine: &Machine, file: &File) -> Outcome<Overrides> {
     let mut keys = Overrides::new();
     if let Some(capacity) = &machine.capacity {
         let bytes = parse_size(capacity).map_err(|error| Failure::local("reading --capacity", error))?;
+        if (1..MIN_CAPACITY_BYTES).contains(&bytes) {
+            return Err(Failure::local("reading --capacity", "must be at least 1MB; add a unit, as in 2TB"));
+        }
         keys.push(("ipfs.embedded.storage_max_bytes", json!(bytes)));
     }
     if let Some(data) = &machine.data {
-        // In service.json, a relative path would mean a folder in that of the peer.
-        let data = std::path::absolute(data).map_err(|error| Failure::local("reading --data", error))?;
+        let data = data_folder::choose(data).map_err(|error| Failure::local("reading --data", error))?;
         let text = data.to_str().ok_or_else(|| Failure::local("reading --data", "the path must be UTF-8"))?;
+        output::note(format_args!("content is stored in {text}"));
         keys.push(("ipfs.embedded.folder", json!(text)));
     }
     Ok(keys)

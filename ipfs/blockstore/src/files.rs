@@ -77,6 +77,11 @@ pub struct LargeBlock {
     pub staged: Option<StagedFile>,
 }
 
+/// Staged blocks have numbers. Scratch files have a name only on file systems without unnamed files.
+fn is_temporary_name(name: &str) -> bool {
+    name.parse::<u64>().is_ok() || name.starts_with(".tmp")
+}
+
 impl BlockFiles {
     /// Creates the folders, and deletes unfinished files.
     pub fn open(folder: &Path) -> io::Result<BlockFiles> {
@@ -85,7 +90,11 @@ impl BlockFiles {
         fs::create_dir_all(&blocks)?;
         fs::create_dir_all(&incoming)?;
         for entry in fs::read_dir(&incoming)? {
-            fs::remove_file(entry?.path())?;
+            let entry = entry?;
+            // If the folder of the store was chosen badly, other files belong to somebody else.
+            if entry.file_name().to_str().is_some_and(is_temporary_name) && entry.file_type()?.is_file() {
+                fs::remove_file(entry.path())?;
+            }
         }
         sync_folder(folder)?;
         Ok(BlockFiles { blocks, incoming, next: AtomicU64::new(0), verified: VerifiedFiles::default() })
@@ -270,4 +279,21 @@ pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> io::Resul
         }
         Ok(results)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_deletes_only_the_unfinished_files_of_the_store() {
+        let folder = tempfile::tempdir().unwrap();
+        let incoming = folder.path().join(INCOMING);
+        fs::create_dir_all(incoming.join("scans")).unwrap();
+        for name in ["7", "letter.pdf"] {
+            fs::write(incoming.join(name), "data").unwrap();
+        }
+        BlockFiles::open(folder.path()).unwrap();
+        assert_eq!(["7", "letter.pdf", "scans"].map(|name| incoming.join(name).exists()), [false, true, true]);
+    }
 }
