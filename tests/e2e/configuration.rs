@@ -192,6 +192,8 @@ async fn a_setting_is_checked_before_it_is_kept() {
     let wrong = [
         ("repin.grase", "1h"),
         ("repin.grace", "soon"),
+        ("logging.level", "bogus"),
+        ("ipfs.embedded.folder", folder.to_str().unwrap()),
         ("consensus.raft.max_voters", "4"),
         ("monitor.notify_url", "chat.example"),
         ("cluster.secret", &"00".repeat(32)),
@@ -208,6 +210,8 @@ async fn a_setting_is_checked_before_it_is_kept() {
         ("ipfs.embedded.storage_max_bytes", "2TB", "2000000000000", "Restart"),
         ("api.allowed_hosts", r#"["a", "b"]"#, r#"["a","b"]"#, "Restart"),
         ("monitor.notify_url", "https://chat.example/hook", "hidden", "Restart"),
+        ("replication", "2", "2", "Restart"),
+        ("monitor.monbasic.check_interval", "5s", "5s", "Restart"),
         ("logging.level", "debug", "debug", "No restart"),
         ("zone", "attic", "attic", "Restart"),
         ("zone", "attic", "attic", "already"),

@@ -44,7 +44,7 @@ pub use repeated::Repeated;
 pub use secrets::{displayed_value, without_secrets};
 pub use shared::{is_for_all_peers, shared_setting};
 pub use values::from_text;
-pub use write::{Overrides, replace, update, write_new};
+pub use write::{Overrides, update, write_new};
 
 /// Keys whose new values take effect without a restart (see `service`).
 const RELOADED: [&str; 3] = ["logging.level", "logging.max_file_bytes", "logging.keep"];

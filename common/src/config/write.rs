@@ -47,7 +47,7 @@ fn write(folder: &Path, mut tree: Value, overrides: Overrides) -> Result<()> {
 }
 
 /// Replaces the whole file. It keeps its owner, so that the peer can still read it after root has changed it.
-pub fn replace(folder: &Path, content: &[u8]) -> Result<()> {
+fn replace(folder: &Path, content: &[u8]) -> Result<()> {
     let path = folder.join(FILE_NAME);
     // The file may be a link into another folder.
     let path = path.canonicalize().unwrap_or(path);

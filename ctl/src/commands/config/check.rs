@@ -24,7 +24,7 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(60);
 pub async fn run(global: &Global) -> Outcome {
     let args = args(global);
     let folder = folder(global)?;
-    let Findings { mut problems, warnings } = findings(&Programs::find(), &folder)
+    let Findings { mut problems, warnings } = findings(&Programs::find(), &folder, &[])
         .await
         .map_err(|error| Failure::local("checking the configuration", error))?;
     let file = File::load_valid_part(&args).ok().map(|(file, _)| file);
@@ -61,7 +61,16 @@ pub async fn run(global: &Global) -> Outcome {
 
 /// Returns all problems in the configuration that would prevent a service of the peer from starting.
 pub async fn problems(programs: &Programs, folder: &std::path::Path) -> Result<Vec<String>, LocalError> {
-    Ok(findings(programs, folder).await?.problems)
+    problems_with(programs, folder, &[]).await
+}
+
+/// Like [`problems`], with further environment variables.
+pub async fn problems_with(
+    programs: &Programs,
+    folder: &std::path::Path,
+    variables: &[(String, String)],
+) -> Result<Vec<String>, LocalError> {
+    Ok(findings(programs, folder, variables).await?.problems)
 }
 
 struct Findings {
@@ -70,12 +79,17 @@ struct Findings {
     warnings: BTreeSet<String>,
 }
 
-async fn findings(programs: &Programs, folder: &std::path::Path) -> Result<Findings, LocalError> {
+async fn findings(
+    programs: &Programs,
+    folder: &std::path::Path,
+    variables: &[(String, String)],
+) -> Result<Findings, LocalError> {
     let mut problems = Vec::new();
     let mut warnings = BTreeSet::new();
     for service in SERVICES {
         let mut command = Command::new(programs.path(service.name())?);
         command.arg("--config").arg(folder).arg("--check-config").stdin(Stdio::null()).kill_on_drop(true);
+        command.envs(variables.iter().cloned());
         let ended = tokio::time::timeout(CHECK_DEADLINE, command.output()).await;
         let output = ended
             .map_err(|_| LocalError::new(format!("{service} --check-config: no result within {CHECK_DEADLINE:?}")))?

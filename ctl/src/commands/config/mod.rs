@@ -11,6 +11,9 @@ use pinfold_common::config::{Args, FILE_NAME};
 use crate::cli::{DEFAULT_HOST, Global};
 use crate::client::{Failure, Outcome};
 
+/// The first peer that `ctl up` creates in the current folder.
+pub const PEER_OF_UP: &str = ".pinfold/peer0";
+
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Config {
     /// Show all settings with their values, and where each value comes from: service.json, an environment variable, or
@@ -21,12 +24,12 @@ pub enum Config {
     },
     /// Print the value of one setting. Secrets are hidden
     Get {
-        /// A key, such as `repin.grace`, or `zone`
+        /// A key, such as `repin.grace`; `zone`; or `replication`, the default number of copies
         key: String,
     },
     /// Change one setting in service.json. Checks the value first, and says whether the peer must be restarted
     Set {
-        /// A key, such as `repin.grace`, or `zone`
+        /// A key, such as `repin.grace`; `zone`; or `replication`, the default number of copies
         key: String,
         /// The new value. Separate the items of a list by commas, or use JSON. Use - to read a secret from standard
         /// input

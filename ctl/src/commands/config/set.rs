@@ -3,27 +3,35 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use pinfold_common::config::keys::{Key, Kind, Use};
-use pinfold_common::config::{self, FILE_NAME, File, Origin, closest_name, displayed_value, from_text};
+use pinfold_common::config::keys::{Key, Kind, SECTION_ALIASES, Use, environment_name};
+use pinfold_common::config::{self, FILE_NAME, File, Origin, Overrides, closest_name, displayed_value, from_text};
 use pinfold_common::{Error, zone};
 use serde_json::{Value, json};
 
-use super::{args, check, folder};
+use super::{PEER_OF_UP, args, check, folder};
 use crate::cli::{Encoding, Global};
 use crate::client::{Failure, Outcome};
 use crate::local::Programs;
-use crate::output;
+use crate::{data_folder, output};
 
 /// Stands for the tag that holds the zone of the peer.
 const ZONE: &str = "zone";
+/// Stands for both [`FACTORS`], which often cannot be changed one after the other.
+const REPLICATION: &str = "replication";
+const FACTORS: [&str; 2] = ["cluster.replication_factor_min", "cluster.replication_factor_max"];
+const DATA_FOLDER: &str = "ipfs.embedded.folder";
 /// Maximum length of a value on standard input.
 const MAX_VALUE_BYTES: u64 = 64 * 1024;
 
 pub fn get(global: &Global, name: &str) -> Outcome {
     let failed = |error: Error| Failure::local(format!("reading {name}"), error);
-    let (file, problems) = File::load_valid_part(&args(global)).map_err(failed)?;
+    let (file, problems) = load(global).map_err(failed)?;
     let value = if name == ZONE {
         json!(zone::configured(&file).map_err(failed)?.unwrap_or_default())
+    } else if name == REPLICATION {
+        let [min, max] = FACTORS.map(|key| file.int(key).map_err(failed));
+        let (min, max) = (min?, max?);
+        if min == max { json!(min) } else { json!(format!("{min} to {max}")) }
     } else {
         let key = key_named(name).map_err(failed)?;
         if let Some(problem) = problems.into_iter().find(|problem| problem.message.contains(key.path)) {
@@ -41,45 +49,88 @@ pub fn get(global: &Global, name: &str) -> Outcome {
 pub async fn set(global: &Global, name: &str, text: &str) -> Outcome {
     let failed = |error: Error| Failure::local(format!("setting {name}"), error);
     let folder = folder(global)?;
-    let (file, _) = File::load_valid_part(&args(global)).map_err(failed)?;
     let text = if text == "-" { read_value().map_err(failed)? } else { text.to_owned() };
-    let (key, value) = if name == ZONE {
-        let (path, tags) = zone::setting(&file, &text).map_err(failed)?;
-        (key_named(path).map_err(failed)?, tags)
-    } else {
-        let key = key_named(name).map_err(failed)?;
-        (key, parse(key, &text).map_err(failed)?)
-    };
-    check_changeable(&file, key).map_err(failed)?;
+    // `load` explains a missing folder.
+    let _lock = folder.exists().then(|| lock(&folder)).transpose().map_err(failed)?;
+    let (file, _) = load(global).map_err(failed)?;
+    let changes = changes(&file, name, &text).map_err(failed)?;
+    if !changes.is_empty() {
+        check_with_services(&folder, &changes).await.map_err(failed)?;
+        config::update(&folder, changes.clone()).map_err(failed)?;
+    }
 
-    let is_changed = file.origin(key.path) != Origin::File || file.value(key.path).map_err(failed)? != value;
-    if is_changed {
-        write_checked(&folder, key, value).await.map_err(failed)?;
-    }
-    let needs_restart = is_changed && !config::is_reloaded(key.path);
+    let keys: Vec<&str> = changes.iter().map(|(key, _)| *key).collect();
+    let needs_restart = keys.iter().any(|key| !config::is_reloaded(key));
     if global.encoding() == Encoding::Json {
-        return output::print_json(&json!({"key": key.path, "changed": is_changed, "restart": needs_restart}));
+        return output::print_json(&json!({"changed": keys, "restart": needs_restart}));
     }
-    let effect = match (is_changed, needs_restart) {
-        (false, _) => "has this value already.",
-        (true, true) => "is saved. Restart the peer to apply it.",
-        (true, false) => "is saved. No restart is needed: send SIGHUP to the peer to apply it.",
+    let effect = match (keys.is_empty(), needs_restart) {
+        (true, _) => "has this value already.",
+        (false, true) => "is saved. Restart the peer to apply it.",
+        (false, false) => "is saved. No restart is needed: send SIGHUP to the peer to apply it.",
     };
     output::print(&format!("{name} {effect}\n"))?;
-    if is_changed && config::is_for_all_peers(key.path) {
+    if keys.iter().any(|key| config::is_for_all_peers(key)) {
         output::note("Set the same value on every peer.");
     }
-    if is_changed && key.path == "ipfs.embedded.folder" {
+    if keys.contains(&DATA_FOLDER) {
         output::note("This moves no content. Stop the peer, and move the old folder there before you start it.");
     }
     Ok(())
 }
 
+fn load(global: &Global) -> Result<(File, Vec<Error>), Error> {
+    let args = args(global);
+    if global.config.is_none() && !args.folder()?.join(FILE_NAME).exists() && Path::new(PEER_OF_UP).exists() {
+        return Err(Error::invalid(format!(
+            "`ctl up` writes the settings of its peers at each start. Change them with `CLUSTER_…` variables, and \
+             read them with `ctl --config {PEER_OF_UP} config get`"
+        )));
+    }
+    File::load_valid_part(&args)
+}
+
+/// Keeps another `ctl config set` from overwriting this change.
+fn lock(folder: &Path) -> Result<std::fs::File, Error> {
+    let lock = std::fs::File::open(folder).map_err(|error| Error::invalid(format!("{}: {error}", folder.display())))?;
+    match lock.try_lock() {
+        Err(std::fs::TryLockError::WouldBlock) => Err(Error::unavailable("another command is changing it; try again")),
+        // Some network file systems cannot lock a folder.
+        Ok(()) | Err(std::fs::TryLockError::Error(_)) => Ok(lock),
+    }
+}
+
+/// The keys that get a new value.
+fn changes(file: &File, name: &str, text: &str) -> Result<Overrides, Error> {
+    let setting = |name: &str| key_named(name).and_then(|key| Ok((key.path, parse(key, text)?)));
+    let settings = match name {
+        ZONE => vec![zone::setting(file, text)?],
+        REPLICATION => FACTORS.into_iter().map(setting).collect::<Result<_, _>>()?,
+        _ => vec![setting(name)?],
+    };
+    let mut changes = Overrides::new();
+    for (key, value) in settings {
+        check_changeable(file, key)?;
+        if file.origin(key) == Origin::File && file.value(key)? == value {
+            continue;
+        }
+        if key == DATA_FOLDER {
+            data_folder::check(&file.folder().join(text))?;
+        }
+        changes.push((key, value));
+    }
+    Ok(changes)
+}
+
 /// Returns the key with this name. For an old name, returns the current key.
 fn key_named(name: &str) -> Result<&'static Key, Error> {
-    let Some(key) = Key::find(name) else {
-        let hint = closest_name(name).map(|known| format!("did you mean {known}? ")).unwrap_or_default();
-        return Err(Error::invalid(format!("no such key; {hint}`ctl config show` lists all keys")));
+    let renamed = SECTION_ALIASES.iter().find_map(|(old, new)| Some(format!("{new}{}", name.strip_prefix(old)?)));
+    let Some(key) = Key::find(renamed.as_deref().unwrap_or(name)) else {
+        return Err(Error::invalid(match closest_name(name) {
+            Some(known) if known == name => format!("this is a section; `ctl config show {name}` lists its keys"),
+            Some(known) => format!("no such key; did you mean {known}?"),
+            None => "no such key; `ctl config show` lists all keys".to_owned(),
+        }));
     };
     match key.usage {
         Use::Alias(current) => key_named(current),
@@ -109,38 +160,43 @@ fn parse(key: &Key, text: &str) -> Result<Value, Error> {
 }
 
 /// Fails if a new value in service.json would have no effect, or would cut the peer off.
-fn check_changeable(file: &File, key: &Key) -> Result<(), Error> {
-    if let Origin::Variable(variable) = file.origin(key.path) {
+fn check_changeable(file: &File, key: &str) -> Result<(), Error> {
+    if let Origin::Variable(variable) = file.origin(key) {
         return Err(Error::invalid(format!("the variable {variable} overrides {FILE_NAME}; change or unset it")));
     }
-    if key.path != "source" && !file.string("source")?.is_empty() {
+    if key != "source" && !file.string("source")?.is_empty() {
         return Err(Error::invalid("this peer reads its configuration from the URL in `source`; change it there"));
     }
-    if key.path == "cluster.secret" && file.secret().is_ok() {
+    if key == "cluster.secret" && file.secret().is_ok() {
         return Err(Error::invalid("the other peers would refuse this one; use `ctl secret rotate`"));
     }
     Ok(())
 }
 
-/// Writes the value, and takes it back if the services find a new problem. They check the file in its place, because
-/// paths in it are relative to its folder.
-async fn write_checked(folder: &Path, key: &'static Key, value: Value) -> Result<(), Error> {
-    let path = folder.join(FILE_NAME);
+/// Fails if a service finds a new problem. The services get the values as variables, so the file never has a wrong one.
+async fn check_with_services(folder: &Path, changes: &Overrides) -> Result<(), Error> {
     let programs = Programs::find();
-    let problems = || async {
-        check::problems(&programs, folder).await.map_err(|error| Error::internal(format!("check the value: {error}")))
-    };
-    let io_error = |error: std::io::Error| Error::internal(format!("{}: {error}", path.display()));
-    let known = problems().await?;
-    let before = std::fs::read(&path).map_err(io_error)?;
-    config::update(folder, vec![(key.path, value)])?;
-    let why = match problems().await {
-        Ok(found) => found.into_iter().filter(|problem| !known.contains(problem)).collect::<Vec<_>>().join("\n"),
-        Err(error) => error.message,
-    };
-    if why.is_empty() {
+    let failed = |error| Error::internal(format!("check the value: {error}"));
+    let variables: Vec<_> = changes.iter().map(|(key, value)| (environment_name(key), as_variable(value))).collect();
+    let known = check::problems(&programs, folder).await.map_err(failed)?;
+    let mut found = check::problems_with(&programs, folder, &variables).await.map_err(failed)?;
+    found.retain(|problem| !known.contains(problem));
+    if found.is_empty() {
         return Ok(());
     }
-    config::replace(folder, &before)?;
-    Err(Error::invalid(format!("{why}\nNothing was changed.")))
+    let is_factor = matches!(changes.as_slice(), [(key, _)] if FACTORS.contains(key));
+    let hint = if is_factor { " `ctl config set replication <N>` changes both factors." } else { "" };
+    Err(Error::invalid(format!("{}\nNothing was changed.{hint}", found.join("\n"))))
+}
+
+fn as_variable(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(as_variable).collect::<Vec<_>>().join(","),
+        Value::Object(entries) if entries.values().all(Value::is_string) => {
+            let pairs = entries.iter().map(|(name, value)| format!("{name}:{}", as_variable(value).replace(',', " ")));
+            pairs.collect::<Vec<_>>().join(",")
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+    }
 }

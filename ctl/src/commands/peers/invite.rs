@@ -14,9 +14,6 @@ use crate::client::{Client, Failure, Outcome};
 use crate::commands::config;
 use crate::output;
 
-/// The first peer that `ctl up` creates in the current folder.
-const PEER_OF_UP: &str = ".pinfold/peer0";
-
 pub async fn run(global: &Global, client: &Client) -> Outcome {
     let reply = client.cluster().invite(InviteRequest {}).await?.into_inner();
     let mut invitation = reply.invitation.unwrap_or_default();
@@ -66,7 +63,7 @@ pub async fn run(global: &Global, client: &Client) -> Outcome {
 /// reveal the secret, because any program on the machine could request it.
 fn own_secret(global: &Global, fingerprint: &str) -> Outcome<ClusterSecret> {
     let secret_in = |args: &Args| File::load(args).and_then(|file| file.secret());
-    let of_up = secret_in(&Args { folder: Some(Path::new(PEER_OF_UP).to_owned()), ..Args::default() });
+    let of_up = secret_in(&Args { folder: Some(Path::new(config::PEER_OF_UP).to_owned()), ..Args::default() });
     if let Some(secret) = of_up.ok().filter(|secret| global.config.is_none() && secret.fingerprint() == fingerprint) {
         return Ok(secret);
     }
