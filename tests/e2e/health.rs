@@ -88,3 +88,17 @@ async fn all_peers_report_a_failed_peer_until_it_returns() {
         assert_eq!(summary[key], json!(expected), "{key}: {summary}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_is_not_well_while_it_refuses_plain_pins_or_repairs_are_paused() {
+    let settings = vec![("cluster.replication_factor_min", json!(2)), ("cluster.replication_factor_max", json!(2))];
+    let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, settings).await;
+    let says = async |text: &str| {
+        eventually(text, || async { cluster.ctl_prints(0, &["health"]).await.contains(text).then_some(()) }).await;
+    };
+    says("1 peer missing for the default number of copies").await;
+    let _second = crate::joining::join(&cluster, &[]).await;
+    says("All is well.").await;
+    cluster.ctl_prints(0, &["repin", "pause"]).await;
+    says("repairs are paused").await;
+}

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use pinfold_common::channel::call;
 use pinfold_common::content_backups::is_overdue;
+use pinfold_common::metric::PING;
 use pinfold_common::peerset::View;
 use pinfold_common::phrases::count;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
+use pinfold_common::tls::ServiceKind;
 use pinfold_common::{PeerId, Result, files};
 use pinfold_proto::consensus::{ReplicationCall, ReplicationReply};
 use pinfold_proto::monitor::{Alert, AlertsCall};
@@ -142,12 +144,14 @@ impl Notifier {
     }
 }
 
-/// The leader speaks. While an alert is about the leader, it may be unable to, so the first peer without an alert
-/// speaks too.
+/// The leader speaks. While its monitor or its gateway is down, it cannot, so the first peer without such an alert does.
 fn is_speaker(view: &View, own: &PeerId, alerts: &[Alert]) -> bool {
+    let silencing = [PING, ServiceKind::Gateway.name()];
     let has_alert = |peer: &PeerId| {
         let id = peer.to_bytes();
-        alerts.iter().any(|alert| alert.peer_id == id && alert.resolved_at.is_none())
+        alerts.iter().any(|alert| {
+            alert.peer_id == id && alert.resolved_at.is_none() && silencing.contains(&alert.subject.as_str())
+        })
     };
     let Some(leader) = &view.leader else { return false };
     let peers = view.peerset.peers.iter().map(|peer| &peer.peer_id);

@@ -18,7 +18,8 @@ use pinfold_proto::connector::NodeStatusCall;
 use pinfold_proto::consensus::{ListBackupsCall, ReplicationCall, ReplicationReply};
 use pinfold_proto::monitor::verdict::State;
 use pinfold_proto::monitor::{Alert, AlertsCall, LatestMetricsCall, MetricNamesCall, Verdict, VerdictsCall};
-use pinfold_proto::types::{Backup, Metric};
+use pinfold_proto::types::repin_status_reply::Phase;
+use pinfold_proto::types::{Backup, Metric, RepinStatusCall};
 
 use super::{Operations, Permission, audit};
 use crate::auth::User;
@@ -88,9 +89,13 @@ impl Operations {
                 verdicts.iter().flatten().filter(is_failed).map(|verdict| verdict.peer_id.clone()).collect();
             (fanout::count_held(&self.cluster, &failed).await, verdicts)
         };
-        let (counted, alerts, (held, verdicts)) = tokio::join!(counted, alerts(&self.cluster), peers);
+        let (counted, alerts, (held, verdicts), repairs_paused) =
+            tokio::join!(counted, alerts(&self.cluster), peers, are_repairs_paused(&self.cluster));
         let reported = verdicts.and_then(|verdicts| Ok((verdicts, alerts?)));
-        Ok(summarize(&self.cluster.view(), &self.cluster.zone_tag, counted, reported, &held))
+        let view = self.cluster.view();
+        let missing_peers = self.min_copies.saturating_sub(view.peerset.storing().count() as u64);
+        let summary = summarize(&view, &self.cluster.zone_tag, counted, reported, &held);
+        Ok(api::SummaryReply { missing_peers, repairs_paused, ..summary })
     }
 
     /// Returns the CIDs of the pins in one of these groups. If there are more than 10,000, some are missing. The result
@@ -178,6 +183,16 @@ fn service(kind: ServiceKind, health: Result<(), String>) -> ServiceHealth {
     ServiceHealth { name: kind.name().to_owned(), ready: health.is_ok(), reason: health.err().unwrap_or_default() }
 }
 
+/// Only the leader knows. If it does not answer, the summary has other concerns.
+async fn are_repairs_paused(cluster: &Cluster) -> bool {
+    if cluster.view().leader.is_none() {
+        return false;
+    }
+    let status =
+        call("read the status of repairs", HEALTH_DEADLINE, cluster.repin().status(RepinStatusCall::default())).await;
+    status.is_ok_and(|status| status.phase() == Phase::Paused)
+}
+
 /// The newest undamaged backup.
 async fn last_backup(cluster: &Cluster) -> Option<Backup> {
     let answer = call("list backups", HEALTH_DEADLINE, cluster.state().list_backups(ListBackupsCall {})).await;
@@ -223,10 +238,33 @@ fn summarize(
         lost_cids: counts.lost_cids.into_iter().take(MAX_LOST_CIDS).collect(),
         at_least: counts.partial,
         pins_error,
-        peers: verdicts.into_iter().map(|verdict| peer_health(view, zone_tag, verdict, held)).collect(),
+        peers: peers_health(view, zone_tag, verdicts, held),
+        leaderless: view.leader.is_none(),
+        missing_peers: 0,
+        repairs_paused: false,
         firing: alerts,
         monitor_error,
     }
+}
+
+fn peers_health(
+    view: &View,
+    zone_tag: &str,
+    verdicts: Vec<Verdict>,
+    held: &HashMap<Vec<u8>, u64>,
+) -> Vec<api::PeerHealth> {
+    let storing: BTreeSet<Vec<u8>> = view.peerset.storing().map(|peer| peer.peer_id.to_bytes()).collect();
+    // `None` for a witness, and for a peer whose tags have not arrived.
+    let has_zone = |verdict: &Verdict| {
+        let is_known = storing.contains(&verdict.peer_id) && !verdict.tags.is_empty();
+        is_known.then(|| zone::in_tags(&verdict.tags, zone_tag).is_some())
+    };
+    let has_zones = verdicts.iter().any(|verdict| has_zone(verdict) == Some(true));
+    let health = |verdict: Verdict| {
+        let lacks_zone = has_zones && has_zone(&verdict) == Some(false);
+        api::PeerHealth { lacks_zone, ..peer_health(view, zone_tag, verdict, held) }
+    };
+    verdicts.into_iter().map(health).collect()
 }
 
 fn peer_health(view: &View, zone_tag: &str, verdict: Verdict, held: &HashMap<Vec<u8>, u64>) -> api::PeerHealth {
@@ -241,7 +279,7 @@ fn peer_health(view: &View, zone_tag: &str, verdict: Verdict, held: &HashMap<Vec
     };
     api::PeerHealth {
         zone: zone::in_tags(&verdict.tags, zone_tag).unwrap_or_default().to_owned(),
-        witness: row.is_some_and(|row| row.witness),
+        lacks_zone: false,
         public: verdict.ipfs.is_some_and(|ipfs| ipfs.public),
         held_unpins: held.get(&verdict.peer_id).copied().unwrap_or(0),
         peer_id: verdict.peer_id,

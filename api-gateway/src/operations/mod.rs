@@ -66,6 +66,8 @@ pub struct Operations {
     /// The workers of this process.
     workers: Vec<Worker>,
     webhook: Option<Webhook>,
+    /// The default minimum of copies. 0 for a copy on every peer.
+    min_copies: u64,
 }
 
 impl Operations {
@@ -78,7 +80,11 @@ impl Operations {
     ) -> Operations {
         let uploads = add::AddContext::new(cluster.clone());
         let workers = vec![index.worker.clone()];
-        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers, webhook: None }
+        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers, webhook: None, min_copies: 0 }
+    }
+
+    pub fn with_min_copies(self, min_copies: u64) -> Operations {
+        Operations { min_copies, ..self }
     }
 
     pub fn with_webhook(self, webhook: Option<Webhook>) -> Operations {

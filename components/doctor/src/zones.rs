@@ -42,7 +42,7 @@ pub fn tagged_peers(peerset: &PeerSet, monitor: &VerdictsReply) -> Vec<TaggedPee
 /// Reports the peers that lack a zone or a `required` tag, although other peers have one.
 pub fn missing(peers: &[TaggedPeer], zone_tag: &str, required: &[String]) -> Vec<Finding> {
     const SET_ZONE: &str = "run `ctl config set zone <room or site>`, and restart the peer";
-    let has_zones = peers.iter().any(|peer| zone::in_tags(&peer.tags, zone_tag).is_some());
+    let has_zones = peers.iter().any(|peer| peer.is_storing && zone::in_tags(&peer.tags, zone_tag).is_some());
     let mut findings = Vec::new();
     for peer in peers.iter().filter(|peer| peer.is_storing) {
         let name = &peer.name;

@@ -7,10 +7,10 @@ use pinfold_common::status::Filter;
 use pinfold_proto::api::{HeldRequest, StatusAllRequest, StatusRequest};
 
 use super::pin::bulk::Selection;
-use super::pin::filter::{FilterArg, Filters};
+use super::pin::filter::{self, FilterArg, Filters};
 use super::pin::note_other_version;
 use crate::cli::Encoding;
-use crate::client::{Client, Failure, Outcome};
+use crate::client::{Client, Outcome};
 use crate::named::PinArg;
 use crate::output;
 
@@ -47,8 +47,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Status) -> Outc
         note_other_version(client, cid).await;
         return Ok(());
     }
-    let filter =
-        Filter::parse(&filters.keywords).map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
+    let filter = Filter::parse(&filters.keywords).map_err(|_| filter::invalid())?;
     let request = StatusAllRequest {
         after: Vec::new(),
         limit: 0,

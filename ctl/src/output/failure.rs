@@ -40,7 +40,9 @@ fn next_step(error: &Error) -> Option<&'static str> {
         Code::Unauthenticated => "Log in with --token or --basic-auth.",
         Code::PermissionDenied => "An administrator can do this, or give you the permission.",
         Code::Unavailable => "Try again in a moment. If it lasts, run `ctl doctor`.",
-        Code::OutcomeUnknown => "The request may have taken effect. Check that before you repeat it.",
+        Code::OutcomeUnknown => {
+            "If the command changes something, that may have happened. `ctl doctor` looks for the cause."
+        }
         Code::Exhausted => "Try again later.",
         Code::StorageFull => "Remove pins or add space. `ctl usage` shows what takes the space.",
         Code::OverQuota => "Remove pins, or ask an administrator for more. `ctl usage` shows your quota.",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pinfold_common::metric::{FREESPACE, NUMPIN, PINQUEUE, REPOSIZE, TAG_PREFIX};
+use pinfold_common::size::size_text;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Metric;
@@ -88,12 +89,16 @@ fn full_reason(watermark: f64, stat: RepoStat) -> Option<String> {
     let limit = stat.storage_max_bytes;
     let left = limit.saturating_sub(stat.size_bytes);
     if left == 0 || left < reserve(limit, MAX_RESERVE_BYTES) {
-        return Some(format!("the IPFS repository uses {} of {limit} bytes", stat.size_bytes));
+        return Some(format!("the IPFS repository uses {} of {}", size_text(stat.size_bytes), size_text(limit)));
     }
     let disk = stat.disk?;
     let is_full = disk.free_bytes == 0 || disk.free_bytes < reserve(disk.size_bytes, MAX_DISK_RESERVE_BYTES);
     if is_full {
-        return Some(format!("the file system has {} of {} bytes left", disk.free_bytes, disk.size_bytes));
+        return Some(format!(
+            "the file system has {} of {} left",
+            size_text(disk.free_bytes),
+            size_text(disk.size_bytes)
+        ));
     }
     let inodes = disk.inodes?;
     let is_full = inodes.free == 0 || inodes.free < reserve(inodes.total, MAX_RESERVE_INODES);
@@ -163,9 +168,9 @@ mod tests {
         assert!(free_space(stat(85, 100)).valid);
         let full = free_space(stat(86, 100));
         assert_eq!((full.valid, full.weight), (false, 14));
-        assert_eq!(full.note, "the IPFS repository uses 86 of 100 bytes");
+        assert_eq!(full.note, "the IPFS repository uses 86 B of 100 B");
         let crowded = free_space(beside(stat(1, 100), 14, 100));
-        assert_eq!((crowded.valid, crowded.note.as_str()), (false, "the file system has 14 of 100 bytes left"));
+        assert_eq!((crowded.valid, crowded.note.as_str()), (false, "the file system has 14 B of 100 B left"));
         assert!(free_space(stat(989 * GIB, 1000 * GIB)).valid);
         assert!(!free_space(stat(991 * GIB, 1000 * GIB)).valid);
         assert!(free_space(beside(stat(1, 1000 * GIB), 3 * GIB, 1000 * GIB)).valid);

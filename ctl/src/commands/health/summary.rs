@@ -134,7 +134,6 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
                 "held_unpins": peer.held_unpins,
                 "public": peer.public,
                 "zone": peer.zone,
-                "witness": peer.witness,
             }))
         })
         .collect::<Outcome<_>>()?;

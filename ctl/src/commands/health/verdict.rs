@@ -26,15 +26,20 @@ pub fn text(summary: &SummaryReply) -> String {
 /// The worst comes first.
 pub fn concerns(summary: &SummaryReply) -> Vec<Concern> {
     let mut concerns = Vec::new();
-    if !summary.pins_error.is_empty() || !summary.monitor_error.is_empty() {
-        concerns.push(("a service of this peer cannot report".to_owned(), "doctor"));
+    let states = [
+        (summary.leaderless, "this peer has no leader, so nothing can be changed", "doctor"),
+        (!summary.pins_error.is_empty() || !summary.monitor_error.is_empty(), "a service cannot report", "doctor"),
+        (summary.at_least, "not all copies could be counted", "peers ls"),
+        (summary.repairs_paused, "repairs are paused", "repin status"),
+    ];
+    for (_, what, command) in states.into_iter().filter(|(holds, ..)| *holds) {
+        concerns.push((what.to_owned(), command));
     }
     let peers =
         |matches: &dyn Fn(&PeerHealth) -> bool| summary.peers.iter().filter(|peer| matches(peer)).count() as u64;
     let is_failing = |peer: &PeerHealth| {
         matches!(peer.state.as_str(), "suspect" | "away") || peer.ipfs_down || !peer.degraded.is_empty()
     };
-    let has_zones = peers(&|peer| !peer.zone.is_empty()) > 0;
     let backups = summary.backups.clone().unwrap_or_default();
     let lacking = summary.under_replicated.saturating_sub(summary.copying + summary.unavailable + summary.lost);
     let counted = [
@@ -43,7 +48,8 @@ pub fn concerns(summary: &SummaryReply) -> Vec<Concern> {
         (lacking, "pin", "with too few copies", "repin status"),
         (summary.unavailable, "pin", "whose content has never arrived", "status --filter error"),
         (peers(&is_failing), "peer", "not working", "doctor"),
-        (peers(&|peer| has_zones && peer.zone.is_empty() && !peer.witness), "peer", "without a zone", "doctor"),
+        (peers(&|peer| peer.lacks_zone), "peer", "without a zone", "doctor"),
+        (summary.missing_peers, "peer", "missing for the default number of copies", "peers invite"),
         (summary.peers.iter().map(|peer| peer.held_unpins).sum(), "unpin", "waiting for approval", "approve"),
         (summary.firing.len() as u64, "alert", "firing", "health alerts"),
         (backups.failures.len() as u64, "backup", "failed", "doctor"),
@@ -65,8 +71,15 @@ mod tests {
     fn copying_is_well_and_each_problem_points_to_its_details() {
         let copying = SummaryReply { pins: 9, under_replicated: 2, copying: 2, ..SummaryReply::default() };
         assert_eq!(text(&copying), "All is well.\n");
-        let peer = |zone: &str| PeerHealth { zone: zone.to_owned(), ..PeerHealth::default() };
-        let lacking = SummaryReply { under_replicated: 5, peers: vec![peer("attic"), peer("")], ..copying };
+        for unwell in [
+            SummaryReply { at_least: true, ..copying.clone() },
+            SummaryReply { leaderless: true, ..copying.clone() },
+            SummaryReply { repairs_paused: true, ..copying.clone() },
+        ] {
+            assert_eq!(concerns(&unwell).len(), 1);
+        }
+        let peer = |lacks_zone| PeerHealth { lacks_zone, ..PeerHealth::default() };
+        let lacking = SummaryReply { under_replicated: 5, peers: vec![peer(false), peer(true)], ..copying };
         let expected = "Needs attention:\n  - 3 pins with too few copies: see `ctl repin status`\n  \
                         - 1 peer without a zone: see `ctl doctor`\n";
         assert_eq!(text(&lacking), expected);

@@ -4,6 +4,7 @@
 use pinfold_common::pin_filter::Condition;
 
 use crate::client::{Failure, Outcome};
+use crate::output;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FilterArg {
@@ -51,6 +52,12 @@ impl Filters {
         }
         Err(Failure::local("choosing pins", "specify either a CID or --filter FIELD=PATTERN, but not both"))
     }
+}
+
+/// The error for a value without `=` that the command does not know.
+pub fn invalid() -> Failure {
+    let hint = if output::is_original() { "" } else { "; write name=PATTERN, or see --help for the other values" };
+    Failure::local("parsing filter flag", format!("invalid filter name{hint}"))
 }
 
 #[cfg(test)]

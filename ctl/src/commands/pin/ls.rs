@@ -10,7 +10,7 @@ use pinfold_proto::{api, types};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::conditions::Conditions;
-use crate::commands::pin::filter::{FilterArg, Filters};
+use crate::commands::pin::filter::{self, FilterArg, Filters};
 use crate::named::PinArg;
 use crate::output;
 use crate::peer_names::PeerArg;
@@ -82,8 +82,7 @@ fn pin_types(filters: &Filters) -> Outcome<Vec<i32>> {
     if filters.keywords.is_empty() && !filters.conditions.is_empty() {
         return Ok(vec![types::PinType::Data.into()]);
     }
-    let kinds = PinType::parse_filter(&filters.keywords)
-        .map_err(|_| Failure::local("parsing filter flag", "invalid filter name"))?;
+    let kinds = PinType::parse_filter(&filters.keywords).map_err(|_| filter::invalid())?;
     Ok(kinds.into_iter().map(|kind| kind.to_proto() as i32).collect())
 }
 
