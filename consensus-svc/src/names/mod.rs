@@ -30,6 +30,7 @@ use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::{Coordinator, single};
 use crate::pinset::names::Names;
 use crate::pinset::{Outcome, versions};
+use crate::space::meter;
 use crate::store::Facts;
 
 /// Maximum time for which a reader waits for a change.
@@ -195,6 +196,12 @@ impl Registry {
         let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key };
         let before = names.get(subject(change)).map(Arc::as_ref);
         let mut after = decide(change, &context)?;
+        if let Change::Publish(publish) = change {
+            let keeps_more = publish.settings.as_ref().is_some_and(|settings| settings.keep > Some(after.keep));
+            if publish.preview || keeps_more {
+                meter::check_version(&self.cluster, &after, &publish.cid).await?;
+            }
+        }
         // Restored pins keep the copies that they had, even if the default of this cluster is another one.
         let is_restore = matches!(change, Change::Restore(_));
         let pinning = if is_restore { self.pin_missing(&after).await } else { self.pin_changes(before, &after).await };

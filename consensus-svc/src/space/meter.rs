@@ -17,10 +17,10 @@ use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{MarkStored, Stored};
-use pinfold_proto::types::OwnerOptions;
+use pinfold_proto::types::{Name, OwnerOptions};
 
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
-use crate::coordinator::quotas::{account, freed_bytes, limited, outgoing_versions, over_quota};
+use crate::coordinator::quotas::{account, freed_bytes, limited, outgoing_of, outgoing_versions, over_quota};
 use crate::pinset::names::size_limit;
 use crate::pinset::tally::{Subject, charged_bytes, charges, counted_copies};
 
@@ -124,6 +124,28 @@ async fn freed(
     let storing = cluster.state.facts().peers.storing().count() as u64;
     let freed = pins.values().map(|pin| freed_bytes(pin, user, &is_leaving, object_users.of(pin), storing));
     Ok(freed.fold(0, u64::saturating_add))
+}
+
+/// Fails if the owner of a name cannot afford the version `cid`, which `name` has already. Its pin is admitted as the
+/// successor of an older version. That does not hold for a preview, or if the name is to keep more versions.
+pub async fn check_version(cluster: &Cluster, name: &Name, cid: &[u8]) -> Result<()> {
+    let facts = cluster.state.facts();
+    let Some(quota) = limited(&facts.accounts, &name.owner).and_then(|user| user.quota_bytes) else { return Ok(()) };
+    let storing = facts.peers.storing().count() as u64;
+    let owner = holder(name).user;
+    let freed = freed(cluster, outgoing_of(name, cid), &name.owner, |entry| entry.user == owner).await?;
+    let charged = charged_bytes(cluster.state.tallies().of(&Subject::User(name.owner.clone())), storing);
+
+    // A version of unknown size is metered while it is fetched.
+    let Some(pin) = cluster.state.get(cid).await.map_err(unreadable)? else { return Ok(()) };
+    let copies = pin.options.as_ref().map_or(0, |options| options.replication_factor_max);
+    let needed = known_size(&pin).unwrap_or(0).saturating_mul(counted_copies(copies, storing));
+    let is_charged = pin.owners.iter().any(|owner| payer(owner) == name.owner);
+    let used = charged.saturating_sub(freed).saturating_sub(if is_charged { needed } else { 0 });
+    if used.saturating_add(needed) > quota {
+        return Err(over_quota(&name.owner, quota, used, needed));
+    }
+    Ok(())
 }
 
 impl Meter {

@@ -40,6 +40,7 @@ async fn the_version_that_goes_does_not_count_against_its_successor() {
 
     bob.write("box/note", "four");
     bob.fails("ctl publish --keep 2 letters box", "quota exceeded").await;
+    bob.fails("ctl publish --preview letters box", "quota exceeded").await;
     bob.fails("ctl publish bills box", "quota exceeded").await;
     bob.fill("box", 6..11);
     bob.fails("ctl publish --keep 1 letters box", "quota exceeded").await;
