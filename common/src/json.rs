@@ -302,7 +302,8 @@ impl TryFrom<&api::PeerId> for IdJson {
             rpc_protocol_version: peer.rpc_protocol_version.clone(),
             error: peer.error.clone(),
             ipfs: IpfsIdJson { id: optional_peer(&ipfs.id)?, addresses: list(&ipfs.addresses), error: ipfs.error },
-            peername: peer.peername.clone(),
+            // IPFS Cluster has no name for a peer that does not respond.
+            peername: if reached { peer.peername.clone() } else { String::new() },
             departure: peer.departure.as_ref().map(DepartureJson::new),
             disk: peer.disk.map(DiskJson::from),
             witness: peer.witness,

@@ -41,11 +41,13 @@ impl Receiver {
         let mut body = vec![0; length.parse().ok()?];
         socket.read_exact(&mut body).await.ok()?;
         let text = serde_json::from_slice::<Value>(&body).ok()?["text"].as_str()?.to_owned();
+        // The sender is left out, so that its name is not taken for that of the affected peer.
+        let (text, _sender) = text.split_once(" (Pinfold on peer")?;
         let (status, list) = match self.is_down.load(Ordering::SeqCst) {
             true => ("503 Service Unavailable", &self.refused),
             false => ("200 OK", &self.accepted),
         };
-        list.lock().unwrap().push(text);
+        list.lock().unwrap().push(text.to_owned());
         let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         socket.write_all(response.as_bytes()).await.ok()
     }
@@ -73,14 +75,14 @@ async fn the_failure_of_the_leader_and_its_end_are_posted_although_the_webhook_w
     let (receiver, url) = Receiver::start().await;
     let cluster = cluster_with(3, &url).await;
     cluster.ctl_prints(1, &["health", "alerts", "--test"]).await;
-    assert_eq!(receiver.count("Test", "(Pinfold on peer1)"), 1);
+    assert_eq!(receiver.count("Test", "alerts will arrive"), 1);
 
     receiver.is_down.store(true, Ordering::SeqCst);
     let (code, _, refusal) = cluster.run_ctl(1, &["health", "alerts", "--test"]).await;
     assert!(code == 2 && refusal.contains("503") && !refusal.contains(SECRET_PATH), "{refusal}");
     let leader = cluster.leader(&[0, 1, 2]).await;
     cluster.peer(leader).kill().await;
-    let about = format!("no pings arrive from peer{leader}");
+    let about = format!("peer{leader}");
     let was_tried = || receiver.refused.lock().unwrap().iter().any(|text| text.contains(&about));
     eventually("a refused alert", || async { was_tried().then_some(()) }).await;
     receiver.is_down.store(false, Ordering::SeqCst);

@@ -6,12 +6,14 @@ use pinfold_common::{Code, Error};
 const SEE_LOGS: &str = " See logs for more info.";
 
 pub fn unreachable(message: &str) -> String {
-    if message.contains("use --") || !message.starts_with("connect to ") {
+    if !message.starts_with("connect to ") {
         return sentence(message);
     }
-    let next = "If the peer is on this machine, start it with `ctl daemon`, or try Pinfold with `ctl up`. \
-                For another machine, use --host.";
-    format!("{}\n{next}", sentence(&format!("cannot {message}")))
+    let text = sentence(&format!("cannot {message}"));
+    if !message.contains("Connection refused") {
+        return text;
+    }
+    format!("{text}\n`ctl daemon` starts the peer of this machine, and `ctl up` a cluster to try Pinfold.")
 }
 
 pub fn refused(error: &Error) -> String {
