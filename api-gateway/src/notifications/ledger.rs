@@ -15,6 +15,7 @@ const MAX_WAITING: usize = 1000;
 pub enum Source {
     Alerts,
     Pins,
+    Backups,
     Leader,
 }
 

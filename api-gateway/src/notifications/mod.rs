@@ -101,11 +101,12 @@ impl Notifier {
             self.looked_at = now;
         }
         let is_speaker = is_leaderless || is_speaker(&view, &self.cluster.own, &alerts);
-        if (is_speaker || self.ledger.follows(Source::Pins)) && Instant::now() >= self.next_count {
+        let follows_counts = self.ledger.follows(Source::Pins) || self.ledger.follows(Source::Backups);
+        if (is_speaker || follows_counts) && Instant::now() >= self.next_count {
             let mut pins = self.cluster.pins();
             let counting = pins.replication(ReplicationCall { list: false });
             if let Ok(counts) = call("count copies", COUNT_INTERVAL, counting).await {
-                self.ledger.observe(Source::Pins, pin_problems(counts, now), now.seconds);
+                observe_counts(&mut self.ledger, counts, now);
             }
             self.next_count = Instant::now() + COUNT_INTERVAL;
         }
@@ -165,12 +166,16 @@ fn alert_problems(alerts: &[Alert], looked_at: Timestamp) -> Problems {
     current.map(|alert| (format!("{} {}", hex::encode(&alert.peer_id), alert.subject), alert.what.clone())).collect()
 }
 
-fn pin_problems(counts: ReplicationReply, now: Timestamp) -> Problems {
-    let mut problems = Problems::new();
+fn observe_counts(ledger: &mut Ledger, counts: ReplicationReply, now: Timestamp) {
     if counts.lost > 0 {
         let text = format!("{} without a complete copy in reach. Run `ctl health`.", count(counts.lost, "pin"));
-        problems.insert("lost".to_owned(), text);
+        ledger.observe(Source::Pins, Problems::from([("lost".to_owned(), text)]), now.seconds);
+    } else if !counts.partial {
+        // An incomplete count does not show that the pins are back.
+        ledger.observe(Source::Pins, Problems::new(), now.seconds);
     }
+
+    let mut problems = Problems::new();
     let backups = counts.backups.unwrap_or_default();
     if is_overdue(&backups, now.seconds) {
         problems.insert("overdue".to_owned(), "the backup with content is overdue. Run `ctl doctor`.".to_owned());
@@ -179,5 +184,22 @@ fn pin_problems(counts: ReplicationReply, now: Timestamp) -> Problems {
         let text = format!("the backup on {} has failed: {}", failure.peername, failure.error);
         problems.insert(format!("backup {}", hex::encode(&failure.peer_id)), text);
     }
-    problems
+    ledger.observe(Source::Backups, problems, now.seconds);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_count_ends_the_alert_about_lost_pins() {
+        let mut ledger = Ledger::default();
+        let mut messages_after = |lost, partial| {
+            let now = Timestamp::from_seconds(1);
+            observe_counts(&mut ledger, ReplicationReply { lost, partial, ..ReplicationReply::default() }, now);
+            ledger.queue(true, now.seconds);
+            ledger.waiting.len()
+        };
+        assert_eq!([messages_after(2, false), messages_after(0, true), messages_after(0, false)], [1, 1, 2]);
+    }
 }
