@@ -131,6 +131,9 @@ pub fn run(global: &Global, arguments: Init) -> Outcome {
         settings.push(("cluster.replication_factor_min", json!(copies)));
         settings.push(("cluster.replication_factor_max", json!(copies)));
     }
+    if is_invited && arguments.replication.is_some() {
+        output::note("--replication is ignored, because a joining peer takes the number of copies from its cluster");
+    }
     create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &arguments.peers, settings })?;
 
     let file = File::load(&config::args(global));
