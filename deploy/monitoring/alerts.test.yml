@@ -157,3 +157,25 @@ tests:
         exp_samples:
           - {labels: '{alertname="PinfoldDiskKeepsFailing", peer="a"}', value: 1}
           - {labels: '{alertname="PinfoldScrubBehind", peer="b"}', value: 1}
+
+  - name: an absent disk and a failed backup raise warnings that end with their causes
+    interval: 1m
+    input_series:
+      - {series: 'pinfold_ipfs_up{peer="a"}', values: "0x20 1x20"}
+      - {series: 'pinfold_consensus_content_backup_failures{peer="a"}', values: "1x20 0x20"}
+    alert_rule_test:
+      - alertname: PinfoldIpfsDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, peer: a}
+            exp_annotations:
+              summary: "The IPFS node of a does not respond"
+              description: >-
+                Start the node, or mount its disk: see `ctl doctor`. After an hour, its pins move to others.
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="PinfoldContentBackupFails"}', value: 1}
+          - {labels: '{alertname="PinfoldIpfsDown"}', value: 1}
+      - {expr: 'count(ALERTS) or vector(0)', eval_time: 25m, exp_samples: [{labels: "{}", value: 0}]}

@@ -107,7 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The IPFS node of {{ $labels.peer }} does not respond"
-          description: "Start the node. After an hour, its pins move to other peers."
+          description: "Start the node, or mount its disk: see `ctl doctor`. After an hour, its pins move to others."
 
       - alert: PinfoldDiskFull
         expr: pinfold_connector_disk_full == 1
@@ -153,7 +153,7 @@ groups:
         for: 6h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} pins have several copies in one failure domain"
+          summary: "{{ $value }} pins have several copies in one zone or on one machine"
           description: "`ctl rebalance --apply` spreads them."
 
       - alert: PinfoldContentBackupFails

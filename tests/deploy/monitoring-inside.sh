@@ -3,8 +3,10 @@
 source "$(dirname "$0")/lib.sh"
 set -x
 export IPFS_CLUSTER_PATH=/tmp/peer CLUSTER_IPFS_BACKEND=embedded CLUSTER_METRICS_ENABLESTATS=true
-ctl init --if-missing
+mkdir /tmp/disk
+ctl init --if-missing --ipfs embedded --offline --data /tmp/disk/ipfs
 ctl daemon &
+peer=$!
 eventually ctl health ready
 ctl add --wait --wait-timeout 60s README.md
 
@@ -25,3 +27,18 @@ finds_all_services() {
     == ["api-gateway", "consensus-svc", "ipfs-connector", "monitor-svc"]'
 }
 eventually finds_all_services
+
+# An absent disk and a failed backup show in the metrics that the rules and the dashboard use.
+has_result() { curl -fsSG http://127.0.0.1:9090/api/v1/query --data-urlencode "query=$1" | jq -e '.data.result[0]'; }
+eventually has_result 'pinfold_ipfs_up == 1'
+eventually grep -q /tmp/disk/ipfs -r /tmp/peer --include folders.json
+kill "$peer"
+wait "$peer"
+mv /tmp/disk /tmp/unmounted
+touch /tmp/no-folder
+CLUSTER_BACKUP_TARGET=/tmp/no-folder/backup ctl daemon &
+eventually has_result 'pinfold_ipfs_up == 0'
+eventually ctl workers start content-backups
+eventually has_result 'pinfold_consensus_content_backup_failures == 1'
+ctl new-disk /tmp/disk/ipfs
+eventually has_result 'pinfold_ipfs_up == 1'
