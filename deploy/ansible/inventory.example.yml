@@ -2,7 +2,15 @@ pinfold:
   hosts:
     # The peers must reach each other at these addresses, on TCP ports 9096, 9098 and 9099.
     # Other IPFS nodes connect to TCP port 4001.
-    peer0: {ansible_host: 10.0.0.1}
+    peer0:
+      ansible_host: 10.0.0.1
+      # A host with a zone, a data disk and the daily backup of the content:
+      #pinfold_new_peer: --ipfs embedded --zone room-a --data /srv/pinfold/data/ipfs --capacity 2TB
+      #pinfold_folders: [/srv/pinfold/data/ipfs, /srv/pinfold/backup/cluster]
+      #pinfold_host_environment:
+      #  CLUSTER_BACKUP_TARGET: /srv/pinfold/backup/cluster
+      #  CLUSTER_BACKUP_TARGETKEEPWEEKLY: 4
+      #  CLUSTER_BACKUP_TARGETKEEPMONTHLY: 12
     peer1: {ansible_host: 10.0.0.2}
     peer2: {ansible_host: 10.0.0.3}
   vars:
@@ -10,7 +18,7 @@ pinfold:
     pinfold_programs: ../../target/release
     # Create it with `openssl rand -hex 32`, and keep it in a vault.
     pinfold_secret: ""
-    # Options of `ctl init`, for new peers only. Set them for each host to add --zone, --data and --capacity.
+    # Options of `ctl init`, for new peers only.
     pinfold_new_peer: --ipfs embedded
     # These settings apply to existing peers too.
     pinfold_environment:
@@ -20,3 +28,5 @@ pinfold:
       CLUSTER_EMBEDDED_NETWORK: fetch
       CLUSTER_REPLICATIONFACTORMIN: 2
       CLUSTER_REPLICATIONFACTORMAX: 2
+      # A webhook for alerts, lost pins and failed backups. Keep it in a vault.
+      #CLUSTER_MONITOR_NOTIFYURL: https://chat.example.org/hooks/…

@@ -11,9 +11,14 @@ pinfold:
   vars:
     pinfold_programs: /opt/pinfold
     pinfold_secret: $(printf 'ab%.0s' $(seq 32))
-    pinfold_new_peer: --ipfs embedded
+    pinfold_new_peer: --ipfs embedded --zone room-a --data /srv/pinfold/data/ipfs
+    pinfold_folders: [/srv/pinfold/data/ipfs, /srv/pinfold/backup/cluster]
     pinfold_environment:
       CLUSTER_PEERNAME: peer0
+      CLUSTER_BACKUP_TARGETKEEPWEEKLY: 1
+    pinfold_host_environment:
+      CLUSTER_BACKUP_TARGET: /srv/pinfold/backup/cluster
+      CLUSTER_BACKUP_TARGETKEEPWEEKLY: 4
 EOF
 # Pipelining saves several processes for each task, and the role uses no facts about the host.
 export ANSIBLE_PIPELINING=true ANSIBLE_GATHERING=explicit
@@ -22,6 +27,12 @@ play() { ansible-playbook -i /tmp/inventory.yml deploy/ansible/site.yml "$@" | t
 play
 /usr/local/bin/ctl health ready
 /usr/local/bin/ctl id | grep peer0
+/usr/local/bin/ctl peers ls | grep room-a
+[ -e /srv/pinfold/data/ipfs/store.db ]
+grep -x CLUSTER_BACKUP_TARGETKEEPWEEKLY=4 /etc/default/pinfold
+/usr/local/bin/ctl add --wait --wait-timeout 60s README.md
+/usr/local/bin/ctl workers start content-backups
+eventually /usr/local/bin/ctl backup verify /srv/pinfold/backup/cluster
 play --check | grep 'failed=0'
 grep 'changed=0' /tmp/play
 play | grep 'failed=0'

@@ -10,5 +10,11 @@ pinfold_new_peer: ""
 # Settings as environment variables, such as CLUSTER_PEERNAME for cluster.peername in service.json
 pinfold_environment: {}
 
+# Further settings of one host, such as CLUSTER_BACKUP_TARGET. They take precedence over pinfold_environment.
+pinfold_host_environment: {}
+
+# Folders in /srv/pinfold that the role creates for the peer, such as those of --data and of CLUSTER_BACKUP_TARGET
+pinfold_folders: []
+
 # The peer through which new peers join: a host of the inventory
 pinfold_first_host: "{{ groups['pinfold'] | first }}"

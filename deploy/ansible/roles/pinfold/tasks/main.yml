@@ -31,6 +31,15 @@
     group: pinfold
     mode: "0700"
 
+- name: Create the folders for content and backups
+  ansible.builtin.file:
+    path: "{{ item }}"
+    state: directory
+    owner: pinfold
+    group: pinfold
+    mode: "0700"
+  loop: "{{ pinfold_folders }}"
+
 - name: Create the configuration and the identity of the peer
   ansible.builtin.command:
     cmd: runuser -u pinfold -- /usr/local/bin/ctl --config /var/lib/pinfold init --if-missing {{ pinfold_new_peer }}
@@ -52,7 +61,7 @@
     content: |
       # Written by Ansible.
       PINFOLD_BOOTSTRAP=/dns4/{{ hostvars[pinfold_first_host].ansible_host | default(pinfold_first_host) }}/tcp/9096/p2p/{{ pinfold_first_peer.stdout }}
-      {% for name, value in pinfold_environment | dictsort %}
+      {% for name, value in pinfold_environment | combine(pinfold_host_environment) | dictsort %}
       {{ name }}={{ value }}
       {% endfor %}
   # The settings may contain passwords.
