@@ -34,10 +34,20 @@ services:
       # From `ctl peers invite` on a member. Without it, the first start creates a new cluster.
       PINFOLD_INVITATION: ${INVITATION:-}
       # Only for the first start of a new cluster: two copies of each pin
-      PINFOLD_NEW_CLUSTER: --set cluster.replication_factor_min=2 --set cluster.replication_factor_max=2
+      PINFOLD_NEW_CLUSTER: --replication 2
       # Only for the first start: further options of `ctl init`, such as --zone
       PINFOLD_NEW_PEER: ${OPTIONS:-}
       CLUSTER_IPFSHTTP_NODEMULTIADDRESS: /dns4/kubo/tcp/5001
+      # These come from .env, if it has them. An empty default would override service.json.
+      CLUSTER_MONITOR_NOTIFYURL:
+      CLUSTER_BACKUP_TARGET:
+      CLUSTER_BACKUP_TARGETKEEPWEEKLY:
+      CLUSTER_BACKUP_TARGETKEEPMONTHLY:
+      # For a target in S3. With the names AWS_… in .env, the credentials of your shell would take precedence.
+      AWS_ENDPOINT_URL: ${S3_ENDPOINT_URL:-}
+      AWS_REGION: ${S3_REGION:-}
+      AWS_ACCESS_KEY_ID: ${S3_ACCESS_KEY_ID:-}
+      AWS_SECRET_ACCESS_KEY: ${S3_SECRET_ACCESS_KEY:-}
       # Only this machine reaches the published port of the API, so it needs neither credentials nor TLS.
       CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS: /ip4/0.0.0.0/tcp/9094
       CLUSTER_API_ALLOWINSECURELISTEN: "true"

@@ -15,10 +15,8 @@ for peer in 0 1 2; do
     echo "peer $peer is already initialised"
     continue
   fi
-  ctl --config "$folder" init --ipfs embedded --secret "$secret" \
+  ctl --config "$folder" init --ipfs embedded --replication 2 --secret "$secret" \
     --set "cluster.peername=peer$peer" \
-    --set cluster.replication_factor_min=2 \
-    --set cluster.replication_factor_max=2 \
     --set cluster.monitor_ping_interval=2s \
     --set services.consensus.listen_multiaddress=/ip4/0.0.0.0/tcp/9096 \
     --set "services.consensus.announce_multiaddress=/dns4/peer$peer-consensus/tcp/9096" \

@@ -47,7 +47,7 @@ spec:
                 sync /data/identity.json.new
                 mv /data/identity.json.new /data/identity.json
               fi
-              exec ctl init --if-missing
+              exec ctl init --if-missing $PINFOLD_NEW_PEER
           envFrom:
             - secretRef: {name: pinfold}
           env:

@@ -102,6 +102,36 @@ done
 grep -q '^  kubo:$' deploy/compose.peer.yml || fail "compose.peer.yml takes Kubo away"
 [ "$(grep -c '^  peer[0-2]-kubo:$' deploy/compose.kubo.yml)" = 3 ] || fail "compose.kubo.yml takes Kubo away"
 
+say "the webhook and the backups in .env"
+# Prints the variables of the peer's container that have a value, even an empty one: composed FILE LINE-OF-ENV …
+composed() {
+  printf '%s\n' ANNOUNCE=/ip4/127.0.0.1/tcp/9096 "${@:2}" > "$work/env"
+  env -i PATH="$PATH" AWS_ACCESS_KEY_ID=of-the-shell docker-compose --env-file "$work/env" -f "$1" config 2> /dev/null \
+    | sed -nE '/: null$/d; s/^ +([A-Z_]+): /\1=/p' | tr -d "\"'"
+}
+if command -v docker-compose > /dev/null; then
+  offered=(CLUSTER_MONITOR_NOTIFYURL=http://127.0.0.1/hook CLUSTER_BACKUP_TARGET=s3://bucket)
+  offered+=(CLUSTER_BACKUP_TARGETKEEP{WEEKLY,MONTHLY}"=4")
+  for file in deploy/compose.{embedded,peer}.yml; do
+    found=$(composed "$file" "${offered[@]}" S3_ACCESS_KEY_ID=id)
+    for variable in "${offered[@]}" AWS_ACCESS_KEY_ID=id; do
+      grep -qxF "$variable" <<< "$found" || fail "$file does not pass on $variable"
+    done
+    found=$(composed "$file")
+    if grep -E '^CLUSTER_(MONITOR|BACKUP)_' <<< "$found"; then fail "$file overrides service.json"; fi
+  done
+else
+  note "docker-compose is not on the PATH, .env not checked"
+fi
+
+say "the variables that the files offer"
+readarray -t named < <(grep -rohE '\bCLUSTER_[A-Z_]+' deploy Dockerfile docker-compose.yml | sort -u)
+for variable in "${named[@]}"; do
+  # CLUSTER_CREDENTIALS is an option of ctl.
+  [ "$variable" = CLUSTER_CREDENTIALS ] || grep -qw "$variable" docs/reference/configuration.md \
+    || fail "$variable is no setting"
+done
+
 say "the cluster on one machine"
 mkdir "$work/peers" "$work/shared"
 command=$(sed -E "s#/(peers|shared)/#$work/\1/#g" deploy/init-peers.sh)
@@ -142,7 +172,8 @@ read_manifests() {
   readarray -t variables < <(
     jq -r 'select(.kind == "ConfigMap").data | to_entries[] | "\(.key)=\(.value)"' "$work/manifests.json" \
       | grep ^CLUSTER_
-    jq -r '.containers[0].env[] | select(.value) | "\(.name)=\(.value)"' <<< "$pod" | grep -v ANNOUNCE || true
+    jq -r '(.initContainers[0], .containers[0]).env[] | select(.value) | "\(.name)=\(.value)"' <<< "$pod" \
+      | grep -v ANNOUNCE || true
   )
 }
 read_manifests kubernetes
@@ -153,4 +184,6 @@ read_manifests kubernetes-embedded
 old_peer CLUSTER_IPFS_BACKEND=embedded CLUSTER_EMBEDDED_FOLDER=/blocks/embedded "${two_copies[@]}"
 upgrade kubernetes-embedded "$command" "${variables[@]}"
 new_peer kubernetes-embedded "embedded /blocks/embedded 2 2" "$command" "${variables[@]}"
+jq -e '.ipfs.embedded | .announce_gateway and .use_relays' "$peer/service.json" > /dev/null \
+  || fail "kubernetes-embedded: a new peer lacks the settings of a new embedded node"
 say "ok"

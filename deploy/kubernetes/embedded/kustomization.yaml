@@ -18,6 +18,11 @@ patches:
       spec:
         template:
           spec:
+            initContainers:
+              - name: init
+                env:
+                  # Only the first start uses these options.
+                  - {name: PINFOLD_NEW_PEER, value: --ipfs embedded}
             containers:
               - {name: kubo, $patch: delete}
               - name: pinfold
