@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::needs;
 use pinfold_tests::process::ProcessTree;
-use pinfold_tests::sites::{NEEDS, Sites};
-use pinfold_tests::wan::Line;
+use pinfold_tests::sites::Sites;
+use pinfold_tests::wan::{Line, NEEDS};
 use tokio::time::sleep;
 
 use crate::report::Report;

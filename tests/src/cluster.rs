@@ -16,7 +16,7 @@ use pinfold_common::identity::Identity;
 use pinfold_common::metric::PINQUEUE;
 use pinfold_common::tls::{ServiceKind, Tls};
 use pinfold_proto::{api, connector, consensus, monitor};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::Channel;
 
@@ -76,6 +76,8 @@ impl TestCluster {
         let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         let folder = tempfile::Builder::new().prefix("pinfold-test-").tempdir().expect("a temporary folder");
         prepare(folder.path());
+        // A peer with Kubo would ask the default routers whether others can find a pin.
+        let settings = [vec![("ipfs.routers", json!([]))], settings].concat();
         let options = Options {
             folder: folder.path().to_owned(),
             peers,

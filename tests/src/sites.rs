@@ -9,11 +9,9 @@ use tempfile::TempDir;
 
 use crate::cluster::{eventually, programs};
 use crate::content;
-use crate::needs::Need;
 use crate::process::ProcessTree;
 use crate::wan::{Host, Wan};
 
-pub const NEEDS: [Need; 4] = [Need::Root, Need::Ip, Need::Namespaces, Need::Tun];
 const COMMAND_DEADLINE: Duration = Duration::from_secs(300);
 
 pub struct Sites {

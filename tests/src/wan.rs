@@ -1,8 +1,8 @@
 //! A wide-area network between network namespaces. It carries IP packets between TUN devices, so TCP behaves as on a
-//! real path, also on kernels without netem. The hosts have no way out.
+//! real path, also on kernels without netem. The hosts have no way out. This process can be one of them.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,9 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_tun::{Tun, TunBuilder};
 
+use crate::needs::Need;
 use crate::process::run;
 
-const NETWORK: [u8; 3] = [10, 77, 0];
+pub const NEEDS: [Need; 4] = [Need::Root, Need::Ip, Need::Namespaces, Need::Tun];
+
+/// The last number in the address of this process.
+const OWN_NUMBER: u8 = 254;
 /// Large packets let this process carry 1 Gbit/s.
 const MTU: usize = 9000;
 /// The position of the destination in the header of an IPv4 packet.
@@ -55,7 +59,8 @@ impl Line {
 }
 
 pub struct Host {
-    namespace: String,
+    /// `None` is the namespace of this process.
+    namespace: Option<String>,
     pub address: Ipv4Addr,
     line: Mutex<Line>,
     received_bytes: AtomicU64,
@@ -63,11 +68,20 @@ pub struct Host {
 }
 
 impl Host {
+    fn new(namespace: Option<String>, address: Ipv4Addr) -> Host {
+        let line = Mutex::new(Line::new(0, 10_000.0));
+        Host { namespace, address, line, received_bytes: AtomicU64::new(0), sent_bytes: AtomicU64::new(0) }
+    }
+
     /// A command that runs on this host.
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.namespace)).arg(program.as_ref());
+        command.arg(format!("--net={}", self.namespace_file().display())).arg(program.as_ref());
         command
+    }
+
+    pub fn namespace_file(&self) -> PathBuf {
+        self.namespace.as_ref().map_or("/proc/self/ns/net".into(), |name| Path::new("/run/netns").join(name))
     }
 
     pub fn set_line(&self, line: Line) {
@@ -89,6 +103,8 @@ impl Host {
 
 pub struct Wan {
     pub hosts: Vec<Arc<Host>>,
+    /// The address at which the hosts reach this process, if they do.
+    pub own_address: Option<Ipv4Addr>,
     _forwarding: JoinSet<()>,
 }
 
@@ -122,13 +138,30 @@ impl Direction {
 }
 
 impl Wan {
+    /// Hosts that reach only each other.
     pub fn new(count: u8) -> Wan {
+        Wan::connect((1..=count).map(|number| create_host(Ipv4Addr::new(10, 77, 0, number))).collect())
+    }
+
+    /// Hosts that also reach this process, whose own line has no delay. Their range of addresses is one that this
+    /// machine does not use.
+    pub fn with_this_process(count: u8) -> Wan {
+        let range = unused_range();
+        let address = |number| Ipv4Addr::new(10, 77, range, number);
+        let mut ends: Vec<_> = (1..=count).map(|number| create_host(address(number))).collect();
+        ends.push(create_own_end(address(OWN_NUMBER)));
+
+        let mut wan = Wan::connect(ends);
+        wan.own_address = wan.hosts.pop().map(|own| own.address);
+        wan
+    }
+
+    fn connect(ends: Vec<(Arc<Host>, Arc<Tun>)>) -> Wan {
         let mut hosts = Vec::new();
         let mut forwarding = JoinSet::new();
         let mut downlinks = Vec::new();
         let mut uplinks = Vec::new();
-        for number in 1..=count {
-            let (host, device) = create_host(number);
+        for (host, device) in ends {
             let (uplink, sent) = Direction::new(&host);
             let (downlink, arriving) = Direction::new(&host);
             forwarding.spawn(collect(device.clone(), uplink));
@@ -142,7 +175,7 @@ impl Wan {
         for sent in uplinks {
             forwarding.spawn(route(sent, downlinks.clone()));
         }
-        Wan { hosts, _forwarding: forwarding }
+        Wan { hosts, own_address: None, _forwarding: forwarding }
     }
 
     pub fn set_lines(&self, line: Line) {
@@ -152,8 +185,8 @@ impl Wan {
 
 impl Drop for Wan {
     fn drop(&mut self) {
-        for host in &self.hosts {
-            let _ = ip(&format!("netns delete {}", host.namespace)).status();
+        for namespace in self.hosts.iter().filter_map(|host| host.namespace.as_ref()) {
+            let _ = ip(&format!("netns delete {namespace}")).status();
         }
     }
 }
@@ -164,10 +197,23 @@ fn ip(arguments: &str) -> Command {
     command
 }
 
-fn create_host(number: u8) -> (Arc<Host>, Arc<Tun>) {
+/// The third number of a range 10.77.x.0/24 to which this machine has no route of its own.
+fn unused_range() -> u8 {
+    let routes = ip("-4 route show table all").output().expect("ip runs").stdout;
+    let routes = String::from_utf8_lossy(&routes);
+    // Processes that start at the same time begin with different ranges.
+    let candidates = (1..=u8::MAX).cycle().skip(std::process::id() as usize % 255).take(255);
+    candidates.into_iter().find(|range| !routes.contains(&format!("10.77.{range}."))).expect("an unused range")
+}
+
+fn create_device() -> (String, Arc<Tun>) {
     let name = format!("pf{}w{}", std::process::id(), NEXT_DEVICE.fetch_add(1, Ordering::Relaxed));
     let device = TunBuilder::new().name(&name).close_on_exec().build().expect("a TUN device").remove(0);
-    let address = Ipv4Addr::new(NETWORK[0], NETWORK[1], NETWORK[2], number);
+    (name, Arc::new(device))
+}
+
+fn create_host(address: Ipv4Addr) -> (Arc<Host>, Arc<Tun>) {
+    let (name, device) = create_device();
     for arguments in [
         format!("netns add {name}"),
         format!("link set {name} netns {name}"),
@@ -177,17 +223,15 @@ fn create_host(number: u8) -> (Arc<Host>, Arc<Tun>) {
     ] {
         run(&mut ip(&arguments));
     }
-    let line = Mutex::new(Line::new(0, 10_000.0));
-    (
-        Arc::new(Host {
-            namespace: name,
-            address,
-            line,
-            received_bytes: AtomicU64::new(0),
-            sent_bytes: AtomicU64::new(0),
-        }),
-        Arc::new(device),
-    )
+    (Arc::new(Host::new(Some(name), address)), device)
+}
+
+/// The device and its route end with this process.
+fn create_own_end(address: Ipv4Addr) -> (Arc<Host>, Arc<Tun>) {
+    let (name, device) = create_device();
+    run(&mut ip(&format!("address add {address}/24 dev {name}")));
+    run(&mut ip(&format!("link set {name} mtu {MTU} txqueuelen 5000 up")));
+    (Arc::new(Host::new(None, address)), device)
 }
 
 async fn collect(device: Arc<Tun>, uplink: Direction) {

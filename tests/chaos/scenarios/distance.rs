@@ -5,8 +5,8 @@ use std::time::Duration;
 use pinfold_tests::cluster::eventually;
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::needs;
-use pinfold_tests::sites::{NEEDS, Sites};
-use pinfold_tests::wan::Line;
+use pinfold_tests::sites::Sites;
+use pinfold_tests::wan::{Line, NEEDS};
 
 const MB: usize = 1_000_000;
 

@@ -2,7 +2,6 @@
 
 mod finding;
 mod guide;
-mod line;
 mod offers;
 mod resuming;
 mod versions;
@@ -11,17 +10,16 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::tcp_line::TcpLine;
 use pinfold_tests::{content, stored};
 use tokio::process::Command;
-
-use self::line::Line;
 
 const MB: u64 = 1_000_000;
 
 /// A user with a folder of their own, whose `ctl` reaches the first peer over a line that counts and breaks.
 struct Keeper {
     folder: tempfile::TempDir,
-    line: Line,
+    line: TcpLine,
     login: Option<String>,
 }
 
@@ -35,7 +33,7 @@ struct Ran {
 
 impl Keeper {
     async fn new(cluster: &TestCluster) -> Keeper {
-        Keeper { folder: tempfile::tempdir().unwrap(), line: Line::to(&cluster.peer(0).api).await, login: None }
+        Keeper { folder: tempfile::tempdir().unwrap(), line: TcpLine::to(&cluster.peer(0).api).await, login: None }
     }
 
     async fn named(cluster: &TestCluster, user: &str) -> Keeper {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pinfold_tests::cluster::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-pub struct Line {
+use crate::cluster::eventually;
+
+pub struct TcpLine {
     pub address: String,
     state: Arc<State>,
     _serving: JoinSet<()>,
@@ -21,10 +22,10 @@ struct State {
     reset: Notify,
 }
 
-impl Line {
-    pub async fn to(target: &str) -> Line {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+impl TcpLine {
+    pub async fn to(target: &str) -> TcpLine {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
         let state = Arc::new(State { sent_bytes: 0.into(), limit: u64::MAX.into(), reset: Notify::new() });
         let shared = state.clone();
         let target = target.to_owned();
@@ -34,7 +35,7 @@ impl Line {
                 tokio::spawn(carry(near, target.clone(), shared.clone()));
             }
         });
-        Line { address, state, _serving: serving }
+        TcpLine { address, state, _serving: serving }
     }
 
     pub fn sent_bytes(&self) -> u64 {
