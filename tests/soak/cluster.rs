@@ -17,12 +17,13 @@ use pinfold_proto::api;
 use pinfold_tests::certificates::write_certificate;
 use pinfold_tests::cluster::{TIMEOUT, config};
 use pinfold_tests::loop_disk::LoopDisk;
+use pinfold_tests::swarm::Entrance;
+use pinfold_tests::wan::Host;
 
 use crate::access::Access;
 use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
 use crate::messages::Messages;
-use crate::new_peer::{self, CERTIFICATE, KEY, Kind, NewPeer};
-use crate::swarm::Entrance;
+use crate::new_peer::{self, CERTIFICATE, KEY, Kind, NewPeer, Place, Wrappers};
 
 /// Timeout of a single request. Garbage collections and large uploads take several seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(50);
@@ -30,12 +31,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(50);
 /// A peer, with the disk and the Kubo daemon that only this peer uses.
 pub struct Member {
     pub name: String,
+    pub kind: Kind,
+    /// `None` if the peer runs on loopback.
+    pub host: Option<Arc<Host>>,
     pub peer: Peer,
     /// The Kubo daemon. `None` if the IPFS node is embedded.
     pub kubo: Option<Service>,
     client: RefCell<Option<Client>>,
-    // This field must be dropped after the processes that use the disk.
+    // These fields must be dropped after the processes that use them.
     pub disk: Option<Arc<LoopDisk>>,
+    _wrappers: Wrappers,
 }
 
 impl Member {
@@ -73,12 +78,13 @@ impl Member {
         }
     }
 
-    /// Returns the name of the peer. Mentions its small disk or its Kubo node, if it has one.
+    /// Returns the name of the peer, and what is special about it.
     pub fn describe(&self) -> String {
-        let special = match (&self.disk, &self.kubo) {
-            (Some(_), _) => " (small disk)",
-            (None, Some(_)) => " (Kubo)",
-            (None, None) => "",
+        let special = match self.kind {
+            Kind::Embedded => "",
+            Kind::DataDisk => " (data disk)",
+            Kind::SmallDisk => " (small disk)",
+            Kind::Kubo => " (Kubo)",
         };
         format!("{}{special}", self.name)
     }
@@ -89,6 +95,8 @@ pub struct Cluster {
     pub messages: Messages,
     /// `None` if the IPFS nodes know only each other.
     swarm: Option<Entrance>,
+    /// The machines for the peers. Empty if they run on loopback.
+    hosts: Vec<Arc<Host>>,
     members: RefCell<Vec<Rc<Member>>>,
     access: RefCell<Access>,
     /// Number of peers created so far.
@@ -99,7 +107,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates a cluster that has no peers yet. Its files are in `folder`.
-    pub fn new(folder: &Path, swarm: Option<Entrance>) -> Result<Cluster, SoakError> {
+    pub fn new(folder: &Path, hosts: Vec<Arc<Host>>, swarm: Option<Entrance>) -> Result<Cluster, SoakError> {
         let trusted = folder.join("trusted.pem");
         write_certificate("pinfold.example", &trusted, &folder.join(KEY));
         std::fs::copy(&trusted, folder.join(CERTIFICATE))?;
@@ -107,6 +115,7 @@ impl Cluster {
             folder: folder.to_owned(),
             messages: Messages::default(),
             swarm,
+            hosts,
             members: RefCell::default(),
             access: RefCell::new(Access { trusted, ..Access::default() }),
             created: Cell::new(0),
@@ -119,14 +128,23 @@ impl Cluster {
     pub async fn add(&self, kind: Kind) -> Result<Rc<Member>, SoakError> {
         let name = format!("peer{}", self.created.replace(self.created.get() + 1));
         let invitation = if self.members().is_empty() { None } else { Some(self.invite().await?) };
-        let NewPeer { folder, disk, kubo } =
-            new_peer::create(&self.folder, &name, kind, invitation.as_ref(), self.swarm.as_ref(), &self.messages)
-                .await?;
-        let peer = new_peer::start(&name, &folder, &self.messages)?;
+        let host = self.free_host();
+        let place = Place { host: host.as_deref(), swarm: self.swarm.as_ref() };
+        let new = new_peer::create(&self.folder, &name, kind, invitation.as_ref(), place, &self.messages).await?;
+        let peer = new.start(&name, &self.messages)?;
         peer.wait_ready(RECOVERY_TIMEOUT, |_| {}).await?;
-        let member = Rc::new(Member { name, peer, kubo, client: RefCell::default(), disk });
+
+        let NewPeer { disk, kubo, wrappers, .. } = new;
+        let client = RefCell::default();
+        let member = Rc::new(Member { name, kind, host, peer, kubo, client, disk, _wrappers: wrappers });
         self.members.borrow_mut().push(member.clone());
         Ok(member)
+    }
+
+    fn free_host(&self) -> Option<Arc<Host>> {
+        let members = self.members();
+        let taken: Vec<_> = members.iter().filter_map(|member| Some(member.host.as_ref()?.address)).collect();
+        self.hosts.iter().find(|host| !taken.contains(&host.address)).cloned()
     }
 
     async fn invite(&self) -> Result<Invitation, SoakError> {
@@ -160,6 +178,10 @@ impl Cluster {
     /// All peers that may fail.
     pub fn unsteady(&self) -> Vec<Rc<Member>> {
         self.members.borrow()[1..].to_vec()
+    }
+
+    pub fn of_kind(&self, kind: Kind) -> Vec<Rc<Member>> {
+        self.members().into_iter().filter(|member| member.kind == kind).collect()
     }
 
     /// All peers with an embedded IPFS node.

@@ -3,8 +3,9 @@
 //! at the beginning.
 //!
 //! - `pins` and `files` are the clients. They record in `ledger` which pins must exist.
-//! - `events` simulates failures and maintenance. It kills peers, fills disks, damages blocks, replaces credentials,
-//!   publishes the website in `site`, lets the Kubo nodes of `swarm` pin and fetch, and restores backups.
+//! - `events` simulates failures and maintenance. It kills peers, cuts the lines of `network`, fills disks, damages
+//!   blocks and backups, replaces credentials, publishes the website in `site`, lets Kubo nodes and `tenants` use the
+//!   cluster, and restores backups.
 //! - `check` compares the cluster with the ledger after each event, and looks for false alerts.
 //! - `measure` records memory, open files and disk usage, and `samples` decides whether they have grown.
 
@@ -21,13 +22,15 @@ mod health;
 mod ledger;
 mod measure;
 mod messages;
+mod network;
 mod new_peer;
 mod pins;
 mod plan;
+mod probe;
 mod report;
 mod samples;
 mod site;
-mod swarm;
+mod tenants;
 mod world;
 
 use std::panic::AssertUnwindSafe;
@@ -59,8 +62,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// folder is kept, and the exit code is 1. Ctrl-C stops the run and deletes the files.
 ///
 /// If `ipfs` is on the PATH, one of the four peers uses Kubo, and two more Kubo nodes use the cluster through a private
-/// IPFS network. Another peer has a small disk that fills up, if this program runs as root and can use loop devices.
-/// The output lists the events that are impossible on this machine.
+/// IPFS network. If this program runs as root, each peer is in a network namespace, 30 ms away from the others, and one
+/// has a small disk that fills up. The output lists the events that are impossible on this machine.
 #[derive(Debug, Parser)]
 #[command(name = "soak")]
 struct Arguments {

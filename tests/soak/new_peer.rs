@@ -13,15 +13,18 @@ use ctl::local::service::{MessageHandler, Service};
 use pinfold_common::config::Overrides;
 use pinfold_common::files::create_private_folder;
 use pinfold_common::invitation::Invitation;
+use pinfold_tests::clock::ShiftableClocks;
 use pinfold_tests::cluster::{TIMEOUT, programs};
+use pinfold_tests::hosted::{self, HostedPrograms};
 use pinfold_tests::loop_disk::LoopDisk;
 use pinfold_tests::needs::Need;
+use pinfold_tests::swarm::Entrance;
+use pinfold_tests::wan::Host;
 use serde_json::json;
 use tokio::process::Command;
 
 use crate::attempts::SoakError;
 use crate::messages::Messages;
-use crate::swarm::Entrance;
 
 /// The certificate of all APIs and its key. Both files are in the folder of the run.
 pub const CERTIFICATE: &str = "api.pem";
@@ -31,6 +34,8 @@ const SWARM_KEY: &str = "swarm.key";
 pub const SMALL_DISK: [Need; 3] = [Need::Root, Need::LoopDevice, Need::Mkfs];
 /// Name of the folder with the logs of a peer. It is not inside the peer's own folder.
 const LOGS: &str = "logs";
+/// Name of the mount point for the blocks of a peer with [`Kind::DataDisk`]. It is beside the peer's own folder.
+const DATA: &str = "data";
 /// Size of the small disk. With the databases of a busy peer, 15 percent of the disk must still be free. Otherwise, the
 /// peer counts as full and gets no new pins.
 const DISK_MIB: u64 = 3072;
@@ -40,14 +45,32 @@ const STORAGE_BYTES: u64 = 512 << 20;
 /// Kubo needs more CPU time for each pin.
 const KUBO_STORAGE: &str = "256MB";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// With an embedded IPFS node.
     Embedded,
+    /// With an embedded IPFS node whose blocks are outside of the peer's folder.
+    DataDisk,
     /// With an embedded IPFS node. All its files except for the logs are on a small disk, which no other peer uses.
     SmallDisk,
     /// With a Kubo daemon.
     Kubo,
+}
+
+impl Kind {
+    /// Whether events can change the clock of such a peer. Reading that clock takes longer.
+    pub fn has_own_clock(self) -> bool {
+        matches!(self, Kind::DataDisk | Kind::SmallDisk)
+    }
+}
+
+/// What a peer can reach.
+#[derive(Clone, Copy, Default)]
+pub struct Place<'a> {
+    /// `None` is loopback.
+    pub host: Option<&'a Host>,
+    /// `None` if the IPFS node knows only those of its cluster.
+    pub swarm: Option<&'a Entrance>,
 }
 
 /// A peer that has not been started yet.
@@ -55,6 +78,29 @@ pub struct NewPeer {
     pub folder: PathBuf,
     pub disk: Option<Arc<LoopDisk>>,
     pub kubo: Option<Service>,
+    pub wrappers: Wrappers,
+}
+
+/// The scripts that start the services of a peer on its host and with its clock. They must live as long as the peer.
+pub struct Wrappers {
+    programs: ctl::local::Programs,
+    _clocks: Option<ShiftableClocks>,
+    _hosted: Option<HostedPrograms>,
+}
+
+impl Wrappers {
+    fn new(kind: Kind, place: Place<'_>) -> Wrappers {
+        let clocks = kind.has_own_clock().then(ShiftableClocks::compile);
+        let inner = clocks.as_ref().map_or_else(programs, ShiftableClocks::programs);
+        let hosted = place.host.map(|_| HostedPrograms::wrap(&inner));
+        let programs = hosted.as_ref().map_or(inner, HostedPrograms::programs);
+        Wrappers { programs, _clocks: clocks, _hosted: hosted }
+    }
+}
+
+/// The mount point for the blocks of the peer in `folder`, if it has [`Kind::DataDisk`].
+pub fn mount_point(folder: &Path) -> PathBuf {
+    folder.with_file_name(DATA)
 }
 
 /// Creates the configuration of a peer. All files of the run are in `root`. Without an invitation, the peer creates a
@@ -64,17 +110,27 @@ pub async fn create(
     name: &str,
     kind: Kind,
     invitation: Option<&Invitation>,
-    swarm: Option<&Entrance>,
+    place: Place<'_>,
     messages: &Messages,
 ) -> Result<NewPeer, SoakError> {
     let home = root.join(name);
     std::fs::create_dir_all(&home)?;
-    let ports = Ports::free()?;
-    let mut keys = settings(root, name, &ports);
+    let wrappers = Wrappers::new(kind, place);
     let disk = (kind == Kind::SmallDisk).then(|| Arc::new(LoopDisk::new(&home, DISK_MIB)));
     let folder = disk.as_ref().map_or(home.as_path(), |disk| disk.folder.as_path()).join("peer");
     create_private_folder(&folder)?;
-    match swarm {
+    if kind == Kind::DataDisk {
+        create_private_folder(&mount_point(&folder))?;
+        std::os::unix::fs::symlink(mount_point(&folder), folder.join("ipfs"))?;
+    }
+
+    let ports = Ports::free()?;
+    let mut keys = settings(root, name, &ports);
+    if let Some(host) = place.host {
+        hosted::place(&folder, host);
+        keys.extend(hosted::settings(host, &ports));
+    }
+    match place.swarm {
         Some(swarm) => {
             std::fs::write(folder.join(SWARM_KEY), &swarm.key)?;
             keys.extend([
@@ -89,8 +145,9 @@ pub async fn create(
     if kind == Kind::Kubo {
         let rpc = format!("/ip4/127.0.0.1/tcp/{}", ports.kubo_rpc);
         keys.extend([("ipfs.backend", json!("kubo")), ("ipfs_connector.ipfshttp.node_multiaddress", json!(rpc))]);
-        kubo = Some(start_kubo(&home, &folder, &ports, messages.of(name)).await?);
+        kubo = Some(start_kubo(&home, &folder, &ports, place.host, messages.of(name)).await?);
     }
+
     let mut command = Command::new(programs().path("ctl")?);
     command.arg("--config").arg(&folder).arg("init");
     if let Some(invitation) = invitation {
@@ -100,12 +157,13 @@ pub async fn create(
         command.args(["--set", &format!("{key}={value}")]);
     }
     run("ctl init", &mut command).await?;
-    Ok(NewPeer { folder, disk, kubo })
+    Ok(NewPeer { folder, disk, kubo, wrappers })
 }
 
-/// Starts a peer whose configuration `create` has written.
-pub fn start(name: &str, folder: &Path, messages: &Messages) -> Result<Peer, SoakError> {
-    Ok(Peer::start(folder, &programs(), &[], messages.of(name))?)
+impl NewPeer {
+    pub fn start(&self, name: &str, messages: &Messages) -> Result<Peer, SoakError> {
+        Ok(Peer::start(&self.folder, &self.wrappers.programs, &[], messages.of(name))?)
+    }
 }
 
 /// Returns the settings of a peer. Many timeouts are short, so that many events fit into an hour.
@@ -120,6 +178,7 @@ fn settings(root: &Path, name: &str, ports: &Ports) -> Overrides {
         ("informer.disk.metric_ttl", json!("20s")),
         ("informer.pinqueue.metric_ttl", json!("20s")),
         ("repin.grace", json!("10s")),
+        ("repin.ipfs_down_after", json!("20s")),
         ("repin.pins_per_second", json!(1000)),
         ("pin_tracker.stateless.first_retry_delay", json!("1s")),
         ("pin_tracker.stateless.last_retry_delay", json!("10s")),
@@ -151,20 +210,28 @@ async fn start_kubo(
     home: &Path,
     folder: &Path,
     ports: &Ports,
+    host: Option<&Host>,
     on_message: MessageHandler,
 ) -> Result<Service, SoakError> {
     let (program, repository) = (kubo::program()?, folder.join("kubo"));
     let addresses = kubo::Addresses { rpc_port: ports.kubo_rpc, swarm_port: ports.kubo_swarm, gateway: Vec::new() };
     kubo::init(&program, &repository, &addresses).await?;
     std::fs::copy(folder.join(SWARM_KEY), repository.join(SWARM_KEY))?;
-    for (key, value) in [("Provide", json!({"Enabled": false})), ("Datastore.StorageMax", json!(KUBO_STORAGE))] {
+    let mut settings = vec![("Provide", json!({"Enabled": false})), ("Datastore.StorageMax", json!(KUBO_STORAGE))];
+    settings.extend(host.map(|host| ("Addresses.Swarm", json!([hosted::swarm_address(host, ports)]))));
+    for (key, value) in settings {
         let mut command = Command::new(&program);
         command.env("IPFS_PATH", &repository).args(["config", "--json", key, &value.to_string()]);
         run("ipfs config", &mut command).await?;
     }
     let logs = home.join(LOGS);
     create_private_folder(&logs)?;
-    let spec = kubo::process_spec("kubo", &program, &repository, logs.join("kubo.log"));
+    let mut spec = kubo::process_spec("kubo", &program, &repository, logs.join("kubo.log"));
+    if let Some(host) = host {
+        let entering = [format!("--net={}", host.namespace_file().display()), program.display().to_string()];
+        spec.arguments.splice(..0, entering);
+        spec.program = "nsenter".into();
+    }
     Ok(Service::start(spec, on_message))
 }
 

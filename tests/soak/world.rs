@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use pinfold_common::time::Timestamp;
 use pinfold_tests::needs::{self, Need};
+use pinfold_tests::swarm::Swarm;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -16,11 +17,12 @@ use crate::attempts::SoakError;
 use crate::cluster::{Cluster, Member};
 use crate::health;
 use crate::ledger::{Ledger, Names};
+use crate::network::Network;
 use crate::new_peer::{Kind, SMALL_DISK};
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::site::{self, Version};
-use crate::swarm::Swarm;
+use crate::tenants::Tenants;
 
 pub struct World<'a> {
     pub plan: Plan,
@@ -30,6 +32,7 @@ pub struct World<'a> {
     pub swarm: Option<Swarm>,
     /// The version that the name of the website must point to.
     pub site: RefCell<Version>,
+    pub tenants: Tenants,
     pub names: Names,
     pub ledger: RefCell<Ledger>,
     pub disturbances: RefCell<Disturbances>,
@@ -37,22 +40,28 @@ pub struct World<'a> {
     /// cluster causes them.
     pub ready_since: Timestamp,
     random: RefCell<StdRng>,
+    // This field must be dropped after the peers.
+    _network: Network,
 }
 
 impl<'a> World<'a> {
     /// Starts a cluster of four peers: three voters and a learner. Its files are in `folder`.
     pub async fn start(plan: Plan, report: &'a Report, folder: &Path) -> Result<World<'a>, SoakError> {
-        let swarm = if needs::missing(&[Need::Kubo]).is_none() { Some(Swarm::start().await) } else { None };
-        let cluster = Cluster::new(folder, swarm.as_ref().map(|swarm| swarm.entrance.clone()))?;
+        let network = Network::start();
+        report.say(&network.describe());
+        let has_kubo = needs::missing(&[Need::Kubo]).is_none();
+        let swarm = if has_kubo { Some(Swarm::start(network.own_address()).await) } else { None };
+        let cluster = Cluster::new(folder, network.hosts(), swarm.as_ref().map(|swarm| swarm.entrance.clone()))?;
         cluster.add(Kind::Embedded).await?;
         add_administrator(&cluster).await?;
-        let small_disk = if needs::missing(&SMALL_DISK).is_none() { Kind::SmallDisk } else { Kind::Embedded };
-        let kubo = if swarm.is_some() { Kind::Kubo } else { Kind::Embedded };
-        for kind in [small_disk, Kind::Embedded, kubo] {
+        let small_disk = if needs::missing(&SMALL_DISK).is_none() { Kind::SmallDisk } else { Kind::DataDisk };
+        let kubo = if has_kubo { Kind::Kubo } else { Kind::DataDisk };
+        for kind in [small_disk, Kind::DataDisk, kubo] {
             cluster.add(kind).await?;
         }
         health::recovered(&cluster).await?;
         let site = RefCell::new(site::publish(&cluster, plan.seed).await?);
+        let tenants = Tenants::create(&cluster, plan.seed).await?;
         let peers: Vec<String> = cluster.members().iter().map(|member| member.describe()).collect();
         report.say(&format!("the cluster is ready: {}", peers.join(", ")));
         Ok(World {
@@ -61,11 +70,13 @@ impl<'a> World<'a> {
             cluster,
             swarm,
             site,
+            tenants,
             names: Names::new(plan.seed),
             ledger: RefCell::default(),
             disturbances: RefCell::default(),
             ready_since: Timestamp::now(),
             random: RefCell::new(StdRng::seed_from_u64(plan.seed)),
+            _network: network,
         })
     }
 

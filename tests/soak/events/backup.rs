@@ -12,7 +12,7 @@ use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
 use crate::check::list;
 use crate::cluster::Cluster;
 use crate::command::ctl;
-use crate::new_peer::{self, Kind, NewPeer};
+use crate::new_peer::{self, Kind, Place};
 use crate::world::World;
 use crate::{files, health, site};
 
@@ -31,12 +31,12 @@ pub async fn restore_elsewhere(world: &World<'_>) -> Result<(), SoakError> {
     let checked_at = Timestamp::now().seconds + 2 * RECOVERY_TIMEOUT.as_secs() as i64;
     let after = world.ledger.borrow().snapshot(checked_at);
 
-    let created = new_peer::create(&cluster.folder, NAME, Kind::Embedded, None, None, &cluster.messages);
-    let NewPeer { folder, .. } = created.await?;
+    let new =
+        new_peer::create(&cluster.folder, NAME, Kind::Embedded, None, Place::default(), &cluster.messages).await?;
     let mut restore = Command::new(programs().path("ctl")?);
-    restore.arg("--config").arg(&folder).args(["backup", "restore", "--force", &backup.path]);
+    restore.arg("--config").arg(&new.folder).args(["backup", "restore", "--force", &backup.path]);
     new_peer::run("ctl backup restore", &mut restore).await?;
-    let peer = new_peer::start(NAME, &folder, &cluster.messages)?;
+    let peer = new.start(NAME, &cluster.messages)?;
     peer.wait_ready(RECOVERY_TIMEOUT, |_| {}).await?;
 
     let access = cluster.access();
@@ -56,10 +56,15 @@ async fn create_backup(client: Client) -> Outcome<Backup> {
     Ok(client.state().create_backup(api::CreateBackupRequest { with_keys: false }).await?.into_inner())
 }
 
+/// The folder with the content backups of the run.
+pub fn target(world: &World<'_>) -> String {
+    world.cluster.folder.join("backups").to_string_lossy().into_owned()
+}
+
 /// Adds a backup with content to the target of the run, and restores it into a new cluster that can fetch nothing. That
-/// cluster must have the pins, the files and the website, and accept the clients' token.
+/// cluster must have the pins, the files, the website and the tenants, and accept the clients' token.
 pub async fn restore_content(world: &World<'_>) -> Result<(), SoakError> {
-    let target = world.cluster.folder.join("backups").to_string_lossy().into_owned();
+    let target = target(world);
     let before = world.ledger.borrow().snapshot(Timestamp::now().seconds);
     let files = files::readable(world);
     ctl(&world.cluster, &["backup", "push", "--keep=2", &target]).await?;
@@ -67,7 +72,7 @@ pub async fn restore_content(world: &World<'_>) -> Result<(), SoakError> {
 
     let folder = world.cluster.folder.join(NAME);
     std::fs::create_dir(&folder)?;
-    let restored = Cluster::new(&folder, None)?;
+    let restored = Cluster::new(&folder, Vec::new(), None)?;
     for _ in 0..2 {
         restored.add(Kind::Embedded).await?;
     }
@@ -82,6 +87,7 @@ pub async fn restore_content(world: &World<'_>) -> Result<(), SoakError> {
     files::check_all(world, &restored, &files).await?;
     let version = world.site.borrow().clone();
     site::check(&restored, &version).await?;
+    world.tenants.check(&restored).await?;
     restored.stop().await;
     Ok(std::fs::remove_dir_all(folder)?)
 }

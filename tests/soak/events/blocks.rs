@@ -8,62 +8,10 @@ use pinfold_tests::stored::{self, Damage};
 
 use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
 use crate::cluster::Member;
-use crate::command::{ctl, ctl_ending_with};
+use crate::command::{Ctl, ctl};
 use crate::health::read_summary;
+use crate::probe::Probe;
 use crate::world::World;
-
-/// A pinned file whose blocks no other pin has.
-struct Probe {
-    cid: String,
-    pieces: [u64; 3],
-    holders: Vec<Rc<Member>>,
-}
-
-impl Probe {
-    /// Uploads the file, and waits for its copies. One of them is on `preferred` if possible.
-    async fn add(world: &World<'_>, pieces: [u64; 3], preferred: &[Rc<Member>]) -> Result<Probe, SoakError> {
-        let file = tempfile::NamedTempFile::new_in(&world.cluster.folder)?;
-        std::fs::write(file.path(), stored::file(&pieces))?;
-        let names: Vec<&str> = preferred.iter().map(|member| member.name.as_str()).collect();
-        let (path, peers) = (file.path().to_string_lossy(), names.join(","));
-        let arguments = [&["add", "-Q", "--allocations", &peers, &path], &stored::PIECE_ARGUMENTS[..]].concat();
-        let cid = String::from_utf8(ctl(&world.cluster, &arguments).await?)?.trim().to_owned();
-        super::storage::wait_for_nodes(world, &[cid.parse::<Cid>()?.to_bytes()]).await?;
-        let mut holders = world.cluster.members();
-        holders.retain(|member| stored::has_all(&member.peer, &pieces));
-        if holders.len() < 2 {
-            return Err(format!("{cid} counts as complete, but is on {} disks", holders.len()).into());
-        }
-        Ok(Probe { cid, pieces, holders })
-    }
-
-    async fn new(world: &World<'_>, among: &[Rc<Member>]) -> Result<Probe, SoakError> {
-        Probe::add(world, [(); 3].map(|()| world.random()), &[world.choose(among)?]).await
-    }
-
-    fn damage(&self, holder: &Member, piece: u64, how: Damage) -> Result<(), SoakError> {
-        let was_there = stored::damage(&holder.peer, piece, how);
-        if was_there { Ok(()) } else { Err(format!("{} has lost a block of {}", holder.name, self.cid).into()) }
-    }
-
-    /// Waits until two disks have the whole file, and reads it.
-    async fn check(&self, world: &World<'_>) -> Result<(), SoakError> {
-        eventually(RECOVERY_TIMEOUT, || async {
-            let members = world.cluster.members();
-            match members.iter().filter(|member| stored::has_all(&member.peer, &self.pieces)).count() {
-                2.. => Ok(()),
-                disks => Err(format!("{} is intact on {disks} disks", self.cid).into()),
-            }
-        })
-        .await?;
-        let is_right = ctl(&world.cluster, &["cat", &self.cid]).await? == stored::file(&self.pieces);
-        if is_right { Ok(()) } else { Err(format!("{} has changed", self.cid).into()) }
-    }
-
-    async fn remove(&self, world: &World<'_>) -> Result<(), SoakError> {
-        ctl(&world.cluster, &["pin", "rm", "--no-status", &self.cid]).await.map(drop)
-    }
-}
 
 /// Damages each block of one copy in another way. Nobody reads them, so a scrub or a verification must find them.
 pub async fn damage(world: &World<'_>) -> Result<(), SoakError> {
@@ -86,7 +34,7 @@ pub async fn lose(world: &World<'_>) -> Result<(), SoakError> {
     for holder in &probe.holders {
         probe.damage(holder, probe.pieces[1], Damage::Delete)?;
     }
-    ctl_ending_with(&[1], &world.cluster, &["pin", "verify", &probe.cid]).await?;
+    Ctl::of(&world.cluster).fail(&["pin", "verify", &probe.cid], "No peer has a complete copy").await?;
     wait_for_lost(world, &[probe.cid.parse::<Cid>()?.to_bytes()]).await?;
     let probe = Probe::add(world, probe.pieces, &probe.holders).await?;
     probe.check(world).await?;
@@ -108,7 +56,8 @@ async fn wait_for_lost(world: &World<'_>, cids: &[Vec<u8>]) -> Result<(), SoakEr
     Ok(())
 }
 
-/// Removes two pins, and restores the first. The embedded nodes must delete the second by themselves, and keep the first.
+/// Removes two pins, and restores the first. The embedded nodes must delete the second by themselves, and keep the
+/// first. The removal of the second must then be final.
 pub async fn collect(world: &World<'_>) -> Result<(), SoakError> {
     let embedded = world.cluster.embedded();
     let (restored, removed) = (Probe::new(world, &embedded).await?, Probe::new(world, &embedded).await?);
@@ -124,6 +73,9 @@ pub async fn collect(world: &World<'_>) -> Result<(), SoakError> {
         }
     })
     .await?;
+    if removed.holders.iter().all(|holder| holder.kubo.is_none()) {
+        Ctl::of(&world.cluster).fail(&["pin", "restore", &removed.cid], "--force").await?;
+    }
     restored.check(world).await?;
     restored.remove(world).await
 }

@@ -1,4 +1,4 @@
-//! Events in which peers or Kubo nodes fail.
+//! Events in which peers or their IPFS nodes fail.
 
 use std::rc::Rc;
 
@@ -11,11 +11,13 @@ use pinfold_proto::types::{Departure, PeerRepin, RepinStatusCall, RepinStatusRep
 use pinfold_tests::cluster::TIMEOUT;
 use rustix::process::Signal;
 
+use super::mount::AbsentMount;
 use crate::alerts::{IPFS_NODE, SERVICES};
 use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
 use crate::cluster::{Cluster, Member};
 use crate::health::read_summary;
-use crate::new_peer::Kind;
+use crate::new_peer::{Kind, mount_point};
+use crate::probe::Probe;
 use crate::world::World;
 
 /// Waits until one of these peers is the leader, and returns it.
@@ -91,12 +93,11 @@ async fn read_loads(client: Client) -> Outcome<RepinStatusReply> {
 
 /// Deletes all data of a peer, removes the peer from the cluster, and adds a new peer.
 pub async fn replace(world: &World<'_>) -> Result<(), SoakError> {
-    let mut candidates = world.cluster.unsteady();
-    candidates.retain(|member| member.disk.is_none() && member.kubo.is_none());
-    let lost = world.choose(&candidates)?;
+    let lost = world.choose(&world.cluster.of_kind(Kind::DataDisk))?;
     world.disturb(&lost, SERVICES);
     lost.kill().await;
     std::fs::remove_dir_all(&lost.peer.folder)?;
+    std::fs::remove_dir_all(mount_point(&lost.peer.folder))?;
     world.cluster.forget(&lost);
     let steady = world.cluster.steady();
     let request = api::RemovePeerRequest { peer_id: lost.id(), force: false, wait_ms: 1000, ..Default::default() };
@@ -112,7 +113,7 @@ pub async fn replace(world: &World<'_>) -> Result<(), SoakError> {
     })
     .await?;
     let since = Timestamp::now();
-    let new = world.cluster.add(Kind::Embedded).await?;
+    let new = world.cluster.add(Kind::DataDisk).await?;
     world.disturbances.borrow_mut().begin(new.id(), SERVICES, since);
     Ok(())
 }
@@ -127,16 +128,37 @@ pub async fn restart_kubo(world: &World<'_>) -> Result<(), SoakError> {
         let Some(kubo) = &member.kubo else { continue };
         world.disturb(&member, IPFS_NODE);
         kubo.stop().await;
-        let (steady, id) = (world.cluster.steady(), member.id());
-        eventually(RECOVERY_TIMEOUT, || async {
-            let summary = world.cluster.try_at(&steady, "read the health", read_summary).await?;
-            match summary.peers.iter().any(|peer| peer.peer_id == id && peer.ipfs_down) {
-                true => Ok(()),
-                false => Err(format!("the Kubo node of {} is not reported as down", member.name).into()),
-            }
-        })
-        .await?;
+        wait_until_node_is_down(world, &member).await?;
         kubo.resume().await;
     }
     Ok(())
+}
+
+/// Restarts a peer without the disk for its blocks. It must leave the mount point empty, and continue by itself when
+/// the disk is back.
+pub async fn unmount(world: &World<'_>) -> Result<(), SoakError> {
+    let victim = world.choose(&world.cluster.of_kind(Kind::DataDisk))?;
+    // The peer remembers a folder from its first block on.
+    let probe = Probe::new(world, std::slice::from_ref(&victim)).await?;
+    world.disturb(&victim, SERVICES);
+    victim.kill().await;
+    let mount = AbsentMount::at(&mount_point(&victim.peer.folder))?;
+    victim.resume().await;
+    wait_until_node_is_down(world, &victim).await?;
+
+    probe.check(world).await?;
+    mount.bring_back()?;
+    probe.remove(world).await
+}
+
+async fn wait_until_node_is_down(world: &World<'_>, member: &Member) -> Result<(), SoakError> {
+    let (steady, id) = (world.cluster.steady(), member.id());
+    eventually(RECOVERY_TIMEOUT, || async {
+        let summary = world.cluster.try_at(&steady, "read the health", read_summary).await?;
+        match summary.peers.iter().any(|peer| peer.peer_id == id && peer.ipfs_down) {
+            true => Ok(()),
+            false => Err(format!("the IPFS node of {} is not reported as down", member.name).into()),
+        }
+    })
+    .await
 }

@@ -4,7 +4,12 @@
 mod access;
 mod backup;
 mod blocks;
+mod clock;
+mod customers;
+mod damaged_backup;
 mod failures;
+mod lines;
+mod mount;
 mod publishing;
 mod storage;
 
@@ -12,7 +17,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use pinfold_tests::needs::{self, Need};
+use pinfold_tests::wan;
 
+pub use self::storage::wait_for_nodes;
 use crate::attempts::SoakError;
 use crate::check;
 use crate::new_peer::SMALL_DISK;
@@ -28,8 +35,14 @@ pub enum Event {
     Rollback,
     Crash,
     Damage,
+    LineOutage,
+    Tenants,
+    ClockJump,
     Outage,
     Loss,
+    SlowLine,
+    InterruptedUpload,
+    AbsentMount,
     Replacement,
     Visitors,
     FullStorage,
@@ -40,6 +53,7 @@ pub enum Event {
     NewCertificate,
     NewSecret,
     Restore,
+    DamagedBackup,
     ContentRestore,
 }
 
@@ -62,6 +76,13 @@ impl Event {
             Event::Damage => "a disk damages and deletes blocks",
             Event::Loss => "a pin is lost and uploaded again",
             Event::Collection => "one removal is undone and one is collected",
+            Event::LineOutage => "the line of a peer is down",
+            Event::SlowLine => "the line of a peer is slow",
+            Event::Tenants => "tenants share and remove a file",
+            Event::InterruptedUpload => "an upload is interrupted and continued",
+            Event::ClockJump => "the clock of a peer jumps",
+            Event::AbsentMount => "the data disk of a peer is not mounted",
+            Event::DamagedBackup => "a backup is damaged and repaired",
             Event::Visitors => "stock Kubo nodes pin and fetch",
         }
     }
@@ -70,6 +91,9 @@ impl Event {
     fn obstacle(self) -> Option<String> {
         match self {
             Event::FullDisk => needs::missing(&SMALL_DISK).map(|missing| format!("this machine lacks {missing}")),
+            Event::LineOutage | Event::SlowLine => {
+                needs::missing(&wan::NEEDS).map(|missing| format!("this machine lacks {missing}"))
+            }
             Event::KuboRestart | Event::Visitors => {
                 needs::missing(&[Need::Kubo]).map(|missing| format!("`{missing}` is not on the PATH"))
             }
@@ -85,6 +109,11 @@ impl Event {
             | Event::Damage
             | Event::Loss
             | Event::Collection
+            | Event::Tenants
+            | Event::InterruptedUpload
+            | Event::ClockJump
+            | Event::AbsentMount
+            | Event::DamagedBackup
             | Event::ContentRestore
             | Event::Restore => None,
         }
@@ -110,6 +139,13 @@ impl Event {
             Event::Damage => blocks::damage(world).await,
             Event::Loss => blocks::lose(world).await,
             Event::Collection => blocks::collect(world).await,
+            Event::LineOutage => lines::cut(world).await,
+            Event::SlowLine => lines::slow_down(world).await,
+            Event::Tenants => customers::share_and_remove(world).await,
+            Event::InterruptedUpload => customers::interrupt_upload(world).await,
+            Event::ClockJump => clock::jump(world).await,
+            Event::AbsentMount => failures::unmount(world).await,
+            Event::DamagedBackup => damaged_backup::damage_and_repair(world).await,
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
 use crate::cluster::Member;
 use crate::files::upload;
 use crate::health::read_summary;
+use crate::new_peer::Kind;
 use crate::world::World;
 
 /// Size of each file that is added to fill the storage.
@@ -29,8 +30,7 @@ const WAIT_SECONDS: u32 = 40;
 /// Adds files to a peer until it accepts no more. Then removes the files, and runs a garbage collection on all IPFS
 /// nodes.
 pub async fn fill_with_content(world: &World<'_>) -> Result<(), SoakError> {
-    let mut candidates = world.cluster.unsteady();
-    candidates.retain(|member| member.disk.is_none() && member.kubo.is_none());
+    let mut candidates = world.cluster.of_kind(Kind::DataDisk);
     // Choose the newest peer, because it has not failed yet. A peer that has failed repeatedly would get files only if
     // no other peer could take them.
     let victim = candidates.pop().ok_or("no peer is suitable for this event")?;
