@@ -3,6 +3,7 @@
 use std::process::Stdio;
 
 use ctl::local::ports::Ports;
+use pinfold_common::config::{Args, File};
 use pinfold_common::json::AddedJson;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
 use pinfold_tests::content;
@@ -108,4 +109,15 @@ async fn a_restarted_local_cluster_keeps_its_pins() {
     interrupt(&child);
     let ended = tokio::time::timeout(TIMEOUT, child.wait()).await.expect("ctl up stops").unwrap();
     assert_eq!(ended.code(), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offline_cluster_with_kubo_knows_no_public_router() {
+    let (folder, offset) = (tempfile::tempdir().unwrap(), free_offset());
+    // Nothing listens there.
+    let node = format!("/ip4/127.0.0.1/tcp/{}", Ports::free().unwrap().kubo_rpc);
+    let _running = ProcessTree::spawn(up(folder.path(), offset).arg(format!("--ipfs=kubo={node},{node}")));
+    let arguments = Args { folder: Some(folder.path().join("peer1")), ..Args::default() };
+    let file = eventually("the configuration", || async { File::load(&arguments).ok() }).await;
+    assert_eq!(file.strings("ipfs.routers").unwrap(), [""; 0]);
 }

@@ -67,7 +67,7 @@ pub async fn run(arguments: Up) -> Outcome {
         replication: arguments.replication,
         ports: PortPlan::Offset(arguments.port_offset),
         programs: programs.clone(),
-        settings: Vec::new(),
+        settings: if arguments.offline { network::offline() } else { Vec::new() },
     };
     let bar = progress();
     bar.set_message(format!("starting {}", output::count(arguments.peers, "peer")));
