@@ -205,7 +205,6 @@ where
 /// `cluster.leave_on_shutdown` is set.
 async fn end_with_ctl() {
     let Ok(input) = std::io::stdin().as_fd().try_clone_to_owned() else { return };
-    // Older releases of `ctl` do not pass a pipe.
     let Ok(mut input) = pipe::Receiver::from_owned_fd(input) else { return };
     // `ctl` writes nothing to the pipe, so this waits until `ctl` has ended.
     let _ = input.read_to_end(&mut Vec::new()).await;

@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use pinfold_common::channel::{call, explain_call};
 use pinfold_common::pin::PinRequest;
 use pinfold_common::viewer::{Viewer, part_of_user};
-use pinfold_common::{Cid, Code, Error, Result, ids};
+use pinfold_common::{Cid, Error, Result, ids};
 use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::{
     Consistency, Failure, GetReply, ListCall, PinCall, PinManyCall, PinManyReply, PinReply, UnpinCall, pin_result,
@@ -17,7 +17,6 @@ use tokio::time::timeout;
 
 use super::audit::{self, CidList};
 use super::ipfs_path::{IpfsPath, parse};
-use super::wait::MAX_WAIT;
 use super::{ListRequest, Operations, Permission, PinChunk, privacy};
 use crate::auth::User;
 use crate::cluster::{PEER_DEADLINE, READ_DEADLINE, RESOLVE_DEADLINE, pins_of};
@@ -63,15 +62,7 @@ impl Operations {
     /// Unpins `old` once the pin `new` has enough copies. If that takes more than a moment, this call returns, and the
     /// leader unpins it later.
     pub async fn unpin_when_replaced(&self, user: &User, old: &Cid, new: &Cid) -> Result<PinReply> {
-        match self.unpin_after(user, old, new, SUCCESSOR_DEADLINE).await {
-            // While a peer runs 0.2.0, the leader cannot do the waiting.
-            Err(error) if error.code == Code::Incompatible => self.unpin_after(user, old, new, MAX_WAIT).await,
-            unpinned => unpinned,
-        }
-    }
-
-    async fn unpin_after(&self, user: &User, old: &Cid, new: &Cid, limit: Duration) -> Result<PinReply> {
-        let (is_complete, _) = self.wait(user, new, limit).await?;
+        let (is_complete, _) = self.wait(user, new, SUCCESSOR_DEADLINE).await?;
         let successor = self.cluster.get(new.to_bytes(), Consistency::Local).await?.pin;
         let is_pinned = successor.is_some_and(|pin| user.is_admin() || part_of_user(&pin, user.name()).is_some());
         if !is_pinned {

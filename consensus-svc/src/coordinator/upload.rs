@@ -17,10 +17,6 @@ pub(super) async fn allocate(
     request: AllocateCall,
     origin: Origin,
 ) -> Result<AllocateReply> {
-    let facts = cluster.state.facts();
-    // A leader with an older release would refuse the size.
-    let knows_sizes = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();
-    let request = AllocateCall { size_bytes: if knows_sizes { request.size_bytes } else { 0 }, ..request };
     cluster.at_leader(origin, &request, Retry::IfForwarded, |_term| choose(cluster, allocator, request.clone())).await
 }
 
