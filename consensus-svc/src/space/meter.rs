@@ -72,12 +72,20 @@ impl Unpinned {
 
     /// Adds the charge that no list of pins shows to the error about a quota.
     fn explain(&self, error: Error) -> Error {
-        let bytes = self.unfinished.values().map(|upload| upload.charged).fold(0, u64::saturating_add);
-        if bytes == 0 {
-            return error;
+        let unfinished = self.unfinished.values().map(|upload| upload.charged).fold(0, u64::saturating_add);
+        let kept = self.kept.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+        let hints = [
+            (
+                unfinished,
+                "belong to unfinished uploads, which count for 24 hours unless the same command finishes them",
+            ),
+            (kept, "were stored without a pin, and count for an hour"),
+        ];
+        let mut message = error.message;
+        for (bytes, hint) in hints.into_iter().filter(|(bytes, _)| *bytes > 0) {
+            message.push_str(&format!("; {} {hint}", size_text(bytes)));
         }
-        let hint = "belong to unfinished uploads, which count for 24 hours unless the same command finishes them";
-        Error::new(error.code, format!("{}; {} {hint}", error.message, size_text(bytes)))
+        Error::new(error.code, message)
     }
 
     fn keep(&mut self, bytes: u64) {
@@ -186,9 +194,6 @@ impl Meter {
         let of_attempt = sent.entry(report.attempt).or_default();
         *of_attempt = report.bytes.max(*of_attempt);
         let needed = sent.values().copied().fold(0, u64::saturating_add).saturating_mul(copies);
-        let Some(left) = quota.checked_sub(used.saturating_add(needed)) else {
-            return Err(unpinned.explain(over_quota(&report.user, quota, used, needed)));
-        };
         if sent.len().max(unpinned.unfinished.len()) > MAX_UNFINISHED {
             let why = format!(
                 "quota exceeded: {} has begun too many uploads in 24 hours without finishing them",
@@ -198,10 +203,20 @@ impl Meter {
         }
 
         let charged = needed.max(report.bytes.saturating_add(report.skipped_bytes).saturating_mul(copies));
+        let can_continue = report.attempt != 0;
+        let unfinished = Unfinished { reported: Instant::now(), sent, charged };
+        let Some(left) = quota.checked_sub(used.saturating_add(needed)) else {
+            let refusal = unpinned.explain(over_quota(&report.user, quota, used, needed));
+            // The peers keep these blocks until the gateway gives the upload up, and reports that.
+            if can_continue {
+                unpinned.unfinished.insert(report.upload, unfinished);
+            }
+            return Err(refusal);
+        };
         match report.state() {
             State::Kept => unpinned.keep(charged),
-            State::Running if report.attempt != 0 => {
-                unpinned.unfinished.insert(report.upload, Unfinished { reported: Instant::now(), sent, charged });
+            State::Running if can_continue => {
+                unpinned.unfinished.insert(report.upload, unfinished);
             }
             State::Running | State::Ended => {
                 unpinned.running.insert(report.upload, (Instant::now(), needed));

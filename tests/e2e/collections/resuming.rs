@@ -82,6 +82,43 @@ async fn an_interrupted_upload_counts_towards_the_quota_until_it_is_finished() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_upload_stays_charged_if_it_is_over_the_quota_when_it_is_interrupted() {
+    let cluster = users::start(1).await;
+    let set_quota = async |quota| as_ann(&cluster, 0, &["user", "set", "bob", "--quota", quota], "").await;
+    set_quota("30MB").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    bob.fill("box", 0..24);
+    bob.line.stop_after(15 * MB);
+    let mut running = bob.shell("exec ctl add -rQ box").spawn().unwrap();
+    eventually("the blocks", || async { (stored::bytes_of_blocks(cluster.peer(0)) >= 13 * MB).then_some(()) }).await;
+    set_quota("10MB").await;
+    running.kill().await.unwrap();
+    bob.line.reset();
+
+    // Only the last report of the upload, after its end, shows that it is too large.
+    bob.write("small", "a few bytes");
+    eventually("the charge", || async { bob.run("ctl add small").await.errors.contains("unfinished").then_some(()) })
+        .await;
+
+    // A further attempt is refused, and the peer gives up all blocks.
+    bob.fails("ctl add -r box", "quota").await;
+    bob.ok("ctl add small").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_whose_pin_is_refused_continues_when_the_user_has_made_room() {
+    let cluster = users::start(1).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "20MB", "--max-pins", "1"], "").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    bob.write("small", "a few bytes");
+    bob.fill("box", 0..12);
+    let small = bob.ok("ctl add -Q small").await.out;
+    bob.fails("ctl add -r box", "quota").await;
+    bob.ok(&format!("ctl pin rm {small}")).await;
+    assert!(bob.ok("ctl add -r box").await.sent_bytes < MB);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_upload_does_not_block_the_same_command_with_other_content() {
     let cluster = users::start(1).await;
     as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "30MB"], "").await;

@@ -106,6 +106,14 @@ impl Meter {
         self.report_at_bytes = Some(next_report);
         Ok(())
     }
+
+    /// Says that no peer keeps the blocks any more. The leader goes on counting a refused upload that can be continued.
+    pub async fn give_up(&mut self) {
+        if self.report.attempt != 0 && !self.has_no_quota {
+            self.report_at_bytes = None;
+        }
+        let _ = self.report(0, State::Ended).await;
+    }
 }
 
 impl Drop for Meter {

@@ -204,7 +204,7 @@ impl<'a> Upload<'a> {
     pub async fn discard(&mut self) {
         self.open = None;
         if let Some(meter) = &mut self.meter {
-            let _ = meter.report(0, State::Ended).await;
+            meter.give_up().await;
         }
         self.end_unfinished(&self.keeping).await;
     }
@@ -284,8 +284,11 @@ impl<'a> Upload<'a> {
 
         if self.no_pin
             && let Some(meter) = &mut self.meter
+            && let Err(refusal) = meter.report(self.size.bytes, State::Kept).await
         {
-            meter.report(self.size.bytes, State::Kept).await?;
+            drop(sink);
+            self.discard().await;
+            return Err(refusal);
         }
         let ending = match dag {
             Dag::Complete | Dag::Unknown => Ending::Unchecked,
@@ -346,7 +349,9 @@ impl<'a> Upload<'a> {
             min_copies: placement.min_destinations(),
         };
         let pinned = pinning.run(&roots, root).await;
-        let may_be_repeated = |error: &Error| error.code.is_retryable() || error.code == Code::OutcomeUnknown;
+        // A user who has made room continues the upload, so that its blocks do not count twice.
+        let may_be_repeated =
+            |error: &Error| error.code.is_retryable() || matches!(error.code, Code::OutcomeUnknown | Code::OverQuota);
         match &pinned {
             Err(error) if may_be_repeated(error) && !self.key.is_empty() => return Err(error.clone()),
             Err(_) => self.end_unfinished(&self.keeping).await,
