@@ -73,7 +73,7 @@ impl Operations {
         let object = match replaced {
             Some(replaced_id) => {
                 let replaced_cid = self.cid_to_remove(user, replaced_id, &request_key).await?;
-                ObjectRequest { replaced_id, replaced_cid, saved: None, without_owners: false }
+                ObjectRequest { replaced_id, replaced_cid, ..ObjectRequest::default() }
             }
             None => ObjectRequest::default(),
         };

@@ -95,7 +95,7 @@ impl Operations {
         };
         let mut batch = Vec::new();
         let mut cids = HashSet::new();
-        for types::ObjectRequest { saved, without_owners, .. } in objects {
+        for types::ObjectRequest { saved, without_owners, saved_request, .. } in objects {
             let saved = saved.ok_or_else(|| Error::invalid("objects: `saved` is missing"))?;
             // The same limits apply as in an import.
             let saved = types::PinObject::try_from(PinObjectLine::try_from(saved)?.pin_object)?;
@@ -106,7 +106,16 @@ impl Operations {
                 cids = HashSet::from([cid]);
             }
             let object = types::ObjectRequest { saved: Some(saved), without_owners, ..types::ObjectRequest::default() };
-            batch.push(PinRequest { kept, object: Some(object), requester: user.requester(), ..PinRequest::new(cid) });
+            let mut request = PinRequest { object: Some(object), requester: user.requester(), ..PinRequest::new(cid) };
+            match saved_request {
+                Some(own) => {
+                    request.max_depth = own.max_depth;
+                    request.options.replication_factor_min = own.replication_factor_min;
+                    request.options.replication_factor_max = own.replication_factor_max;
+                }
+                None => request.kept = kept,
+            }
+            batch.push(request);
         }
         self.cluster.pin_all(batch).await
     }

@@ -106,7 +106,12 @@ impl Decider {
         let now = Timestamp::now();
         let read_index = self.cluster.state.applied_index();
         let count = items.len();
-        let assumes_new = attempt == 1 && quota_turn.is_none() && self.expect_new_items.load(Ordering::Relaxed);
+        // Saved objects keep their IDs only in their order, so none of them may be put off to a second attempt.
+        let saved_objects = saved_objects(open, &items);
+        let assumes_new = attempt == 1
+            && quota_turn.is_none()
+            && saved_objects.is_empty()
+            && self.expect_new_items.load(Ordering::Relaxed);
         let scope = if assumes_new { ReadScope::AssumeNew } else { ReadScope::All };
         let mut cids = cids(open, &items, scope);
         if quota_turn.is_some() {
@@ -122,6 +127,10 @@ impl Decider {
             Ok(objects) => objects,
             Err(error) => return Err((unreadable(error), items)),
         };
+        let restored = match self.cluster.state.restored_objects(&saved_objects).await {
+            Ok(ids) => ids,
+            Err(error) => return Err((unreadable(error), items)),
+        };
         let object_users = match quota_turn {
             Some(_) => match self.cluster.state.object_users(existing.values().map(Arc::as_ref).collect()).await {
                 Ok(users) => users,
@@ -129,7 +138,7 @@ impl Decider {
             },
             None => ObjectUsers::default(),
         };
-        let rows = Rows { pins: &existing, objects: &objects, object_users: &object_users };
+        let rows = Rows { pins: &existing, objects: &objects, restored: &restored, object_users: &object_users };
         let tallies = if quota_turn.is_some() { self.cluster.state.tallies() } else { Arc::default() };
         let storing = facts.peers.storing().count() as u64;
         let mut ledger = Ledger { accounts: &facts.accounts, before: &tallies, storing, added: Default::default() };
@@ -304,8 +313,7 @@ fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
         match &open[item.job].job.work {
             Work::Pin(requests) => {
                 let request = &requests[item.offset];
-                let is_restore = request.object.as_ref().is_some_and(|object| object.saved.is_some());
-                if scope == ReadScope::All || is_restore {
+                if scope == ReadScope::All {
                     cids.push(request.cid.to_bytes());
                 }
                 cids.extend(rules::other_cids(request));
@@ -331,13 +339,19 @@ fn outgoing_versions(open: &[OpenJob], items: &[Item], facts: &Facts) -> Vec<Vec
 /// IDs of the pin objects that these operations remove or restore.
 fn named_objects(open: &[OpenJob], items: &[Item]) -> Vec<i64> {
     let named = items.iter().map(|item| match &open[item.job].job.work {
-        Work::Pin(requests) => match &requests[item.offset].object {
-            Some(object) => object.saved.as_ref().map_or(object.replaced_id, |saved| saved.id),
-            None => 0,
-        },
+        Work::Pin(requests) => requests[item.offset].object.as_ref().map_or(0, |object| object.replaced_id),
         Work::Unpin(call) => call.object,
     });
     named.filter(|id| *id != 0).collect()
+}
+
+/// The objects from a backup that these operations bring back.
+fn saved_objects(open: &[OpenJob], items: &[Item]) -> Vec<types::PinObject> {
+    let saved = items.iter().filter_map(|item| match &open[item.job].job.work {
+        Work::Pin(requests) => requests[item.offset].object.as_ref()?.saved.clone(),
+        Work::Unpin(_) => None,
+    });
+    saved.collect()
 }
 
 /// Fails if a large pin is to be removed with a key whose stored results are too large already. The removed pin would

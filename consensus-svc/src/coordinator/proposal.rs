@@ -35,6 +35,8 @@ pub enum Proposal {
 pub struct Rows<'a> {
     pub pins: &'a HashMap<Vec<u8>, Arc<types::Pin>>,
     pub objects: &'a HashMap<i64, types::PinObject>,
+    /// The IDs of the objects from a backup that the cluster has already.
+    pub restored: &'a [i64],
     pub object_users: &'a ObjectUsers,
 }
 
@@ -192,8 +194,7 @@ fn draft_pin(
     let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
     if let Some(saved) = request.object.as_ref().and_then(|object| object.saved.as_ref()) {
         let pin = existing_pin.clone().ok_or_else(Error::not_in_pinset)?;
-        let is_restored_already = rows.objects.get(&saved.id).is_some_and(|object| object.cid == saved.cid);
-        if is_restored_already {
+        if rows.restored.contains(&saved.id) {
             return Ok(Draft::new(pin.as_ref().clone(), Some(pin), &facts.peers));
         }
     }

@@ -230,7 +230,7 @@ impl World {
         let facts = self.facts();
         let pins = self.pins().into_iter().map(|pin| (pin.cid.clone(), pin)).collect();
         let objects: HashMap<i64, types::PinObject> = self.objects.clone().into_iter().collect();
-        let rows = Rows { pins: &pins, objects: &objects, object_users: &ObjectUsers::default() };
+        let rows = Rows { pins: &pins, objects: &objects, restored: &[], object_users: &ObjectUsers::default() };
         let before = self.tallies();
         let mut ledger =
             Ledger { accounts: &facts.accounts, before: &before, storing: PEERS.into(), added: Tallies::default() };

@@ -47,7 +47,7 @@ pub struct Registry {
 pub fn shown(name: &Name, with_key: bool) -> Name {
     let key = if with_key { name.key.clone() } else { Vec::new() };
     let records = if with_key { name.records.clone() } else { Vec::new() };
-    Name { key, records, has_key: !name.key.is_empty(), released: Vec::new(), ..name.clone() }
+    Name { key, records, has_key: !name.key.is_empty(), ..name.clone() }
 }
 
 /// Like [`shown`], with the interval of look-ups that applies now.

@@ -231,7 +231,6 @@ fn check_against_others(name: &Name, all: &Names) -> Result<()> {
 pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
     let name = Name {
         revision: 0,
-        released: Vec::new(),
         removed: false,
         has_key: false,
         paused: false,
@@ -244,6 +243,9 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
     }
     for version in name.versions.iter().chain(&name.pending).chain(&name.previews) {
         cid_from_bytes(&version.cid)?;
+    }
+    for released in &name.released {
+        cid_from_bytes(&released.cid)?;
     }
     if !name.key.is_empty() && key::id(&name.key)? != peer_from_bytes(&name.id)? {
         return Err(Error::invalid(format!("the name {} has the key of another one", name.name)));

@@ -202,6 +202,11 @@ impl Overrides {
             self.defaults,
         )?;
         (options.replication_factor_min, options.replication_factor_max) = (factors.min, factors.max);
+        if self.factors.min != 0 || self.factors.max != 0 {
+            for request in &mut pin.owner_options {
+                (request.replication_factor_min, request.replication_factor_max) = (factors.min, factors.max);
+            }
+        }
         if !self.allocations.is_empty() {
             pin.allocations = self.allocations.clone();
         }

@@ -149,6 +149,29 @@ impl State {
         Ok(found)
     }
 
+    /// Returns the IDs of those objects from a backup that exist. One that has not kept its ID has got a later one.
+    pub async fn restored_objects(&self, saved: &[PinObject]) -> Result<Vec<i64>> {
+        let mut ids = Vec::new();
+        if saved.is_empty() {
+            return Ok(ids);
+        }
+        let mut reader = self.reader().await?;
+        let sql = "SELECT v, sum FROM pin_objects INDEXED BY pin_objects_by_cid \
+                   WHERE cid = ? AND id >= ? AND user = ? AND name = ? ORDER BY id LIMIT 100";
+        for object in saved {
+            let query =
+                sqlx::query(sql).bind(cid_key(&object.cid)).bind(object.id).bind(&object.user).bind(&object.name);
+            for row in query.fetch_all(&mut *reader).await.map_err(|error| self.unreadable(error))? {
+                let found: PinObject = decode(value(&row, "a pin object")?, "a pin object")?;
+                if found.cid == object.cid && found.meta == object.meta {
+                    ids.push(object.id);
+                    break;
+                }
+            }
+        }
+        Ok(ids)
+    }
+
     /// Returns the object that the log entry `revision` has added for this CID, unless it has been removed.
     pub async fn object_added_by(&self, revision: u64, cid: &[u8]) -> Result<Option<PinObject>> {
         let mut reader = self.reader().await?;

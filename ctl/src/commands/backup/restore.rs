@@ -10,6 +10,7 @@ use ipfs_unixfs::Block;
 use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::export::Entry;
 use pinfold_common::pin::Pin;
+use pinfold_common::requests::NOBODY;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
@@ -281,6 +282,8 @@ impl Restore {
     async fn objects(&self, snapshot: &mut Snapshot, chosen: &BTreeSet<Cid>) -> Outcome {
         let mut objects = Vec::new();
         let mut owned = BTreeSet::new();
+        // What the objects of each CID and user have asked for. In a backup of 0.3.0, one entry stands for all users.
+        let mut needs: HashMap<(Cid, String), types::OwnerOptions> = HashMap::new();
         let send = async |objects| {
             let request = api::RestoreRecordsRequest { objects, ..api::RestoreRecordsRequest::default() };
             self.client.state().restore_records(request).await
@@ -292,6 +295,9 @@ impl Restore {
                     if has_owners && self.requested.contains(&pin.cid) {
                         owned.insert(pin.cid.to_bytes());
                     }
+                    for entry in pin.owner_options.into_iter().filter(|entry| entry.for_objects) {
+                        needs.insert((pin.cid, entry.user.clone()), types::OwnerOptions { labels: None, ..entry });
+                    }
                 }
                 Entry::PinObject(object) => {
                     let cid = Cid::try_from(object.cid.as_slice()).ok().filter(|cid| self.requested.contains(cid));
@@ -299,7 +305,9 @@ impl Restore {
                     let is_chosen = chosen.contains(&cid);
                     if !self.is_chosen || (is_chosen && !self.existing.contains(&object.cid)) {
                         let without_owners = !owned.contains(&object.cid);
+                        let of_user = |user: &str| needs.get(&(cid, user.to_owned())).cloned();
                         objects.push(types::ObjectRequest {
+                            saved_request: of_user(&object.user).or_else(|| of_user(NOBODY)),
                             saved: Some(object),
                             without_owners,
                             ..types::ObjectRequest::default()
@@ -330,7 +338,9 @@ impl Restore {
             ))?,
         }
 
-        for (pins, why) in [(self.skipped, "the cluster has a complete copy"), (self.expired, "they have expired")] {
+        let is_there = "the cluster has a complete copy; the owners stay as they are, and \
+                        `ctl pin restore --owner <user> <cid>` brings back a removed one";
+        for (pins, why) in [(self.skipped, is_there), (self.expired, "they have expired")] {
             if pins > 0 {
                 output::note(format_args!("skipped {}, because {why}", count(pins, "pin")));
             }
@@ -384,12 +394,18 @@ async fn statuses(
     let mut replies = client.pins().status_all(request).await?.into_inner();
     while let Some(reply) = replies.message().await? {
         for info in reply.items {
-            if info.created.is_some() {
+            if is_in_pinset(&info) {
                 present.insert(info.cid.clone(), info);
             }
         }
     }
     Ok(present)
+}
+
+/// Any CID has a status. That of a pin shows at least one peer that has it, wants it or leaves it to others.
+fn is_in_pinset(info: &api::GlobalPinInfo) -> bool {
+    use types::TrackerStatus::{UnpinError, UnpinQueued, Unpinned, Unpinning};
+    info.peers.iter().any(|peer| !matches!(peer.status(), Unpinned | Unpinning | UnpinQueued | UnpinError))
 }
 
 /// Returns the pins whose root block comes from a peer with a complete copy. The status alone is not enough, because it
