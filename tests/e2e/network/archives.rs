@@ -283,3 +283,26 @@ async fn force_keeps_the_filters_of_a_share() {
     .await;
     assert!(list.contains(&public) && list.contains("name=public") && !list.contains(&private), "{list}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_from_mirrors_tries_a_failed_pin_again() {
+    let name = "network::archives::an_import_from_mirrors_tries_a_failed_pin_again";
+    let Some(internet) = Internet::enter(name, &[Need::Kubo]) else { return };
+    let servers = dht(&internet, 2).await;
+    let source = &servers[1];
+    let folder = Folder::with(&[("file", "out of reach at first")]);
+    let cid = source.run(&["add", "-rQ", "--only-hash", folder.top()]).await;
+    source.run(&["name", "publish", &source.add(format!("pinfold-list 1\n{cid} 100\n").as_bytes()).await]).await;
+
+    let settings = vec![("pin_tracker.stateless.first_retry_delay", json!("1h"))];
+    let archive = cluster(1, "fetch", &[source.address().await], settings).await;
+    let come_back = async {
+        let has_failed =
+            || async { archive.ctl_prints(0, &["status", &cid]).await.contains("PIN_ERROR").then_some(()) };
+        eventually("the first failure", has_failed).await;
+        source.run(&["add", "-rQ", folder.top()]).await;
+    };
+    let import = ["import", "mirror", &format!("/ipns/{}", source.id)];
+    tokio::join!(archive.ctl_prints(0, &import), come_back);
+    assert_eq!(archive.ctl_prints(0, &["cat", &format!("{cid}/file")]).await, "out of reach at first");
+}

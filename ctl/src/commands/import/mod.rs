@@ -25,7 +25,7 @@ use pinfold_proto::{api, types};
 use self::kubo::Kubo;
 use self::mirror::SharedList;
 use self::service::Service;
-use super::pin::bulk::{Bulk, Run};
+use super::pin::bulk::{Bulk, Failures, Run};
 use super::pin::find;
 use crate::cli;
 use crate::cli::Encoding;
@@ -167,7 +167,9 @@ async fn import_all(
     while let Some(page) = provider.next_page().await? {
         pin_page(client, provider, page, options, bulk).await?;
     }
-    bulk.wait(options.wait_timeout).await
+    // Mirrors are on home lines, and may have the last copies.
+    let failures = if matches!(provider, PinProvider::Mirror(_)) { Failures::Retry } else { Failures::Report };
+    bulk.wait(options.wait_timeout, failures).await
 }
 
 /// Pins all CIDs of a page. CIDs that were also on an earlier page are already pinned, so they keep their options.

@@ -7,7 +7,7 @@ use pinfold_common::json::{PinSource, mode_from_name};
 use pinfold_common::pin::{Pin, PinMode};
 use pinfold_proto::{api, types};
 
-use super::bulk::{Bulk, Run};
+use super::bulk::{Bulk, Failures, Run};
 use super::list_file::{Entry, List};
 use super::options::{PinOptions, PinResult};
 use super::{change, find, print_result, request_key};
@@ -106,7 +106,7 @@ async fn add_file(
     }
     let mut work = add_entries(client, &list, options, &mut bulk).await;
     if work.is_ok() {
-        work = bulk.wait(arguments.result.waiting.wait_timeout).await;
+        work = bulk.wait(arguments.result.waiting.wait_timeout, Failures::Report).await;
     }
     bulk.finish(work)
 }

@@ -11,7 +11,7 @@ use pinfold_proto::api;
 use pinfold_proto::types::{Removal, RemovedContent};
 use serde_json::json;
 
-use super::bulk::{Bulk, Chosen, Run};
+use super::bulk::{Bulk, Chosen, Failures, Run};
 use super::options::PinResult;
 use super::print_result;
 use crate::cli::{self, Encoding};
@@ -165,7 +165,7 @@ pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore)
     let first = api::RemovedRequest { after: String::new(), with_content: arguments.dry_run, only_restorable: true };
     let mut work = for_each_page(client, first, restore_page).await;
     if work.is_ok() {
-        work = bulk.wait(arguments.result.waiting.wait_timeout).await;
+        work = bulk.wait(arguments.result.waiting.wait_timeout, Failures::Report).await;
     }
     bulk.finish(work)
 }

@@ -23,7 +23,7 @@ use crate::output::{self, number_text};
 use crate::progress;
 
 pub use cid_file::CidFile;
-pub use pending::complete_pins;
+pub use pending::{Failures, complete_pins};
 pub use selection::{Chosen, Selection};
 
 /// Number of pins in one request. The request stays below the size limit even if all pins have the largest possible
@@ -130,12 +130,12 @@ impl<'a> Bulk<'a> {
 
     /// Waits until the cluster is no longer fetching the content of the tracked pins, or until `timeout` has passed. A
     /// `timeout` of zero means no limit. Then prints the pins whose content is missing.
-    pub async fn wait(&mut self, timeout: Duration) -> Outcome {
+    pub async fn wait(&mut self, timeout: Duration, failures: Failures) -> Outcome {
         let Some(accepted) = self.accepted.take() else { return Ok(()) };
         // Waiting has its own progress bar.
         self.bar.finish_and_clear();
         let client = self.client;
-        let missing = pending::wait(accepted, client, self.encoding, timeout).await?;
+        let missing = pending::wait(accepted, client, self.encoding, timeout, failures).await?;
         pending::report(missing, client, self).await
     }
 

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use futures::{StreamExt as _, stream};
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
@@ -10,10 +11,22 @@ use pinfold_proto::api;
 use super::{BATCH_PINS, Bulk, CidFile, retrying};
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
-use crate::progress;
+use crate::{output, progress};
 
 /// Minimum interval between two checks of the same pin. The interval is longer if the checks take longer.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Pause before failed pins are tried again. An attempt fails only after the line has been down for a while.
+const RETRY_PAUSE: Duration = Duration::from_secs(20);
+const RETRIES_AT_ONCE: usize = 16;
+
+/// What to do about pins whose first attempt has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failures {
+    Report,
+    /// Try them once more, and again for as long as that completes some of them.
+    Retry,
+}
 
 /// Whether the cluster has the content of a pin.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,11 +40,18 @@ enum State {
 
 /// Waits until the cluster is no longer fetching the content of these pins, or until `timeout` has passed. A `timeout`
 /// of zero means no limit. Returns the CIDs whose content is missing or still being fetched.
-pub async fn wait(mut pending: CidFile, client: &Client, encoding: Encoding, timeout: Duration) -> Outcome<CidFile> {
+pub async fn wait(
+    mut pending: CidFile,
+    client: &Client,
+    encoding: Encoding,
+    timeout: Duration,
+    failures: Failures,
+) -> Outcome<CidFile> {
     let started = Instant::now();
     let total = pending.count();
     let bar = progress::pins(encoding, Some(total));
     bar.set_message("fetched");
+    let mut retried = u64::MAX;
     loop {
         let round = Instant::now();
         let mut left = CidFile::new()?;
@@ -48,13 +68,36 @@ pub async fn wait(mut pending: CidFile, client: &Client, encoding: Encoding, tim
             }
         }
         bar.set_position(total - left.count());
-        if running == 0 || !timeout.is_zero() && started.elapsed() >= timeout {
+        let ends_within = |time: Duration| !timeout.is_zero() && started.elapsed() + time >= timeout;
+        let may_retry = failures == Failures::Retry && (1..retried).contains(&left.count());
+        if running == 0 && may_retry && !ends_within(RETRY_PAUSE) {
+            retried = left.count();
+            let pins = output::count(retried, "incomplete pin");
+            bar.suspend(|| output::note(format_args!("trying {pins} again, in case that a line was down")));
+            tokio::time::sleep(RETRY_PAUSE).await;
+            left = retry(left, client).await?;
+        } else if running == 0 || ends_within(Duration::ZERO) {
             bar.finish_and_clear();
             return Ok(left);
         }
         tokio::time::sleep(POLL_INTERVAL.max(round.elapsed())).await;
         pending = left;
     }
+}
+
+/// Starts a new attempt for each pin, and returns the pins.
+async fn retry(pins: CidFile, client: &Client) -> Outcome<CidFile> {
+    let mut started = CidFile::new()?;
+    let mut cids = pins.read()?;
+    while let Some(batch) = cids.next_batch()? {
+        batch.iter().try_for_each(|cid| started.add(cid))?;
+        let recover = async |cid| {
+            // The next status shows what has become of the pin.
+            let _ = client.pins().recover(api::RecoverRequest { cid, local: false }).await;
+        };
+        stream::iter(batch).for_each_concurrent(RETRIES_AT_ONCE, recover).await;
+    }
+    Ok(started)
 }
 
 /// Prints every CID whose content the cluster does not have, with the reason.
