@@ -70,7 +70,14 @@ pub fn part(part: &MirrorPart) -> String {
     let all = size_text(part.list_bytes);
     let pins = count(part.list_pins, "pin");
     let whole = if part.list_parts == 0 { pins } else { format!("{} of {pins}", count(part.list_parts, "part")) };
-    let mut text = format!("Keeps {} of {whole}, with {own} of {all}.", number_text(part.pins));
+    let mut text = if part.pins > part.list_pins.max(part.list_parts) {
+        format!(
+            "Keeps {} of an earlier list, with {own}. The new list has {whole}, with {all}.",
+            count(part.pins, "part")
+        )
+    } else {
+        format!("Keeps {} of {whole}, with {own} of {all}.", number_text(part.pins))
+    };
     if part.held_removals > 0 {
         text.push_str(&format!(" Also keeps {} of earlier lists.", count(part.held_removals, "pin")));
     }

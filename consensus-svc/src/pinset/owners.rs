@@ -7,7 +7,7 @@ use pinfold_common::pin::MAX_ORIGINS;
 use pinfold_common::requests::{NOBODY, Requests, is_unattributed, strengthen, strongest};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
-use pinfold_proto::types::{Labels, OwnerOptions, Pin, PinObject, Requester};
+use pinfold_proto::types::{Labels, Name, NameVersion, OwnerOptions, Pin, PinObject, Requester};
 
 use super::names::{Names, needing};
 
@@ -173,11 +173,7 @@ pub fn unpin(requests: &mut Requests, pin: &Pin, call: &UnpinCall, names: &Names
         let Some(needed_by) = own_requests.find_map(|request| needing(names, &request.user, &pin.cid)) else {
             return Err(nothing_to_unpin(requests, pin, call));
         };
-        let name = &needed_by.name;
-        return Err(Error::rejected(format!(
-            "the pin is a version of the name {name}; remove it with `ctl name rm {name}`, or keep fewer versions \
-             with `ctl name set {name} --keep 1`"
-        )));
+        return Err(needed_by_name(needed_by, &pin.cid));
     }
 
     if call.successor.is_empty() {
@@ -191,6 +187,22 @@ pub fn unpin(requests: &mut Requests, pin: &Pin, call: &UnpinCall, names: &Names
         }
     }
     Ok(())
+}
+
+/// Says how a name can do without this pin.
+fn needed_by_name(needing: &Name, cid: &[u8]) -> Error {
+    let name = &needing.name;
+    let is_this = |version: &NameVersion| version.cid == cid;
+    let advice = if needing.versions.first().is_some_and(is_this) {
+        format!("publish another one first, or remove the name with `ctl name rm {name}`")
+    } else if needing.pending.as_ref().is_some_and(is_this) {
+        format!("it is not complete yet, and `ctl name rollback {name}` cancels it")
+    } else if needing.previews.iter().any(is_this) {
+        format!("it is a preview, which `ctl name set {name} --remove-previews` removes")
+    } else {
+        format!("keep fewer versions with `ctl name set {name} --keep 1`")
+    };
+    Error::rejected(format!("the pin is a version of the name {name}; {advice}"))
 }
 
 fn nothing_to_unpin(requests: &Requests, pin: &Pin, call: &UnpinCall) -> Error {

@@ -177,3 +177,16 @@ async fn the_recipe_for_ci_works_with_its_token() {
     assert_eq!(rest.post("/names/blog/settings?remove-previews=true").await.json()["previews"], json!([]));
     serves(&cluster, 0, "blog.localhost", "main").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_refusal_to_unpin_a_version_says_what_removes_it() {
+    let cluster = TestCluster::start(1).await;
+    let old = super::publish(&cluster, 0, "first", &[]).await;
+    let current = super::publish(&cluster, 0, "second", &[]).await;
+    super::publish(&cluster, 0, "third", &["--preview"]).await;
+    let preview = super::state(&cluster, 0, "blog").await["previews"][0]["cid"].as_str().unwrap().to_owned();
+    for (cid, advice) in [(old, "--keep 1"), (current, "publish another"), (preview, "--remove-previews")] {
+        let (_, _, errors) = cluster.run_ctl(0, &["pin", "rm", &cid]).await;
+        assert!(errors.contains(advice), "{errors}");
+    }
+}

@@ -17,6 +17,8 @@ use crate::{output, progress};
 const EXIT_TIMED_OUT: u8 = 62;
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
+/// A name moves within this time after its version has enough complete copies.
+const MOVE_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Waiting {
@@ -62,6 +64,7 @@ impl Waiting {
         let started = Instant::now();
         let bar = progress::items(encoding, "complete copies");
         let mut is_explained = false;
+        let mut all_complete_since: Option<Instant> = None;
         while !has_moved(&name, awaited).map_err(Failure::Api)? {
             if !self.wait_timeout.is_zero() && started.elapsed() >= self.wait_timeout {
                 let message = "timed out: the version stays pending, and the name moves when it is complete";
@@ -79,6 +82,12 @@ impl Waiting {
             self.check_hope(&peers).inspect_err(|_| bar.finish_and_clear())?;
             let (complete, problem) = copies(&peers);
             bar.set_position(complete);
+            let holders = peers.len() - with_status(&peers, TrackerStatus::Remote).count();
+            all_complete_since =
+                (complete > 0 && complete == holders as u64).then(|| all_complete_since.unwrap_or_else(Instant::now));
+            let lacks_peers = all_complete_since.is_some_and(|since| since.elapsed() > MOVE_TIME);
+            let problem =
+                problem.or_else(|| lacks_peers.then(|| "The version needs more peers than it has.".to_owned()));
             if !is_explained && let Some(problem) = problem {
                 is_explained = true;
                 let cid = text::cid(&awaited.cid);
