@@ -2,7 +2,7 @@
 //! `tests/testdata/releases/`: their data opens whole, and their interfaces are still there.
 
 mod interfaces;
-mod release;
+pub mod release;
 mod samples;
 
 use pinfold_tests::sources::root;

@@ -1,5 +1,6 @@
 //! Peers behind NAT, which run as people start them.
 
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use pinfold_common::PeerId;
@@ -15,20 +16,35 @@ use tokio::process::Child;
 
 use super::dht;
 
-struct Home {
-    machine: Machine,
-    folder: TempDir,
+pub struct Home {
+    pub machine: Machine,
+    pub folder: TempDir,
+    /// The `ctl` that starts peers.
+    pub program: PathBuf,
+    /// The link of a list that nobody shares.
+    link: String,
     /// The address of a server of the DHT.
     bootstrap: String,
 }
 
 impl Home {
-    async fn new(internet: &Internet, servers: &[KuboNode]) -> Home {
-        Home { machine: internet.laptop(), folder: tempfile::tempdir().unwrap(), bootstrap: servers[0].address().await }
+    pub async fn new(internet: &Internet, servers: &[KuboNode]) -> Home {
+        Home {
+            machine: internet.laptop(),
+            folder: tempfile::tempdir().unwrap(),
+            program: TestCluster::ctl(),
+            link: format!("/ipns/{}", pinfold_common::identity::Identity::generate().peer_id),
+            bootstrap: servers[0].address().await,
+        }
+    }
+
+    /// The ports that the router forwards.
+    pub fn leases(&self) -> String {
+        std::fs::read_to_string(self.folder.path().join("leases")).unwrap_or_default()
     }
 
     /// Returns the output, or `None` if the command fails.
-    async fn ctl(&self, arguments: &[&str]) -> Option<String> {
+    pub async fn ctl(&self, arguments: &[&str]) -> Option<String> {
         let mut command = self.machine.command(TestCluster::ctl());
         command.args(arguments).current_dir(self.folder.path()).env("XDG_CACHE_HOME", self.folder.path());
         let output = command.env("IPFS_CLUSTER_PATH", self.folder.path().join("peer")).output().await.unwrap();
@@ -42,7 +58,7 @@ impl Home {
 
     async fn start(&self, arguments: &[String]) -> Child {
         let log = std::fs::File::create(self.folder.path().join("log")).unwrap();
-        let mut command = self.machine.command(TestCluster::ctl());
+        let mut command = self.machine.command(&self.program);
         command
             .args(arguments)
             .current_dir(self.folder.path())
@@ -52,9 +68,8 @@ impl Home {
         running
     }
 
-    async fn start_mirror(&self) -> Child {
-        let link = format!("/ipns/{}", pinfold_common::identity::Identity::generate().peer_id);
-        let arguments = ["mirror", &link, "--space", "50MB"].map(str::to_owned);
+    pub async fn start_mirror(&self) -> Child {
+        let arguments = ["mirror", &self.link, "--space", "50MB"].map(str::to_owned);
         self.start(&[&arguments[..], &self.without_public_network()].concat()).await
     }
 
@@ -65,7 +80,7 @@ impl Home {
         self.ctl(&arguments.collect::<Vec<_>>()).await.unwrap();
     }
 
-    async fn says(&self, text: &str) {
+    pub async fn says(&self, text: &str) {
         let log = || std::fs::read_to_string(self.folder.path().join("log")).unwrap();
         eventually(text, || async { log().contains(text).then_some(()) }).await;
     }
@@ -85,7 +100,7 @@ impl Home {
     }
 }
 
-async fn stop(mut running: Child) {
+pub async fn stop(mut running: Child) {
     kill_process(Pid::from_raw(running.id().unwrap() as i32).unwrap(), Signal::INT).unwrap();
     running.wait().await.unwrap();
 }
@@ -101,16 +116,15 @@ async fn a_mirror_has_its_port_forwarded_until_it_stops() {
     home.says("the router forwards its IPFS port").await;
     home.is_read_by_a_stranger(&internet, 1).await;
 
-    let leases = || std::fs::read_to_string(home.folder.path().join("leases")).unwrap_or_default();
-    assert!(leases().contains("TCP:4001:192.168.1.2"), "{}", leases());
+    assert!(home.leases().contains("TCP:4001:192.168.1.2"), "{}", home.leases());
     router.kill().await.unwrap();
     for file in ["leases", "upnp.pid"] {
         let _ = std::fs::remove_file(home.folder.path().join(file));
     }
     let _restarted = home.machine.start_upnp(home.folder.path());
-    eventually("a new lease", || async { leases().contains("192.168.1.2").then_some(()) }).await;
+    eventually("a new lease", || async { home.leases().contains("192.168.1.2").then_some(()) }).await;
     stop(mirror).await;
-    assert_eq!(leases(), "");
+    assert_eq!(home.leases(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

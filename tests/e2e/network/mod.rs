@@ -1,7 +1,7 @@
 //! The embedded node on the IPFS network, with stock Kubo and Helia as the other nodes.
 
 mod archives;
-mod at_home;
+pub mod at_home;
 mod browsers;
 mod fetching;
 mod mirrors;
@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 const NETWORK: &str = "ipfs.embedded.network";
 
 /// Starts a DHT of stock Kubo nodes, which are relays too. The first one is the bootstrap node.
-async fn dht(internet: &Internet, servers: usize) -> Vec<KuboNode> {
+pub async fn dht(internet: &Internet, servers: usize) -> Vec<KuboNode> {
     let mut settings =
         vec![("Routing.Type", json!("dhtserver")), ("Internal.Libp2pForceReachability", json!("public"))];
     let mut nodes = vec![KuboNode::start(Some(internet.server()), &settings, None).await];

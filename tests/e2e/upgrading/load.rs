@@ -10,6 +10,7 @@ use pinfold_tests::content;
 use pinfold_tests::rest::Rest;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 
+use super::customers::{Customers, page};
 use super::stock::{Stock, small_file};
 
 /// Pause of a client between two pins.
@@ -30,9 +31,8 @@ pub struct Load {
 
 pub struct Apis {
     rest: Rest,
-    gateway: Rest,
-    /// False for a peer without a copy until its upgrade. After one failed call, 0.2.0 skips even the last holder for 5 seconds.
-    pub gets_reads: bool,
+    /// The address of the IPFS gateway.
+    gateway: String,
 }
 
 /// What a client has done.
@@ -45,15 +45,9 @@ pub struct Done {
 }
 
 impl Load {
-    pub async fn new(cluster: &TestCluster, stock: &Stock) -> Load {
-        let rest = |at| cluster.rest(at).with_token(&stock.token);
-        let status = rest(0).status(&stock.root).await.peer_map;
+    pub fn new(cluster: &TestCluster, stock: &Stock, token: &str) -> Load {
         let apis = |at| {
-            RwLock::new(Apis {
-                rest: rest(at),
-                gateway: Rest::new(&cluster.port(at, "ipfs.gateway")),
-                gets_reads: status[&cluster.peer(at).peer_id.to_string()].status == "pinned",
-            })
+            RwLock::new(Apis { rest: cluster.rest(at).with_token(token), gateway: cluster.port(at, "ipfs.gateway") })
         };
         Load {
             peers: (0..cluster.len()).map(apis).collect(),
@@ -81,12 +75,12 @@ impl Load {
                 break;
             }
             let Ok(apis) = self.peers[(number + n) % self.peers.len()].try_read() else { continue };
-            let Apis { rest, gateway, gets_reads } = &*apis;
-            if *gets_reads {
-                let (path, data) = small_file((n * 7919 + number) as u64);
-                let read = gateway.get(&format!("/ipfs/{}/{path}", self.root)).await;
-                assert!(read.body == data, "{path}: {} {}", read.status, read.text());
-            }
+            let Apis { rest, gateway } = &*apis;
+            let (path, data) = small_file((n * 7919 + number) as u64);
+            let read = Rest::new(gateway).get(&format!("/ipfs/{}/{path}", self.root)).await;
+            assert!(read.body == data, "{path}: {} {}", read.status, read.text());
+            assert_eq!(page(gateway).await, Customers::CURRENT_PAGE);
+
             let cid = content::identity_cid(&format!("client {number} pin {n}")).to_string();
             let pin = format!("/pins/{cid}");
             let pinned = rest.post(&format!("{pin}?replication-min=1&replication-max=2")).await;

@@ -1,0 +1,36 @@
+//! A mirror behind a router that would forward a port for it.
+
+use std::time::Duration;
+
+use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::internet::Internet;
+use pinfold_tests::needs::Need;
+
+use super::previous_programs;
+use crate::network::at_home::{Home, stop};
+use crate::network::dht;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgraded_mirror_opens_no_port_on_its_router() {
+    let name = "upgrading::router::an_upgraded_mirror_opens_no_port_on_its_router";
+    let Some(previous) = previous_programs(name) else { return };
+    let Some(internet) = Internet::enter(name, &[Need::Kubo, Need::Nft, Need::Miniupnpd]) else { return };
+    let servers = dht(&internet, 3).await;
+    let mut home = Home::new(&internet, &servers).await;
+    let _router = home.machine.start_upnp(home.folder.path());
+
+    for ctl in [previous.join("ctl"), TestCluster::ctl()] {
+        home.program = ctl;
+        let mirror = home.start_mirror().await;
+        home.says("others cannot reach this peer").await;
+        // With UPnP, the node would ask its router at once after this verdict.
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(home.leases(), "");
+        stop(mirror).await;
+    }
+
+    // The router does forward the port if the owner allows it.
+    home.ctl(&["--config=pinfold-mirror/peer0", "config", "set", "ipfs.embedded.use_upnp", "true"]).await.unwrap();
+    let _mirror = home.start_mirror().await;
+    eventually("a lease", || async { home.leases().contains("TCP:4001").then_some(()) }).await;
+}
