@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error, Result};
 
+use pinfold_common::factors::Factors;
 use pinfold_common::names::{holder, payer};
 use pinfold_common::pin::known_size;
 use pinfold_common::requests::Requests;
@@ -146,10 +147,12 @@ pub async fn check_version(cluster: &Cluster, name: &Name, cid: &[u8]) -> Result
 
     // A version of unknown size is metered while it is fetched.
     let Some(pin) = cluster.state.get(cid).await.map_err(unreadable)? else { return Ok(()) };
-    let copies = pin.options.as_ref().map_or(0, |options| options.replication_factor_max);
-    let needed = known_size(&pin).unwrap_or(0).saturating_mul(counted_copies(copies, storing));
-    let is_charged = pin.owners.iter().any(|owner| payer(owner) == name.owner);
-    let used = charged.saturating_sub(freed).saturating_sub(if is_charged { needed } else { 0 });
+    let copies = Factors::new(name.replication_factor_min, name.replication_factor_max, cluster.config.factors)?.max;
+    let object_users = cluster.state.object_users(vec![&pin]).await.map_err(unreadable)?;
+    let present = charges(&pin, &Requests::without_labels(&pin), object_users.of(&pin)).remove(&name.owner);
+    let present = present.map_or(0, |own| charged_bytes(own.tally(&pin), storing));
+    let needed = known_size(&pin).unwrap_or(0).saturating_mul(counted_copies(copies, storing)).max(present);
+    let used = charged.saturating_sub(freed).saturating_sub(present);
     if used.saturating_add(needed) > quota {
         return Err(over_quota(&name.owner, quota, used, needed));
     }

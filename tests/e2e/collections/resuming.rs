@@ -116,6 +116,12 @@ async fn an_upload_whose_pin_is_refused_continues_when_the_user_has_made_room() 
     bob.fails("ctl add -r box", "quota").await;
     bob.ok(&format!("ctl pin rm {small}")).await;
     assert!(bob.ok("ctl add -r box").await.sent_bytes < MB);
+
+    // What a refused second version shares with the first does not count twice.
+    as_ann(&cluster, 0, &["user", "set", "bob", "--max-pins", "5"], "").await;
+    bob.write("box/more", "a few more bytes");
+    bob.fails("ctl add -r box", "quota").await;
+    bob.ok("ctl add small").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

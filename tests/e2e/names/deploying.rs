@@ -190,3 +190,27 @@ async fn the_refusal_to_unpin_a_version_says_what_removes_it() {
         assert!(errors.contains(advice), "{errors}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preview_is_charged_with_the_copies_of_its_name() {
+    let cluster = start(2).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "5MB"], "").await;
+    let folder = Folder::with(&[("index.html", "small")]);
+    let add = async |copies: &str, seed: u64| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content::bytes(seed, 3_000_000)).unwrap();
+        let arguments = ["add", "-Q", "--wait", "--replication", copies, file.path().to_str().unwrap()];
+        as_ann(&cluster, 0, &arguments, "").await.trim().to_owned()
+    };
+    let publish = async |arguments: &[&str]| {
+        cluster.run_ctl(0, &[&["--basic-auth=bob:bob-password", "publish"], arguments].concat()).await
+    };
+
+    // Ann's pins have the other number of copies.
+    for (name, own, of_ann, fits) in [("double", "2", "1", false), ("single", "1", "2", true)] {
+        assert_eq!(publish(&[name, folder.top(), "--replication", own]).await.0, 0);
+        let cid = add(of_ann, fits.into()).await;
+        let (code, _, errors) = publish(&[name, &cid, "--preview"]).await;
+        assert_eq!(code == 0, fits, "{name}: {errors}");
+    }
+}
