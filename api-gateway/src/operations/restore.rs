@@ -95,7 +95,7 @@ impl Operations {
         };
         let mut batch = Vec::new();
         let mut cids = HashSet::new();
-        for types::ObjectRequest { saved, without_owners, saved_request, .. } in objects {
+        for types::ObjectRequest { saved, without_owners, saved_request, twins, .. } in objects {
             let saved = saved.ok_or_else(|| Error::invalid("objects: `saved` is missing"))?;
             // The same limits apply as in an import.
             let saved = types::PinObject::try_from(PinObjectLine::try_from(saved)?.pin_object)?;
@@ -105,7 +105,8 @@ impl Operations {
                 self.cluster.pin_all(std::mem::take(&mut batch)).await?;
                 cids = HashSet::from([cid]);
             }
-            let object = types::ObjectRequest { saved: Some(saved), without_owners, ..types::ObjectRequest::default() };
+            let object =
+                types::ObjectRequest { saved: Some(saved), without_owners, twins, ..types::ObjectRequest::default() };
             let mut request = PinRequest { object: Some(object), requester: user.requester(), ..PinRequest::new(cid) };
             match saved_request {
                 Some(own) => {

@@ -345,10 +345,13 @@ fn named_objects(open: &[OpenJob], items: &[Item]) -> Vec<i64> {
     named.filter(|id| *id != 0).collect()
 }
 
-/// The objects from a backup that these operations bring back.
-fn saved_objects(open: &[OpenJob], items: &[Item]) -> Vec<types::PinObject> {
+/// The objects from a backup that these operations bring back, each with the number of its twins.
+fn saved_objects(open: &[OpenJob], items: &[Item]) -> Vec<(types::PinObject, u32)> {
     let saved = items.iter().filter_map(|item| match &open[item.job].job.work {
-        Work::Pin(requests) => requests[item.offset].object.as_ref()?.saved.clone(),
+        Work::Pin(requests) => {
+            let object = requests[item.offset].object.as_ref()?;
+            Some((object.saved.clone()?, object.twins))
+        }
         Work::Unpin(_) => None,
     });
     saved.collect()

@@ -91,6 +91,30 @@ async fn a_removed_object_comes_back_once_with_its_chosen_pin() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn identical_objects_all_come_back_once_under_new_ids() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let (cluster, cids) = cluster_with_objects().await;
+    let service = cluster.port(0, "api.pinsvcapi");
+    let twin =
+        Request::line("POST /pins").body("application/json", json!({"cid": cids[0], "name": "twin"}).to_string());
+    let mut twins = Vec::new();
+    for _ in 0..3 {
+        twins.push(send(&service, EVE, twin.clone()).await["requestid"].as_str().unwrap().to_owned());
+    }
+    target.run(&cluster, "push", &[AS_ANN]).await;
+    for id in twins {
+        send(&service, EVE, Request::line(&format!("DELETE /pins/{id}"))).await;
+    }
+    send(&service, BOB, twin).await;
+
+    for _ in 0..2 {
+        target.run(&cluster, "restore", &[AS_ANN]).await;
+        assert_eq!(objects(&cluster).await.len(), 6);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_copies_of_an_import_apply_to_all_requests() {
     let (cluster, cids) = cluster_with_objects().await;
     let (peer, file) = (cluster.peer(0), cluster.peer(0).folder.join("pinset.jsonl"));

@@ -149,27 +149,33 @@ impl State {
         Ok(found)
     }
 
-    /// Returns the IDs of those objects from a backup that exist. One that has not kept its ID has got a later one.
-    pub async fn restored_objects(&self, saved: &[PinObject]) -> Result<Vec<i64>> {
-        let mut ids = Vec::new();
-        if saved.is_empty() {
-            return Ok(ids);
-        }
-        let mut reader = self.reader().await?;
-        let sql = "SELECT v, sum FROM pin_objects INDEXED BY pin_objects_by_cid \
-                   WHERE cid = ? AND id >= ? AND user = ? AND name = ? ORDER BY id LIMIT 100";
-        for object in saved {
-            let query =
-                sqlx::query(sql).bind(cid_key(&object.cid)).bind(object.id).bind(&object.user).bind(&object.name);
-            for row in query.fetch_all(&mut *reader).await.map_err(|error| self.unreadable(error))? {
-                let found: PinObject = decode(value(&row, "a pin object")?, "a pin object")?;
-                if found.cid == object.cid && found.meta == object.meta {
-                    ids.push(object.id);
-                    break;
-                }
+    /// Returns the IDs of those objects from a backup that exist. One that has got another ID is recognised by its
+    /// labels, once there are also as many further objects with these labels as it has twins.
+    pub async fn restored_objects(&self, saved: &[(PinObject, u32)]) -> Result<Vec<i64>> {
+        let ids: Vec<i64> = saved.iter().map(|(object, _)| object.id).collect();
+        let by_id = self.objects_by_id(&ids).await?;
+        let mut restored = Vec::new();
+        for (object, twins) in saved {
+            let has_kept_id = by_id.get(&object.id).is_some_and(|found| found.cid == object.cid);
+            if has_kept_id || self.count_alike(object).await? > *twins {
+                restored.push(object.id);
             }
         }
-        Ok(ids)
+        Ok(restored)
+    }
+
+    /// Counts the objects with the same user, CID, name and metadata, among at most a thousand.
+    async fn count_alike(&self, object: &PinObject) -> Result<u32> {
+        let mut reader = self.reader().await?;
+        let sql = "SELECT v, sum FROM pin_objects INDEXED BY pin_objects_by_cid \
+                   WHERE cid = ? AND user = ? AND name = ? LIMIT 1000";
+        let query = sqlx::query(sql).bind(cid_key(&object.cid)).bind(&object.user).bind(&object.name);
+        let mut count = 0;
+        for row in query.fetch_all(&mut *reader).await.map_err(|error| self.unreadable(error))? {
+            let found: PinObject = decode(value(&row, "a pin object")?, "a pin object")?;
+            count += u32::from(found.cid == object.cid && found.meta == object.meta);
+        }
+        Ok(count)
     }
 
     /// Returns the object that the log entry `revision` has added for this CID, unless it has been removed.

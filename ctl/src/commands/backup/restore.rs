@@ -10,7 +10,6 @@ use ipfs_unixfs::Block;
 use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::export::Entry;
 use pinfold_common::pin::Pin;
-use pinfold_common::requests::NOBODY;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
@@ -18,7 +17,7 @@ use prost::Message as _;
 use serde_json::json;
 
 use super::batch::Batch;
-use super::{Choice, UNKNOWN_GAPS, failed, gaps_text};
+use super::{Choice, UNKNOWN_GAPS, failed, gaps_text, objects};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -35,7 +34,6 @@ const WINDOW_PINS: usize = 1000;
 const ROOTS_PER_READ: usize = 256;
 /// A peer that fails to send so many root blocks in a row is not asked for further ones.
 const MAX_MISSES: usize = 3;
-const OBJECTS_PER_REQUEST: usize = 100;
 const NAMES_PER_REQUEST: usize = 20;
 /// The errors that are about some pins, and not about the cluster or the caller.
 const REFUSALS: [Code; 4] = [Code::StorageFull, Code::NotEnoughPeers, Code::Rejected, Code::InvalidArgument];
@@ -144,7 +142,8 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
 
     let client = &restore.client;
     note_missing_peers(client, most_copies).await;
-    restore.objects(&mut snapshot, &cids).await?;
+    let is_new = |cid: &Cid| !is_chosen || (cids.contains(cid) && !restore.existing.contains(&cid.to_bytes()));
+    objects::restore(client, &mut snapshot, |cid| restore.requested.contains(cid) && is_new(cid)).await?;
     let mut users = 0;
     if !is_chosen {
         // A name would pin its versions without their content.
@@ -275,53 +274,6 @@ impl Restore {
         let batch = Batch { pins, peers, expected_bytes, new_bytes };
         batch.send(&mut self.client, runs.try_flatten().boxed(), &self.bar).await?;
         self.pins += count;
-        Ok(())
-    }
-
-    /// Restores the requests to the Pinning Service API, in the order of their creation.
-    async fn objects(&self, snapshot: &mut Snapshot, chosen: &BTreeSet<Cid>) -> Outcome {
-        let mut objects = Vec::new();
-        let mut owned = BTreeSet::new();
-        // What the objects of each CID and user have asked for. In a backup of 0.3.0, one entry stands for all users.
-        let mut needs: HashMap<(Cid, String), types::OwnerOptions> = HashMap::new();
-        let send = async |objects| {
-            let request = api::RestoreRecordsRequest { objects, ..api::RestoreRecordsRequest::default() };
-            self.client.state().restore_records(request).await
-        };
-        for entry in snapshot.entries().map_err(failed)? {
-            match entry.map_err(failed)? {
-                Entry::Pin(pin) => {
-                    let has_owners = !pin.owners.is_empty() && !pin.options.is_expired(Timestamp::now());
-                    if has_owners && self.requested.contains(&pin.cid) {
-                        owned.insert(pin.cid.to_bytes());
-                    }
-                    for entry in pin.owner_options.into_iter().filter(|entry| entry.for_objects) {
-                        needs.insert((pin.cid, entry.user.clone()), types::OwnerOptions { labels: None, ..entry });
-                    }
-                }
-                Entry::PinObject(object) => {
-                    let cid = Cid::try_from(object.cid.as_slice()).ok().filter(|cid| self.requested.contains(cid));
-                    let Some(cid) = cid else { continue };
-                    let is_chosen = chosen.contains(&cid);
-                    if !self.is_chosen || (is_chosen && !self.existing.contains(&object.cid)) {
-                        let without_owners = !owned.contains(&object.cid);
-                        let of_user = |user: &str| needs.get(&(cid, user.to_owned())).cloned();
-                        objects.push(types::ObjectRequest {
-                            saved_request: of_user(&object.user).or_else(|| of_user(NOBODY)),
-                            saved: Some(object),
-                            without_owners,
-                            ..types::ObjectRequest::default()
-                        });
-                    }
-                    if objects.len() == OBJECTS_PER_REQUEST {
-                        send(std::mem::take(&mut objects)).await?;
-                    }
-                }
-            }
-        }
-        if !objects.is_empty() {
-            send(objects).await?;
-        }
         Ok(())
     }
 
