@@ -18,6 +18,9 @@ use serde_json::{Value, json};
 pub const PEERS: u16 = 3;
 /// Files and folders that an archive omits.
 const OMITTED: [&str; 2] = [IDENTITY_FILE, "logs"];
+/// The file in which a connector remembers where it has stored blocks, and what an archive has there for its own path.
+const USED_FOLDERS: &str = "tracker/folders.json";
+const PLACEHOLDER: &str = "<cluster>";
 
 pub fn peer(cluster: &Path, index: u16) -> PathBuf {
     cluster.join(format!("peer{index}"))
@@ -49,10 +52,20 @@ fn change_settings(cluster: &Path, change: impl Fn(&mut Value)) {
     }
 }
 
+fn replace_in_used_folders(cluster: &Path, from: &str, to: &str) {
+    for path in (0..PEERS).map(|index| peer(cluster, index).join(USED_FOLDERS)) {
+        // Releases before 0.4.0 do not have this file.
+        if let Ok(text) = fs::read_to_string(&path) {
+            fs::write(path, text.replace(from, to)).unwrap();
+        }
+    }
+}
+
 /// Returns the folder of a stopped cluster as an archive. Panics if a file contains the secret or the folder's path.
 pub fn pack(cluster: &Path) -> Vec<u8> {
     let secret = settings(cluster, 0)["cluster"]["secret"].as_str().unwrap().to_owned();
     change_settings(cluster, |tree| tree["cluster"]["secret"] = json!(""));
+    replace_in_used_folders(cluster, cluster.to_str().unwrap(), PLACEHOLDER);
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::best()));
     archive.mode(tar::HeaderMode::Deterministic);
     let mut left: Vec<PathBuf> = (0..PEERS).map(|index| peer(cluster, index)).collect();
@@ -77,6 +90,7 @@ pub fn unpack(archive: &Path) -> tempfile::TempDir {
     let cluster = tempfile::tempdir().unwrap();
     tar::Archive::new(GzDecoder::new(fs::File::open(archive).unwrap())).unpack(cluster.path()).unwrap();
     write_identities(cluster.path());
+    replace_in_used_folders(cluster.path(), PLACEHOLDER, cluster.path().to_str().unwrap());
     let secret = ClusterSecret::generate().to_hex();
     change_settings(cluster.path(), |tree| {
         tree["cluster"]["secret"] = json!(secret);

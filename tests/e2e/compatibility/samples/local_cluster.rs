@@ -70,7 +70,12 @@ impl LocalCluster {
     }
 
     pub async fn ctl_with_input(&self, arguments: &[&str], input: &str) -> String {
-        let (host, credentials) = (format!("127.0.0.1:{}", ports(0).gateway), format!("{USER}:{}", password()));
+        self.ctl_as(USER, arguments, input).await
+    }
+
+    /// All users have the same password.
+    pub async fn ctl_as(&self, user: &str, arguments: &[&str], input: &str) -> String {
+        let (host, credentials) = (format!("127.0.0.1:{}", ports(0).gateway), format!("{user}:{}", password()));
         let login: &[&str] = if self.has_users { &["--basic-auth", &credentials] } else { &[] };
         let all = [&["--host", &host], login, arguments].concat();
         stdout_of(arguments, self.release.output("ctl", &all, input).await)

@@ -84,8 +84,12 @@ impl Sample {
         assert_keeps(&json!(documents(export)), &json!(expected), "export");
     }
 
-    async fn assert_has_pins_and_users(&self, cluster: &LocalCluster) {
-        self.assert_has_all_pins(&cluster.ctl(&["state", "export", "--consistent"]).await);
+    fn assert_has_cids(&self, export: &str) {
+        let cids = |export: &str| documents(export).iter().map(|entry| entry["cid"].clone()).collect::<Vec<_>>();
+        assert_eq!(cids(export), cids(&fs::read_to_string(stored(&self.version).join(EXPORT)).unwrap()));
+    }
+
+    async fn assert_has_users(&self, cluster: &LocalCluster) {
         for (noun, expected) in &self.contents.lists {
             let found = documents(&cluster.ctl(&["--enc", "json", noun, "ls"]).await);
             assert_keeps(&json!(found), &json!(expected), noun);
@@ -138,7 +142,8 @@ async fn the_cluster_of_every_release_starts_with_all_its_data() {
                 assert!(warnings >= usize::from(PEERS - 1), "{warnings} warnings about {key}");
             }
         }
-        sample.assert_has_pins_and_users(&cluster).await;
+        sample.assert_has_all_pins(&cluster.ctl(&["state", "export", "--consistent"]).await);
+        sample.assert_has_users(&cluster).await;
         eventually("all copies", || async { is_pinned_everywhere(&cluster).await.then_some(()) }).await;
         // This would delete the content if the nodes had forgotten their pins.
         cluster.ctl(&["ipfs", "gc"]).await;
@@ -167,12 +172,15 @@ async fn the_backup_of_every_release_is_exported_and_restored() {
         fs::remove_dir_all(sample.first_peer().join("raft")).unwrap();
         sample.assert_has_all_pins(&sample.offline("consensus-svc", &["state", "export", "--from", path]).await);
         sample.offline("ctl", &["backup", "restore", "--force", path]).await;
+        sample.assert_has_all_pins(&sample.offline("consensus-svc", &["state", "export"]).await);
         assert!(files_in(&backup) == before, "the backup has changed");
         assert!(!sample.first_peer().join("raft.scratch").exists());
 
         let _ports = reserve_ports().await;
         let cluster = sample.start(1).await;
-        sample.assert_has_pins_and_users(&cluster).await;
+        // The pins now begin to leave the peers that are not members of the new cluster.
+        sample.assert_has_cids(&cluster.ctl(&["state", "export", "--consistent"]).await);
+        sample.assert_has_users(&cluster).await;
         cluster.stop().await;
     }
 }
@@ -209,8 +217,6 @@ async fn the_backup_with_content_of_every_release_is_restored() {
         for (noun, expected) in &sample.contents.lists {
             assert_keeps(&json!(documents(&ctl(&["--enc", "json", noun, "ls"]).await)), &json!(expected), noun);
         }
-        let cids = |export: &str| documents(export).iter().map(|entry| entry["cid"].clone()).collect::<Vec<_>>();
-        let expected = fs::read_to_string(stored(&sample.version).join(EXPORT)).unwrap();
-        assert_eq!(cids(&ctl(&["state", "export", "--consistent"]).await), cids(&expected));
+        sample.assert_has_cids(&ctl(&["state", "export", "--consistent"]).await);
     }
 }

@@ -40,9 +40,15 @@ async fn record_samples() {
         if has("publish").await {
             cluster.ctl(&["user", "set", USER, "--quota", "1GB", "--max-pins", "100"]).await;
             large = Some(add_name(&cluster, &folder.path().join("site")).await);
+            if has("diff").await {
+                add_tenants(&cluster).await;
+                add_site(&cluster, &folder.path().join("docs")).await;
+            }
             let mut names = documents(&cluster.ctl(&["--enc", "json", "name", "ls"]).await);
             // A restore changes these fields.
-            names[0].as_object_mut().unwrap().retain(|field, _| field != "has_key" && field != "sequence");
+            for name in &mut names {
+                name.as_object_mut().unwrap().retain(|field, _| field != "has_key" && field != "sequence");
+            }
             lists.insert("name".to_owned(), names);
         }
         for noun in ["user", "token"] {
@@ -85,11 +91,7 @@ async fn add_files(cluster: &LocalCluster, upload: &Path) -> BTreeMap<String, St
 
 /// Creates a name with two versions and a domain. Returns the IPFS path of a large file in it.
 async fn add_name(cluster: &LocalCluster, site: &Path) -> String {
-    // The archive will contain this key, so it must not be a secret.
-    let key = Keypair::ed25519_from_bytes([0; 32]).unwrap().to_protobuf_encoding().unwrap();
-    let key_file = site.with_extension("key");
-    fs::write(&key_file, key).unwrap();
-    cluster.ctl(&["name", "key", "import", "blog", key_file.to_str().unwrap()]).await;
+    import_key(cluster, "blog", 0).await;
     cluster.ctl(&["name", "set", "blog", "--domain", "blog.example"]).await;
     fs::create_dir(site).unwrap();
     let publish = ["--enc", "json", "publish", "blog", site.to_str().unwrap()];
@@ -97,6 +99,36 @@ async fn add_name(cluster: &LocalCluster, site: &Path) -> String {
     cluster.ctl(&publish).await;
     fs::write(site.join("large.txt"), large_text()).unwrap();
     format!("/ipfs/{}/large.txt", documents(&cluster.ctl(&publish).await)[0]["cid"].as_str().unwrap())
+}
+
+/// The archive will contain this key, so it must not be a secret. All its bytes are equal.
+async fn import_key(cluster: &LocalCluster, name: &str, byte: u8) {
+    let key = Keypair::ed25519_from_bytes([byte; 32]).unwrap().to_protobuf_encoding().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, key).unwrap();
+    cluster.ctl(&["name", "key", "import", name, file.path().to_str().unwrap()]).await;
+}
+
+/// Creates a site with a message and a preview, and a token that can only publish it.
+async fn add_site(cluster: &LocalCluster, site: &Path) {
+    import_key(cluster, "docs", 1).await;
+    fs::create_dir(site).unwrap();
+    for (page, option) in [("published", "--message=Grüße"), ("previewed", "--preview")] {
+        fs::write(site.join("index.html"), page).unwrap();
+        cluster.ctl(&["publish", "--site", option, "docs", site.to_str().unwrap()]).await;
+    }
+    cluster.ctl(&["token", "create", "--publish=docs", "--name=deployments", "--expires-in=never"]).await;
+}
+
+/// Creates two tenants with requests of their own for a pin of the administrator, and suspends one.
+async fn add_tenants(cluster: &LocalCluster) {
+    let cid = content::identity_cid("owned").to_string();
+    for tenant in ["bob", "eve"] {
+        cluster.ctl_with_input(&["user", "add", "--role=tenant", tenant], &password()).await;
+        let (name, metadata) = (format!("--name=of {tenant}"), format!("--metadata={tenant}=1"));
+        cluster.ctl_as(tenant, &["pin", "add", "--no-status", &name, &metadata, "--expire-in=100y", &cid], "").await;
+    }
+    cluster.ctl(&["user", "set", "eve", "--suspend"]).await;
 }
 
 /// Creates pins with various options, and one that is removed again.
