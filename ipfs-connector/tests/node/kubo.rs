@@ -81,9 +81,11 @@ async fn kubo_passes_the_common_cases() {
     let mut events = node.pin_add(PinAdd::new(tree(1, 1)[0].cid, PinMode::Recursive));
     let _ = tokio::time::timeout(Duration::from_millis(300), events.next()).await;
     first.child.kill().unwrap();
+    first.child.wait().unwrap();
     let last = events.filter(|event| std::future::ready(event.is_err())).next().await;
     assert!(matches!(last, Some(Err(NodeError::Down(_)))), "{last:?}");
-    assert!(matches!(node.id().await, Err(NodeError::Down(_))));
+    let error = node.id().await.err();
+    assert!(matches!(error, Some(NodeError::Down(_))), "{error:?}");
 }
 
 #[tokio::test]
