@@ -147,3 +147,34 @@ async fn a_version_that_was_about_to_be_unpinned_does_not_stay_after_a_restore()
     eventually("the end of the old version", is_unpinned).await;
     assert!(cluster.rest(0).allocations().await.contains_key(&current));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_the_previous_version_if_the_current_one_is_damaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let cluster = start(1).await;
+    let old = publish(&cluster, 0, "the first edition", &["--keep=1"]).await;
+    publish(&cluster, 0, "the second edition", &[]).await;
+    target.run(&cluster, "push", &[]).await;
+    drop(cluster);
+
+    let text = b"about the second edition";
+    for pack in target.packs() {
+        let mut bytes = std::fs::read(&pack).unwrap();
+        if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+            bytes[at] ^= 1;
+            std::fs::write(pack, bytes).unwrap();
+        }
+    }
+
+    let cluster = start(1).await;
+    let errors = target.try_run(&cluster, "restore", &[]).await.unwrap_err();
+    assert!(errors.contains("1 block damaged") && errors.contains(&format!("`ctl publish blog {old}`")), "{errors}");
+
+    // Removing a name unpins all that it knows, including the versions that it was about to unpin.
+    cluster.ctl_prints(0, &["name", "rm", "--force", "blog"]).await;
+    let is_alone = || async { cluster.rest(0).allocations().await.keys().eq([&old]).then_some(()) };
+    eventually("the old version as the only pin", is_alone).await;
+    assert_eq!(cluster.ctl_json(0, &["publish", "blog", &old]).await["cid"], old);
+    assert_eq!(cat(&cluster, 0, &format!("{old}/index.html")).await, b"the first edition");
+}

@@ -11,7 +11,7 @@ use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::export::Entry;
 use pinfold_common::pin::Pin;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, Code};
+use pinfold_common::{Cid, Code, names};
 use pinfold_proto::{api, types};
 use prost::Message as _;
 use serde_json::json;
@@ -148,7 +148,11 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     if !is_chosen {
         // A name would pin its versions without their content.
         if restore.refused == 0 {
-            restore_names(client, snapshot.names.names).await?;
+            let mut names = snapshot.names.names;
+            if restore.is_incomplete() {
+                keep_earlier_versions(&mut names);
+            }
+            restore_names(client, names).await?;
         } else if !snapshot.names.names.is_empty() {
             output::note("the names come back when all pins are restored");
         }
@@ -277,6 +281,10 @@ impl Restore {
         Ok(())
     }
 
+    fn is_incomplete(&self) -> bool {
+        self.damaged_blocks > 0 || self.lost_blocks > 0
+    }
+
     fn report(&self, encoding: Encoding, name: &str, users: usize) -> Outcome {
         match encoding {
             Encoding::Json => output::print_json(&json!({
@@ -318,7 +326,7 @@ impl Restore {
                 format!("the cluster has refused {}; remove the cause, and restore again", count(self.refused, "pin"));
             return Err(Failure::local("restoring", why));
         }
-        if self.damaged_blocks > 0 || self.lost_blocks > 0 {
+        if self.is_incomplete() {
             let missing = count(self.lost_blocks, "block");
             let damaged = count(self.damaged_blocks, "block");
             return Err(Failure::local(
@@ -422,6 +430,19 @@ async fn note_missing_peers(client: &Client, most_copies: i32) {
             count(copies, "copy"),
             count(peers, "peer")
         ));
+    }
+}
+
+/// Takes from the names the versions that they were about to unpin, because these may be the only complete ones.
+fn keep_earlier_versions(names: &mut [types::Name]) {
+    for name in names {
+        for released in std::mem::take(&mut name.released) {
+            let (label, cid) = (&name.name, names::text::cid(&released.cid));
+            output::note(format_args!(
+                "an earlier version of {label} stays pinned, because some content is incomplete; \
+                 `ctl publish {label} {cid}` goes back to it, and `ctl pin rm {cid}` removes it"
+            ));
+        }
     }
 }
 
