@@ -113,7 +113,10 @@ async fn an_upload_whose_pin_is_refused_continues_when_the_user_has_made_room() 
     bob.write("small", "a few bytes");
     bob.fill("box", 0..12);
     let small = bob.ok("ctl add -Q small").await.out;
-    bob.fails("ctl add -r box", "quota").await;
+    // The second attempt skips what the first has sent.
+    for _ in 0..2 {
+        bob.fails("ctl add -r box", "1 of 1 pins").await;
+    }
     bob.ok(&format!("ctl pin rm {small}")).await;
     assert!(bob.ok("ctl add -r box").await.sent_bytes < MB);
 
@@ -122,6 +125,20 @@ async fn an_upload_whose_pin_is_refused_continues_when_the_user_has_made_room() 
     bob.write("box/more", "a few more bytes");
     bob.fails("ctl add -r box", "quota").await;
     bob.ok("ctl add small").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_upload_continues_although_it_shares_a_file_with_a_pin() {
+    let cluster = users::start(1).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "20MB", "--max-pins", "1"], "").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    bob.fill("box", 0..12);
+    let shared = bob.ok("ctl add -Q box/001").await.out;
+    bob.fails("ctl add -rQ box", "1 of 1 pins").await;
+    bob.ok(&format!("ctl pin rm {shared}")).await;
+    let added = bob.ok("ctl add -rQ box").await;
+    assert!(added.sent_bytes < 2 * MB, "{added:?}");
+    bob.assert_reads_back(&added.out, "box").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

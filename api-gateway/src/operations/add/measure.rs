@@ -107,6 +107,17 @@ impl Meter {
         Ok(())
     }
 
+    /// Leaves an upload whose pin was refused with a charge for what its attempts have sent. What it has skipped is
+    /// charged already, to an earlier attempt or to another pin.
+    pub async fn wait_for_room(&mut self, bytes: u64) {
+        if !self.has_no_quota {
+            self.set_skipped(0);
+            self.report_at_bytes = None;
+            let _ = self.report(bytes, State::Running).await;
+        }
+        self.report_at_bytes = Some(NEVER);
+    }
+
     /// Says that no peer keeps the blocks any more. The leader goes on counting a refused upload that can be continued.
     pub async fn give_up(&mut self) {
         if self.report.attempt != 0 && !self.has_no_quota {

@@ -349,14 +349,16 @@ impl<'a> Upload<'a> {
             min_copies: placement.min_destinations(),
         };
         let pinned = pinning.run(&roots, root).await;
-        // A user who has made room continues the upload, so that its blocks do not count twice. But what it has skipped
-        // would count a second time meanwhile.
-        let may_be_repeated = |error: &Error| match error.code {
-            Code::OverQuota => self.skipped_bytes == 0,
-            code => code.is_retryable() || code == Code::OutcomeUnknown,
-        };
+        let may_be_repeated = |error: &Error| error.code.is_retryable() || error.code == Code::OutcomeUnknown;
         match &pinned {
             Err(error) if may_be_repeated(error) && !self.key.is_empty() => return Err(error.clone()),
+            // A user who has made room continues the upload, so that its blocks do not count twice.
+            Err(error) if error.code == Code::OverQuota && !self.key.is_empty() => {
+                if let Some(meter) = &mut self.meter {
+                    meter.wait_for_room(self.size.bytes).await;
+                }
+                return Err(error.clone());
+            }
             Err(_) => self.end_unfinished(&self.keeping).await,
             // The receivers have learnt it with the pin.
             Ok(_) => {
