@@ -178,3 +178,20 @@ async fn a_restore_keeps_the_previous_version_if_the_current_one_is_damaged() {
     assert_eq!(cluster.ctl_json(0, &["publish", "blog", &old]).await["cid"], old);
     assert_eq!(cat(&cluster, 0, &format!("{old}/index.html")).await, b"the first edition");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_names_the_versions_that_an_existing_name_has_given_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let cluster = start(1).await;
+    let old = publish(&cluster, 0, "first", &[]).await;
+    let current = publish(&cluster, 0, "second", &[]).await;
+    target.run(&cluster, "push", &[]).await;
+    drop(cluster);
+
+    let cluster = start(1).await;
+    assert_eq!(publish(&cluster, 0, "second", &[]).await, current);
+    let (code, _, notes) = cluster.run_ctl(0, &["backup", "restore", &target.0]).await;
+    assert!(code == 0 && notes.contains(&format!("`ctl publish blog {old}`")) && !notes.contains(&current), "{notes}");
+    assert_eq!(state(&cluster, 0, "blog").await["cid"], current);
+}

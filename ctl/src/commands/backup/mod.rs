@@ -2,6 +2,7 @@
 
 mod batch;
 mod files;
+mod names;
 mod objects;
 mod pinset;
 mod push;

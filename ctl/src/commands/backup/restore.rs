@@ -11,12 +11,13 @@ use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::export::Entry;
 use pinfold_common::pin::Pin;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, Code, names};
+use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
 use prost::Message as _;
 use serde_json::json;
 
 use super::batch::Batch;
+use super::names::SavedNames;
 use super::{Choice, UNKNOWN_GAPS, failed, gaps_text, objects};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -34,7 +35,6 @@ const WINDOW_PINS: usize = 1000;
 const ROOTS_PER_READ: usize = 256;
 /// A peer that fails to send so many root blocks in a row is not asked for further ones.
 const MAX_MISSES: usize = 3;
-const NAMES_PER_REQUEST: usize = 20;
 /// The errors that are about some pins, and not about the cluster or the caller.
 const REFUSALS: [Code; 4] = [Code::StorageFull, Code::NotEnoughPeers, Code::Rejected, Code::InvalidArgument];
 
@@ -111,6 +111,8 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         output::note(UNKNOWN_GAPS);
     }
 
+    let saved_names = if is_chosen { Vec::new() } else { snapshot.names.names.clone() };
+    let names = SavedNames::compare(client, saved_names).await?;
     let mut restore = Restore {
         client: client.clone(),
         reader: Reader::open(&target, &snapshot).await.map_err(failed)?,
@@ -148,12 +150,8 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
     if !is_chosen {
         // A name would pin its versions without their content.
         if restore.refused == 0 {
-            let mut names = snapshot.names.names;
-            if restore.is_incomplete() {
-                keep_earlier_versions(&mut names);
-            }
-            restore_names(client, names).await?;
-        } else if !snapshot.names.names.is_empty() {
+            names.restore(client, restore.is_incomplete()).await?;
+        } else if !names.are_all_there() {
             output::note("the names come back when all pins are restored");
         }
         users = restore_users(client, snapshot.accounts).await?;
@@ -341,7 +339,7 @@ impl Restore {
 }
 
 /// Returns the statuses of those pins that are in the pinset.
-async fn statuses(
+pub(super) async fn statuses(
     client: &Client,
     cids: impl IntoIterator<Item = Cid>,
 ) -> Outcome<HashMap<Vec<u8>, api::GlobalPinInfo>> {
@@ -431,30 +429,6 @@ async fn note_missing_peers(client: &Client, most_copies: i32) {
             count(peers, "peer")
         ));
     }
-}
-
-/// Takes from the names the versions that they were about to unpin, because these may be the only complete ones.
-fn keep_earlier_versions(names: &mut [types::Name]) {
-    for name in names {
-        for released in std::mem::take(&mut name.released) {
-            let (label, cid) = (&name.name, names::text::cid(&released.cid));
-            output::note(format_args!(
-                "an earlier version of {label} stays pinned, because some content is incomplete; \
-                 `ctl publish {label} {cid}` goes back to it, and `ctl pin rm {cid}` removes it"
-            ));
-        }
-    }
-}
-
-async fn restore_names(client: &Client, names: Vec<types::Name>) -> Outcome {
-    for batch in names.chunks(NAMES_PER_REQUEST) {
-        let request = api::RestoreRecordsRequest { names: batch.to_vec(), ..api::RestoreRecordsRequest::default() };
-        client.state().restore_records(request).await?;
-    }
-    if names.iter().any(|name| !name.id.is_empty() && name.key.is_empty()) {
-        output::note("the backup lacks the IPNS keys of the names; bring them back with `ctl name key import`");
-    }
-    Ok(())
 }
 
 /// This comes last, because all later requests need credentials. Returns the number of restored users.
