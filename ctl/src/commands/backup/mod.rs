@@ -5,6 +5,7 @@ mod files;
 mod names;
 mod objects;
 mod pinset;
+mod present;
 mod push;
 mod restore;
 mod stored;

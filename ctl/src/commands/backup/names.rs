@@ -7,7 +7,7 @@ use pinfold_common::names::pinned;
 use pinfold_proto::api::{ListNamesRequest, RestoreRecordsRequest};
 use pinfold_proto::types::Name;
 
-use super::restore::statuses;
+use super::present::statuses;
 use crate::client::{Client, Outcome};
 use crate::output;
 

@@ -2,7 +2,7 @@
 //! repeated, and then skips the pins that have a complete copy. A block that several pins need is sent once, and the
 //! peers pass it on.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::ProgressBar;
@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::batch::Batch;
 use super::names::SavedNames;
+use super::present::{served_by_holders, statuses};
 use super::{Choice, UNKNOWN_GAPS, failed, gaps_text, objects};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -32,9 +33,6 @@ const MESSAGE_BYTES: usize = 512 << 10;
 
 /// Number of pins whose statuses are read together, and that are then grouped into uploads.
 const WINDOW_PINS: usize = 1000;
-const ROOTS_PER_READ: usize = 256;
-/// A peer that fails to send so many root blocks in a row is not asked for further ones.
-const MAX_MISSES: usize = 3;
 /// The errors that are about some pins, and not about the cluster or the caller.
 const REFUSALS: [Code; 4] = [Code::StorageFull, Code::NotEnoughPeers, Code::Rejected, Code::InvalidArgument];
 
@@ -336,69 +334,6 @@ impl Restore {
         }
         Ok(())
     }
-}
-
-/// Returns the statuses of those pins that are in the pinset.
-pub(super) async fn statuses(
-    client: &Client,
-    cids: impl IntoIterator<Item = Cid>,
-) -> Outcome<HashMap<Vec<u8>, api::GlobalPinInfo>> {
-    let mut present = HashMap::new();
-    let cids: Vec<Vec<u8>> = cids.into_iter().map(|cid| cid.to_bytes()).collect();
-    if cids.is_empty() {
-        return Ok(present);
-    }
-    let request = api::StatusAllRequest { cids, ..api::StatusAllRequest::default() };
-    let mut replies = client.pins().status_all(request).await?.into_inner();
-    while let Some(reply) = replies.message().await? {
-        for info in reply.items {
-            if is_in_pinset(&info) {
-                present.insert(info.cid.clone(), info);
-            }
-        }
-    }
-    Ok(present)
-}
-
-/// Any CID has a status. That of a pin shows at least one peer that has it, wants it or leaves it to others.
-fn is_in_pinset(info: &api::GlobalPinInfo) -> bool {
-    use types::TrackerStatus::{UnpinError, UnpinQueued, Unpinned, Unpinning};
-    info.peers.iter().any(|peer| !matches!(peer.status(), Unpinned | Unpinning | UnpinQueued | UnpinError))
-}
-
-/// Returns the pins whose root block comes from a peer with a complete copy. The status alone is not enough, because it
-/// stays for a while after a disk has gone.
-async fn served_by_holders(client: &Client, statuses: &HashMap<Vec<u8>, api::GlobalPinInfo>) -> HashSet<Vec<u8>> {
-    let mut roots_by_holder: BTreeMap<&[u8], Vec<Vec<u8>>> = BTreeMap::new();
-    for info in statuses.values() {
-        for peer in info.peers.iter().filter(|peer| peer.status() == types::TrackerStatus::Pinned) {
-            roots_by_holder.entry(&peer.peer).or_default().push(info.cid.clone());
-        }
-    }
-
-    let mut served = HashSet::new();
-    for (holder, mut roots) in roots_by_holder {
-        roots.retain(|root| !served.contains(root));
-        let mut left = roots.as_slice();
-        let mut misses = 0;
-        while !left.is_empty() && misses < MAX_MISSES {
-            let cids = left[..left.len().min(ROOTS_PER_READ)].to_vec();
-            let request = api::ReadBlocksRequest { cids, first_peer: holder.to_vec(), root: Vec::new() };
-            let mut count = 0;
-            if let Ok(replies) = client.content().read_blocks(request).await {
-                let mut replies = replies.into_inner();
-                while let Ok(Some(reply)) = replies.message().await
-                    && reply.peer == holder
-                {
-                    served.extend(left.get(count).cloned());
-                    count += 1;
-                }
-            }
-            misses = if count == 0 { misses + 1 } else { 0 };
-            left = &left[count.clamp(1, left.len())..];
-        }
-    }
-    served
 }
 
 /// Returns how many of the first pins fit into one upload, but at least one.
