@@ -268,10 +268,11 @@ impl StateTask {
         match command {
             Command::Publish { metrics, ipfs, reply } => {
                 let outcome = self.state.publish(metrics, now);
-                self.own_metrics.send_replace(Arc::new(self.state.own_metrics(now)));
+                // The ping goes first, so that no member has the metrics of a node without knowing the node.
                 if ipfs.is_some_and(|ipfs| self.state.set_own_ipfs(ipfs)) {
                     self.ping();
                 }
+                self.own_metrics.send_replace(Arc::new(self.state.own_metrics(now)));
                 let _ = reply.send(outcome);
             }
             Command::Push { from, metrics, ping, reply } => {

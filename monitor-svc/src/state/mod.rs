@@ -278,6 +278,7 @@ impl MonitorState {
     /// metrics.
     pub fn import(&mut self, from: PeerId, reply: PullReply, now: Now) {
         let mut ping_ttls: HashMap<PeerId, Duration> = HashMap::new();
+        let mut outdated_pings = Vec::new();
         for metric in reply.metrics {
             let Ok(peer) = peer_from_bytes(&metric.peer) else { continue };
             // The other monitor may have data about this peer from before a restart. This peer's old metrics are still
@@ -286,12 +287,15 @@ impl MonitorState {
             if !is_useful || !self.detector.is_member(&peer) {
                 continue;
             }
-            if metric.name == PING {
+            let is_ping = metric.name == PING;
+            if is_ping {
                 ping_ttls.insert(peer, Duration::from_millis(metric.ttl_ms));
             }
             let delivery = if peer == from { Delivery::Direct } else { Delivery::Forwarded };
-            if let Err(error) = self.accept(peer, metric, delivery, now) {
-                tracing::debug!(%from, %peer, %error, "ignoring an invalid metric from another monitor");
+            match self.accept(peer, metric, delivery, now) {
+                Ok(Update::Outdated) if is_ping => outdated_pings.push(peer),
+                Ok(Update::Stored | Update::Outdated) => {}
+                Err(error) => tracing::debug!(%from, %peer, %error, "ignoring an invalid metric from another monitor"),
             }
         }
         for PeerPing { peer_id, ping, age_ms } in reply.pings {
@@ -305,7 +309,8 @@ impl MonitorState {
             let ttl =
                 ping_ttls.get(&peer).map(|left| (*left).min(self.settings.ping_ttl) + now.instant.duration_since(at));
             self.detector.record_ping(&peer, at, ttl.unwrap_or(Duration::ZERO));
-            if self.last_pings.get(&peer).is_none_or(|known| known.at < at) {
+            // `at` is too late by the time that the reply took, so it cannot tell alone which ping is newer.
+            if self.last_pings.get(&peer).is_none_or(|known| known.at < at && !outdated_pings.contains(&peer)) {
                 self.last_pings.insert(peer, LastPing::new(detail, at, None));
             }
         }

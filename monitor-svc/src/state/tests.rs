@@ -214,6 +214,23 @@ fn a_started_monitor_uses_the_metrics_of_another_one() {
     assert_eq!(restarted.latest_metrics(FREESPACE, later)[0].weight, 1000);
 }
 
+/// The age of an imported ping does not include the time for which the reply was under way.
+#[test]
+fn a_delayed_import_does_not_replace_a_newer_ping() {
+    for sender in [1, 2] {
+        let mut fixture = fixture(3);
+        fixture.ping(1);
+        let delayed = fixture.state.export(fixture.now);
+
+        let ipfs = IpfsId { id: PeerId::random().to_bytes(), ..IpfsId::default() };
+        fixture.push(1, vec![metric(PING, 0)], Some(PingDetail { ipfs: Some(ipfs.clone()), ..PingDetail::default() }));
+        fixture.advance(1);
+        fixture.state.import(fixture.peers[sender], delayed, fixture.now);
+
+        assert_eq!(fixture.verdict(1).ipfs, Some(ipfs), "imported from peer {sender}");
+    }
+}
+
 /// Each of five equal peers gets 240 copies, ± 10%, if 600 pins have two copies each. Pings and metrics keep arriving
 /// in the meantime.
 #[test]
