@@ -135,7 +135,8 @@ async fn prepare(cluster: &TestCluster, number: u32) {
             })
             .await;
         }
-        // Wait until all existing content is pinned, because this was the case in the recording.
+        // Wait until all existing content is pinned, because this was the case in the recording. The IDs of the IPFS
+        // nodes come from a cache, which may be older than the first pings.
         17 => {
             eventually("all existing content is pinned, and the missing content was tried", || async {
                 let reply = ask(cluster, "GET /pins").await;
@@ -144,8 +145,10 @@ async fn prepare(cluster: &TestCluster, number: u32) {
                         true => &["pinning", "pin_error", "remote"],
                         false => &["pinned", "remote"],
                     };
-                    let peers = document["peer_map"].as_object().into_iter().flat_map(|peers| peers.values());
-                    peers.map(|peer| &peer["status"]).all(|status| wanted.iter().any(|wanted| status == wanted))
+                    let mut peers = document["peer_map"].as_object().into_iter().flat_map(|peers| peers.values());
+                    peers.all(|peer| {
+                        peer["ipfs_peer_id"].is_string() && wanted.iter().any(|wanted| peer["status"] == *wanted)
+                    })
                 });
                 settled.then_some(())
             })
