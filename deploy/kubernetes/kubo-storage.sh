@@ -9,3 +9,7 @@ if [ "$limit" = 10GB ] || [ "$limit" = "$(cat "$repo/derived-storage-max" 2>/dev
   ipfs config Datastore.StorageMax "$limit"
   echo "$limit" > "$repo/derived-storage-max"
 fi
+# Kubo does not overwrite a damaged block whose key is in its cache. A size that you have set is kept.
+if [ "$(ipfs config Datastore.BlockKeyCacheSize 2>/dev/null || echo null)" = null ]; then
+  ipfs config --json Datastore.BlockKeyCacheSize 0
+fi

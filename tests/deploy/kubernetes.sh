@@ -27,7 +27,7 @@ else
 fi
 
 if command -v ipfs >/dev/null; then
-  say "the storage limit of Kubo"
+  say "the storage settings of Kubo"
   export IPFS_PATH=$PWD/$work/kubo
   ipfs init --profile test >/dev/null
   grep -q kubo-storage.sh "$work/manifests.yaml" || fail "the pods do not set the storage limit"
@@ -35,12 +35,15 @@ if command -v ipfs >/dev/null; then
   volume=$(df -B1000000 --output=size "$work" | tail -n 1)
   limit=$(ipfs config Datastore.StorageMax)
   [ $((volume * 9 / 10 - ${limit%MB})) -le 1 ] && [ "${limit%MB}" -lt "$volume" ] || fail "the limit is $limit"
+  [ "$(ipfs config Datastore.BlockKeyCacheSize)" = 0 ] || fail "Kubo's cache of keys is on, which hinders repairs"
   ipfs config Datastore.StorageMax 7GB
+  ipfs config --json Datastore.BlockKeyCacheSize 1000
   "$work/kubo-storage.sh"
   [ "$(ipfs config Datastore.StorageMax)" = 7GB ] || fail "the limit of the operator was replaced"
+  [ "$(ipfs config Datastore.BlockKeyCacheSize)" = 1000 ] || fail "the cache size of the operator was replaced"
   unset IPFS_PATH
 else
-  note "ipfs is not on the PATH, storage limit not checked"
+  note "ipfs is not on the PATH, storage settings not checked"
 fi
 
 say "running the pods"

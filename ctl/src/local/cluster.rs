@@ -320,7 +320,11 @@ async fn start_kubos(options: &Options, folders: &[PathBuf], on_message: &Messag
         } else {
             Vec::new()
         };
+        let is_new = !repo.exists();
         kubo::init(&program, &repo, &kubo::Addresses { rpc_port, swarm_port, gateway }).await?;
+        if is_new {
+            kubo::disable_key_cache(&program, &repo).await?;
+        }
         let logs = folder.join("logs");
         std::fs::create_dir_all(&logs).map_err(|error| LocalError::new(format!("{}: {error}", logs.display())))?;
         let spec = kubo::process_spec(&format!("peer {index}: kubo"), &program, &repo, logs.join("kubo.log"));

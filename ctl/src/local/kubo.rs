@@ -60,6 +60,11 @@ pub async fn init(program: &Path, repo: &Path, addresses: &Addresses) -> Result<
     Ok(())
 }
 
+/// Turns off the cache that keeps Kubo from overwriting a damaged block.
+pub async fn disable_key_cache(program: &Path, repo: &Path) -> Result<()> {
+    run(program, repo, &["config", "--json", "Datastore.BlockKeyCacheSize", "0"]).await
+}
+
 async fn run(program: &Path, repo: &Path, arguments: &[&str]) -> Result<()> {
     let command = Command::new(program).args(arguments).env("IPFS_PATH", repo).kill_on_drop(true).output();
     let what = || format!("ipfs {}", arguments.join(" "));

@@ -1,5 +1,8 @@
 //! Tests that damaged copies stop counting and are repaired, and that lost content is reported as such.
 
+use std::path::Path;
+use std::process::Command;
+
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::ServiceKind;
@@ -29,8 +32,7 @@ async fn assert_lost(cluster: &TestCluster, cid: &str) {
     reports(&cluster.peer(0).folder, "lost", cid).await;
 }
 
-async fn an_upload_repairs_the_only_copy(ipfs: Ipfs) {
-    let cluster = TestCluster::start_with(1, ipfs, without_retries()).await;
+async fn an_upload_repairs_the_only_copy(cluster: TestCluster) {
     let cid = upload(&cluster, 0, "", &[1, 2, 3]).await;
     for how in [Damage::Empty, Damage::FlipBit, Damage::Delete] {
         settled(&cluster, 0, &cid, 1).await;
@@ -50,15 +52,46 @@ async fn an_upload_repairs_the_only_copy(ipfs: Ipfs) {
 // guarantees: P1, P2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_only_copy_is_lost_until_it_is_uploaded_again() {
-    an_upload_repairs_the_only_copy(EMBEDDED).await;
+    an_upload_repairs_the_only_copy(TestCluster::start_with(1, EMBEDDED, without_retries()).await).await;
 }
 
+/// The repository is not from `ctl up`, so it has Kubo's default cache of keys.
 // guarantees: P1, P2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again() {
-    if are_met("a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again", &[Need::Kubo]) {
-        an_upload_repairs_the_only_copy(Ipfs::StartKubo).await;
+    if !are_met("a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again", &[Need::Kubo]) {
+        return;
     }
+    let create_repository = |folder: &Path| {
+        let repository = folder.join("peer0/kubo");
+        std::fs::create_dir_all(&repository).unwrap();
+        let init = Command::new("ipfs").args(["init", "--profile=test"]).env("IPFS_PATH", repository).output();
+        assert!(init.unwrap().status.success());
+    };
+    let cluster = TestCluster::start_prepared(1, Ipfs::StartKubo, without_retries(), programs(), create_repository);
+    an_upload_repairs_the_only_copy(cluster.await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_block_in_kubo_is_replaced_while_somebody_keeps_reading_it() {
+    if !are_met("a_damaged_block_in_kubo_is_replaced_while_somebody_keeps_reading_it", &[Need::Kubo]) {
+        return;
+    }
+    let cluster = TestCluster::start_with(1, Ipfs::StartKubo, without_retries()).await;
+    let cid = upload(&cluster, 0, "", &[1, 2, 3]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    assert!(stored::damage(cluster.peer(0), 2, Damage::FlipBit));
+
+    let reading = async {
+        loop {
+            let _ = crate::kubo::cat(&cluster, 0, &cid).await;
+        }
+    };
+    tokio::select! {
+        () = reading => {}
+        _ = upload(&cluster, 0, "", &[1, 2, 3]) => {}
+    }
+    assert!(stored::has_all(cluster.peer(0), &[1, 2, 3]));
 }
 
 async fn verify_repairs_and_names_files(ipfs: Ipfs) {
