@@ -88,6 +88,10 @@ impl Fault {
         }
     }
 
+    pub fn drops_packets(&self) -> bool {
+        matches!(self, Fault::Isolate(..) | Fault::CutPair(_))
+    }
+
     pub fn is_possible(&self) -> bool {
         needs::missing(self.needs()).is_none()
     }

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use pinfold_common::channel::explain;
+use pinfold_common::channel::{explain, no_reply};
 use pinfold_common::json::PinJson;
-use pinfold_common::{Cid, Code};
+use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::{api, types};
 use pinfold_tests::cluster::eventually;
 use pinfold_tests::content::identity_cid;
@@ -118,12 +118,24 @@ impl Load {
     pub async fn try_pin(&self, peer: usize) -> bool {
         let key = FIRST_FINAL_KEY - 1;
         let name = self.shared.names.fetch_add(1, Ordering::Relaxed);
-        self.shared.operate(peer, key, Request::Pin { name }, Protocol::Grpc, CALL_DEADLINE).await.is_some()
+        self.shared.operate(peer, key, Request::Pin { name }, Protocol::Grpc, CALL_DEADLINE).await.is_ok()
     }
 
     /// Reads the pin of `try_pin` with a linearizable read.
     pub async fn try_get(&self, peer: usize) -> Option<Answer> {
-        self.shared.operate(peer, FIRST_FINAL_KEY - 1, Request::Get, Protocol::Grpc, CALL_DEADLINE).await
+        self.shared.operate(peer, FIRST_FINAL_KEY - 1, Request::Get, Protocol::Grpc, CALL_DEADLINE).await.ok()
+    }
+
+    /// Waits until every peer has acknowledged a pin and read it back. After packets were dropped, a connection stays
+    /// silent until TCP sends them again, and a peer that has not missed its leader yet is still ready meanwhile.
+    pub async fn wait_until_connected(&self) {
+        for peer in &self.shared.peers {
+            eventually(&format!("peer {peer} reaches the leader again"), || async {
+                self.try_pin(*peer).await.then_some(())?;
+                self.try_get(*peer).await
+            })
+            .await;
+        }
     }
 
     /// Reads the pin of `try_pin` from the local state of the peer. Returns whether the answer is marked as stale, or
@@ -180,7 +192,8 @@ async fn run_client(shared: Arc<Shared>, client: u64) {
             40..60 => Request::Unpin,
             _ => Request::Get,
         };
-        shared.operate(peer, key, request, protocol, CALL_DEADLINE).await;
+        // Operations may fail during a fault. The history records that.
+        let _ = shared.operate(peer, key, request, protocol, CALL_DEADLINE).await;
     }
 }
 
@@ -189,7 +202,7 @@ impl Shared {
         identity_cid(&format!("chaos {} {key}", self.seed))
     }
 
-    /// Runs one operation and records it. Returns `None` if the operation was refused or its outcome is unknown.
+    /// Runs one operation and records it. Fails if the operation was refused or its outcome is unknown.
     async fn operate(
         &self,
         peer: usize,
@@ -197,7 +210,7 @@ impl Shared {
         request: Request,
         protocol: Protocol,
         deadline: Duration,
-    ) -> Option<Answer> {
+    ) -> Result<Answer> {
         let (target, cid) = (&self.targets[peer], self.cid(key));
         let pending = self.history.call(peer, key, request);
         let answer = tokio::time::timeout(deadline, async {
@@ -206,15 +219,22 @@ impl Shared {
                 Protocol::Rest => target.ask_rest(cid, request).await,
             }
         });
-        let answer = answer.await.ok().flatten()?;
+        let answer = match answer.await.unwrap_or_else(|_| Err(no_reply("ask the peer", deadline))) {
+            Ok(answer) => answer,
+            Err(error) if error.code == Code::NotFound && !matches!(request, Request::Pin { .. }) => Answer::NotFound,
+            Err(error) => {
+                // After any other error, the operation may have taken effect.
+                if error.code.is_retryable() {
+                    self.history.answer(pending, Answer::Refused);
+                }
+                return Err(error);
+            }
+        };
         self.history.answer(pending, answer);
-        if answer == Answer::Refused {
-            return None;
-        }
         if matches!(answer, Answer::Pinned { .. } | Answer::Unpinned) {
             self.writes[peer].fetch_add(1, Ordering::Relaxed);
         }
-        Some(answer)
+        Ok(answer)
     }
 
     /// Tests every kind of operation with new CIDs, over gRPC and REST. Each operation must succeed at the first
@@ -226,7 +246,7 @@ impl Shared {
             let name = self.names.fetch_add(1, Ordering::Relaxed);
             for request in [Request::Pin { name }, Request::Get, Request::Unpin, Request::Get] {
                 let answer = self.operate(peer, key, request, protocol, FINAL_TIMEOUT).await;
-                assert!(answer.is_some(), "after healing: {request:?} by {protocol:?} at peer {peer} failed");
+                assert!(answer.is_ok(), "after healing: {request:?} by {protocol:?} at peer {peer}: {answer:?}");
             }
         }
     }
@@ -237,7 +257,7 @@ impl Shared {
         let reads = keys.into_iter().enumerate().map(|(index, key)| async move {
             let peer = self.peers[index % self.peers.len()];
             let answer = self.operate(peer, key, Request::Get, Protocol::Grpc, FINAL_TIMEOUT).await;
-            assert!(answer.is_some(), "after healing: a consistent read at peer {peer} failed");
+            assert!(answer.is_ok(), "after healing: a consistent read at peer {peer}: {answer:?}");
         });
         futures::stream::iter(reads).buffer_unordered(READS_AT_ONCE).collect::<()>().await;
     }
@@ -282,21 +302,13 @@ fn factors(name: u64) -> (i32, i32) {
     if name.is_multiple_of(2) { (-1, -1) } else { (1, 2) }
 }
 
-/// Converts an error to an answer. Returns `None` if the operation may have taken effect despite the error.
-fn outcome_of_error(request: Request, code: Code) -> Option<Answer> {
-    match request {
-        Request::Unpin | Request::Get if code == Code::NotFound => Some(Answer::NotFound),
-        Request::Pin { .. } | Request::Unpin | Request::Get => code.is_retryable().then_some(Answer::Refused),
-    }
-}
-
 impl PeerClients {
     fn new(api: &str) -> PeerClients {
         let endpoint = Endpoint::from_shared(format!("http://{api}")).expect("an address");
         PeerClients { grpc: endpoint.connect_timeout(CALL_DEADLINE).connect_lazy(), rest: Rest::new(api) }
     }
 
-    async fn ask_grpc(&self, cid: Cid, request: Request) -> Option<Answer> {
+    async fn ask_grpc(&self, cid: Cid, request: Request) -> Result<Answer> {
         let mut client = api::pins_client::PinsClient::new(self.grpc.clone());
         let answered = match request {
             Request::Pin { name } => {
@@ -333,14 +345,11 @@ impl PeerClients {
                 })
             }
         };
-        match answered {
-            Ok(answer) => Some(answer),
-            // If the connection is broken, `explain` returns an error code for an unknown outcome.
-            Err(status) => outcome_of_error(request, explain(status).code),
-        }
+        // If the connection is broken, `explain` returns an error code for an unknown outcome.
+        answered.map_err(explain)
     }
 
-    async fn ask_rest(&self, cid: Cid, request: Request) -> Option<Answer> {
+    async fn ask_rest(&self, cid: Cid, request: Request) -> Result<Answer> {
         let line = match request {
             Request::Pin { name } => {
                 let (min, max) = factors(name);
@@ -350,17 +359,15 @@ impl PeerClients {
             Request::Unpin => format!("DELETE /pins/{cid}"),
             Request::Get => format!("GET /allocations/{cid}?consistent=true"),
         };
-        let answer = self.rest.send(&line).await.ok()?;
+        let answer = self.rest.send(&line).await.map_err(|error| Error::outcome_unknown(error.to_string()))?;
         match (request, answer.status) {
-            (Request::Pin { .. }, 200) => Some(Answer::Pinned { revision: None }),
-            (Request::Unpin, 200) => Some(Answer::Unpinned),
-            (Request::Get, 200) => {
-                Some(Answer::Found { name: name_of(&answer.parse::<PinJson>().name), revision: None })
+            (Request::Pin { .. }, 200) => Ok(Answer::Pinned { revision: None }),
+            (Request::Unpin, 200) => Ok(Answer::Unpinned),
+            (Request::Get, 200) => Ok(Answer::Found { name: name_of(&answer.parse::<PinJson>().name), revision: None }),
+            (Request::Pin { .. } | Request::Unpin | Request::Get, _) => {
+                let code = answer.header("x-pinfold-code").first().and_then(|name| Code::from_name(name));
+                Err(Error::new(code.unwrap_or(Code::OutcomeUnknown), answer.text()))
             }
-            (Request::Pin { .. } | Request::Unpin | Request::Get, _) => outcome_of_error(
-                request,
-                answer.header("x-pinfold-code").first().and_then(|name| Code::from_name(name))?,
-            ),
         }
     }
 

@@ -212,6 +212,9 @@ async fn run(cluster: &ChaosCluster, trial: &Trial, seed: u64) {
             load.try_get(victims[0]).await;
         }
     }
+    if trial.fault.drops_packets() {
+        load.wait_until_connected().await;
+    }
     load.finish(cluster, &mut report).await;
     report.finish();
 }

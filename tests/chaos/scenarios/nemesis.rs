@@ -40,10 +40,14 @@ async fn overlapping_faults_lose_no_acknowledged_pin() {
         if !round.first_in_first_out {
             active.reverse();
         }
+        let has_dropped_packets = active.iter().any(|active| active.fault.drops_packets());
         for active in active {
             let kind = active.fault.kind();
             active.prove_and_heal(&cluster).await;
             report.fault(&kind);
+        }
+        if has_dropped_packets {
+            load.wait_until_connected().await;
         }
         load.finish(&cluster, &mut report).await;
     }
