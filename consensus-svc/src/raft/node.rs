@@ -303,7 +303,9 @@ impl Node {
         let state = &self.0.stores.state;
         tokio::time::timeout(deadline, state.wait_applied(index)).await.map_err(|_| {
             let applied = state.applied_index();
-            ProposeError::Unavailable(format!("this peer has applied log entry {applied}, but entry {index} is needed"))
+            ProposeError::Unavailable(format!(
+                "this peer has applied log entry {applied}, but entry {index} is needed; try again, or ask another peer"
+            ))
         })
     }
 
