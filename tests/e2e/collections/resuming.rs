@@ -2,7 +2,7 @@
 
 use pinfold_test_http::Request;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
-use pinfold_tests::stored;
+use pinfold_tests::{content, stored};
 
 use super::{Keeper, MB};
 use crate::users::{self, as_ann};
@@ -139,6 +139,23 @@ async fn a_refused_upload_continues_although_it_shares_a_file_with_a_pin() {
     let added = bob.ok("ctl add -rQ box").await;
     assert!(added.sent_bytes < 2 * MB, "{added:?}");
     bob.assert_reads_back(&added.out, "box").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_uploads_keep_no_more_than_the_quota_without_a_charge() {
+    let cluster = users::start(1).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "8MB", "--max-pins", "1"], "").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    for round in 0..3 {
+        bob.write(&format!("box{round}/file"), content::bytes(round, 6 * MB as usize));
+    }
+    for round in 0..2 {
+        let shared = bob.ok(&format!("ctl add -Q box{round}/file")).await.out;
+        bob.fails(&format!("ctl add -rQ box{round}"), "1 of 1 pins").await;
+        bob.ok(&format!("ctl pin rm {shared}")).await;
+    }
+    // Of the 12 MB that the two uploads keep, 4 MB count.
+    bob.fails("ctl add -Q box2/file", "belong to unfinished uploads").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
