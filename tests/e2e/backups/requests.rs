@@ -195,3 +195,37 @@ async fn a_restore_names_the_versions_that_an_existing_name_has_given_up() {
     assert!(code == 0 && notes.contains(&format!("`ctl publish blog {old}`")) && !notes.contains(&current), "{notes}");
     assert_eq!(state(&cluster, 0, "blog").await["cid"], current);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_restore_lists_the_versions_that_no_name_holds_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let cluster = start(1).await;
+    let old = publish(&cluster, 0, "first", &[]).await;
+    target.run(&cluster, "push", &[]).await;
+    drop(cluster);
+
+    let cluster = start(1).await;
+    publish(&cluster, 0, "second", &[]).await;
+    for _ in 0..2 {
+        let (code, _, notes) = cluster.run_ctl(0, &["backup", "restore", &target.0]).await;
+        assert!(code == 0 && notes.contains(&format!("`ctl publish blog {old}`")), "{notes}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_warns_of_a_version_that_its_name_is_about_to_unpin() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let cluster = start(1).await;
+    let old = publish(&cluster, 0, "the first edition", &["--keep", "1"]).await;
+    target.run(&cluster, "push", &[]).await;
+
+    for (mistake, chosen) in [("second", &[][..]), ("third", &[old.as_str()][..])] {
+        publish(&cluster, 0, mistake, &[]).await;
+        let (code, _, notes) = cluster.run_ctl(0, &[&["backup", "restore", &target.0], chosen].concat()).await;
+        assert!(code == 0 && notes.contains(&format!("`ctl publish blog {old}`")), "{notes}");
+        assert_eq!(cluster.ctl_json(0, &["publish", "blog", &old]).await["cid"], old);
+    }
+    assert_eq!(cat(&cluster, 0, &format!("{old}/index.html")).await, b"the first edition");
+}

@@ -1,13 +1,12 @@
 //! Brings back the names, after their pins, and tells which restored versions no name holds.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 use pinfold_common::Cid;
 use pinfold_common::names::pinned;
-use pinfold_proto::api::{ListNamesRequest, RestoreRecordsRequest};
+use pinfold_proto::api::{ListNamesRequest, NameRequest, RestoreRecordsRequest};
 use pinfold_proto::types::Name;
 
-use super::present::statuses;
 use crate::client::{Client, Outcome};
 use crate::output;
 
@@ -19,27 +18,37 @@ pub struct SavedNames {
     absent: Vec<Name>,
     /// The versions that stay pinned without their names, each with the label of its name.
     strays: Vec<(String, Cid)>,
+    /// The versions that an existing name is about to unpin, each with the label of this name.
+    leaving: Vec<(String, Cid)>,
 }
 
 impl SavedNames {
-    pub async fn compare(client: &Client, saved: Vec<Name>) -> Outcome<SavedNames> {
-        let mut names = SavedNames { absent: Vec::new(), strays: Vec::new() };
-        if saved.is_empty() {
+    /// If only some CIDs are `chosen`, no name is restored.
+    pub async fn compare(client: &Client, saved: &[Name], chosen: &BTreeSet<Cid>) -> Outcome<SavedNames> {
+        let mut names = SavedNames { absent: Vec::new(), strays: Vec::new(), leaving: Vec::new() };
+        if saved.is_empty() && chosen.is_empty() {
             return Ok(names);
         }
         let listed = client.names().list(ListNamesRequest {}).await?.into_inner().names;
-        let existing: HashSet<String> = listed.into_iter().map(|name| name.name).collect();
+        let existing: HashMap<String, Name> = listed.into_iter().map(|name| (name.name.clone(), name)).collect();
+        if !chosen.is_empty() {
+            for name in existing.values() {
+                names.leaving.extend(labelled(name, released(name).intersection(chosen)));
+            }
+            return Ok(names);
+        }
+
         for name in saved {
-            if !existing.contains(&name.name) {
-                names.absent.push(name);
+            if !existing.contains_key(&name.name) {
+                names.absent.push(name.clone());
                 continue;
             }
-            // A version that the existing name still holds is in the pinset.
-            let released = name.released.iter().map(|version| &version.cid);
-            let mut versions = cids(pinned(&name).chain(released));
-            let present = statuses(client, versions.iter().copied()).await?;
-            versions.retain(|cid| !present.contains_key(&cid.to_bytes()));
-            names.strays.extend(versions.into_iter().map(|cid| (name.name.clone(), cid)));
+            // The list has only the current version of each name.
+            let now = client.names().get(NameRequest { name: name.name.clone() }).await?.into_inner();
+            let versions = &cids(pinned(name)) | &released(name);
+            let given_up = &versions - &cids(pinned(&now));
+            names.leaving.extend(labelled(name, given_up.intersection(&released(&now))));
+            names.strays.extend(labelled(name, given_up.difference(&released(&now))));
         }
         Ok(names)
     }
@@ -49,30 +58,46 @@ impl SavedNames {
     }
 
     /// If the content `is_incomplete`, the names do not unpin their earlier versions: these may be the only whole ones.
-    pub async fn restore(mut self, client: &Client, is_incomplete: bool) -> Outcome {
+    pub async fn restore(&mut self, client: &Client, is_incomplete: bool) -> Outcome {
         if is_incomplete {
             for name in &mut self.absent {
-                let released = std::mem::take(&mut name.released);
-                let versions = cids(released.iter().map(|version| &version.cid));
-                self.strays.extend(versions.into_iter().map(|cid| (name.name.clone(), cid)));
+                self.strays.extend(labelled(name, released(name).iter()));
+                name.released.clear();
             }
         }
         for batch in self.absent.chunks(NAMES_PER_REQUEST) {
             let request = RestoreRecordsRequest { names: batch.to_vec(), ..RestoreRecordsRequest::default() };
             client.state().restore_records(request).await?;
         }
+        if self.absent.iter().any(|name| !name.id.is_empty() && name.key.is_empty()) {
+            output::note("the backup lacks the IPNS keys of the names; bring them back with `ctl name key import`");
+        }
+        Ok(())
+    }
 
+    pub fn note_versions(&self) {
         for (label, cid) in &self.strays {
             output::note(format_args!(
                 "{cid} is an earlier version of {label}, and stays pinned until you remove it; if `ctl status` shows \
                  it as pinned, `ctl publish {label} {cid}` goes back to it"
             ));
         }
-        if self.absent.iter().any(|name| !name.id.is_empty() && name.key.is_empty()) {
-            output::note("the backup lacks the IPNS keys of the names; bring them back with `ctl name key import`");
+        for (label, cid) in &self.leaving {
+            output::note(format_args!(
+                "{cid} is an earlier version of {label}, which is about to unpin it; `ctl publish {label} {cid}` goes \
+                 back to it; if it is gone by then, restore it again"
+            ));
         }
-        Ok(())
     }
+}
+
+/// The versions that a name will unpin.
+fn released(name: &Name) -> BTreeSet<Cid> {
+    cids(name.released.iter().map(|version| &version.cid))
+}
+
+fn labelled<'a>(name: &Name, versions: impl Iterator<Item = &'a Cid>) -> Vec<(String, Cid)> {
+    versions.map(|cid| (name.name.clone(), *cid)).collect()
 }
 
 /// Returns the distinct valid CIDs.

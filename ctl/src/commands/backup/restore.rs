@@ -109,8 +109,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         output::note(UNKNOWN_GAPS);
     }
 
-    let saved_names = if is_chosen { Vec::new() } else { snapshot.names.names.clone() };
-    let names = SavedNames::compare(client, saved_names).await?;
+    let mut names = SavedNames::compare(client, &snapshot.names.names, &cids).await?;
     let mut restore = Restore {
         client: client.clone(),
         reader: Reader::open(&target, &snapshot).await.map_err(failed)?,
@@ -154,6 +153,7 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         }
         users = restore_users(client, snapshot.accounts).await?;
     }
+    names.note_versions();
     restore.report(encoding, &name, users)
 }
 
