@@ -128,7 +128,8 @@ impl Load {
 
     /// Waits until every peer has acknowledged a pin and read it back. After packets were dropped, a connection stays
     /// silent until TCP sends them again, and a peer that has not missed its leader yet is still ready meanwhile.
-    pub async fn wait_until_connected(&self) {
+    pub async fn wait_until_connected(&self, report: &mut Report) {
+        let healed = Instant::now();
         for peer in &self.shared.peers {
             eventually(&format!("peer {peer} reaches the leader again"), || async {
                 self.try_pin(*peer).await.then_some(())?;
@@ -136,6 +137,7 @@ impl Load {
             })
             .await;
         }
+        report.note(format!("connected after {} ms", healed.elapsed().as_millis()));
     }
 
     /// Reads the pin of `try_pin` from the local state of the peer. Returns whether the answer is marked as stale, or

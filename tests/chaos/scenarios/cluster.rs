@@ -213,7 +213,7 @@ async fn run(cluster: &ChaosCluster, trial: &Trial, seed: u64) {
         }
     }
     if trial.fault.drops_packets() {
-        load.wait_until_connected().await;
+        load.wait_until_connected(&mut report).await;
     }
     load.finish(cluster, &mut report).await;
     report.finish();

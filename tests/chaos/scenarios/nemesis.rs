@@ -47,7 +47,7 @@ async fn overlapping_faults_lose_no_acknowledged_pin() {
             report.fault(&kind);
         }
         if has_dropped_packets {
-            load.wait_until_connected().await;
+            load.wait_until_connected(&mut report).await;
         }
         load.finish(&cluster, &mut report).await;
     }
