@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ctl::local::cluster::addresses;
-use ctl::local::ports::Ports;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
 use pinfold_common::config::{Overrides, write_new};
 use pinfold_common::identity::Identity;
@@ -20,6 +20,7 @@ use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
 use crate::cluster::{POLL_INTERVAL, TIMEOUT, programs};
+use crate::port_lease::PortLease;
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Number of log lines that failure messages contain.
@@ -31,7 +32,7 @@ pub struct ConsensusPeer {
     pub bootstrap_address: String,
     identity: Identity,
     secret: ClusterSecret,
-    port: u16,
+    ports: Arc<PortLease>,
     channels: Channels,
     log: PathBuf,
 }
@@ -42,8 +43,8 @@ impl ConsensusPeer {
         std::fs::create_dir_all(folder).expect("a folder");
         let identity = Identity::generate();
         identity.save(folder).expect("an identity");
-        let ports = Ports::free().expect("free ports");
-        let mut keys = addresses(&ports);
+        let ports = Arc::new(PortLease::take());
+        let mut keys = addresses(&ports.0);
         keys.extend([
             ("cluster.secret", json!(secret.to_hex())),
             ("cluster.replication_factor_min", json!(-1)),
@@ -51,10 +52,11 @@ impl ConsensusPeer {
         ]);
         keys.extend(settings);
         write_new(folder, keys).expect("a configuration");
-        ConsensusPeer::at(folder, secret, identity, ports.consensus)
+        ConsensusPeer::at(folder, secret, identity, ports)
     }
 
-    fn at(folder: &Path, secret: &ClusterSecret, identity: Identity, port: u16) -> ConsensusPeer {
+    fn at(folder: &Path, secret: &ClusterSecret, identity: Identity, ports: Arc<PortLease>) -> ConsensusPeer {
+        let port = ports.0.consensus;
         // A copy of a peer is another process, so it must not reuse the connections of the original.
         let channels = Channels::new(Tls::new(secret, &identity, ServiceKind::Gateway).expect("a certificate"));
         ConsensusPeer {
@@ -62,7 +64,7 @@ impl ConsensusPeer {
             bootstrap_address: format!("/ip4/127.0.0.1/tcp/{port}/p2p/{}", identity.peer_id),
             identity,
             secret: secret.clone(),
-            port,
+            ports,
             channels,
             log: folder.with_extension("log"),
         }
@@ -71,7 +73,7 @@ impl ConsensusPeer {
     /// Returns a peer that uses `folder`, which must be a copy of this peer's folder. The original and the copy must
     /// not run at the same time.
     pub fn with_copied_folder(&self, folder: &Path, secret: &ClusterSecret) -> ConsensusPeer {
-        ConsensusPeer::at(folder, secret, self.identity.clone(), self.port)
+        ConsensusPeer::at(folder, secret, self.identity.clone(), self.ports.clone())
     }
 
     /// Sets the log file. By default it is next to the folder.
@@ -124,7 +126,7 @@ impl ConsensusPeer {
     }
 
     fn connect(&self, channels: &Channels) -> Channel {
-        channels.to(ServiceKind::Consensus, &self.identity.peer_id, &format!("127.0.0.1:{}", self.port))
+        channels.to(ServiceKind::Consensus, &self.identity.peer_id, &format!("127.0.0.1:{}", self.ports.0.consensus))
     }
 
     pub fn pins(&self) -> PinsClient<Channel> {

@@ -16,6 +16,7 @@ pub mod machine;
 pub mod modules;
 pub mod needs;
 pub mod pins;
+mod port_lease;
 pub mod process;
 pub mod raw;
 pub mod rest;
