@@ -153,7 +153,10 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         }
         users = restore_users(client, snapshot.accounts).await?;
     }
-    names.note_versions();
+    // A version may be among the refused pins. The next restore lists them all.
+    if restore.refused == 0 {
+        names.note_versions();
+    }
     restore.report(encoding, &name, users)
 }
 
