@@ -133,7 +133,7 @@ async fn a_refused_upload_continues_although_it_shares_a_file_with_a_pin() {
     as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "20MB", "--max-pins", "1"], "").await;
     let bob = Keeper::named(&cluster, "bob").await;
     bob.fill("box", 0..12);
-    let shared = bob.ok("ctl add -Q box/001").await.out;
+    let shared = bob.ok("ctl add -Q --wait box/001").await.out;
     bob.fails("ctl add -rQ box", "1 of 1 pins").await;
     bob.ok(&format!("ctl pin rm {shared}")).await;
     let added = bob.ok("ctl add -rQ box").await;
@@ -150,7 +150,8 @@ async fn refused_uploads_keep_no_more_than_the_quota_without_a_charge() {
         bob.write(&format!("box{round}/file"), content::bytes(round, 6 * MB as usize));
     }
     for round in 0..2 {
-        let shared = bob.ok(&format!("ctl add -Q box{round}/file")).await.out;
+        // An upload skips the blocks of a pin only when the peer has pinned it.
+        let shared = bob.ok(&format!("ctl add -Q --wait box{round}/file")).await.out;
         bob.fails(&format!("ctl add -rQ box{round}"), "1 of 1 pins").await;
         bob.ok(&format!("ctl pin rm {shared}")).await;
     }
