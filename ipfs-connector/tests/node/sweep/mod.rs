@@ -29,6 +29,7 @@ use crate::embedded::config;
 
 /// Number of cases in a normal test run.
 const SAMPLED_CASES: usize = 40;
+const CASES_PER_PROGRESS_LINE: usize = 100;
 /// The first start finds the damage, and the second one rebuilds the index.
 const MAX_STARTS: usize = 2;
 const CASE_DEADLINE: Duration = Duration::from_secs(120);
@@ -183,7 +184,10 @@ async fn a_bad_sector_costs_only_its_blocks_and_no_repair_costs_more() {
 
     let mut failures = 0;
     let mut losses = Vec::new();
-    for case in &cases {
+    for (done, case) in cases.iter().enumerate() {
+        if done % CASES_PER_PROGRESS_LINE == 0 {
+            eprintln!("damage sweep: {done} of {} cases", cases.len());
+        }
         match timeout(CASE_DEADLINE, run(&sample, case)).await.unwrap_or(Err("the node hangs".to_owned())) {
             Ok(0) => {}
             Ok(lost) => losses.push(lost),
