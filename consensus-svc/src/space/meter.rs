@@ -52,8 +52,6 @@ struct Unpinned {
     unfinished: HashMap<u64, Unfinished>,
     /// Blocks without a pin, the oldest first.
     kept: VecDeque<(Instant, u64)>,
-    /// The user's quota at the last report.
-    quota: u64,
 }
 
 struct Unfinished {
@@ -62,8 +60,6 @@ struct Unfinished {
     sent: HashMap<u64, u64>,
     /// This includes what has been skipped, because the upload keeps it even if its pin is removed.
     charged: u64,
-    /// The highest charge so far. A refusal or a new attempt lowers the charge, but the peers keep all blocks.
-    held: u64,
 }
 
 impl Unpinned {
@@ -71,23 +67,17 @@ impl Unpinned {
         self.running.retain(|_, (reported, _)| reported.elapsed() < SILENCE);
         self.kept.retain(|(stored, _)| stored.elapsed() < LEASE + GRAIN);
         self.unfinished.retain(|_, upload| upload.reported.elapsed() < UNFINISHED);
-        let others = self.running.values().chain(&self.kept).map(|(_, bytes)| *bytes);
-        others.fold(self.unfinished_bytes(), u64::saturating_add)
-    }
-
-    /// What the uploads hold beyond their charges may belong to pins as well, but only up to the quota.
-    fn unfinished_bytes(&self) -> u64 {
-        let charged = self.unfinished.values().map(|upload| upload.charged).fold(0, u64::saturating_add);
-        let held = self.unfinished.values().map(|upload| upload.held).fold(0, u64::saturating_add);
-        charged.max(held.saturating_sub(self.quota))
+        let unfinished = self.unfinished.values().map(|upload| upload.charged);
+        self.running.values().chain(&self.kept).map(|(_, bytes)| *bytes).chain(unfinished).fold(0, u64::saturating_add)
     }
 
     /// Adds the charge that no list of pins shows to the error about a quota.
     fn explain(&self, error: Error) -> Error {
+        let unfinished = self.unfinished.values().map(|upload| upload.charged).fold(0, u64::saturating_add);
         let kept = self.kept.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
         let hints = [
             (
-                self.unfinished_bytes(),
+                unfinished,
                 "belong to unfinished uploads, which count for 24 hours unless the same command finishes them",
             ),
             (kept, "were stored without a pin, and count for an hour"),
@@ -194,10 +184,8 @@ impl Meter {
             return Ok(UNLIMITED);
         };
         let unpinned = users.entry(report.user.clone()).or_default();
-        unpinned.quota = quota;
         unpinned.running.remove(&report.upload);
-        let before = unpinned.unfinished.remove(&report.upload);
-        let (mut sent, held) = before.map(|upload| (upload.sent, upload.held)).unwrap_or_default();
+        let mut sent = unpinned.unfinished.remove(&report.upload).map(|upload| upload.sent).unwrap_or_default();
         if report.state() == State::Ended {
             return Ok(UNLIMITED);
         }
@@ -219,7 +207,7 @@ impl Meter {
 
         let charged = needed.max(report.bytes.saturating_add(report.skipped_bytes).saturating_mul(copies));
         let can_continue = report.attempt != 0;
-        let unfinished = Unfinished { reported: Instant::now(), sent, charged, held: held.max(charged) };
+        let unfinished = Unfinished { reported: Instant::now(), sent, charged };
         let Some(left) = quota.checked_sub(used.saturating_add(needed)) else {
             let refusal = unpinned.explain(over_quota(&report.user, quota, used, needed));
             // The peers keep these blocks until the gateway gives the upload up, and reports that.

@@ -142,21 +142,21 @@ async fn a_refused_upload_continues_although_it_shares_a_file_with_a_pin() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refused_uploads_keep_no_more_than_the_quota_without_a_charge() {
+async fn refused_uploads_are_not_charged_for_what_they_share_with_a_pin() {
     let cluster = users::start(1).await;
-    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "8MB", "--max-pins", "1"], "").await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "8MB"], "").await;
     let bob = Keeper::named(&cluster, "bob").await;
-    for round in 0..3 {
-        bob.write(&format!("box{round}/file"), content::bytes(round, 6 * MB as usize));
+    for day in 0..4 {
+        bob.write(&format!("day{day}/file"), content::bytes(0, 6 * MB as usize));
+        bob.write(&format!("day{day}/log"), day.to_string());
     }
-    for round in 0..2 {
-        // An upload skips the blocks of a pin only when the peer has pinned it.
-        let shared = bob.ok(&format!("ctl add -Q --wait box{round}/file")).await.out;
-        bob.fails(&format!("ctl add -rQ box{round}"), "1 of 1 pins").await;
-        bob.ok(&format!("ctl pin rm {shared}")).await;
+    // An upload skips the blocks of a pin only when the peer has pinned it.
+    bob.ok("ctl add -r --wait day0").await;
+    for day in 1..4 {
+        bob.fails(&format!("ctl add -r day{day}"), "quota").await;
     }
-    // Of the 12 MB that the two uploads keep, 4 MB count.
-    bob.fails("ctl add -Q box2/file", "belong to unfinished uploads").await;
+    bob.write("small", "a few bytes");
+    bob.ok("ctl add small").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -108,15 +108,12 @@ impl Meter {
     }
 
     /// Leaves an upload whose pin was refused with a charge for what its attempts have sent. What it has skipped is
-    /// charged already, to an earlier attempt or to another pin. The first report tells the leader how much that is,
-    /// because the upload keeps it even if that pin is removed.
+    /// charged already, to an earlier attempt or to another pin.
     pub async fn wait_for_room(&mut self, bytes: u64) {
         if !self.has_no_quota {
-            for skipped_bytes in [self.report.skipped_bytes, 0] {
-                self.set_skipped(skipped_bytes);
-                self.report_at_bytes = None;
-                let _ = self.report(bytes, State::Running).await;
-            }
+            self.set_skipped(0);
+            self.report_at_bytes = None;
+            let _ = self.report(bytes, State::Running).await;
         }
         self.report_at_bytes = Some(NEVER);
     }
