@@ -229,3 +229,22 @@ async fn a_restore_warns_of_a_version_that_its_name_is_about_to_unpin() {
     }
     assert_eq!(cat(&cluster, 0, &format!("{old}/index.html")).await, b"the first edition");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_reports_neither_the_size_nor_the_version_of_a_refused_pin() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let site = tempfile::tempdir().unwrap();
+    std::fs::write(site.path().join("large"), pinfold_tests::content::bytes(1, 3_000_000)).unwrap();
+    let cluster = start(1).await;
+    cluster.ctl_json(0, &["publish", "blog", site.path().to_str().unwrap()]).await;
+    target.run(&cluster, "push", &[]).await;
+    drop(cluster);
+
+    let cluster =
+        TestCluster::start_with(1, EMBEDDED, vec![("ipfs.embedded.storage_max_bytes", json!(1_000_000))]).await;
+    publish(&cluster, 0, "second", &[]).await;
+    let (code, out, notes) = cluster.run_ctl(0, &["backup", "restore", &target.0]).await;
+    assert!(code == 1 && notes.contains("cannot restore") && !notes.contains("ctl publish"), "{notes}");
+    assert!(out.contains("restored 0 pins with 0 B"), "{out}");
+}

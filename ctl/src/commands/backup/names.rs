@@ -78,14 +78,14 @@ impl SavedNames {
     pub fn note_versions(&self) {
         for (label, cid) in &self.strays {
             output::note(format_args!(
-                "{cid} is an earlier version of {label}, and stays pinned until you remove it; if `ctl status` shows \
-                 it as pinned, `ctl publish {label} {cid}` goes back to it"
+                "{cid} is an earlier version or a preview of {label}, and stays pinned until you remove it; if \
+                 `ctl status` shows it as pinned, `ctl publish {label} {cid}` makes it the current version"
             ));
         }
         for (label, cid) in &self.leaving {
             output::note(format_args!(
-                "{cid} is an earlier version of {label}, which is about to unpin it; `ctl publish {label} {cid}` goes \
-                 back to it; if it is gone by then, restore it again"
+                "{cid} is an earlier version or a preview of {label}, which is about to unpin it; \
+                 `ctl publish {label} {cid}` makes it the current version; if it is gone by then, restore it again"
             ));
         }
     }

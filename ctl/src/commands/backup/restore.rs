@@ -234,11 +234,13 @@ impl Restore {
     /// Goes on if the cluster refuses these pins, because it may take others.
     async fn upload_or_report(&mut self, pins: Vec<Pin>, peers: Vec<Vec<u8>>) -> Outcome {
         let cids: Vec<Cid> = pins.iter().map(|pin| pin.cid).collect();
+        let bytes_before = self.bytes;
         let error = match self.upload(pins, peers).await {
             Err(Failure::Api(error)) if REFUSALS.contains(&error.code) => error,
             uploaded => return uploaded,
         };
         self.reader.take_back().await.map_err(failed)?;
+        self.bytes = bytes_before;
         self.refused += cids.len() as u64;
         for cid in cids {
             self.requested.remove(&cid);
