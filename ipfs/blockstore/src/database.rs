@@ -194,11 +194,16 @@ pub fn is_damage(error: &sqlx::Error) -> bool {
         || matches!(extended_code(error), Some(UNREADABLE | libsqlite3_sys::SQLITE_CONSTRAINT_NOTNULL))
 }
 
+/// [`is_damage`] for a file whose table definitions have not been checked. A wrong byte in its header or its schema can
+/// cause any complaint about the statements.
+pub fn is_damage_of_unchecked(error: &sqlx::Error) -> bool {
+    is_damage(error) || code(error) == Some(libsqlite3_sys::SQLITE_ERROR)
+}
+
 /// Whether the file is to blame that it cannot be opened.
 fn shows_damage(error: &SchemaError) -> bool {
     match error {
-        // A wrong byte in the header or in the schema can cause any complaint about the statements.
-        SchemaError::Sqlite(error) => is_damage(error) || code(error) == Some(libsqlite3_sys::SQLITE_ERROR),
+        SchemaError::Sqlite(error) => is_damage_of_unchecked(error),
         SchemaError::Newer { found, .. } => *found > MAX_PLAUSIBLE_FORMAT,
         SchemaError::Unknown(_) => true,
     }

@@ -15,7 +15,7 @@ use sqlx::{ConnectOptions as _, Connection as _, SqliteConnection};
 use super::put::Origin;
 use super::{Adoption, Shared, Store};
 use crate::Result;
-use crate::database::{is_damage, set, setting};
+use crate::database::{is_damage_of_unchecked, set, setting};
 use crate::files::{BLOCKS, BlockFiles, present};
 use crate::graph::RESCUED_AT;
 use crate::key::Key;
@@ -63,18 +63,19 @@ pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
 }
 
 /// Returns `None` if the file is absent or unusable.
-async fn format(path: &Path) -> sqlx::Result<Option<i64>> {
+pub(super) async fn format(path: &Path) -> sqlx::Result<Option<i64>> {
     if !path.exists() {
         return Ok(None);
     }
     let read = async {
         let mut connection = pinfold_sqlite::options(path, CACHE_KIB).connect().await?;
-        let format =
-            sqlx::query_scalar("SELECT value FROM meta WHERE key = 'schema'").fetch_optional(&mut connection).await;
+        // A sum has no declared type. sqlx panics if damage has made that of a column invalid UTF-8.
+        let query = sqlx::query_scalar("SELECT value + 0 FROM meta WHERE key = 'schema'");
+        let format = query.fetch_optional(&mut connection).await;
         connection.close().await.and(format)
     };
     match read.await {
-        Err(error) if is_damage(&error) || error.to_string().contains("no such table") => Ok(None),
+        Err(error) if is_damage_of_unchecked(&error) => Ok(None),
         format => format,
     }
 }
@@ -99,7 +100,7 @@ async fn import(shared: &Shared, connection: &mut SqliteConnection, path: &Path)
     let copied = copy.await;
     sqlx::query("DETACH old").execute(connection).await?;
     match copied {
-        Err(error) if is_damage(&error) => Ok(false),
+        Err(error) if is_damage_of_unchecked(&error) => Ok(false),
         copied => copied.map(|()| true),
     }
 }

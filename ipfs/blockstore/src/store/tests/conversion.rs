@@ -8,7 +8,7 @@ use sqlx::{ConnectOptions as _, Connection as _};
 
 use super::*;
 use crate::files::BlockFiles;
-use crate::store::Presence;
+use crate::store::{Presence, legacy};
 
 /// A store of format 1 with one recursive pin, whose root is the first block.
 async fn old_store(blocks: &[Verified]) -> TempDir {
@@ -98,4 +98,43 @@ async fn the_journal_of_a_crashed_old_store_is_read() {
     let store = open(&folder).await;
     adopt(&store).await;
     assert_eq!((count_intact(&store, &blocks).await, store.usage().bytes), (2, 1000));
+}
+
+// guarantees: I12
+#[tokio::test]
+async fn an_old_store_opens_although_its_tables_are_damaged() {
+    for column in ["key TEXT", "touched_at"] {
+        let blocks = tree(0, 3);
+        let folder = old_store(&blocks).await;
+        let path = folder.path().join("index.db");
+        let mut index = fs::read(&path).unwrap();
+        let at = index.windows(column.len()).position(|text| text == column.as_bytes()).unwrap();
+        index[at] ^= 1;
+        fs::write(&path, index).unwrap();
+
+        let store = open(&folder).await;
+        adopt(&store).await;
+        assert_eq!(collect(&store, Cutoff::Age(0)).await, 0, "{column}");
+        assert_eq!(count_intact(&store, &blocks).await, blocks.len(), "{column}");
+    }
+}
+
+#[tokio::test]
+async fn no_flipped_bit_in_the_notice_for_old_releases_is_an_error() {
+    const HEADER_BYTES: usize = 100;
+    let folder = tempfile::tempdir().unwrap();
+    let _store = open(&folder).await;
+    let notice = fs::read(folder.path().join("index.db")).unwrap();
+    let mut errors = Vec::new();
+    for at in (0..notice.len()).filter(|at| *at < HEADER_BYTES || notice[*at] != 0) {
+        for bit in 0..8 {
+            let copy = tempfile::tempdir().unwrap();
+            let path = copy.path().join("index.db");
+            let mut damaged = notice.clone();
+            damaged[at] ^= 1 << bit;
+            fs::write(&path, damaged).unwrap();
+            errors.extend(legacy::format(&path).await.err().map(|error| format!("byte {at}, bit {bit}: {error}")));
+        }
+    }
+    assert!(errors.is_empty(), "{errors:#?}");
 }
