@@ -122,3 +122,22 @@ async fn a_restarted_peer_uses_its_new_secret_and_a_private_folder() {
     };
     assert!(cluster.peer(0).services().any(is_logged), "{}", cluster.logs());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_a_pin_outlasts_a_peer_that_is_silent_for_a_moment() {
+    let cluster = TestCluster::start(2).await;
+    let cid = content::identity_cid("awaited").to_string();
+    let add = ["pin", "add", "--wait", "--replication", "-1", &cid];
+    cluster.ctl_prints(0, &add).await;
+
+    let connector = cluster.peer(1).service(ServiceKind::Connector).unwrap();
+    connector.kill().await;
+    let (code, _, errors) = cluster.run_ctl(0, &[&add[..], &["--wait-timeout", "1s"]].concat()).await;
+    assert!(code == 1 && errors.contains("did not respond"), "{errors}");
+
+    let comes_back = async {
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        connector.resume().await;
+    };
+    tokio::join!(cluster.ctl_prints(0, &add), comes_back);
+}
