@@ -4,20 +4,17 @@
 
 mod decide;
 mod reset;
-
-use std::time::Duration;
+mod stream;
 
 use pinfold_common::phrases::count;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
-use pinfold_proto::consensus::{ChangeAccountsCall, ChangeAccountsReply, WatchAccountsReply};
+use pinfold_proto::consensus::{ChangeAccountsCall, ChangeAccountsReply};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::Role;
 use rand::RngCore as _;
-use tokio::sync::mpsc;
-use tonic::Status;
 
 use crate::cluster::{Cluster, Origin, Retry};
 use crate::pinset::tally::Subject;
@@ -26,11 +23,10 @@ use crate::store::Facts;
 
 pub use decide::check_name;
 pub use reset::{PendingReset, carry_out_reset};
+pub use stream::watch;
 
 /// Maximum number of attempts to commit a change while other changes are being committed.
 const MAX_ATTEMPTS: usize = 3;
-/// Interval between heartbeats, which show a gateway that it still receives changes of the users and tokens.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Changes the users and tokens, and returns the log index of the change. A follower forwards the request to the
 /// leader. The request is repeated if the leader changes.
@@ -100,33 +96,4 @@ fn check_inheritance(cluster: &Cluster, change: &Change) -> Result<()> {
          hand the pins over, add the user with the role pin, and then change the role",
         count(pins, "pin")
     )))
-}
-
-/// Sends all users and tokens, first immediately and then after each change, with heartbeats in between.
-pub async fn watch(cluster: &Cluster, replies: mpsc::Sender<Result<WatchAccountsReply, Status>>) {
-    let mut facts = cluster.state.watch_facts();
-    let mut sent: Option<u64> = None;
-    loop {
-        let known = {
-            let facts = facts.borrow_and_update();
-            // A new member that is still receiving the log must not report that there are no users. Once it has applied
-            // its own admission, it knows all users that existed when it was admitted.
-            let is_complete = facts.peers.node(cluster.node_id).is_some() || !facts.accounts.users.is_empty();
-            is_complete.then(|| facts.accounts.clone())
-        };
-        let news = known.filter(|accounts| sent != Some(accounts.revision));
-        sent = news.as_ref().map(|accounts| accounts.revision).or(sent);
-        let reply = WatchAccountsReply {
-            accounts: news.map(|accounts| accounts.as_ref().clone()),
-            current: cluster.leadership.borrow().caught_up,
-        };
-        if replies.send(Ok(reply)).await.is_err() {
-            return;
-        }
-        tokio::select! {
-            changed = facts.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
-            () = replies.closed() => return,
-        }
-    }
 }
