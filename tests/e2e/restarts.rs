@@ -141,3 +141,44 @@ async fn waiting_for_a_pin_outlasts_a_peer_that_is_silent_for_a_moment() {
     };
     tokio::join!(cluster.ctl_prints(0, &add), comes_back);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_a_list_of_pins_outlasts_a_holder_that_is_silent_for_a_moment() {
+    let cluster = TestCluster::start(2).await;
+    let cid = content::identity_cid("awaited").to_string();
+    let list = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&list, &cid).unwrap();
+    let holder = cluster.peer(1).peer_id.to_string();
+    let add = ["pin", "add", "--wait", "--replication", "1", "--allocations", &holder];
+    let add = [&add[..], &["--from-file", list.path().to_str().unwrap()]].concat();
+    cluster.ctl_prints(0, &add).await;
+
+    let connector = cluster.peer(1).service(ServiceKind::Connector).unwrap();
+    connector.kill().await;
+    let comes_back = async {
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        connector.resume().await;
+    };
+    tokio::join!(cluster.ctl_prints(0, &add), comes_back);
+}
+
+/// The outages overlap, and together they last longer than the 30 seconds that a peer may be silent.
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_a_pin_gives_each_silent_peer_its_own_time() {
+    let cluster = TestCluster::start(3).await;
+    let cid = content::identity_cid("awaited").to_string();
+    let add = ["pin", "add", "--wait", "--replication", "-1", &cid];
+    cluster.ctl_prints(0, &add).await;
+
+    let [first, second] = [1, 2].map(|at| cluster.peer(at).service(ServiceKind::Connector).unwrap());
+    let pause = || tokio::time::sleep(std::time::Duration::from_secs(17));
+    first.kill().await;
+    let outages = async {
+        pause().await;
+        second.kill().await;
+        first.resume().await;
+        pause().await;
+        second.resume().await;
+    };
+    tokio::join!(cluster.ctl_prints(0, &add), outages);
+}

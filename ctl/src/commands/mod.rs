@@ -37,6 +37,7 @@ mod recover;
 mod repin;
 mod secret;
 mod share;
+mod silence;
 mod state;
 mod status;
 mod token;

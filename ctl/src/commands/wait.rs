@@ -8,13 +8,12 @@ use pinfold_common::status::explanation;
 use pinfold_proto::api::PeerStatus;
 use pinfold_proto::api::{GlobalPinInfo, StatusRequest};
 
+use super::silence::{Silences, silent_peers};
 use crate::cli;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A peer counts as failed when it has not answered for this long. An outage of its line is usually shorter.
-const MAX_SILENCE: Duration = Duration::from_secs(30);
 
 /// Maximum number of peers whose failures are explained.
 const MAX_EXPLAINED: usize = 5;
@@ -48,7 +47,7 @@ pub async fn until(
     mut watch: impl FnMut(&GlobalPinInfo),
 ) -> Outcome<GlobalPinInfo> {
     let started = Instant::now();
-    let mut silent_since: Option<Instant> = None;
+    let mut silences = Silences::default();
     loop {
         let request = StatusRequest { cid: cid.to_bytes(), local: false, former_holders: false };
         let info = client.pins().status(request).await?.into_inner();
@@ -78,11 +77,9 @@ pub async fn until(
         }
 
         let is_timed_out = !wait.wait_timeout.is_zero() && started.elapsed() >= wait.wait_timeout;
-        let is_silent = statuses.contains(&TrackerStatus::ClusterError);
-        silent_since = is_silent.then(|| silent_since.unwrap_or_else(Instant::now));
+        silences.update(silent_peers(&info));
         // ipfs-cluster-ctl does not wait for a silent peer.
-        let is_patient =
-            !output::is_original() && !is_timed_out && silent_since.is_some_and(|since| since.elapsed() < MAX_SILENCE);
+        let is_patient = !output::is_original() && !is_timed_out && !silences.has_any_failed();
         let may_recover = |status: &TrackerStatus| is_patient && *status == TrackerStatus::ClusterError;
         if statuses.iter().any(|status| failed(status) && !may_recover(status)) {
             let peers = info.peers.iter().filter(|peer| failed(&TrackerStatus::from_proto(peer.status)));

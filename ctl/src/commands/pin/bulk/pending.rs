@@ -11,6 +11,7 @@ use pinfold_proto::api;
 use super::{BATCH_PINS, Bulk, CidFile, retrying};
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
+use crate::commands::silence::{Silences, silent_peers};
 use crate::{output, progress};
 
 /// Minimum interval between two checks of the same pin. The interval is longer if the checks take longer.
@@ -34,8 +35,12 @@ enum State {
     /// At least one peer has the whole content. Other peers can copy the content from this peer.
     Complete,
     Running,
-    /// No peer has the content, and none is fetching it at the moment. Contains the reason.
-    Missing(String),
+    /// No peer reports that it has the content, or that it is fetching it at the moment.
+    Missing {
+        reason: String,
+        /// The IDs of the peers that have not answered, and may have the content.
+        silent: HashSet<Vec<u8>>,
+    },
 }
 
 /// Waits until the cluster is no longer fetching the content of these pins, or until `timeout` has passed. A `timeout`
@@ -52,31 +57,35 @@ pub async fn wait(
     let bar = progress::pins(encoding, Some(total));
     bar.set_message("fetched");
     let mut retried = u64::MAX;
+    let mut silences = Silences::default();
     loop {
         let round = Instant::now();
         let mut left = CidFile::new()?;
-        let mut running = 0_u64;
+        let mut is_running = false;
+        let mut all_silent = HashSet::new();
         let mut cids = pending.read()?;
         while let Some(batch) = cids.next_batch()? {
             for (cid, state) in states(client, batch).await? {
                 match state {
                     State::Complete => continue,
-                    State::Running => running += 1,
-                    State::Missing(_) => {}
+                    State::Running => is_running = true,
+                    State::Missing { silent, .. } => all_silent.extend(silent),
                 }
                 left.add(&cid.to_bytes())?;
             }
         }
         bar.set_position(total - left.count());
+        silences.update(all_silent);
+        let is_settled = !is_running && !silences.may_any_return();
         let ends_within = |time: Duration| !timeout.is_zero() && started.elapsed() + time >= timeout;
         let may_retry = failures == Failures::Retry && (1..retried).contains(&left.count());
-        if running == 0 && may_retry && !ends_within(RETRY_PAUSE) {
+        if is_settled && may_retry && !ends_within(RETRY_PAUSE) {
             retried = left.count();
             let pins = output::count(retried, "incomplete pin");
             bar.suspend(|| output::note(format_args!("trying {pins} again, in case that a line was down")));
             tokio::time::sleep(RETRY_PAUSE).await;
             left = retry(left, client).await?;
-        } else if running == 0 || ends_within(Duration::ZERO) {
+        } else if is_settled || ends_within(Duration::ZERO) {
             bar.finish_and_clear();
             return Ok(left);
         }
@@ -108,7 +117,7 @@ pub async fn report(missing: CidFile, client: &Client, bulk: &mut Bulk<'_>) -> O
             match state {
                 State::Complete => {}
                 State::Running => bulk.lose(&cid.to_string(), "still being fetched")?,
-                State::Missing(reason) => bulk.lose(&cid.to_string(), &reason)?,
+                State::Missing { reason, .. } => bulk.lose(&cid.to_string(), &reason)?,
             }
         }
     }
@@ -144,7 +153,7 @@ async fn states(client: &Client, cids: Vec<Vec<u8>>) -> Outcome<Vec<(Cid, State)
 }
 
 fn state(info: &api::GlobalPinInfo) -> State {
-    let mut missing = State::Missing("it is no longer pinned".to_owned());
+    let mut reason = "it is no longer pinned".to_owned();
     let mut is_running = false;
     for peer in &info.peers {
         match TrackerStatus::from_proto(peer.status) {
@@ -153,7 +162,7 @@ fn state(info: &api::GlobalPinInfo) -> State {
                 is_running = true;
             }
             TrackerStatus::PinError | TrackerStatus::ClusterError => {
-                missing = State::Missing(format!("{}: {}", peer.peername, peer.error));
+                reason = format!("{}: {}", peer.peername, peer.error);
             }
             TrackerStatus::Undefined
             | TrackerStatus::UnpinError
@@ -164,7 +173,7 @@ fn state(info: &api::GlobalPinInfo) -> State {
             | TrackerStatus::Sharded => {}
         }
     }
-    if is_running { State::Running } else { missing }
+    if is_running { State::Running } else { State::Missing { reason, silent: silent_peers(info) } }
 }
 
 #[cfg(test)]
@@ -184,9 +193,10 @@ mod tests {
     #[test]
     fn one_copy_is_enough_and_a_failure_counts_only_if_nobody_continues() {
         use TrackerStatus::{PinError, Pinned, Pinning, Remote, Unpinned};
+        let missing = |reason: &str| State::Missing { reason: reason.to_owned(), silent: HashSet::new() };
         assert_eq!(state(&info(&[PinError, Pinned])), State::Complete);
         assert_eq!(state(&info(&[PinError, Pinning, Remote])), State::Running);
-        assert_eq!(state(&info(&[PinError, Remote])), State::Missing("p0: no providers".to_owned()));
-        assert_eq!(state(&info(&[Unpinned])), State::Missing("it is no longer pinned".to_owned()));
+        assert_eq!(state(&info(&[PinError, Remote])), missing("p0: no providers"));
+        assert_eq!(state(&info(&[Unpinned])), missing("it is no longer pinned"));
     }
 }
