@@ -159,8 +159,9 @@ impl Purger {
             }
 
             let leased = self.leased_roots();
-            self.delete(roots.clone(), index).await?;
-            for root in roots.0.into_values().flatten().filter(|root| leased.contains(&root.to_bytes())) {
+            let left = self.delete(roots, index).await?;
+            // A root that was deleted is done. If it is back by now, it belongs to a new upload.
+            for root in left.into_iter().filter(|root| leased.contains(&root.to_bytes())) {
                 // The collection may have ended the lease.
                 if self.node.remainder(&root, PinMode::Direct).await? != Remainder::Incomplete {
                     progress.postponed.insert(root);
@@ -202,7 +203,10 @@ impl Purger {
         Ok(())
     }
 
-    async fn delete(&self, roots: Roots, index: u64) -> Result<()> {
+    /// Returns the roots whose own block this call has not deleted.
+    async fn delete(&self, roots: Roots, index: u64) -> Result<Vec<Cid>> {
+        let mut left: Vec<Cid> = roots.0.values().flatten().copied().collect();
+        let mut left_hashes: HashSet<_> = left.iter().map(|root| *root.hash()).collect();
         for (user, roots) in roots.0 {
             let spared = match user {
                 Some(user) => self.restorable_by_others(&user, &roots, index).await?,
@@ -213,9 +217,13 @@ impl Purger {
                 let collector = collector.clone();
                 async move { collector.keep().await }
             });
-            collect(&self.node, keeps, Goal::Purge { roots, spared }).await?;
+            let on_removed = |block: Cid| {
+                left_hashes.remove(block.hash());
+            };
+            collect(&self.node, keeps, Goal::Purge { roots, spared }, on_removed).await?;
         }
-        Ok(())
+        left.retain(|root| left_hashes.contains(root.hash()));
+        Ok(left)
     }
 
     /// Returns the removed pins of other users that share blocks with these roots.
