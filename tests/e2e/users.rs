@@ -112,6 +112,23 @@ async fn users_and_tokens_apply_to_all_peers_until_they_are_revoked() {
     assert!(code == 2 && errors.contains("last administrator"), "{errors}");
 }
 
+/// The credentials may have been revoked long ago, while the peer was down.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_has_just_started_accepts_no_change_before_its_peer_has_caught_up() {
+    let cluster = start(2).await;
+    let pin = format!("POST /pins/{}", content::identity_cid("early"));
+    let attempt = async || Request::line(&pin).header("Authorization", BOB).send(&cluster.peer(0).api).await.ok();
+    let is_refusal = |reply: &Reply| reply.text().contains("lost contact");
+    cluster.peer(1).kill().await;
+    eventually("the loss of contact", || async { attempt().await.filter(is_refusal) }).await;
+
+    let gateway = cluster.peer(0).service(ServiceKind::Gateway).unwrap();
+    gateway.kill().await;
+    gateway.resume().await;
+    let first = eventually("the start of the gateway", || async { attempt().await }).await;
+    assert!(is_refusal(&first), "{}", first.text());
+}
+
 /// The health checks of containers have no credentials, but can read the folder of the peer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_health_check_needs_no_credentials_on_the_machine_of_the_peer() {

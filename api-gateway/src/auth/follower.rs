@@ -34,15 +34,15 @@ const UPDATE_DEADLINE: Duration = Duration::from_secs(5);
 pub struct Accounts {
     /// The users and tokens by name. `None` until consensus-svc has sent them for the first time.
     directory: watch::Sender<Option<Arc<Directory>>>,
-    /// When consensus-svc last reported that it is in contact with the leader.
-    last_contact: Mutex<Instant>,
+    /// When consensus-svc last reported that it is in contact with the leader. `None` until the first report,
+    /// because credentials may have been revoked while this peer was down.
+    last_contact: Mutex<Option<Instant>>,
 }
 
 impl Accounts {
     /// Receives the users and tokens from consensus-svc at `address` until `shutdown`.
     pub fn follow(channels: &Channels, address: &str, shutdown: Shutdown) -> Arc<Accounts> {
-        let accounts =
-            Arc::new(Accounts { directory: watch::Sender::new(None), last_contact: Mutex::new(Instant::now()) });
+        let accounts = Arc::new(Accounts { directory: watch::Sender::new(None), last_contact: Mutex::new(None) });
         let channel = channels.to(ServiceKind::Consensus, &channels.own(), address);
         let follower = accounts.clone();
         let stopped = shutdown.clone();
@@ -82,6 +82,8 @@ impl Accounts {
     }
 
     fn update(&self, reply: WatchAccountsReply, is_first: bool) {
+        // Whoever sees the new users and tokens also sees that they are current.
+        let mut last_contact = self.last_contact.lock();
         match reply.accounts {
             Some(accounts) => self.directory.send_modify(|directory| {
                 *directory = Some(Arc::new(Directory::new(accounts, directory.as_deref())));
@@ -93,7 +95,7 @@ impl Accounts {
             None => {}
         }
         if reply.current {
-            *self.last_contact.lock() = Instant::now();
+            *last_contact = Some(Instant::now());
         }
     }
 
@@ -104,7 +106,7 @@ impl Accounts {
     /// Whether this peer has recently been in contact with the leader. If not, the gateway may have missed that
     /// credentials were revoked.
     pub fn is_current(&self) -> bool {
-        self.last_contact.lock().elapsed() < MAX_SILENCE
+        self.last_contact.lock().is_some_and(|contact| contact.elapsed() < MAX_SILENCE)
     }
 
     /// The users and tokens, for administrators.
@@ -160,7 +162,7 @@ impl Accounts {
 #[cfg(test)]
 impl Accounts {
     pub fn unknown() -> Arc<Accounts> {
-        let last_contact = Mutex::new(Instant::now() + Duration::from_secs(3600));
+        let last_contact = Mutex::new(Some(Instant::now() + Duration::from_secs(3600)));
         Arc::new(Accounts { directory: watch::Sender::new(None), last_contact })
     }
 
@@ -175,6 +177,6 @@ impl Accounts {
     }
 
     pub fn lose_contact(&self) {
-        *self.last_contact.lock() = Instant::now() - 2 * MAX_SILENCE;
+        *self.last_contact.lock() = Some(Instant::now() - 2 * MAX_SILENCE);
     }
 }
