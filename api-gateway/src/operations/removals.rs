@@ -88,6 +88,7 @@ impl Operations {
             min_index: self.cluster.min_index(),
             user: owner.map(str::to_owned),
             since_seconds: if is_only_own { self.created_seconds(user) } else { 0 },
+            without_purged: false,
         };
         call("list the removed pins", READ_DEADLINE, self.cluster.pins().removals(request)).await
     }

@@ -185,9 +185,14 @@ impl State {
             (Selection::Cid(cid), user) => {
                 select!("cid = ?2 AND (?3 IS NULL OR user = ?3) ORDER BY +id DESC").bind(cid).bind(user)
             }
-            (Selection::Before(id), None) => select!("id < ?2 ORDER BY id DESC").bind(before(id)),
+            (Selection::Before(id), None) => select!("id < ?2 AND (NOT ?3 OR purged_index IS NULL) ORDER BY id DESC")
+                .bind(before(id))
+                .bind(call.without_purged),
             (Selection::Before(id), Some(user)) => {
-                select!("id < ?2 AND user = ?3 ORDER BY id DESC").bind(before(id)).bind(user)
+                select!("id < ?2 AND (NOT ?3 OR purged_index IS NULL) AND user = ?4 ORDER BY id DESC")
+                    .bind(before(id))
+                    .bind(call.without_purged)
+                    .bind(user)
             }
             (Selection::PurgedAfterIndex(index), _) => select!(
                 is_unwanted!(),

@@ -73,3 +73,20 @@ async fn a_user_who_removes_many_pins_loses_only_own_removals() {
     let count = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM removed_requests");
     assert!(count.fetch_one(&mut *state.reader().await.unwrap()).await.unwrap() <= 5000);
 }
+
+#[tokio::test]
+async fn purged_pins_can_be_left_out_of_the_removals() {
+    let folder = TempDir::new().unwrap();
+    let state = open(&folder).await;
+    let pins = vec![owned(b"a", &["ann"]), owned(b"b", &["ann"])];
+    let purge = storage::Unpin { cid: b"b".to_vec(), purge: true, ..Default::default() };
+    let purge = command(4, Kind::UnpinMany(storage::UnpinMany { unpins: vec![purge] }));
+    state.apply(vec![found(1), put(2, pins, 0), unpin(3, b"a"), purge]).await.unwrap();
+    for user in [None, Some("ann".to_owned())] {
+        for (without_purged, expected) in [(false, vec![4, 3]), (true, vec![3])] {
+            let call = RemovalsCall { user: user.clone(), without_purged, ..RemovalsCall::default() };
+            let removals = state.removals(call, NOW).await.unwrap().removals;
+            assert_eq!(removals.iter().map(|removal| removal.index).collect::<Vec<_>>(), expected);
+        }
+    }
+}
