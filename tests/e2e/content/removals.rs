@@ -166,6 +166,33 @@ async fn a_purge_that_needs_approval_does_not_hold_up_others_and_follows_its_app
     until_gone(&cluster, 1).await;
 }
 
+/// Two removed files each share a piece with a purged one. One is removed after that purge, and the other before it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_purge_spares_the_pins_that_were_removed_after_it_and_no_others() {
+    let cluster = TestCluster::start(1).await;
+    let mut cids = Vec::new();
+    for pieces in [[1, 2], [2, 3], [4, 5], [5, 6]] {
+        let cid = upload(&cluster, 0, "", &pieces).await;
+        settled(&cluster, 0, &cid, 1).await;
+        cids.push(cid);
+    }
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+
+    let connector = cluster.peer(0).service(ServiceKind::Connector).unwrap();
+    connector.signal(Signal::STOP).unwrap();
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", "--purge", &cids[0]]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cids[1]]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cids[3]]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", "--purge", &cids[2]]).await;
+    connector.signal(Signal::CONT).unwrap();
+    for piece in [1, 4, 5] {
+        until_gone(&cluster, piece).await;
+    }
+    purge_new_piece(&cluster, 7).await;
+    cluster.ctl_prints(0, &["pin", "restore", "--wait", &cids[1]]).await;
+    assert_eq!(cat(&cluster, 0, &cids[1]).await, Some(stored::file(&[2, 3])));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_purge_spares_content_that_was_pinned_and_removed_since() {
     let (cluster, cid) = with_held_purge().await;

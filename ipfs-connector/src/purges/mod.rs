@@ -1,7 +1,9 @@
 //! Deletes the content of purged pins from the embedded node. Each purge happens once, because its blocks may belong to
 //! other content later. A peer that was down catches up after its start.
 
-use std::collections::{BTreeMap, HashSet};
+mod sparing;
+
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,13 +12,13 @@ use pinfold_common::Cid;
 use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::names::payer;
 use pinfold_common::pin::PinMode;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Cursor, RemovalsCall, RemovalsReply};
 use pinfold_proto::types::Removal;
 use tokio::time::sleep;
 
+use self::sparing::{Purge, Spared, groups};
 use crate::collection::{Collector, keeps, log_name};
 use crate::error::Result;
 use crate::node::PinState;
@@ -60,19 +62,12 @@ impl Progress {
     }
 }
 
-/// The roots to delete, by the user who has purged them. `None` stands for a purge that applies to all users.
-#[derive(Clone, Default)]
-struct Roots(BTreeMap<Option<String>, Vec<Cid>>);
-
-impl Roots {
-    fn add(&mut self, root: Cid, purge: &Removal) {
-        let user = purge.spares_others.then(|| payer(&purge.owner).to_owned());
-        self.0.entry(user).or_default().push(root);
-    }
-}
-
 fn cid_of(removal: &Removal) -> Vec<u8> {
     removal.pin.as_ref().map(|pin| pin.cid.clone()).unwrap_or_default()
+}
+
+fn roots_of(purges: &[Purge]) -> Vec<Cid> {
+    purges.iter().map(|purge| purge.root).collect()
 }
 
 pub struct Purger {
@@ -148,18 +143,18 @@ impl Purger {
                 return Ok(false);
             }
 
-            let mut roots = Roots::default();
+            let mut purges = Vec::new();
             for (bytes, purge) in cids.iter().zip(&purged) {
                 let cid = cid_from_bytes(bytes)?;
                 if rows.get(bytes).is_some_and(awaits_unpin) {
                     progress.postponed.insert(cid);
                 } else if self.node.pin_state(&cid).await? == PinState::NotPinned {
-                    roots.add(cid, purge);
+                    purges.push(Purge::new(cid, purge));
                 }
             }
 
             let leased = self.leased_roots();
-            let left = self.delete(roots, index).await?;
+            let left = self.delete(purges, index).await?;
             // A root that was deleted is done. If it is back by now, it belongs to a new upload.
             for root in left.into_iter().filter(|root| leased.contains(&root.to_bytes())) {
                 // The collection may have ended the lease.
@@ -182,7 +177,7 @@ impl Purger {
         let rows = self.collector.tracker.store.get(&cids).await?;
         let leased = self.leased_roots();
         let mut waiting = HashSet::new();
-        let mut roots = Roots::default();
+        let mut purges = Vec::new();
         for root in progress.postponed.iter().copied() {
             if rows.get(&root.to_bytes()).is_some_and(awaits_unpin) {
                 waiting.insert(root);
@@ -191,11 +186,11 @@ impl Purger {
             } else if leased.contains(&root.to_bytes()) {
                 waiting.insert(root);
             } else if let Some(purge) = self.last_purge(&root, index).await? {
-                roots.add(root, &purge);
+                purges.push(Purge::new(root, &purge));
             }
         }
 
-        self.delete(roots, index).await?;
+        self.delete(purges, index).await?;
         if waiting != progress.postponed {
             progress.postponed = waiting;
             self.save(progress);
@@ -204,43 +199,59 @@ impl Purger {
     }
 
     /// Returns the roots whose own block this call has not deleted.
-    async fn delete(&self, roots: Roots, index: u64) -> Result<Vec<Cid>> {
-        let mut left: Vec<Cid> = roots.0.values().flatten().copied().collect();
-        let mut left_hashes: HashSet<_> = left.iter().map(|root| *root.hash()).collect();
-        for (user, roots) in roots.0 {
-            let spared = match user {
-                Some(user) => self.restorable_by_others(&user, &roots, index).await?,
-                None => Vec::new(),
-            };
-            let collector = self.collector.clone();
-            let keeps = keeps(move || {
-                let collector = collector.clone();
-                async move { collector.keep().await }
-            });
-            let on_removed = |block: Cid| {
-                left_hashes.remove(block.hash());
-            };
-            collect(&self.node, keeps, Goal::Purge { roots, spared }, on_removed).await?;
+    async fn delete(&self, mut purges: Vec<Purge>, index: u64) -> Result<Vec<Cid>> {
+        let mut left_hashes: HashSet<_> = purges.iter().map(|purge| *purge.root.hash()).collect();
+        purges.sort_by(|one, other| (&one.user, one.index).cmp(&(&other.user, other.index)));
+        for of_user in purges.chunk_by(|one, other| one.user == other.user) {
+            let spared = self.spared(of_user, index).await?;
+            for (group, spared) in groups(of_user, &spared) {
+                let goal = self.goal(group, spared).await?;
+                let collector = self.collector.clone();
+                let keeps = keeps(move || {
+                    let collector = collector.clone();
+                    async move { collector.keep().await }
+                });
+                let on_removed = |block: Cid| {
+                    left_hashes.remove(block.hash());
+                };
+                collect(&self.node, keeps, goal, on_removed).await?;
+            }
         }
-        left.retain(|root| left_hashes.contains(root.hash()));
-        Ok(left)
+        Ok(roots_of(&purges).into_iter().filter(|root| left_hashes.contains(root.hash())).collect())
     }
 
-    /// Returns the removed pins of other users that share blocks with these roots.
-    async fn restorable_by_others(&self, user: &str, roots: &[Cid], index: u64) -> Result<Vec<Cid>> {
-        let neighbours = self.node.sharing_garbage(roots).await?;
+    /// Leaves out the spared pins that share no block with this group of purges.
+    async fn goal(&self, group: &[Purge], spared: &[Spared]) -> Result<Goal> {
+        let roots = roots_of(group);
+        let mut spared: Vec<Cid> = spared.iter().map(|pin| pin.cid).collect();
+        if !spared.is_empty() {
+            let neighbours = self.node.sharing_garbage(&roots).await?;
+            spared.retain(|cid| neighbours.may_include(cid));
+        }
+        Ok(Goal::Purge { roots, spared })
+    }
+
+    /// Returns the removed pins that share blocks with the purges of one user, and that the oldest of them spares. The
+    /// purges must be sorted by their index, and so is the result.
+    async fn spared(&self, purges: &[Purge], index: u64) -> Result<Vec<Spared>> {
+        let Some(oldest) = purges.first() else { return Ok(Vec::new()) };
+        let neighbours = self.node.sharing_garbage(&roots_of(purges)).await?;
         let mut spared = Vec::new();
         let mut before = 0;
         while !neighbours.is_empty() {
             let page = self.removals(Selection::Before(before), index).await?;
-            let of_others = page.removals.iter().filter(|removal| !removal.purged && payer(&removal.owner) != user);
-            let cids = of_others.filter_map(|removal| cid_from_bytes(&cid_of(removal)).ok());
-            spared.extend(cids.filter(|cid| neighbours.may_include(cid)));
-            before = page.next;
-            if before == 0 {
+            for removal in &page.removals {
+                let cid = cid_from_bytes(&cid_of(removal)).ok().filter(|cid| neighbours.may_include(cid));
+                spared.extend(cid.and_then(|cid| oldest.spare(cid, removal)));
+            }
+            // A purge for all users spares no earlier removal, and the newest removals come first.
+            let has_reached_purge = page.removals.last().is_some_and(|removal| removal.index <= oldest.index);
+            if page.next == 0 || (oldest.user.is_none() && has_reached_purge) {
                 break;
             }
+            before = page.next;
         }
+        spared.sort_by_key(|pin| pin.before_index);
         Ok(spared)
     }
 
@@ -252,7 +263,9 @@ impl Purger {
     }
 
     async fn removals(&self, selection: Selection, min_index: u64) -> Result<RemovalsReply> {
-        let request = RemovalsCall { selection: Some(selection), min_index, ..RemovalsCall::default() };
+        // `without_purged` affects only `Selection::Before`.
+        let request =
+            RemovalsCall { selection: Some(selection), min_index, without_purged: true, ..RemovalsCall::default() };
         let mut pinset = self.collector.pinset().max_decoding_message_size(MAX_MESSAGE_BYTES);
         Ok(call("list the removed pins", READ_DEADLINE, pinset.removals(request)).await?)
     }
