@@ -42,7 +42,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::config::{Config, ServiceAddresses};
-use fanout::{SharedUnfinished, SilentPeers};
+use fanout::{HungPeers, SharedUnfinished, SilentPeers};
 use pin_stream::PinStream;
 use streams::Streams;
 
@@ -91,6 +91,7 @@ pub struct Cluster {
     /// The cached directory and the time of its last refresh. A refresh holds the lock, so only one runs at a time.
     directory: tokio::sync::Mutex<(Option<Instant>, Arc<Directory>)>,
     silent_peers: SilentPeers,
+    hung_peers: HungPeers,
     unfinished: SharedUnfinished,
 }
 
@@ -160,6 +161,7 @@ impl Cluster {
             last_index: Mutex::default(),
             directory: tokio::sync::Mutex::new((None, Arc::default())),
             silent_peers: SilentPeers::default(),
+            hung_peers: HungPeers::default(),
             unfinished: SharedUnfinished::default(),
         }
     }

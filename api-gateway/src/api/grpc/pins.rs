@@ -300,7 +300,7 @@ impl PinsApi {
             let operations = operations.clone();
             let user = user.clone();
             async move {
-                let item = operations.status(&user, &cid, scope, Asked::Holders).await?;
+                let item = operations.status(&user, &cid, scope, Asked::ResponsiveHolders).await?;
                 Ok(api::StatusAllReply { items: vec![item] })
             }
         });

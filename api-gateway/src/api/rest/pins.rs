@@ -217,7 +217,7 @@ impl Call<'_> {
         let items = stream::iter(cids).map(move |cid| {
             let operations = operations.clone();
             let user = user.clone();
-            async move { line_of(&operations.status(&user, &cid, scope, Asked::Holders).await?) }
+            async move { line_of(&operations.status(&user, &cid, scope, Asked::ResponsiveHolders).await?) }
         });
         Ok(respond::stream(items.buffer_unordered(MAX_CONCURRENT_LOOKUPS).boxed()).await)
     }

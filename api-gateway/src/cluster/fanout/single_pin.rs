@@ -27,6 +27,8 @@ pub enum Asked {
     /// Peers that hold the pin. All others have the status `remote`. As in IPFS Cluster, peers that do not respond
     /// count as `unpinned` if the CID is not in the pinset.
     Holders,
+    /// The same, but a peer that has just hung counts as failed without a request. For the items of a list.
+    ResponsiveHolders,
     /// All peers, because those that do not hold the pin may still have an old copy.
     Everyone,
 }
@@ -45,17 +47,23 @@ pub async fn status_one(
             let status = read_status(cluster.own_tracker(), cid, cluster.min_index(), asked);
             local(cluster, cid, pin, status).await
         }
-        Scope::AllPeers => match pin {
-            Some(pin) => {
-                let revision = pin.revision;
-                merge(cluster, pin, asked, |peer| read_status(cluster.tracker(peer), cid, revision, asked)).await
+        Scope::AllPeers => {
+            let min_index = pin.as_ref().map_or(cluster.min_index(), |pin| pin.revision);
+            let request = |peer: &PeerInfo| {
+                let status = read_status(cluster.tracker(peer), cid, min_index, asked);
+                let peer = peer.peer_id;
+                async move {
+                    match asked {
+                        Asked::ResponsiveHolders => cluster.hung_peers.ask(peer, status).await,
+                        Asked::Holders | Asked::Everyone => status.await,
+                    }
+                }
+            };
+            match pin {
+                Some(pin) => merge(cluster, pin, asked, request).await,
+                None => Ok(merge_removed(cluster, cid, asked, request).await),
             }
-            None => {
-                let index = cluster.min_index();
-                Ok(merge_removed(cluster, cid, asked, |peer| read_status(cluster.tracker(peer), cid, index, asked))
-                    .await)
-            }
-        },
+        }
     }
 }
 
@@ -134,7 +142,9 @@ where
     let name = answers.iter().flatten().map(|info| info.name.clone()).find(|name| !name.is_empty());
     let peers = members.iter().zip(answers).map(|(peer, answer)| match (answer, asked) {
         (Ok(info), _) => tracker_entry(&peer.peer_id, &info, &directory),
-        (Err(_), Asked::Holders) => status_entry(&peer.peer_id, TrackerStatus::Unpinned, now, &directory),
+        (Err(_), Asked::Holders | Asked::ResponsiveHolders) => {
+            status_entry(&peer.peer_id, TrackerStatus::Unpinned, now, &directory)
+        }
         (Err(error), Asked::Everyone) => error_entry(&peer.peer_id, &error.message, now, &directory),
     });
     api::GlobalPinInfo {

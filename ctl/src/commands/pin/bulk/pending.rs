@@ -89,7 +89,9 @@ pub async fn wait(
             bar.finish_and_clear();
             return Ok(left);
         }
-        tokio::time::sleep(POLL_INTERVAL.max(round.elapsed())).await;
+        let pause = POLL_INTERVAL.max(round.elapsed());
+        let pause = if ends_within(pause) { timeout.saturating_sub(started.elapsed()) } else { pause };
+        tokio::time::sleep(pause).await;
         pending = left;
     }
 }
