@@ -9,6 +9,7 @@ use pinfold_common::tls::{ClusterSecret, ServiceKind};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
 use pinfold_tests::content;
 use pinfold_tests::pins::pin_range;
+use rustix::process::Signal;
 
 use crate::pinning::settled;
 
@@ -181,4 +182,54 @@ async fn waiting_for_a_pin_gives_each_silent_peer_its_own_time() {
         second.resume().await;
     };
     tokio::join!(cluster.ctl_prints(0, &add), outages);
+}
+
+/// If each group of look-ups waited for the peer, the command would take ten minutes.
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_a_list_of_pins_is_not_held_up_again_and_again_by_a_peer_that_hangs() {
+    let cluster = TestCluster::start(2).await;
+    let cids: Vec<String> =
+        (0..600).map(|number| content::identity_cid(&format!("item {number}")).to_string()).collect();
+    let list = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&list, cids.join("\n")).unwrap();
+    let add = ["pin", "add", "--wait", "--replication", "-1", "--from-file", list.path().to_str().unwrap()];
+    cluster.ctl_prints(0, &add).await;
+    for cid in &cids {
+        settled(&cluster, 0, cid, 2).await;
+    }
+
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().signal(Signal::STOP).unwrap();
+    cluster.ctl_prints(0, &add).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_ends_when_the_pin_is_removed_or_added_again_meanwhile() {
+    let cluster = TestCluster::start(2).await;
+    let cid = content::identity_cid("awaited").to_string();
+    let pin_status = async |status: u16| {
+        let has_status = async || cluster.rest(0).get(&format!("/allocations/{cid}")).await.status == status;
+        eventually("the change", || async { has_status().await.then_some(()) }).await;
+    };
+    let connector = cluster.peer(1).service(ServiceKind::Connector).unwrap();
+    let add = ["pin", "add", "--wait", "--replication", "-1", &cid];
+
+    connector.kill().await;
+    let remove = async {
+        pin_status(200).await;
+        cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cid]).await;
+    };
+    let ((code, _, errors), ()) = tokio::join!(cluster.run_ctl(0, &add), remove);
+    assert!(code == 1 && errors.contains("has been removed"), "{errors}");
+
+    connector.resume().await;
+    cluster.ctl_prints(0, &add).await;
+    connector.signal(Signal::STOP).unwrap();
+    let add_again = async {
+        pin_status(404).await;
+        cluster.ctl_prints(0, &["pin", "add", "--no-status", "--replication", "-1", &cid]).await;
+        connector.signal(Signal::CONT).unwrap();
+    };
+    let remove = ["pin", "rm", "--wait", &cid];
+    let ((code, _, errors), ()) = tokio::join!(cluster.run_ctl(0, &remove), add_again);
+    assert!(code == 1 && errors.contains("has been pinned again"), "{errors}");
 }

@@ -6,7 +6,7 @@ use pinfold_common::Cid;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::status::explanation;
 use pinfold_proto::api::PeerStatus;
-use pinfold_proto::api::{GlobalPinInfo, StatusRequest};
+use pinfold_proto::api::{GetRequest, GlobalPinInfo, StatusRequest};
 
 use super::silence::{Silences, silent_peers};
 use crate::cli;
@@ -71,6 +71,9 @@ pub async fn until(
         if is_reached(&statuses, target, wait.wait_limit) {
             return Ok(info);
         }
+        if seems_reversed(&statuses, target) {
+            check_not_reversed(client, cid, target).await?;
+        }
         if matches!(target, Target::Unpinned) && info.peers.iter().any(output::needs_approval) {
             let message = format!("the unpin needs an operator's approval: run `ctl approve {cid}`");
             return Err(Failure::local("waiting for pin status", message));
@@ -90,6 +93,29 @@ pub async fn until(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the peers work towards the opposite of the target. They may also just be behind.
+fn seems_reversed(statuses: &[TrackerStatus], target: Target) -> bool {
+    use TrackerStatus::{PinQueued, Pinned, Pinning, Remote, UnpinQueued, Unpinned, Unpinning};
+    match target {
+        // A tenant sees no peers for a CID that it has not pinned.
+        Target::Pinned { .. } => statuses.iter().all(|status| matches!(status, UnpinQueued | Unpinning | Unpinned)),
+        Target::Unpinned => statuses.iter().any(|status| matches!(status, PinQueued | Pinning | Pinned | Remote)),
+    }
+}
+
+/// Fails if a later change of the pinset has made the target unreachable.
+async fn check_not_reversed(client: &Client, cid: &Cid, target: Target) -> Outcome {
+    let entry = client.pins().get(GetRequest { cid: cid.to_bytes(), consistent: true }).await;
+    let change = match (target, entry) {
+        (Target::Pinned { .. }, Err(status)) if status.code() == tonic::Code::NotFound => "has been removed",
+        (Target::Unpinned, Ok(_)) => "has been pinned again",
+        // Without a leader, the next round asks again.
+        (Target::Pinned { .. } | Target::Unpinned, _) => return Ok(()),
+    };
+    let message = format!("{cid} {change} in the meantime; see `ctl pin explain {cid}`");
+    Err(Failure::local("waiting for pin status", message))
 }
 
 /// Says why the peers have failed.
