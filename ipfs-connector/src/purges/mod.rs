@@ -223,10 +223,10 @@ impl Purger {
     /// Leaves out the spared pins that share no block with this group of purges.
     async fn goal(&self, group: &[Purge], spared: &[Spared]) -> Result<Goal> {
         let roots = roots_of(group);
-        let mut spared: Vec<Cid> = spared.iter().map(|pin| pin.cid).collect();
+        let mut spared: Vec<(Cid, PinMode)> = spared.iter().map(|pin| (pin.cid, pin.mode)).collect();
         if !spared.is_empty() {
             let neighbours = self.node.sharing_garbage(&roots).await?;
-            spared.retain(|cid| neighbours.may_include(cid));
+            spared.retain(|(cid, _)| neighbours.may_include(cid));
         }
         Ok(Goal::Purge { roots, spared })
     }

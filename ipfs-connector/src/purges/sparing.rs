@@ -3,6 +3,7 @@
 
 use pinfold_common::Cid;
 use pinfold_common::names::payer;
+use pinfold_common::pin::PinMode;
 use pinfold_proto::types::Removal;
 
 /// A root to delete.
@@ -24,7 +25,8 @@ impl Purge {
     pub fn spare(&self, cid: Cid, removal: &Removal) -> Option<Spared> {
         let is_of_other = self.user.as_ref().is_some_and(|user| payer(&removal.owner) != user);
         let before_index = if is_of_other { u64::MAX } else { removal.index };
-        (!removal.purged && self.index < before_index).then_some(Spared { cid, before_index })
+        let mode = PinMode::of_depth(removal.pin.as_ref()?.max_depth);
+        (!removal.purged && self.index < before_index).then_some(Spared { cid, mode, before_index })
     }
 }
 
@@ -32,6 +34,7 @@ impl Purge {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spared {
     pub cid: Cid,
+    pub mode: PinMode,
     /// The purges before this log index spare it.
     pub before_index: u64,
 }
@@ -45,7 +48,13 @@ pub fn groups<'a>(purges: &'a [Purge], spared: &'a [Spared]) -> Vec<(&'a [Purge]
 
 #[cfg(test)]
 mod tests {
+    use pinfold_proto::types::Pin;
+
     use super::*;
+
+    fn removal(index: u64, owner: &str) -> Removal {
+        Removal { index, owner: owner.to_owned(), pin: Some(Pin::default()), ..Removal::default() }
+    }
 
     fn purge(index: u64, user: Option<&str>) -> Purge {
         Purge { root: Cid::default(), index, user: user.map(str::to_owned) }
@@ -53,23 +62,23 @@ mod tests {
 
     #[test]
     fn a_purge_spares_later_removals_and_those_of_other_users() {
-        let spares = |purge: Purge, index: u64, owner: &str| {
-            purge.spare(Cid::default(), &Removal { index, owner: owner.to_owned(), ..Removal::default() }).is_some()
-        };
+        let spares =
+            |purge: Purge, index: u64, owner: &str| purge.spare(Cid::default(), &removal(index, owner)).is_some();
         assert!(spares(purge(5, None), 6, "bob"));
         assert!(!spares(purge(5, None), 5, "bob"));
         assert!(spares(purge(5, Some("bob")), 6, "bob"));
         assert!(!spares(purge(5, Some("bob")), 4, "bob"));
         assert!(spares(purge(5, Some("bob")), 4, "eve"));
 
-        let later_purge = Removal { index: 6, purged: true, ..Removal::default() };
+        let later_purge = Removal { purged: true, ..removal(6, "bob") };
         assert_eq!(purge(5, None).spare(Cid::default(), &later_purge), None);
     }
 
     #[test]
     fn a_removal_between_two_purges_separates_them() {
         let purges = [1, 2, 4].map(|index| purge(index, None));
-        let spared = [3, u64::MAX].map(|before_index| Spared { cid: Cid::default(), before_index });
+        let spared =
+            [3, u64::MAX].map(|before_index| Spared { cid: Cid::default(), mode: PinMode::Recursive, before_index });
         assert_eq!(groups(&purges, &spared), [(&purges[..2], &spared[..]), (&purges[2..], &spared[1..])]);
         assert_eq!(groups(&purges, &[]), [(&purges[..], &[][..])]);
     }

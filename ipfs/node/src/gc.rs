@@ -9,8 +9,8 @@ use futures::StreamExt as _;
 use ipfs_blockstore::StoreError;
 use ipfs_blockstore::key::Key;
 use ipfs_blockstore::store::{Collected, Cutoff, Rescued, TempPin};
-use pinfold_base::Cid;
 use pinfold_base::worker::Run;
+use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -41,8 +41,8 @@ pub enum Goal {
     Everything,
     /// Garbage that is older than the configured retention, and the oldest of the rest if space is short.
     Due,
-    /// The garbage below `roots`, unless it is also below `spared`.
-    Purge { roots: Vec<Cid>, spared: Vec<Cid> },
+    /// The garbage below `roots`, unless it also belongs to one of the `spared` pins.
+    Purge { roots: Vec<Cid>, spared: Vec<(Cid, PinMode)> },
 }
 
 /// `extra` is added to the configured time.

@@ -194,6 +194,25 @@ async fn a_delayed_purge_spares_the_pins_that_were_removed_after_it_and_no_other
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_purge_spares_only_the_root_of_a_direct_pin() {
+    let cluster = TestCluster::start(1).await;
+    let (purged, direct) = (upload(&cluster, 0, "", &[1, 2]).await, upload(&cluster, 0, "", &[2, 3]).await);
+    settled(&cluster, 0, &purged, 1).await;
+    settled(&cluster, 0, &direct, 1).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &direct]).await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode", "direct", &direct]).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+
+    let connector = cluster.peer(0).service(ServiceKind::Connector).unwrap();
+    connector.signal(Signal::STOP).unwrap();
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", "--purge", &purged]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", &direct]).await;
+    connector.signal(Signal::CONT).unwrap();
+    until_gone(&cluster, 2).await;
+    cluster.ctl_prints(0, &["pin", "restore", "--wait", &direct]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_held_purge_spares_content_that_was_pinned_and_removed_since() {
     let (cluster, cid) = with_held_purge().await;
     // The connector never sees the new pin.

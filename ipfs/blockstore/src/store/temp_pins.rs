@@ -109,7 +109,10 @@ impl Store {
     /// Adds whole DAGs to a temporary pin. It skips those of which the store has nothing, such as the pins that still
     /// wait: their blocks are held by whatever brings them.
     pub async fn hold(&self, temp_pin: &TempPin, roots: &[Cid]) -> Result<()> {
-        let nodes: Vec<Node> = roots.iter().flat_map(|root| Node::roots(root, PinMode::Recursive)).collect();
+        self.hold_nodes(temp_pin, roots.iter().flat_map(|root| Node::roots(root, PinMode::Recursive)).collect()).await
+    }
+
+    async fn hold_nodes(&self, temp_pin: &TempPin, nodes: Vec<Node>) -> Result<()> {
         let query = "SELECT j.key FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
             WHERE size IS NOT NULL OR EXISTS (SELECT 1 FROM links WHERE parent BETWEEN b.id * 8 AND b.id * 8 + 7)";
         let query = sqlx::query_scalar(query).bind(graph::hex_list(nodes.iter().map(|node| node.key.as_bytes())));
@@ -128,14 +131,14 @@ impl Store {
         self.shared.run("protect blocks", work).await
     }
 
-    /// Lets the next collection remove these DAGs regardless of their age, except for what others need. The DAGs below
-    /// `spared` stay, as if they had just been removed.
-    pub async fn purge(&self, roots: &[Cid], spared: &[Cid]) -> Result<()> {
+    /// Lets the next collection remove these DAGs regardless of their age, except for what others need. The blocks of
+    /// the `spared` pins stay, as if these had just been removed.
+    pub async fn purge(&self, roots: &[Cid], spared: &[(Cid, PinMode)]) -> Result<()> {
         if spared.is_empty() {
             return self.mark_purged(roots).await;
         }
         let sparing = self.temp_pin();
-        self.hold(&sparing, spared).await?;
+        self.hold_nodes(&sparing, spared.iter().flat_map(|(root, mode)| Node::roots(root, *mode)).collect()).await?;
         self.mark_purged(roots).await?;
         // The mark must have reached the shared blocks before their release replaces it.
         self.settle().await?;
