@@ -335,7 +335,9 @@ impl ChaosCluster {
         for (index, peer) in self.peers.iter().enumerate() {
             for service in peer.services() {
                 let log = service.log_file().and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
+                let mut lines: Vec<&str> = log.lines().collect();
+                // A message that repeats must not hide the ones before it.
+                lines.dedup_by_key(|line| line.split_once(' ').map(|(_time, message)| message));
                 let tail = lines[lines.len().saturating_sub(15)..].join("\n");
                 text.push_str(&format!("--- peer {index} {}\n{tail}\n", service.name()));
             }
