@@ -5,6 +5,7 @@
 
 mod append;
 mod heartbeat;
+mod revocable;
 mod snapshot;
 
 pub use snapshot::meta_to_proto;

@@ -1,5 +1,6 @@
 //! One file per kind of fault.
 
+mod catching_up;
 mod cluster;
 mod crash_commands;
 mod crash_points;

@@ -1,4 +1,7 @@
 //! Sends log entries to a follower. A stream carries many requests at once, and the answers arrive in the same order.
+//!
+//! A stream must either answer its requests or fail. If one that only reports a commit does neither, openraft resumes its
+//! last range of entries. While a snapshot is being sent, these are purged, and the follower would never catch up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,6 +19,7 @@ use pinfold_proto::consensus::raft_client::RaftClient;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
+use super::revocable::{Revoker, revocable};
 use super::{Context, network_error, unreachable};
 use crate::raft::types::{
     AppendEntriesRequest, RpcError, StreamAppendResult, Vote, log_id_from_proto, log_id_to_proto, record_of,
@@ -55,13 +59,16 @@ where
         sent.lock().push_back(Instant::now());
         encode(first_target.take().unwrap_or_else(|| wire_target.clone()), &request, contacts.round_trip(target))
     });
+    // hyper reads the requests in a task of its own, also after the answers have been dropped. All streams to a node draw
+    // on the same source, so a failed stream would take the requests of the next one.
+    let (requests, revoker) = revocable(requests);
     let opening = tokio::time::timeout(context.response_timeout, client.append(requests));
     let opened = match opening.await {
         Ok(opened) => opened.map_err(explain),
         Err(_) => Err(Error::unavailable(format!("open a stream to node {target}: no answer in time"))),
     };
     let replies = context.observe(target, opened)?.into_inner();
-    let answers = Answers { context: context.clone(), target, vote, replies, in_flight };
+    let answers = Answers { context: context.clone(), target, vote, replies, in_flight, _revoker: revoker };
     Ok(Box::pin(stream::unfold(Some(answers), |answers| async move {
         let mut answers = answers?;
         let next = answers.next().await?;
@@ -110,13 +117,16 @@ struct Answers {
     vote: Vote,
     replies: Streaming<wire::AppendReply>,
     in_flight: InFlight,
+    _revoker: Revoker<wire::AppendRequest>,
 }
 
 impl Answers {
     /// Returns the next answer, or `None` when the stream has ended and all requests are answered.
     async fn next(&mut self) -> Option<Result<StreamAppendResult, RpcError>> {
         let reply = match self.reply_in_time().await {
-            Ok(reply) => reply?,
+            Ok(Some(reply)) => reply,
+            Ok(None) if self.in_flight.lock().is_empty() => return None,
+            Ok(None) => return Some(Err(unreachable("the follower ended the stream without an answer"))),
             Err(error) => return Some(self.context.observe(self.target, Err(error))),
         };
         self.context.contacts.heard(self.target);
@@ -157,72 +167,4 @@ impl Answers {
 }
 
 #[cfg(test)]
-mod tests {
-    use pinfold_common::identity::Identity;
-    use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
-    use pinfold_proto::storage;
-    use tokio::net::TcpListener;
-    use tokio::sync::{mpsc, watch};
-    use tokio_stream::wrappers::ReceiverStream;
-
-    use super::*;
-    use crate::raft::network::Links;
-    use crate::raft::status::RaftStatus;
-    use crate::raft::types::{Entry, EntryPayload, vote_from_proto};
-
-    fn request(entries: Vec<Entry>, commit: u64) -> AppendEntriesRequest {
-        let vote = vote_from_proto(&storage::Vote::default());
-        let leader_commit = log_id_from_proto(&storage::LogId { leader: None, index: commit });
-        AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: Some(leader_commit) }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_commit_is_sent_with_the_next_entries_or_alone_if_there_are_none() {
-        let (sender, input) = mpsc::channel(8);
-        let mut merged = Box::pin(merge_commits(ReceiverStream::new(input)));
-        let log_id = log_id_from_proto(&storage::LogId { leader: None, index: 8 });
-        let entry = Entry { log_id, payload: EntryPayload::Blank };
-        for request in [request(Vec::new(), 6), request(Vec::new(), 7), request(vec![entry], 7)] {
-            sender.send(request).await.unwrap();
-        }
-        assert_eq!(merged.next().await.unwrap().entries.len(), 1);
-        sender.send(request(Vec::new(), 8)).await.unwrap();
-        let alone = merged.next().await.unwrap();
-        assert_eq!((alone.entries.len(), alone.leader_commit.unwrap().index()), (0, 8));
-        sender.send(request(Vec::new(), 9)).await.unwrap();
-        drop(sender);
-        assert_eq!(merged.next().await.unwrap().leader_commit.unwrap().index(), 9, "the last one is not lost");
-        assert!(merged.next().await.is_none());
-    }
-
-    /// After a failure, openraft pauses by delaying the next request. If a stream opened without a request, replication
-    /// to an unreachable node would retry in a busy loop.
-    #[tokio::test]
-    async fn a_stream_opens_with_its_first_request() {
-        let identity = Identity::generate();
-        let tls = Tls::new(&ClusterSecret::generate(), &identity, ServiceKind::Consensus).unwrap();
-        let context = Arc::new(Context {
-            links: Links::new(&tls, &Default::default()),
-            cluster_id: b"a test cluster".to_vec(),
-            own: 1,
-            proof: Vec::new(),
-            status: watch::channel(RaftStatus::default()).1,
-            contacts: Default::default(),
-            transfers: Default::default(),
-            removed: watch::Sender::new(false),
-            response_timeout: Duration::from_secs(60),
-            install_timeout: Duration::from_secs(60),
-        });
-        let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        let channel = context.links.replication.to(ServiceKind::Consensus, &identity.peer_id, &address);
-        let (sender, input) = mpsc::channel(1);
-        let mut opening = Box::pin(run(&context, 2, Ok(RaftClient::new(channel)), ReceiverStream::new(input)));
-        // This is long enough to detect a refused connection on the loopback interface.
-        assert!(
-            tokio::time::timeout(Duration::from_millis(500), &mut opening).await.is_err(),
-            "the stream opened without a request"
-        );
-        sender.send(request(Vec::new(), 0)).await.unwrap();
-        assert!(matches!(opening.await, Err(RpcError::Unreachable(_))), "no process listens there");
-    }
-}
+mod tests;
