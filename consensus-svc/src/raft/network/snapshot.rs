@@ -3,7 +3,6 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -82,7 +81,10 @@ pub async fn send(
         format: StateSnapshot::FORMAT,
     };
     let progress = Arc::new(AtomicU64::new(0));
-    let chunks = chunks(header, copy.path.clone(), progress.clone());
+    // A failed transfer deletes the copy, possibly before the thread that reads it has started.
+    let opened = tokio::fs::File::open(&copy.path).await;
+    let opened = opened.inspect_err(|error| tracing::warn!(%error, "cannot open the snapshot that is to be sent"));
+    let chunks = chunks(header, opened.map_err(unreachable)?.into_std().await, progress.clone());
     let size = copy.size_bytes;
     let sending = async { client.snapshot(chunks).await.map_err(explain) };
     let answer = tokio::select! {
@@ -140,12 +142,12 @@ async fn stall(context: &Context, progress: &AtomicU64, size: u64) -> Error {
 /// stream ends without a checksum, and the receiver reports an error.
 fn chunks(
     header: wire::SnapshotHeader,
-    path: PathBuf,
+    file: File,
     progress: Arc<AtomicU64>,
 ) -> impl Stream<Item = wire::SnapshotChunk> + Send + 'static {
     let (parts, sent) = mpsc::channel(MAX_CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = read(&path, &parts) {
+        if let Err(error) = read(file, &parts) {
             tracing::warn!(%error, "could not read the snapshot that is being sent");
         }
     });
@@ -159,8 +161,7 @@ fn chunks(
 }
 
 /// Reads the file to its end, or until the receiver has disconnected.
-fn read(path: &Path, parts: &mpsc::Sender<Part>) -> std::io::Result<()> {
-    let mut file = File::open(path)?;
+fn read(mut file: File, parts: &mpsc::Sender<Part>) -> std::io::Result<()> {
     let min_interval = if file.metadata()?.len() > LARGE_BYTES { MIN_CHUNK_INTERVAL } else { Duration::ZERO };
     let mut digest = Digest::new(&SHA256);
     loop {
