@@ -5,9 +5,11 @@
 
 mod append;
 mod heartbeat;
+mod lost_entries;
 mod revocable;
 mod snapshot;
 
+pub use lost_entries::LostEntries;
 pub use snapshot::meta_to_proto;
 
 use std::future::Future;
@@ -80,6 +82,7 @@ pub struct Context {
     pub status: watch::Receiver<RaftStatus>,
     pub contacts: Contacts,
     pub transfers: Transfers,
+    pub lost_entries: LostEntries,
     /// Set when another node reports that this node was removed.
     pub removed: watch::Sender<bool>,
     /// Time after which a stream is closed if a request has no answer.

@@ -20,7 +20,7 @@ use super::contact::Contacts;
 use super::election::Elections;
 use super::error::{from_change_error, from_write_error};
 use super::log_store::LogStore;
-use super::network::{Context, Links, Network};
+use super::network::{Context, Links, LostEntries, Network};
 use super::read_index::ReadIndex;
 use super::state_machine::{Raft, StateMachine, Transfers};
 use super::status::{RaftStatus, has_been_in_cluster};
@@ -102,6 +102,7 @@ impl Node {
             status: status.clone(),
             contacts: contacts.clone(),
             transfers: transfers.clone(),
+            lost_entries: LostEntries::default(),
             removed: removed.clone(),
             response_timeout: config.network_timeout,
             install_timeout: config.install_snapshot_timeout,

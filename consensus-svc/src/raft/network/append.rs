@@ -139,7 +139,11 @@ impl Answers {
     fn decode(&self, reply: &wire::AppendReply) -> Result<StreamAppendResult, RpcError> {
         match &reply.result {
             Some(Outcome::Accepted(accepted)) => Ok(Ok(accepted.matching.as_ref().map(log_id_from_proto))),
-            Some(Outcome::Conflicting(log_id)) => Ok(Err(StreamAppendError::Conflict(log_id_from_proto(log_id)))),
+            Some(Outcome::Conflicting(log_id)) => {
+                let status = self.context.status.borrow();
+                self.context.lost_entries.check(&status, self.target, log_id.index).map_err(unreachable)?;
+                Ok(Err(StreamAppendError::Conflict(log_id_from_proto(log_id))))
+            }
             Some(Outcome::HigherVote(vote)) => {
                 let vote = self.context.checked_vote(self.target, &self.vote, vote).map_err(unreachable)?;
                 Ok(Err(StreamAppendError::HigherVote(vote)))

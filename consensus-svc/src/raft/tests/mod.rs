@@ -172,6 +172,36 @@ async fn acknowledged_pins_survive_a_crash_of_all_nodes() {
     cluster.shutdown().await;
 }
 
+/// This happens when a virtual machine is restored from its snapshot, which the node itself cannot notice.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_with_an_older_copy_of_its_log_does_not_disturb_the_leader() {
+    let mut cluster = Cluster::founded(3, without_elections()).await;
+    let leader = cluster.leader().await.node().clone();
+    let follower = if leader.id() == 3 { 2 } else { 3 };
+    let folder = cluster.process(follower).folder.path().to_owned();
+    let write_to_follower = async |cid: &str| {
+        let (index, _) = leader.propose(put(cid)).await.unwrap();
+        let matched = || leader.status().borrow().followers.get(&follower).and_then(|known| known.matched);
+        until("the confirmation", async || matched() >= Some(index)).await;
+    };
+    write_to_follower("first").await;
+    cluster.stop(follower).await;
+    let copying = std::process::Command::new("cp").args(["-a", "raft", "older"]).current_dir(&folder).status();
+    assert!(copying.unwrap().success());
+    cluster.restart(follower).await;
+    write_to_follower("second").await;
+
+    cluster.stop(follower).await;
+    std::fs::remove_dir_all(folder.join("raft")).unwrap();
+    std::fs::rename(folder.join("older"), folder.join("raft")).unwrap();
+    cluster.restart(follower).await;
+    let later = Instant::now() + Duration::from_secs(1);
+    until("answers of the follower", async || leader.contacts().last(follower) > Some(later)).await;
+    leader.propose(put("third")).await.unwrap();
+    drop(leader);
+    cluster.shutdown().await;
+}
+
 /// No node starts an election in this test, so only a transfer of the leadership can lead to a second leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_leader_transfers_its_leadership() {

@@ -30,6 +30,7 @@ fn context(response_timeout: Duration) -> (Arc<Context>, Identity) {
         status: watch::channel(RaftStatus::default()).1,
         contacts: Default::default(),
         transfers: Default::default(),
+        lost_entries: Default::default(),
         removed: watch::Sender::new(false),
         response_timeout,
         install_timeout: Duration::from_secs(60),
