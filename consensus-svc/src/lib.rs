@@ -131,6 +131,12 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
                 drop(folder);
                 return Err(state_folder::removed(&set_aside(&config, &member, &reason)?));
             }
+            // Requests were accepted until Raft stopped, so only this check is final.
+            Ended::Joined(_) if !membership::is_empty(&stores.state) => {
+                tracing::warn!("this peer stays in its own cluster, which has just got a pin or a member");
+                drop(folder);
+                (folder, stores, plan) = open(&config).await?;
+            }
             Ended::Joined(next) => {
                 next.save(&config.folder).map_err(Error::disk)?;
                 plan = StartPlan::SetAside(next);
@@ -289,7 +295,7 @@ enum Ended {
     NotLeft(String),
     /// Another peer removed this peer.
     Removed(String),
-    /// This peer gave up its own, empty cluster to join another one.
+    /// Another cluster has admitted this peer, whose own cluster was empty.
     Joined(Member),
 }
 

@@ -8,5 +8,6 @@ mod removing;
 mod returning;
 mod secret;
 mod state;
+mod switching;
 mod three_peers;
 mod upgrading;

@@ -78,6 +78,8 @@ pub async fn join(
 
 /// Whether this peer's cluster has no pins and has never had a second member. Only then may the peer give up its
 /// cluster to join another one.
+///
+/// The state must have all committed entries. The first entries of every cluster that one peer has founded look empty.
 pub fn is_empty(state: &State) -> bool {
     let never_arrived = |row: &&types::Peer| row.state() == types::peer::State::Removed && row.pending_since != 0;
     let facts = state.facts();
@@ -105,10 +107,17 @@ pub async fn join_other_cluster(membership: &Membership, target: &KnownPeer) -> 
     if membership.next.borrow().is_some() {
         return Err(membership.joining_other_cluster());
     }
+    let loading = || Error::unavailable("this peer is still loading the state of its own cluster");
     if cluster.state.facts().cluster_id.is_empty() {
-        return Err(Error::unavailable("this peer is still loading the state of its own cluster"));
+        return Err(loading());
     }
+    let is_leading = cluster.leading_term().is_some();
     check()?;
+    // The only member of a cluster leads it, and a leader has applied all earlier entries. A peer that does not lead may
+    // be a new member that has received only the first entries.
+    if !is_leading {
+        return Err(loading());
+    }
     let member = join_at(&cluster.config, &cluster.channels, target).await?;
     check()?;
     let node_id = member.node_id;
@@ -123,9 +132,12 @@ pub async fn join_when_possible(membership: Arc<Membership>, shutdown: Shutdown)
     let cluster = &membership.cluster;
     let mut backoff = JOIN_PAUSES;
     let mut facts = cluster.state.watch_facts();
+    let mut leadership = cluster.leadership.clone();
     let work = async {
-        // Wait until this peer has loaded the state of its own cluster.
-        if facts.wait_for(|facts| !facts.cluster_id.is_empty()).await.is_err() {
+        // Wait until this peer has the whole state of its own cluster.
+        if facts.wait_for(|facts| !facts.cluster_id.is_empty()).await.is_err()
+            || leadership.wait_for(|leadership| leadership.caught_up).await.is_err()
+        {
             return;
         }
         while !cluster.config.bootstrap.is_empty() && is_empty(&cluster.state) {

@@ -65,7 +65,8 @@ pub struct Membership {
     second_voter_until: Mutex<Option<Instant>>,
     /// Locked while this peer asks another cluster to admit it, so that two peers never join each other's clusters.
     joining: tokio::sync::Mutex<()>,
-    /// Set when this peer has joined another cluster. The service then restarts as a member of that cluster.
+    /// Set when another cluster has admitted this peer. The service then restarts as a member of that cluster, if its own
+    /// one is still empty.
     next: watch::Sender<Option<Member>>,
 }
 

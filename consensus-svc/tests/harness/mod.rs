@@ -1,6 +1,8 @@
 //! Runs complete consensus services in this process, connected with mutual TLS. Each has a fake monitor, which
 //! allocates pins to the peers of the cluster in turn and counts the requests.
 
+pub mod slow_line;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;
