@@ -69,7 +69,7 @@ use crate::membership::{Membership, SecretRotation};
 use crate::raft::{Links, Node};
 use crate::repin::Repin;
 use crate::startup::StartPlan;
-use crate::state_folder::StateFolder;
+use crate::state_folder::{Replacement, StateFolder};
 use crate::store::{State, Stores};
 
 pub use pinfold_common::service::Listeners;
@@ -96,10 +96,10 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
             }
             StartPlan::SetAside(member) => {
                 stores.close().await;
+                replace_by_empty_state(&config, &folder, &member).await?;
                 drop(folder);
-                state_folder::move_aside(&config.raft_folder, config.backups_rotate)?;
-                (folder, stores) = open_empty(&config).await?;
-                member
+                (folder, stores, plan) = open(&config).await?;
+                continue;
             }
             StartPlan::Join(targets) => {
                 let joined = join(&config, &targets, &ports, tls.clone(), &channels, &shutdown).await;
@@ -137,10 +137,7 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
                 drop(folder);
                 (folder, stores, plan) = open(&config).await?;
             }
-            Ended::Joined(next) => {
-                next.save(&config.folder).map_err(Error::disk)?;
-                plan = StartPlan::SetAside(next);
-            }
+            Ended::Joined(next) => plan = StartPlan::SetAside(next),
         }
     }
 }
@@ -171,10 +168,12 @@ async fn open(config: &Config) -> Result<(StateFolder, Stores, StartPlan)> {
     }
 }
 
-async fn open_empty(config: &Config) -> Result<(StateFolder, Stores)> {
-    let folder = StateFolder::lock(&config.raft_folder)?;
-    let stores = Stores::open(folder.path()).await?;
-    Ok((folder, stores))
+/// Moves the data of this peer's own cluster aside, and saves its new membership together with an empty log. After a
+/// crash, the peer has both or neither.
+async fn replace_by_empty_state(config: &Config, folder: &StateFolder, member: &Member) -> Result<()> {
+    let replacement = Replacement::begin(folder.path())?;
+    Stores::open(replacement.path()).await?.close().await;
+    replacement.commit(&config.folder, member, config.backups_rotate).map(drop)
 }
 
 /// The bound ports. They stay open while the servers are replaced, for example when this peer has joined a cluster.

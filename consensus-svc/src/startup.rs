@@ -30,8 +30,8 @@ pub fn plan(config: &Config, found: Found, stores: &Stores) -> Result<StartPlan>
         Found::Member(member) => {
             if !facts.cluster_id.is_empty() && facts.cluster_id != member.cluster_id {
                 if is_empty(&stores.state) {
-                    // This peer has joined another cluster, but stopped before it could move the data of its old, empty
-                    // cluster aside.
+                    // Releases up to 0.3.0 save the new membership before they move the data of the old, empty cluster
+                    // aside, and may stop in between.
                     return Ok(StartPlan::SetAside(member));
                 }
                 return Err(Error::Refused(format!(

@@ -200,11 +200,6 @@ pub fn set_aside(raft: &Path, folder: &Path, keep: u64) -> Result<Option<PathBuf
     rotate(raft, raft, keep).map(Some)
 }
 
-/// Like [`set_aside`], but without `member.json`, because the peer's membership no longer belongs to this data.
-pub fn move_aside(raft: &Path, keep: u64) -> Result<Option<PathBuf>> {
-    if has_data(raft)? { rotate(raft, raft, keep).map(Some) } else { Ok(None) }
-}
-
 fn copy_member(folder: &Path, to: &Path) -> io::Result<()> {
     match std::fs::read(folder.join(MEMBER_FILE)) {
         Ok(bytes) => write_atomically(&to.join(MEMBER_FILE), &bytes, PRIVATE),

@@ -3,36 +3,13 @@
 
 use std::time::Duration;
 
+use pinfold_common::member::Member;
 use pinfold_proto::consensus::{AddPeerCall, PinCall};
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions as _, Connection as _};
 
-use crate::harness::slow_line::delay_answers;
+use crate::harness::slow_line::{lengthen_log, slow_peer};
 use crate::harness::{Cluster, Peer, pin_only_at, request, until};
-
-/// openraft sends at most this many entries to a new node, and then waits for its answer.
-const FIRST_ENTRIES: u64 = 8;
-
-/// Starts a cluster of one peer whose first entries contain neither a pin nor a second member.
-async fn founder_with_a_long_log() -> (Cluster, Peer) {
-    let (cluster, mut peers) = Cluster::started(1).await;
-    let mut founder = peers.remove(0);
-    // Each start appends an entry.
-    for _ in 0..FIRST_ENTRIES {
-        founder.stop().await.unwrap();
-        founder.start(&[]).await;
-        founder.ready().await;
-    }
-    (cluster, founder)
-}
-
-/// Creates a peer whose answers to the leader are slow, as on a long line or with a slow disk.
-async fn slow_peer(cluster: &Cluster) -> Peer {
-    let mut peer = cluster.peer().await;
-    let address = delay_answers(&peer.address, Duration::from_millis(200)).await;
-    peer.set("services.consensus.announce_multiaddress", address.into());
-    peer
-}
 
 async fn peer_alone(cluster: &Cluster) -> Peer {
     let mut peer = cluster.peer().await;
@@ -67,7 +44,9 @@ async fn has_admitted_a_peer(peer: &Peer) -> bool {
 // guarantees: F6, F12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_that_catches_up_does_not_join_again() {
-    let (cluster, founder) = founder_with_a_long_log().await;
+    let cluster = Cluster::new();
+    let mut founder = peer_alone(&cluster).await;
+    lengthen_log(&mut founder).await;
     let mut joiner = slow_peer(&cluster).await;
     joiner.start(&[founder.multiaddress()]).await;
     until("it is ready, or has given up its log", || async {
@@ -81,7 +60,9 @@ async fn a_new_member_that_catches_up_does_not_join_again() {
 // guarantees: F11
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_that_catches_up_refuses_the_invitation_of_another_cluster() {
-    let (cluster, founder) = founder_with_a_long_log().await;
+    let cluster = Cluster::new();
+    let mut founder = peer_alone(&cluster).await;
+    lengthen_log(&mut founder).await;
     let other = peer_alone(&cluster).await;
     let mut joiner = slow_peer(&cluster).await;
     // The invitation makes the peer a member without `--bootstrap`.
@@ -98,6 +79,20 @@ async fn a_new_member_that_catches_up_refuses_the_invitation_of_another_cluster(
     })
     .await;
     assert!(!has_admitted_a_peer(&other).await);
+}
+
+/// The old membership stays with the old data, and the new one is saved together with the new, empty log.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_switch_replaces_the_data_and_the_membership_together() {
+    let cluster = Cluster::new();
+    let (inviter, invited) = tokio::join!(peer_alone(&cluster), peer_alone(&cluster));
+    let before = Member::load(invited.path()).unwrap().unwrap();
+    inviter.peers().add(invitation(&invited)).await.unwrap();
+    until("it has switched", || async {
+        invited.status().await.is_some_and(|status| status.ready && status.cluster_id != before.cluster_id)
+    })
+    .await;
+    assert_eq!(Member::load(&invited.path().join("raft.old.0")).unwrap(), Some(before));
 }
 
 /// After a power cut, the last pin may be only in the log. The peer applies it when it has elected itself.

@@ -1,4 +1,4 @@
-//! Replaces `raft/` with a new folder, for imports, restores and recoveries.
+//! Replaces `raft/` with a new folder, for imports, restores, recoveries and the switch to another cluster.
 //!
 //! The new folder is built as `raft.new`, while `raft` stays unchanged. When all new files are on disk, the file
 //! `READY`, which contains the new membership, marks the folder as complete. If the process is interrupted later, the

@@ -1,12 +1,35 @@
-//! A TCP proxy that delays the answers of a peer.
+//! Lets a new member stay for a while in the state after the first log entries.
 
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::{Cluster, Peer};
+
+/// openraft sends at most this many entries to a new node, and then waits for its answer.
+const FIRST_ENTRIES: u64 = 8;
+
+/// Appends entries to the log of a cluster of one, so that whatever follows is not among the first entries.
+pub async fn lengthen_log(founder: &mut Peer) {
+    // Each start appends an entry.
+    for _ in 0..FIRST_ENTRIES {
+        founder.stop().await.unwrap();
+        founder.start(&[]).await;
+        founder.ready().await;
+    }
+}
+
+/// Creates a peer whose answers to the leader are slow, as on a long line or with a slow disk.
+pub async fn slow_peer(cluster: &Cluster) -> Peer {
+    let mut peer = cluster.peer().await;
+    let address = delay_answers(&peer.address, Duration::from_millis(200)).await;
+    peer.set("services.consensus.announce_multiaddress", address.into());
+    peer
+}
+
 /// Forwards connections to `target`, and delays what it sends back. Returns the multiaddress of the proxy.
-pub async fn delay_answers(target: &str, delay: Duration) -> String {
+async fn delay_answers(target: &str, delay: Duration) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let target = target.to_owned();
