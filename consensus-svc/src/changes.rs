@@ -57,6 +57,7 @@ const QUEUE: usize = 8;
 struct Ended;
 
 struct Follower {
+    node_id: u64,
     state: State,
     log: Log,
     leadership: watch::Receiver<Leadership>,
@@ -72,6 +73,7 @@ pub fn follow(
 ) -> ReceiverStream<Result<FollowReply, Status>> {
     let (replies, stream) = mpsc::channel(QUEUE);
     let follower = Follower {
+        node_id: cluster.node_id,
         state: cluster.state.clone(),
         log: cluster.raft.stores().log.clone(),
         leadership: cluster.leadership.clone(),
@@ -205,12 +207,12 @@ impl Follower {
         Ok(Ok(Some(to)))
     }
 
-    /// Waits until this peer has the state of a cluster, and returns the cluster's ID and lineage.
+    /// Waits until this peer has applied its admission to a cluster, and returns the cluster's ID and lineage.
     async fn cluster(&self) -> Result<(Vec<u8>, u64), Ended> {
         let mut facts = self.state.watch_facts();
-        let founded = facts.wait_for(|facts| !facts.cluster_id.is_empty());
+        let admitted = facts.wait_for(|facts| facts.has_admitted(self.node_id));
         tokio::select! {
-            facts = founded => facts.map(|facts| (facts.cluster_id.clone(), facts.lineage)).map_err(|_| Ended),
+            facts = admitted => facts.map(|facts| (facts.cluster_id.clone(), facts.lineage)).map_err(|_| Ended),
             () = self.replies.closed() => Err(Ended),
         }
     }

@@ -477,7 +477,7 @@ async fn finish(mut tasks: JoinSet<()>) {
 /// the others, even if it has lost its state. A failure is only logged, because the file is not essential.
 fn write_peerstore(cluster: &Cluster) {
     let facts = cluster.state.facts();
-    if facts.cluster_id.is_empty() {
+    if !facts.has_admitted(cluster.node_id) {
         // This peer does not know the members yet. Keep the addresses from `ctl init`, because a founder needs them.
         return;
     }

@@ -204,7 +204,7 @@ pub async fn run(cluster: Arc<Cluster>, worker: Worker, shutdown: Shutdown) {
 
 async fn create_if_due(cluster: &Cluster, worker: &Worker) -> Result<()> {
     let config = &cluster.config.backup;
-    if cluster.state.facts().cluster_id.is_empty() {
+    if !cluster.state.facts().has_admitted(cluster.node_id) {
         return Ok(());
     }
     let mut intact = list(&config.folder)?;

@@ -1,5 +1,6 @@
 //! Tests of consensus-svc over real connections.
 
+mod catching_up;
 mod harness;
 mod joining;
 mod one_peer;

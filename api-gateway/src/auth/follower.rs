@@ -88,9 +88,10 @@ impl Accounts {
             Some(accounts) => self.directory.send_modify(|directory| {
                 *directory = Some(Arc::new(Directory::new(accounts, directory.as_deref())));
             }),
-            // This peer has joined a cluster, and does not know the cluster's users yet.
-            None if is_first && self.current().is_some_and(|directory| !directory.has_users()) => {
+            // This peer has joined a cluster, and does not know its users yet. Those of its old cluster no longer count.
+            None if is_first => {
                 self.directory.send_replace(None);
+                *last_contact = None;
             }
             None => {}
         }
@@ -178,5 +179,22 @@ impl Accounts {
 
     pub fn lose_contact(&self) {
         *self.last_contact.lock() = Some(Instant::now() - 2 * MAX_SILENCE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_that_has_joined_another_cluster_forgets_the_users_and_the_leader_of_the_old_one() {
+        let accounts = Accounts::unknown();
+        let old = types::Accounts { users: vec![types::User::default()], ..types::Accounts::default() };
+        accounts.update(WatchAccountsReply { accounts: Some(old), current: true }, true);
+        accounts.update(WatchAccountsReply::default(), false);
+        assert!(accounts.current().is_some() && accounts.is_current());
+
+        accounts.update(WatchAccountsReply::default(), true);
+        assert!(accounts.current().is_none() && !accounts.is_current());
     }
 }

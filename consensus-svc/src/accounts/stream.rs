@@ -32,10 +32,8 @@ async fn send_changes(
         let current = leadership.borrow_and_update().caught_up;
         let known = {
             let facts = facts.borrow_and_update();
-            // A new member that is still receiving the log must not report that there are no users. Once it has applied
-            // its own admission, it knows all users that existed when it was admitted.
-            let is_complete = facts.peers.node(node_id).is_some() || !facts.accounts.users.is_empty();
-            is_complete.then(|| facts.accounts.clone())
+            // An older state may have no users yet, or users that have been removed since.
+            facts.has_admitted(node_id).then(|| facts.accounts.clone())
         };
         let news = known.filter(|accounts| sent != Some(accounts.revision));
         sent = news.as_ref().map(|accounts| accounts.revision).or(sent);

@@ -7,6 +7,7 @@ use pinfold_proto::consensus::{
     AddPeerCall, AddPeerReply, DeparturesCall, DeparturesReply, DigestCall, DigestReply, DrainPeerCall, DrainPeerReply,
     RemovePeerCall, RemovePeerReply, StatusCall, StatusReply, WatchCall, WatchReply,
 };
+use pinfold_proto::types;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -105,8 +106,13 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
             leadership.borrow_and_update();
             rejection.borrow_and_update();
             let readiness = membership.readiness();
+            // An older peerset may list this peer as removed, and its services would stop.
+            let peerset = match facts.has_admitted(cluster.node_id) {
+                true => facts.peers.to_set(&facts.cluster_id, facts.lineage),
+                false => types::PeerSet::default(),
+            };
             WatchReply {
-                peerset: Some(facts.peers.to_set(&facts.cluster_id, facts.lineage)),
+                peerset: Some(peerset),
                 leader: cluster.leader_bytes(),
                 ready: readiness.is_ok(),
                 not_ready_reason: readiness.err().unwrap_or_default(),

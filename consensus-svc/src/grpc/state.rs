@@ -59,6 +59,10 @@ impl State for Services {
 
     async fn create_backup(&self, request: Request<CreateBackupCall>) -> Result<Response<CreateBackupReply>, Status> {
         let keys = if request.into_inner().with_keys { Keys::With } else { Keys::Without };
+        if !self.cluster.state.facts().has_admitted(self.cluster.node_id) {
+            let why = "create a backup: this peer is still joining its cluster; try again, or ask another peer";
+            return Err(Error::unavailable(why).into());
+        }
         let permit = self.backup_permit.clone().try_acquire_owned().map_err(|_| busy("creating a backup"))?;
         let config = &self.cluster.config.backup;
         // Backups created on request are never deleted automatically. Without a limit, clients could fill the disk.
