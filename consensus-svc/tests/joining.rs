@@ -415,7 +415,7 @@ async fn learners_serve_requests_and_replace_removed_voters() {
 }
 
 /// Makes `asked` admit a peer that never completes its join, as if the peer had crashed.
-async fn admit(peer: &Peer, asked: &Peer) -> JoinReply {
+pub async fn admit(peer: &Peer, asked: &Peer) -> JoinReply {
     let there = || "127.0.0.1:1".to_owned();
     let addresses = pinfold_proto::types::ServiceAddresses {
         consensus: peer.address.clone(),

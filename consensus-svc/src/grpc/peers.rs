@@ -7,7 +7,6 @@ use pinfold_proto::consensus::{
     AddPeerCall, AddPeerReply, DeparturesCall, DeparturesReply, DigestCall, DigestReply, DrainPeerCall, DrainPeerReply,
     RemovePeerCall, RemovePeerReply, StatusCall, StatusReply, WatchCall, WatchReply,
 };
-use pinfold_proto::types;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -106,11 +105,11 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
             leadership.borrow_and_update();
             rejection.borrow_and_update();
             let readiness = membership.readiness();
-            // An older peerset may list this peer as removed, and its services would stop.
-            let peerset = match facts.has_admitted(cluster.node_id) {
-                true => facts.peers.to_set(&facts.cluster_id, facts.lineage),
-                false => types::PeerSet::default(),
-            };
+            let mut peerset = facts.peers.to_set(&facts.cluster_id, facts.lineage);
+            if !facts.has_admitted(cluster.node_id) {
+                // This removal ended an earlier membership. The other services would stop because of it.
+                peerset.removed.retain(|row| row.peer_id != cluster.own_bytes);
+            }
             WatchReply {
                 peerset: Some(peerset),
                 leader: cluster.leader_bytes(),

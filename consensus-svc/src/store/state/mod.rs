@@ -104,7 +104,7 @@ pub struct Facts {
 
 impl Facts {
     /// Whether this node's admission has been applied, or its founding of the cluster. A new member applies the log from
-    /// the start. Until it reaches its admission, its state may be years old, and nothing may act on it.
+    /// the start. Until it reaches its admission, its state may be years old.
     pub fn has_admitted(&self, node_id: u64) -> bool {
         self.peers.node(node_id).is_some()
     }
