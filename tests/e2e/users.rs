@@ -67,7 +67,11 @@ async fn all_answer(cluster: &TestCluster, status: u16, authorization: &str) {
 
 /// Starts a cluster with three users. Ann is an administrator, Bob and Eve may only pin.
 pub async fn start(peers: u16) -> TestCluster {
-    let cluster = TestCluster::start(peers).await;
+    with_users(TestCluster::start(peers).await).await
+}
+
+/// Adds the users of [`start`] to a cluster that has none.
+pub async fn with_users(cluster: TestCluster) -> TestCluster {
     ctl(&cluster, 0, &["user", "add", "ann"], "ann-password\n").await;
     all_answer(&cluster, 200, ANN).await;
     let last = cluster.len() - 1;

@@ -1,13 +1,10 @@
 //! Peers whose wall clocks a test can change while they run.
 
-use std::process::Command;
-
 use ctl::local::Programs;
 use ctl::local::peer::Peer;
 use tempfile::TempDir;
 
-use crate::cluster::programs;
-use crate::process::{run, wrap};
+use crate::preload;
 
 /// The file with the offset in seconds, in the folder of a peer.
 const OFFSET_FILE: &str = "clock-offset";
@@ -18,17 +15,9 @@ pub struct ShiftableClocks(TempDir);
 impl ShiftableClocks {
     pub fn compile() -> ShiftableClocks {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let source = folder.path().join("clock.c");
-        let library = folder.path().join("clock.so");
-        std::fs::write(&source, include_str!("../bench/failover/clock.c")).expect("the folder is writable");
-        run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]));
-
         // The services are started with `--config <folder>`, so the folder is the second argument.
-        let prefix = format!("exec env CLOCK_OFFSET_FILE=\"$2/{OFFSET_FILE}\" LD_PRELOAD={}", library.display());
-        for name in ["consensus-svc", "monitor-svc", "ipfs-connector", "api-gateway"] {
-            let program = programs().path(name).expect("the service is built");
-            wrap(folder.path(), &program, &prefix).expect("the folder is writable");
-        }
+        let variable = format!("CLOCK_OFFSET_FILE=\"$2/{OFFSET_FILE}\"");
+        preload::into_services(folder.path(), include_str!("../bench/failover/clock.c"), &variable);
         ShiftableClocks(folder)
     }
 
