@@ -2,6 +2,7 @@
 //! index for consistent reads, the names and IPFS nodes of the peers, the peers that did not answer, and the pins
 //! without enough copies.
 
+mod changed_pins;
 pub mod fanout;
 mod names;
 mod pin_stream;
@@ -42,6 +43,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::config::{Config, ServiceAddresses};
+pub use changed_pins::ChangedPins;
 use fanout::{HungPeers, SharedUnfinished, SilentPeers};
 use pin_stream::PinStream;
 use streams::Streams;

@@ -16,7 +16,7 @@ use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::{KeyValue, Labels, Pin};
 
-use super::entry::{peer_of, status_of, user_of};
+use super::entry::{self, peer_of, status_of, user_of};
 
 /// Marks the beginning and the end of a name, so that both can be searched for. The beginning has two marks, because
 /// the database finds only texts of at least three letters.
@@ -125,6 +125,14 @@ impl Query {
             && self.metadata.iter().all(|wanted| metadata(&pin).contains(wanted))
             && self.matches_replicas(entry, unreachable)
             && self.cids.as_ref().is_none_or(|cids| cids.contains(&pin.cid))
+    }
+
+    /// Whether a pin of the pinset matches, without regard to its copies.
+    pub fn matches_pin(&self, pin: &Pin) -> bool {
+        // Most pins have another name, and need no entry to find that out.
+        let has_name = |shown: &Pin| self.names.iter().all(|wanted| wanted.matches(label(shown)));
+        self.labelling().sees(pin).is_some_and(|shown| has_name(&shown))
+            && self.matches(&entry::put(None, pin.clone(), &[]), &Peers::new())
     }
 
     /// The viewer whose labels are searched and shown.

@@ -11,6 +11,7 @@ mod health;
 mod invitation;
 mod ipfs_path;
 mod maintenance;
+mod named;
 mod names;
 mod node;
 mod objects;

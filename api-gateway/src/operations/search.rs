@@ -9,19 +9,16 @@ use pinfold_proto::api;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
-use pinfold_proto::types::Pin;
 
 use super::{Operations, Permission, privacy};
 use crate::auth::User;
 use crate::cluster::{Directory, fanout};
-use crate::index::{NameMatch, Peers, Query, Store, user_of};
+use crate::index::{Peers, Query, Store, user_of};
 
 /// Default number of pins on a page.
 const DEFAULT_LIMIT: u64 = 100;
 /// Maximum number of pins on a page.
 const MAX_LIMIT: u64 = 1_000;
-/// Maximum number of pages that are read to find the pins with one name.
-const MAX_NAMED_PAGES: usize = 100;
 
 /// Which page of the results a client wants.
 #[derive(Clone, Debug, Default)]
@@ -32,54 +29,7 @@ pub struct SearchPage {
     pub limit: u64,
 }
 
-/// The result of [`Operations::own_pins`].
-pub(super) struct OwnPins {
-    pub pins: Vec<Pin>,
-    /// False if recent changes or some pins may be missing.
-    is_certain: bool,
-}
-
 impl Operations {
-    /// Returns the user's own pins that lists show under this name, the newest first.
-    pub async fn named(&self, user: &User, name: &str) -> Result<Vec<Pin>> {
-        user.require_own(Permission::Read)?;
-        let found = self.own_pins(user, name, DEFAULT_LIMIT as usize).await?;
-        if !found.is_certain {
-            return Err(Error::unavailable(
-                "this peer cannot look up the names of pins now; try again, or use the CID",
-            ));
-        }
-        Ok(found.pins)
-    }
-
-    pub(super) async fn own_pins(&self, user: &User, name: &str, limit: usize) -> Result<OwnPins> {
-        let owner = user.requester().map(|requester| requester.user);
-        let query = Query {
-            names: vec![NameMatch::Whole(name.to_owned())],
-            owner: owner.clone(),
-            viewer: user.viewer(),
-            ..Query::default()
-        };
-        query.check()?;
-        let owner = owner.unwrap_or_default();
-        let is_own =
-            |pin: &Pin| pin.owners.contains(&owner) || (owner.is_empty() && pin.owners.is_empty() && pin.objects == 0);
-
-        let store = self.index.opened().await?;
-        let has_all_changes = store.has_pins_up_to(self.cluster.min_index()).await;
-        let mut pins = Vec::new();
-        let mut next = Some(String::new());
-        for _ in 0..MAX_NAMED_PAGES {
-            let Some(after) = next else { break };
-            let entries;
-            (entries, next) = find(&store, &query, &Peers::new(), &after, DEFAULT_LIMIT as usize).await?;
-            pins.extend(entries.into_iter().filter_map(|entry| query.viewer.show(entry.pin?)).filter(is_own));
-            next = next.filter(|_| pins.len() < limit);
-        }
-        pins.truncate(limit);
-        Ok(OwnPins { pins, is_certain: has_all_changes && next.is_none() })
-    }
-
     /// Searches the index. The result includes all changes made through this gateway, unless it is marked as stale.
     pub async fn search(&self, user: &User, query: &Query, page: SearchPage) -> Result<api::SearchReply> {
         let query = &Query { viewer: user.require_own(Permission::Read)?, ..query.clone() };
@@ -99,13 +49,15 @@ impl Operations {
     }
 
     /// Returns a pin with its status on the peers, and with the progress of running downloads. `None` if no peer has a
-    /// copy or needs one.
+    /// copy or needs one. Fails if the index does not have the pin and lags behind.
     pub async fn find_pin(&self, user: &User, cid: &Cid) -> Result<Option<api::FoundPin>> {
         let viewer = user.require_own(Permission::Read)?;
         let store = self.index.opened().await?;
-        let (_, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
+        let (is_fresh, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
         let is_shown = |entry: &IndexedPin| viewer.tenant().is_none_or(|tenant| user_of(entry, tenant).is_some());
-        let Some(entry) = store.entry(&cid.to_bytes()).await?.filter(is_shown) else { return Ok(None) };
+        let Some(entry) = store.entry(&cid.to_bytes()).await?.filter(is_shown) else {
+            return if is_fresh { Ok(None) } else { Err(Error::unavailable("the search index lags behind")) };
+        };
         let mut found = found_pin(entry, &viewer, &store.unreachable(), &directory)?;
         fanout::add_progress(&self.cluster, cid, &mut found.peers).await;
         Ok(Some(found))
@@ -113,7 +65,7 @@ impl Operations {
 }
 
 /// Returns up to `limit` matching entries, and where the next page begins.
-async fn find(
+pub(super) async fn find(
     store: &Store,
     query: &Query,
     unreachable: &Peers,

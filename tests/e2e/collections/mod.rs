@@ -2,6 +2,7 @@
 
 mod finding;
 mod guide;
+mod late_index;
 mod offers;
 mod resuming;
 mod versions;

@@ -112,7 +112,7 @@ async fn previous_version(web: &Web, visitor: &Visitor, cid: &Cid, name: &str) -
 async fn peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerStatus>> {
     match web.operations.find_pin(&visitor.user, cid).await {
         Ok(found) => Ok(found.unwrap_or_default().peers),
-        // The index is not open, so ask the peers.
+        // The index is not open or lags behind, so ask the peers.
         Err(error) if error.code == Code::Unavailable => {
             let current = web.operations.status(&visitor.user, cid, Scope::AllPeers, Asked::Holders).await?;
             let has_copy =

@@ -1,0 +1,111 @@
+//! Finds the pins of a user by their name.
+//!
+//! The search index has a low priority, so on a busy machine it lacks the newest pins, or is not open yet. The changes
+//! that it lacks are therefore read from consensus-svc.
+
+use std::cmp::Reverse;
+
+use pinfold_common::{Error, Result};
+use pinfold_proto::types::Pin;
+
+use super::search::find;
+use super::{Operations, Permission};
+use crate::auth::User;
+use crate::cluster::ChangedPins;
+use crate::index::{NameMatch, Peers, Query, Store};
+
+/// Maximum number of pins in a result, and on a page of the index.
+const MAX_PINS: usize = 100;
+/// Maximum number of pages that are read from the index.
+const MAX_PAGES: usize = 100;
+
+/// The result of [`Operations::own_pins`].
+pub(super) struct OwnPins {
+    /// The newest comes first.
+    pub pins: Vec<Pin>,
+    /// False if recent changes or some pins may be missing.
+    is_certain: bool,
+}
+
+impl Operations {
+    /// Returns the user's own pins that lists show under this name, the newest first.
+    pub async fn named(&self, user: &User, name: &str) -> Result<Vec<Pin>> {
+        user.require_own(Permission::Read)?;
+        let found = self.own_pins(user, name, MAX_PINS).await?;
+        if !found.is_certain {
+            return Err(Error::unavailable(
+                "this peer cannot look up the names of pins now; try again, or use the CID",
+            ));
+        }
+        Ok(found.pins)
+    }
+
+    pub(super) async fn own_pins(&self, user: &User, name: &str, limit: usize) -> Result<OwnPins> {
+        let query = Query {
+            names: vec![NameMatch::Whole(name.to_owned())],
+            owner: user.requester().map(|requester| requester.user),
+            viewer: user.viewer(),
+            ..Query::default()
+        };
+        query.check()?;
+
+        let (store, changed) = self.index_and_changes(&query).await?;
+        let mut pins: Vec<Pin> = changed.pins.values().flatten().cloned().collect();
+        pins.sort_by_key(|pin| Reverse(pin.revision));
+        let mut pins: Vec<Pin> = pins.into_iter().filter_map(|pin| as_own(&query, pin)).collect();
+        let mut is_certain = changed.is_complete;
+
+        if let Some(store) = store.filter(|_| !changed.is_whole_pinset) {
+            let indexed = indexed_pins(&store, &query, limit, |pin| !changed.pins.contains_key(&pin.cid)).await?;
+            pins.extend(indexed.pins);
+            is_certain &= indexed.is_certain;
+        }
+        pins.sort_by_key(|pin| Reverse(pin.timestamp.map(|time| (time.seconds, time.nanos))));
+        pins.truncate(limit);
+        Ok(OwnPins { pins, is_certain })
+    }
+
+    /// Waits for the index only if the pinset is too large to be read without it.
+    async fn index_and_changes(&self, query: &Query) -> Result<(Option<Store>, ChangedPins)> {
+        let is_wanted = |pin: &Pin| query.matches_pin(pin);
+        let store = match self.index.built() {
+            Some(store) => store,
+            None => {
+                let all = self.cluster.changed_pins(None, is_wanted).await?;
+                if all.is_whole_pinset {
+                    return Ok((None, all));
+                }
+                self.index.opened().await?
+            }
+        };
+        let changed = self.cluster.changed_pins(store.pinset_cursor(), is_wanted).await?;
+        Ok((Some(store), changed))
+    }
+}
+
+/// Reads pages of the index until there are at least `limit` pins that are still current.
+async fn indexed_pins(
+    store: &Store,
+    query: &Query,
+    limit: usize,
+    is_current: impl Fn(&Pin) -> bool,
+) -> Result<OwnPins> {
+    let mut pins = Vec::new();
+    let mut next = Some(String::new());
+    for _ in 0..MAX_PAGES {
+        let Some(after) = next else { break };
+        let entries;
+        (entries, next) = find(store, query, &Peers::new(), &after, MAX_PINS).await?;
+        pins.extend(entries.into_iter().filter_map(|entry| as_own(query, entry.pin.filter(&is_current)?)));
+        next = next.filter(|_| pins.len() < limit);
+    }
+    Ok(OwnPins { pins, is_certain: next.is_none() })
+}
+
+/// Returns a pin as the owner of the query sees it, unless the owner has it only through a name or a pin object.
+fn as_own(query: &Query, pin: Pin) -> Option<Pin> {
+    let owner = query.owner.clone().unwrap_or_default();
+    let is_own =
+        |pin: &Pin| pin.owners.contains(&owner) || (owner.is_empty() && pin.owners.is_empty() && pin.objects == 0);
+    query.viewer.show(pin).filter(is_own)
+}
