@@ -581,3 +581,13 @@ async fn the_file_shrinks_after_many_pins_were_removed() {
     index.close().await;
     assert!(size() < full / 2, "{} of {full} bytes", size());
 }
+
+#[tokio::test]
+async fn pins_of_one_second_are_found_in_the_order_of_the_log() {
+    let folder = TempDir::new().unwrap();
+    let open = Open::new(&folder).await;
+    let changed = |number, revision| Pin { revision, timestamp: pin(1, "").timestamp, ..pin(number, "letters") };
+    open.put(vec![changed(2, 10), changed(3, 11), changed(1, 12)]).await;
+    assert_eq!(open.find(&Query::default(), 10).await, [1, 3, 2]);
+    open.close().await;
+}

@@ -451,6 +451,10 @@ impl Writer {
         if self.next_ids.len() >= MAX_KNOWN_SECONDS {
             self.next_ids.clear();
         }
+        // Within a second, new IDs follow the order of the log.
+        let mut rows = Vec::from_iter(rows);
+        rows.sort_by_key(|(_, row)| row.now.as_ref().and_then(|now| now.pin.as_ref()).map(|pin| pin.revision));
+
         let mut changes = Changes::default();
         for (cid, row) in rows {
             let Row { id, before, now } = *row;
