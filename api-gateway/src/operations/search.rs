@@ -49,15 +49,13 @@ impl Operations {
     }
 
     /// Returns a pin with its status on the peers, and with the progress of running downloads. `None` if no peer has a
-    /// copy or needs one. Fails if the index does not have the pin and lags behind.
+    /// copy or needs one.
     pub async fn find_pin(&self, user: &User, cid: &Cid) -> Result<Option<api::FoundPin>> {
         let viewer = user.require_own(Permission::Read)?;
         let store = self.index.opened().await?;
-        let (is_fresh, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
+        let (_, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
         let is_shown = |entry: &IndexedPin| viewer.tenant().is_none_or(|tenant| user_of(entry, tenant).is_some());
-        let Some(entry) = store.entry(&cid.to_bytes()).await?.filter(is_shown) else {
-            return if is_fresh { Ok(None) } else { Err(Error::unavailable("the search index lags behind")) };
-        };
+        let Some(entry) = store.entry(&cid.to_bytes()).await?.filter(is_shown) else { return Ok(None) };
         let mut found = found_pin(entry, &viewer, &store.unreachable(), &directory)?;
         fanout::add_progress(&self.cluster, cid, &mut found.peers).await;
         Ok(Some(found))

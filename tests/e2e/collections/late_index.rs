@@ -80,13 +80,16 @@ async fn a_name_means_the_current_pin_whatever_the_index_says() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_of_a_pin_shows_copies_that_the_index_lacks() {
     let indexes = StarvableIndexes::compile();
-    let cluster = start(1, &indexes).await;
+    let cluster = start(2, &indexes).await;
     let keeper = Keeper::new(&cluster).await;
     until_indexed(&keeper, &keeper.ok("echo old > a; ctl add -Q --wait a").await.out).await;
     indexes.starve();
 
-    let new = keeper.ok("echo new > b; ctl add -Q --wait b").await.out;
-    let page = cluster.rest(0).get(&format!("/ui/pins/{new}")).await.text();
-    assert!(page.contains(&format!("copy-{}", cluster.peer(0).peer_id)), "{page}");
+    let new = keeper.ok(&format!("echo new > b; ctl --host {} add -Q --wait b", cluster.peer(1).api)).await.out;
+    eventually("the copy on the page", || async {
+        let page = cluster.rest(0).get(&format!("/ui/pins/{new}")).await.text();
+        page.contains(&format!("copy-{}", cluster.peer(1).peer_id)).then_some(())
+    })
+    .await;
     assert!(!is_indexed(&keeper, &new).await);
 }

@@ -21,7 +21,10 @@ async fn scrubbing_finds_and_repairs_damage() {
     assert!(code == 0 && errors.contains("on 2 peers: 0 damaged"), "{errors}");
     let explained = cluster.ctl_prints(0, &["pin", "explain", &cid]).await;
     assert_eq!(explained.matches("Every block was verified").count(), 2, "{explained}");
-    assert!(cluster.rest(0).get(&format!("/ui/pins/{cid}")).await.text().contains("erified"));
+    eventually("the time of the check on the page", || async {
+        cluster.rest(0).get(&format!("/ui/pins/{cid}")).await.text().contains("erified").then_some(())
+    })
+    .await;
 }
 
 // guarantees: K3

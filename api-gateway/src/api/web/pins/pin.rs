@@ -1,5 +1,7 @@
 //! The page of a single pin: where its copies are, why some are missing, and what to do about it.
 
+use std::time::Duration;
+
 use maud::{Markup, html};
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::{parse_cid, peer_from_bytes};
@@ -14,6 +16,7 @@ use pinfold_proto::Permission;
 use pinfold_proto::api::PeerStatus;
 use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types;
+use tokio::time::timeout;
 
 use super::advice::advice;
 use super::copies::{label, status_of, wanted};
@@ -27,6 +30,9 @@ use crate::api::web::routes::ROOT;
 use crate::api::web::text::{count, sentence, short, size, time};
 use crate::api::web::visitor::Visitor;
 use crate::cluster::fanout::{Asked, Scope};
+
+/// Maximum time for which the page waits for the peers of a pin that the index does not have yet.
+const ASKING_DEADLINE: Duration = Duration::from_secs(2);
 
 pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let cid = parse_cid(text)?;
@@ -111,16 +117,20 @@ async fn previous_version(web: &Web, visitor: &Visitor, cid: &Cid, name: &str) -
 /// does not respond.
 async fn peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerStatus>> {
     match web.operations.find_pin(&visitor.user, cid).await {
-        Ok(found) => Ok(found.unwrap_or_default().peers),
-        // The index is not open or lags behind, so ask the peers.
-        Err(error) if error.code == Code::Unavailable => {
-            let current = web.operations.status(&visitor.user, cid, Scope::AllPeers, Asked::Holders).await?;
-            let has_copy =
-                |peer: &PeerStatus| ![TrackerStatus::Remote, TrackerStatus::Unpinned].contains(&status_of(peer));
-            Ok(current.peers.into_iter().filter(has_copy).collect())
-        }
+        Ok(Some(found)) => Ok(found.peers),
+        Ok(None) if web.operations.get(&visitor.user, cid, Consistency::Local).await?.pin.is_none() => Ok(Vec::new()),
+        // The index lags behind. The page is updated when it has the pin.
+        Ok(None) => timeout(ASKING_DEADLINE, ask_peers(web, visitor, cid)).await.unwrap_or_else(|_| Ok(Vec::new())),
+        // The index is not open.
+        Err(error) if error.code == Code::Unavailable => ask_peers(web, visitor, cid).await,
         Err(error) => Err(error),
     }
+}
+
+async fn ask_peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerStatus>> {
+    let current = web.operations.status(&visitor.user, cid, Scope::AllPeers, Asked::Holders).await?;
+    let has_copy = |peer: &PeerStatus| ![TrackerStatus::Remote, TrackerStatus::Unpinned].contains(&status_of(peer));
+    Ok(current.peers.into_iter().filter(has_copy).collect())
 }
 
 /// The CID, and buttons that open the content or copy a link.
