@@ -190,7 +190,7 @@ pub async fn own_pin(client: &Client, name: &str) -> Outcome<Option<Cid>> {
             output::note("this peer cannot look up the names of pins, because its release is older than 0.4.0");
             Vec::new()
         }
-        // No pin has a name that is too long.
+        // No pin has a name that is empty or too long.
         Err(status) if status.code() == tonic::Code::InvalidArgument => Vec::new(),
         reply => reply?.into_inner().pins,
     };

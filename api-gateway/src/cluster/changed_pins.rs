@@ -6,7 +6,7 @@ use std::time::Duration;
 use pinfold_common::channel::{call, explain};
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::follow_reply::Message;
-use pinfold_proto::consensus::{Consistency, Cursor, FollowCall, PositionCall, change};
+use pinfold_proto::consensus::{Cursor, FollowCall, StatusCall, change};
 use pinfold_proto::types::Pin;
 
 use super::{Cluster, READ_DEADLINE};
@@ -31,13 +31,15 @@ impl Cluster {
     /// Without a cursor, all pins count as changed. The result includes all writes made through this gateway, unless it
     /// is incomplete.
     pub async fn changed_pins(&self, since: Option<Cursor>, is_wanted: impl Fn(&Pin) -> bool) -> Result<ChangedPins> {
-        let request = PositionCall { consistency: Consistency::Local.into() };
-        let position = call(WHAT, READ_DEADLINE, self.pins().position(request)).await?;
-        let last = position.index.max(self.min_index());
+        let status = call(WHAT, READ_DEADLINE, self.peerset().status(StatusCall::default())).await?;
+        let last = status.applied_index.max(self.min_index());
+        let expected_pins = match &since {
+            Some(since) if since.lineage == status.lineage => last.saturating_sub(since.index),
+            Some(_) | None => status.pins,
+        };
 
         let mut changed = ChangedPins::default();
-        let is_far_behind = |since: &Cursor| since.lineage == position.lineage && last > since.index + MAX_PINS as u64;
-        if since.as_ref().is_some_and(is_far_behind) {
+        if expected_pins > MAX_PINS as u64 {
             return Ok(changed);
         }
         match tokio::time::timeout(DEADLINE, self.read_changes(since, last, is_wanted, &mut changed)).await {

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 
+use pinfold_common::viewer::part_of_user;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::Pin;
 
@@ -21,7 +22,6 @@ const MAX_PAGES: usize = 100;
 
 /// The result of [`Operations::own_pins`].
 pub(super) struct OwnPins {
-    /// The newest comes first.
     pub pins: Vec<Pin>,
     /// False if recent changes or some pins may be missing.
     is_certain: bool,
@@ -31,6 +31,10 @@ impl Operations {
     /// Returns the user's own pins that lists show under this name, the newest first.
     pub async fn named(&self, user: &User, name: &str) -> Result<Vec<Pin>> {
         user.require_own(Permission::Read)?;
+        // An unset variable in a script must not stand for a pin that has no name.
+        if name.is_empty() {
+            return Err(Error::invalid("name: missing"));
+        }
         let found = self.own_pins(user, name, MAX_PINS).await?;
         if !found.is_certain {
             return Err(Error::unavailable(
@@ -40,6 +44,7 @@ impl Operations {
         Ok(found.pins)
     }
 
+    /// The newest pin comes first.
     pub(super) async fn own_pins(&self, user: &User, name: &str, limit: usize) -> Result<OwnPins> {
         let query = Query {
             names: vec![NameMatch::Whole(name.to_owned())],
@@ -50,9 +55,7 @@ impl Operations {
         query.check()?;
 
         let (store, changed) = self.index_and_changes(&query).await?;
-        let mut pins: Vec<Pin> = changed.pins.values().flatten().cloned().collect();
-        pins.sort_by_key(|pin| Reverse(pin.revision));
-        let mut pins: Vec<Pin> = pins.into_iter().filter_map(|pin| as_own(&query, pin)).collect();
+        let mut pins: Vec<Pin> = changed.pins.values().flatten().filter(|pin| is_own(&query, pin)).cloned().collect();
         let mut is_certain = changed.is_complete;
 
         if let Some(store) = store.filter(|_| !changed.is_whole_pinset) {
@@ -60,8 +63,8 @@ impl Operations {
             pins.extend(indexed.pins);
             is_certain &= indexed.is_certain;
         }
-        pins.sort_by_key(|pin| Reverse(pin.timestamp.map(|time| (time.seconds, time.nanos))));
-        pins.truncate(limit);
+        pins.sort_by_cached_key(|pin| Reverse((changed_at(&query, pin), pin.revision)));
+        let pins = pins.into_iter().filter_map(|pin| query.viewer.show(pin)).take(limit).collect();
         Ok(OwnPins { pins, is_certain })
     }
 
@@ -96,16 +99,23 @@ async fn indexed_pins(
         let Some(after) = next else { break };
         let entries;
         (entries, next) = find(store, query, &Peers::new(), &after, MAX_PINS).await?;
-        pins.extend(entries.into_iter().filter_map(|entry| as_own(query, entry.pin.filter(&is_current)?)));
+        let found = entries.into_iter().filter_map(|entry| entry.pin);
+        pins.extend(found.filter(|pin| is_current(pin) && is_own(query, pin)));
         next = next.filter(|_| pins.len() < limit);
     }
     Ok(OwnPins { pins, is_certain: next.is_none() })
 }
 
-/// Returns a pin as the owner of the query sees it, unless the owner has it only through a name or a pin object.
-fn as_own(query: &Query, pin: Pin) -> Option<Pin> {
+/// False if the owner of the query has the pin only through a name or a pin object.
+fn is_own(query: &Query, pin: &Pin) -> bool {
     let owner = query.owner.clone().unwrap_or_default();
-    let is_own =
-        |pin: &Pin| pin.owners.contains(&owner) || (owner.is_empty() && pin.owners.is_empty() && pin.objects == 0);
-    query.viewer.show(pin).filter(is_own)
+    query.viewer.sees(pin).is_some_and(|pin| {
+        pin.owners.contains(&owner) || (owner.is_empty() && pin.owners.is_empty() && pin.objects == 0)
+    })
+}
+
+/// When the owner of the query has last changed a pin, in Unix seconds. The requests of other users do not count.
+fn changed_at(query: &Query, pin: &Pin) -> i64 {
+    let own_part = query.owner.as_ref().and_then(|owner| part_of_user(pin, owner));
+    own_part.as_ref().unwrap_or(pin).timestamp.map_or(0, |time| time.seconds)
 }

@@ -34,6 +34,42 @@ async fn commands_that_change_something_take_only_own_pins_and_ambiguity_is_an_e
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_name_does_not_mean_the_pin_without_a_name() {
+    let cluster = users::start(1).await;
+    users::as_ann(&cluster, 0, &["user", "set", "bob", "--role", "tenant"], "").await;
+    let keeper = Keeper::named(&cluster, "bob").await;
+    let cid = keeper.ok("mkdir box; echo kept > box/a; ctl add -rQ --no-pin box").await.out;
+    keeper.ok(&format!("ctl pin add --wait {cid}")).await;
+
+    keeper.fails(r#"ctl pin rm "$UNSET""#, "none of your pins").await;
+    keeper.fails(r#"ctl pin add --expire-in 1s "$UNSET""#, "none of your pins").await;
+    keeper.fails(r#"ctl cat "$UNSET/a""#, "none of your pins").await;
+    assert!(keeper.ok("ctl pin ls").await.out.contains(&cid));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_of_one_second_are_listed_newest_first_whatever_others_pin() {
+    let cluster = users::start(1).await;
+    users::as_ann(&cluster, 0, &["user", "add", "--role", "tenant", "tom"], "tom-password\n").await;
+    let eve = Keeper::named(&cluster, "eve").await;
+    for name in ["bob", "tom"] {
+        let user = Keeper::named(&cluster, name).await;
+        let add = format!("for n in 1 2 3 4 5 6 7 8; do echo {name} $n > a; ctl add -Q --name letters a; done");
+        let added = user.ok(&add).await.out;
+        // The times of pins are whole seconds.
+        let oldest = user.ok(&format!("echo {name} > a; ctl add -Q --name bills a; sleep 1")).await.out;
+        let newest = user.ok(&format!("echo {name} again > a; ctl add -Q --name bills a; sleep 1")).await.out;
+        eve.ok(&format!("ctl pin add {oldest}")).await;
+
+        for (label, expected) in [("letters", added.lines().rev().collect()), ("bills", vec![&*newest, &*oldest])] {
+            let refusal = user.run(&format!("ctl cat {label}")).await.errors;
+            let listed = refusal.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+            assert_eq!(listed.collect::<Vec<_>>(), expected, "{name}: {refusal}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn files_are_listed_hashed_and_compared() {
     let cluster = TestCluster::start(1).await;
     let keeper = Keeper::new(&cluster).await;

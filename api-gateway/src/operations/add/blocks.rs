@@ -15,7 +15,7 @@ use crate::auth::User;
 use crate::operations::{Operations, audit};
 
 /// Maximum time for which an upload looks for its predecessor.
-const SEARCH_DEADLINE: Duration = Duration::from_secs(10);
+const SEARCH_DEADLINE: Duration = Duration::from_secs(4);
 
 pub struct BlockUpload {
     pub params: AddParams,
