@@ -13,7 +13,7 @@ use pinfold_proto::types;
 use prost::Message as _;
 use tonic::Streaming;
 
-use crate::harness::{Cluster, Peer, cid, request, until};
+use crate::harness::{Cluster, DEADLINE, Peer, cid, request, until};
 
 async fn pin(peer: &Peer, request: types::PinRequest) -> Result<PinReply, Error> {
     let call = PinCall { request: Some(request), request_key: Vec::new() };
@@ -510,4 +510,25 @@ async fn many_large_pins_fit_into_log_entries_lists_and_streams() {
         }
     }
     assert_eq!(changed.len(), done);
+}
+
+/// A founder leads for a moment before it has founded its cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_is_not_ready_before_its_cluster_exists() {
+    for _ in 0..5 {
+        let cluster = Cluster::new();
+        let mut peer = cluster.peer().await;
+        peer.start(&[]).await;
+        let mut views = peer.peers().watch(WatchCall {}).await.unwrap().into_inner();
+        let first_ready = async {
+            loop {
+                match views.message().await.unwrap().unwrap() {
+                    view if view.ready => return view,
+                    _ => {}
+                }
+            }
+        };
+        let view = tokio::time::timeout(DEADLINE, first_ready).await.unwrap();
+        assert_eq!(view.peerset.unwrap().peers.len(), 1);
+    }
 }

@@ -36,7 +36,7 @@ impl Peers for Services {
             raft::Role::Joining => Role::Joining,
             raft::Role::Stopped => Role::Unspecified,
         };
-        let readiness = self.membership.readiness();
+        let readiness = self.membership.readiness(&facts);
         Ok(Response::new(StatusReply {
             peer_id: cluster.own_bytes.clone(),
             node_id: cluster.node_id,
@@ -104,7 +104,7 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
             let facts = facts.borrow();
             leadership.borrow_and_update();
             rejection.borrow_and_update();
-            let readiness = membership.readiness();
+            let readiness = membership.readiness(&facts);
             let mut peerset = facts.peers.to_set(&facts.cluster_id, facts.lineage);
             if !facts.has_admitted(cluster.node_id) {
                 // This removal ended an earlier membership. The other services would stop because of it.

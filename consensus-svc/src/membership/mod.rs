@@ -33,6 +33,7 @@ use tokio::sync::watch;
 use crate::cluster::{Cluster, Leader};
 use crate::pinset::{JOINER_BIT, Outcome, Refusal};
 use crate::repin::Repin;
+use crate::store::Facts;
 pub use admission::admit;
 pub use announcement::announce;
 pub use departure::{departures, drain, leave, remove};
@@ -111,14 +112,14 @@ impl Membership {
     }
 
     /// Whether this peer can serve requests. The error says why it cannot.
-    pub fn readiness(&self) -> Result<(), String> {
+    pub fn readiness(&self, facts: &Facts) -> Result<(), String> {
         let cluster = &self.cluster;
         let leadership = cluster.leadership.borrow();
         match (&leadership.leader, leadership.caught_up) {
             (Leader::Nobody, _) => Err(match self.rejection.borrow().as_ref() {
                 Some(rejection) => format!("no leader: {rejection}"),
                 // This peer has joined, but has not received any log entry yet.
-                None if cluster.node_id & JOINER_BIT != 0 && cluster.state.facts().cluster_id.is_empty() => format!(
+                None if cluster.node_id & JOINER_BIT != 0 && facts.cluster_id.is_empty() => format!(
                     "waiting for the leader to connect to {}; if this takes long, check the settings {} and {}",
                     cluster.config.addresses.consensus,
                     listen_key_name(ServiceKind::Consensus),
@@ -128,6 +129,9 @@ impl Membership {
             }),
             (Leader::This { .. } | Leader::Other(_), false) => {
                 Err(format!("catching up with the leader: applied index {}", cluster.state.applied_index()))
+            }
+            (Leader::This { .. } | Leader::Other(_), true) if !facts.has_admitted(cluster.node_id) => {
+                Err("waiting for the leader to record this peer as a member".to_owned())
             }
             (Leader::This { .. } | Leader::Other(_), true) if !leadership.has_final_role => {
                 Err("waiting for the leader to make this peer a voter".to_owned())
