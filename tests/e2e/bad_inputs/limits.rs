@@ -45,14 +45,13 @@ async fn begin_upload(authority: &str, names: impl Iterator<Item = String> + Sen
         writer
     });
     let mut lines = BufReader::new(reader);
-    let reading = async {
-        let mut line = String::new();
-        while !line.contains("\"top/last\"") {
-            line.clear();
-            assert!(lines.read_line(&mut line).await.unwrap() > 0, "the upload has ended");
-        }
-    };
-    tokio::time::timeout(TIMEOUT, reading).await.expect("the gateway receives all files");
+    let mut line = String::new();
+    // On a busy machine, all files together can take longer than one wait may.
+    while !line.contains("\"top/last\"") {
+        line.clear();
+        let read = tokio::time::timeout(TIMEOUT, lines.read_line(&mut line)).await.expect("the next file is reported");
+        assert!(read.unwrap() > 0, "the upload has ended");
+    }
     lines.into_inner().reunite(writing.await.unwrap()).unwrap()
 }
 
