@@ -8,9 +8,10 @@ use pinfold_proto::consensus::{
     ChangeAccountsCall, CreateBackupCall, FollowCall, ListBackupsCall, RemovePeerCall, WatchAccountsCall, WatchCall,
 };
 use pinfold_proto::types::{PeerSet, User};
+use pinfold_test_support::wait::{eventually, progress};
 
 use crate::harness::slow_line::{lengthen_log, slow_peer};
-use crate::harness::{Cluster, Peer, until};
+use crate::harness::{Cluster, Peer};
 use crate::joining::admit;
 
 /// Returns a founder that is stopped, and a new member that has only the first entries. `write` gets both peers before
@@ -25,7 +26,7 @@ async fn founder_and_member_with_the_first_entries(write: impl AsyncFn(&Peer, &P
 
         joiner.set("backup.interval", "1s".into());
         joiner.start(&[founder.multiaddress()]).await;
-        until("it has the first entries", || async { members(&joiner).await > 0 }).await;
+        eventually("it has the first entries", || async { progress(members(&joiner).await) > 0 }).await;
         founder.stop().await.unwrap();
         // On a busy machine, more entries may have been sent before the founder stopped.
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -97,5 +98,5 @@ async fn a_state_from_before_the_admission_is_not_backed_up() {
     assert_eq!(Error::from(refused).code, Code::Unavailable);
 
     founder.start(&[]).await;
-    until("it has a backup", || async { !backups().await.is_empty() }).await;
+    eventually("it has a backup", || async { !backups().await.is_empty() }).await;
 }

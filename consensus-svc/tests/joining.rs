@@ -5,10 +5,11 @@ use pinfold_common::{Code, Error};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::consensus::*;
 use pinfold_proto::types::PeerSet;
+use pinfold_test_support::wait::{eventually, progress};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request, until};
+use crate::harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request};
 
 async fn peerset(peer: &Peer) -> PeerSet {
     peer.status().await.and_then(|status| status.peerset).unwrap_or_default()
@@ -16,7 +17,7 @@ async fn peerset(peer: &Peer) -> PeerSet {
 
 /// Waits until the reason why the peer is not ready contains these words.
 async fn reports_not_ready(peer: &Peer, words: &[&str]) {
-    until(&format!("its reason contains {words:?}"), || async {
+    eventually(&format!("its reason contains {words:?}"), || async {
         let reason = peer.status().await.map(|status| status.not_ready_reason).unwrap_or_default();
         words.iter().all(|word| reason.contains(word))
     })
@@ -44,7 +45,7 @@ async fn a_peer_joins_through_any_working_address_and_later_restarts_without_one
     let set = status.peerset.unwrap();
     assert!(set.peers.len() == 3 && set.peers.iter().all(|row| row.addresses.is_some() && row.voter));
     for peer in &peers {
-        until("every peer lists it", || async { peerset(peer).await.peers.len() == 3 }).await;
+        eventually("every peer lists it", || async { progress(peerset(peer).await.peers.len()) == 3 }).await;
     }
     joiner.stop().await.unwrap();
     let peerstore = std::fs::read_to_string(joiner.path().join("peerstore")).unwrap();
@@ -75,9 +76,9 @@ async fn founders_with_the_same_init_peerset_form_one_cluster() {
     }
     pin(&peers[1], 1).await.unwrap();
     for peer in &peers {
-        until("every row is complete", || async {
+        eventually("every row is complete", || async {
             let set = peerset(peer).await;
-            set.peers.len() == 3 && set.peers.iter().all(|row| row.name.starts_with("peer-") && row.voter)
+            progress(set.peers.len()) == 3 && set.peers.iter().all(|row| row.name.starts_with("peer-") && row.voter)
         })
         .await;
     }
@@ -116,7 +117,7 @@ async fn members_whose_addresses_all_changed_find_each_other() {
         peer.ready().await;
     }
     pin(&peers[1], 2).await.unwrap();
-    until("the rows have the new addresses", || async {
+    eventually("the rows have the new addresses", || async {
         let set = peerset(&peers[0]).await;
         peers.iter().all(|peer| {
             let row = set.peers.iter().find(|row| row.peer_id == peer.id());
@@ -171,11 +172,11 @@ async fn a_member_can_add_a_running_peer_that_has_no_pins() {
 
     alone.start(&[]).await;
     alone.ready().await;
-    until("it has founded its own cluster", || async { !peerset(&alone).await.peers.is_empty() }).await;
+    eventually("it has founded its own cluster", || async { !peerset(&alone).await.peers.is_empty() }).await;
     let ours = peerset(&peers[0]).await.cluster_id;
     peers[0].peers().add(add(&alone, alone.multiaddress())).await.unwrap();
     peers[0].peers().add(add(&alone, String::new())).await.unwrap();
-    until("it is a member like the others", || async {
+    eventually("it is a member like the others", || async {
         alone.status().await.is_some_and(|status| status.ready && status.cluster_id == ours)
     })
     .await;
@@ -214,7 +215,7 @@ async fn only_a_peer_without_pins_leaves_its_own_cluster_to_join_another() {
     empty.ready().await;
     empty.stop().await.unwrap();
     empty.start(&[peers[0].multiaddress()]).await;
-    until("it joins", || async { peerset(&empty).await.peers.len() == 2 }).await;
+    eventually("it joins", || async { progress(peerset(&empty).await.peers.len()) == 2 }).await;
     empty.ready().await;
 
     let mut rich = cluster.peer().await;
@@ -266,9 +267,9 @@ async fn five_peers_that_join_at_the_same_moment_all_become_voters() {
     for joiner in &joiners {
         joiner.ready().await;
     }
-    until("all vote", || async {
+    eventually("all vote", || async {
         let set = peerset(&members[0]).await;
-        set.peers.len() == 7 && set.peers.iter().all(|row| row.voter)
+        progress(set.peers.len()) == 7 && set.peers.iter().all(|row| row.voter)
     })
     .await;
 }
@@ -391,7 +392,7 @@ async fn learners_serve_requests_and_replace_removed_voters() {
         peers.push(peer);
     }
     let voters = |set: &PeerSet| set.peers.iter().filter(|row| row.voter).count();
-    until("three of five vote", || async { voters(&peerset(&peers[0]).await) == 3 }).await;
+    eventually("three of five vote", || async { progress(voters(&peerset(&peers[0]).await)) == 3 }).await;
     let set = peerset(&peers[0]).await;
     let is_learner = |peer: &&Peer| set.peers.iter().any(|row| row.peer_id == peer.id() && !row.voter);
     for learner in peers.iter().filter(is_learner) {
@@ -406,9 +407,9 @@ async fn learners_serve_requests_and_replace_removed_voters() {
     peers[0].pins().unpin(UnpinCall { cid: cid(1), ..UnpinCall::default() }).await.unwrap();
     let call = RemovePeerCall { peer_id: gone.id(), force: false, wait_ms: 20_000, ..Default::default() };
     peers[0].peers().remove(call).await.unwrap();
-    until("a learner becomes a voter", || async {
+    eventually("a learner becomes a voter", || async {
         let set = peerset(&peers[0]).await;
-        set.peers.len() == 4 && voters(&set) == 3
+        progress(set.peers.len()) == 4 && progress(voters(&set)) == 3
     })
     .await;
     pin(&peers[1], 2).await.unwrap();
@@ -437,7 +438,7 @@ async fn an_admission_that_the_peer_declines_is_revoked() {
     pin_only_at(&rich, 1, &rich).await;
     let before = rich.status().await.unwrap();
     assert_eq!(admit(&rich, &peers[0]).await.peerset.unwrap().peers.len(), 2);
-    until("it is no longer a member", || async { peerset(&peers[0]).await.peers.len() == 1 }).await;
+    eventually("it is no longer a member", || async { progress(peerset(&peers[0]).await.peers.len()) == 1 }).await;
     let after = rich.status().await.unwrap();
     assert!(after.ready && (after.pins, after.cluster_id) == (1, before.cluster_id));
 }
@@ -450,13 +451,13 @@ async fn an_admitted_peer_arrives_after_a_crash() {
     let mut late = cluster.peer().await;
     let admitted = admit(&late, &peers[0]).await;
     late.start(&[]).await;
-    until("it has arrived", || async {
+    eventually("it has arrived", || async {
         late.status().await.is_some_and(|status| status.ready && status.cluster_id == admitted.cluster_id)
     })
     .await;
-    until("it is no longer pending", || async {
+    eventually("it is no longer pending", || async {
         let peers = peerset(&peers[0]).await.peers;
-        peers.len() == 2 && peers.iter().all(|row| row.pending_since == 0 && row.voter)
+        progress(peers.len()) == 2 && peers.iter().all(|row| row.pending_since == 0 && row.voter)
     })
     .await;
     assert_eq!(late.status().await.unwrap().node_id, admitted.node_id);
@@ -475,7 +476,7 @@ async fn peers_that_join_each_other_become_one_cluster() {
     for (peer, address) in peers.iter_mut().zip(addresses) {
         peer.start(&[address]).await;
     }
-    until("both are members of one cluster", || async {
+    eventually("both are members of one cluster", || async {
         let sets = [peerset(&peers[0]).await, peerset(&peers[1]).await];
         sets[0].cluster_id == sets[1].cluster_id && sets.iter().all(|set| set.peers.len() == 2)
     })

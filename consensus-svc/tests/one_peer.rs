@@ -10,10 +10,11 @@ use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::status_reply::Role;
 use pinfold_proto::consensus::*;
 use pinfold_proto::types;
+use pinfold_test_support::wait::{eventually, progress};
 use prost::Message as _;
 use tonic::Streaming;
 
-use crate::harness::{Cluster, DEADLINE, Peer, cid, request, until};
+use crate::harness::{Cluster, DEADLINE, Peer, cid, request};
 
 async fn pin(peer: &Peer, request: types::PinRequest) -> Result<PinReply, Error> {
     let call = PinCall { request: Some(request), request_key: Vec::new() };
@@ -361,7 +362,8 @@ async fn a_pin_is_removed_after_its_expiry_time() {
     late.options.as_mut().unwrap().expire_at_seconds = now + 3600;
     pin(peer, soon).await.unwrap();
     pin(peer, late).await.unwrap();
-    until("one pin expires", || async { peer.status().await.is_some_and(|status| status.pins == 1) }).await;
+    eventually("one pin expires", || async { peer.status().await.is_some_and(|status| progress(status.pins) == 1) })
+        .await;
     let kept = peer.pins().get(GetCall { cid: cid(2), ..GetCall::default() }).await.unwrap().into_inner();
     assert!(kept.pin.is_some());
 }
@@ -387,8 +389,10 @@ async fn thousands_of_pins_expire_together_but_not_those_that_were_extended() {
         pin_until(first..first + 1000, now + 10).await;
     }
     pin_until(0..EXTENDED, now + 3600).await;
-    until("pins expire", || async { peer.status().await.is_some_and(|status| status.pins <= u64::from(EXTENDED)) })
-        .await;
+    eventually("pins expire", || async {
+        peer.status().await.is_some_and(|status| status.pins <= u64::from(EXTENDED))
+    })
+    .await;
     let left = list(peer, ListCall::default()).await;
     assert_eq!(left.into_iter().map(|pin| pin.cid).collect::<Vec<_>>(), (0..EXTENDED).map(cid).collect::<Vec<_>>());
 }
@@ -432,7 +436,7 @@ async fn a_joiner_that_reaches_no_member_reports_it_and_can_be_stopped() {
     let cluster = Cluster::new();
     let (nobody, mut peer) = (cluster.peer().await, cluster.peer().await);
     peer.start(&[nobody.multiaddress()]).await;
-    until("it reports why it is not ready", || async {
+    eventually("it reports why it is not ready", || async {
         peer.status().await.is_some_and(|status| {
             status.role() == Role::Joining && !status.ready && status.not_ready_reason.contains(&nobody.address)
         })

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::*;
 use pinfold_proto::types;
+use pinfold_test_support::wait::eventually;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::harness::{Cluster, DEADLINE, Peer, cid, request, until};
+use crate::harness::{Cluster, DEADLINE, Peer, cid, request};
 
 struct Stream {
     calls: mpsc::Sender<PinStreamCall>,
@@ -68,7 +69,7 @@ async fn a_request_that_is_cancelled_while_there_is_no_leader_is_not_carried_out
     let follower = 1 - leader;
     peers[leader].stop().await.unwrap();
     let is_unready = || async { peers[follower].status().await.is_some_and(|status| !status.ready) };
-    until("the leader is lost", is_unready).await;
+    eventually("the leader is lost", is_unready).await;
 
     let mut stream = Stream::open(&peers[follower]).await;
     stream.pin(1, request(1)).await;

@@ -8,9 +8,10 @@ use pinfold_proto::consensus::*;
 use pinfold_proto::types::Departure;
 use pinfold_proto::types::departure::Phase;
 use pinfold_proto::types::peer::State;
+use pinfold_test_support::wait::{eventually, progress};
 use serde_json::json;
 
-use crate::harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request, until};
+use crate::harness::{Cluster, Peer, cid, leader, pin, pin_only_at, request};
 
 /// Requests a removal and waits for it.
 async fn remove(asked: &Peer, gone: &Peer) -> Result<Departure, Error> {
@@ -40,7 +41,7 @@ async fn unpin(asked: &Peer, number: u32) {
 
 /// Waits until the leader delays a removal for this reason.
 async fn delayed(peers: &[Peer], reason: &str) {
-    until(reason, || async {
+    eventually(reason, || async {
         for peer in peers {
             let Ok(reply) = peer.peers().departures(DeparturesCall {}).await else { continue };
             if reply.into_inner().departures.iter().any(|departure| departure.waits_for.contains(reason)) {
@@ -54,9 +55,9 @@ async fn delayed(peers: &[Peer], reason: &str) {
 
 /// Waits until `peer` knows exactly `count` members, all of them voters.
 async fn sees(peer: &Peer, count: usize) {
-    until(&format!("{count} members, all voters"), || async {
+    eventually(&format!("{count} members, all voters"), || async {
         let set = peer.status().await.and_then(|status| status.peerset).unwrap_or_default();
-        set.peers.len() == count && set.peers.iter().all(|row| row.voter)
+        progress(set.peers.len()) == count && set.peers.iter().all(|row| row.voter)
     })
     .await;
 }
@@ -122,7 +123,7 @@ async fn a_removal_waits_until_other_peers_have_copies_of_all_pins() {
     let waits = order(&peers[stays], &peers[goes]).await.unwrap();
     assert_eq!((waits.phase(), waits.allocated + waits.leaving, waits.removing), (Phase::Reallocating, 1, true));
     undrain(&peers[stays], &peers[goes]).await;
-    until("the removal is cancelled", || async {
+    eventually("the removal is cancelled", || async {
         let departures = peers[stays].peers().departures(DeparturesCall {}).await.unwrap().into_inner().departures;
         departures.is_empty()
     })
@@ -134,10 +135,10 @@ async fn a_removal_waits_until_other_peers_have_copies_of_all_pins() {
         assert!(!pin.allocations.contains(&bytes));
     }
     peers[first].stop().await.unwrap();
-    until("the other peers know of the removal without the previous leader", || async {
+    eventually("the other peers know of the removal without the previous leader", || async {
         let Ok(departures) = peers[stays].peers().departures(DeparturesCall {}).await else { return false };
         let departures = departures.into_inner().departures;
-        departures.len() == 1 && departures[0].removing && departures[0].peer_id == bytes
+        progress(departures.len()) == 1 && departures[0].removing && departures[0].peer_id == bytes
     })
     .await;
     peers[first].start(&[]).await;
@@ -169,7 +170,7 @@ async fn another_peer_may_stop_as_soon_as_a_removal_is_reported() {
     tokio::time::timeout(Duration::from_secs(60), is_reported).await.expect("the removal is reported");
     peers[2].stop().await.unwrap();
     stops_as_removed(&mut gone).await;
-    until("a pin is accepted", || async { pin(&peers[0], 1).await.is_ok() }).await;
+    eventually("a pin is accepted", || async { pin(&peers[0], 1).await.is_ok() }).await;
 }
 
 /// If re-pinning is disabled, a peer that has the only copy of a pin can be removed only with `force`. Pins with
@@ -195,7 +196,7 @@ async fn without_repinning_a_peer_with_an_only_copy_is_removed_only_by_force() {
     sees(&peers[stays], 2).await;
     pin(&peers[stays], 2).await.unwrap();
     unpin(&peers[stays], 1).await;
-    until("the removal waits for a copy", || async {
+    eventually("the removal waits for a copy", || async {
         order(&peers[stays], &peers[first]).await.unwrap().waits_for.contains("no remaining peer has confirmed")
     })
     .await;
@@ -214,10 +215,11 @@ async fn removals_never_lose_the_quorum_or_the_last_peer() {
     peers[a].stop().await.unwrap();
     peers[b].stop().await.unwrap();
     // Two of four voters are stopped, so there is no majority and no leader.
-    until("the majority is lost", || async { peers[first].status().await.is_some_and(|status| !status.ready) }).await;
+    eventually("the majority is lost", || async { peers[first].status().await.is_some_and(|status| !status.ready) })
+        .await;
     peers[b].start(&[]).await;
     peers[b].ready().await;
-    until("a leader again", || async { peers[first].status().await.is_some_and(|status| status.ready) }).await;
+    eventually("a leader again", || async { peers[first].status().await.is_some_and(|status| status.ready) }).await;
     // Three of four voters are running. After one removal, two of three are running, which is a majority. After a
     // second removal, only one of two would be running.
     assert_eq!(remove(&peers[first], &peers[b]).await.unwrap().phase(), Phase::Removed);
@@ -358,13 +360,13 @@ async fn without_a_majority_the_peerset_does_not_change() {
     let before = peers[0].status().await.unwrap().peerset.unwrap();
     peers[1].stop().await.unwrap();
     peers[2].stop().await.unwrap();
-    until("the majority is lost", || async { peers[0].status().await.is_some_and(|status| !status.ready) }).await;
+    eventually("the majority is lost", || async { peers[0].status().await.is_some_and(|status| !status.ready) }).await;
     let refused = order(&peers[0], &peers[1]).await.unwrap_err();
     assert_eq!(refused.code, Code::Unavailable, "{refused}");
     // A peer that wants to join keeps trying, reports why it has to wait, and joins later.
     let mut joiner = cluster.peer().await;
     joiner.start(&[peers[0].multiaddress()]).await;
-    until("the joiner reports why it waits", || async {
+    eventually("the joiner reports why it waits", || async {
         joiner.status().await.is_some_and(|status| status.not_ready_reason.contains("leader"))
     })
     .await;
@@ -422,7 +424,7 @@ async fn a_peer_that_may_not_leave_retries_until_it_may() {
     let mut missed = peers.remove(1);
     missed.stop().await.unwrap();
     let stays = &peers[0];
-    until("a leader", || async { stays.status().await.is_some_and(|status| status.ready) }).await;
+    eventually("a leader", || async { stays.status().await.is_some_and(|status| status.ready) }).await;
     let own = RemovePeerCall { peer_id: goes.id(), force: false, wait_ms: 1, ..Default::default() };
     let (left, ()) = tokio::join!(goes.stop(), async {
         // Start the voter only after the leaving peer's own request was refused. That has happened once two requests of

@@ -2,8 +2,9 @@
 
 use pinfold_proto::consensus::RemovePeerCall;
 use pinfold_proto::types::PeerSet;
+use pinfold_test_support::wait::eventually;
 
-use crate::harness::{Cluster, Peer, leader, pin, until};
+use crate::harness::{Cluster, Peer, leader, pin};
 
 async fn peerset(peer: &Peer) -> PeerSet {
     peer.status().await.and_then(|status| status.peerset).unwrap_or_default()
@@ -44,8 +45,8 @@ async fn a_peer_that_was_offline_hears_a_leader_that_joined_in_the_meantime() {
         let gone = peers.remove(0);
         cluster.monitors.peers.lock().retain(|peer| *peer != gone.id());
         let call = RemovePeerCall { peer_id: gone.id(), force: true, wait_ms: 20_000, ..Default::default() };
-        until("it is removed", || async { peers[1].peers().remove(call.clone()).await.is_ok() }).await;
-        until("it is unknown to the others", || async {
+        eventually("it is removed", || async { peers[1].peers().remove(call.clone()).await.is_ok() }).await;
+        eventually("it is unknown to the others", || async {
             peerset(&peers[1]).await.peers.iter().all(|row| row.peer_id != gone.id())
         })
         .await;

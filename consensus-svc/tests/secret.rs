@@ -8,9 +8,10 @@ use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::JoinCall;
 use pinfold_proto::types::rotate_secret_reply::Phase;
 use pinfold_proto::types::{RotateSecretCall, RotateSecretReply};
+use pinfold_test_support::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Peer, leader, pin, until};
+use crate::harness::{Cluster, Peer, leader, pin};
 
 /// Starts peers whose configuration is also on disk.
 async fn started(count: usize) -> (Cluster, Vec<Peer>) {
@@ -24,7 +25,7 @@ async fn rotate(peer: &Peer, start: bool) -> Result<RotateSecretReply, Error> {
 }
 
 async fn reaches(peer: &Peer, phase: Phase) {
-    until(&format!("the change is {phase:?}"), || async {
+    eventually(&format!("the change is {phase:?}"), || async {
         rotate(peer, false).await.is_ok_and(|reply| reply.phase() == phase)
     })
     .await;
@@ -73,7 +74,7 @@ async fn the_cluster_secret_changes_while_the_cluster_accepts_pins() {
         assert_eq!(pinfold_common::channel::explain(refused).code, Code::Unauthenticated);
     }
     outdated.start(&[peers[0].multiaddress()]).await;
-    until("it names the reason", || async {
+    eventually("it names the reason", || async {
         outdated.status().await.is_some_and(|status| status.not_ready_reason.contains("a different cluster secret"))
     })
     .await;
@@ -98,7 +99,7 @@ async fn an_offline_peer_or_a_lost_leader_delays_the_change_but_does_not_stop_it
     let [second, offline] = [1, 2].map(|step| (first + step) % 3);
     peers[offline].stop().await.unwrap();
     rotate(&peers[first], true).await.unwrap();
-    until("the delay is reported", || async {
+    eventually("the delay is reported", || async {
         let reply = rotate(&peers[second], false).await;
         reply.is_ok_and(|reply| reply.delays.iter().map(|delay| &delay.peer_id).eq([&peers[offline].id()]))
     })
@@ -107,7 +108,7 @@ async fn an_offline_peer_or_a_lost_leader_delays_the_change_but_does_not_stop_it
     pin(&peers[second], 1).await.unwrap();
     let mut joiner = cluster.peer().await;
     joiner.start(&[peers[first].multiaddress()]).await;
-    until("no peer is admitted", || async {
+    eventually("no peer is admitted", || async {
         joiner.status().await.is_some_and(|status| status.not_ready_reason.contains("ctl secret rotate"))
     })
     .await;

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use pinfold_common::member::Member;
 use pinfold_proto::consensus::{AddPeerCall, PinCall};
+use pinfold_test_support::wait::{eventually, progress};
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions as _, Connection as _};
 
 use crate::harness::slow_line::{lengthen_log, slow_peer};
-use crate::harness::{Cluster, Peer, pin_only_at, request, until};
+use crate::harness::{Cluster, Peer, pin_only_at, request};
 
 async fn peer_alone(cluster: &Cluster) -> Peer {
     let mut peer = cluster.peer().await;
@@ -19,7 +20,7 @@ async fn peer_alone(cluster: &Cluster) -> Peer {
 }
 
 async fn until_founded(peer: &Peer) {
-    until("it has a cluster", || async {
+    eventually("it has a cluster", || async {
         let status = peer.status().await.filter(|status| status.ready);
         status.and_then(|status| status.peerset).is_some_and(|peerset| !peerset.peers.is_empty())
     })
@@ -49,7 +50,7 @@ async fn a_new_member_that_catches_up_does_not_join_again() {
     lengthen_log(&mut founder).await;
     let mut joiner = slow_peer(&cluster).await;
     joiner.start(&[founder.multiaddress()]).await;
-    until("it is ready, or has given up its log", || async {
+    eventually("it is ready, or has given up its log", || async {
         has_moved_its_state_aside(&joiner) || joiner.status().await.is_some_and(|status| status.ready)
     })
     .await;
@@ -70,10 +71,10 @@ async fn a_new_member_that_catches_up_refuses_the_invitation_of_another_cluster(
     until_founded(&joiner).await;
     founder.peers().add(invitation(&joiner)).await.unwrap();
     let joined = founder.status().await.unwrap().cluster_id;
-    until("it has switched", || async { joiner.status().await.is_some_and(|status| status.cluster_id == joined) })
+    eventually("it has switched", || async { joiner.status().await.is_some_and(|status| status.cluster_id == joined) })
         .await;
 
-    until("it is ready", || async {
+    eventually("it is ready", || async {
         other.peers().add(invitation(&joiner)).await.unwrap_err();
         joiner.status().await.is_some_and(|status| status.ready)
     })
@@ -88,7 +89,7 @@ async fn a_switch_replaces_the_data_and_the_membership_together() {
     let (inviter, invited) = tokio::join!(peer_alone(&cluster), peer_alone(&cluster));
     let before = Member::load(invited.path()).unwrap().unwrap();
     inviter.peers().add(invitation(&invited)).await.unwrap();
-    until("it has switched", || async {
+    eventually("it has switched", || async {
         invited.status().await.is_some_and(|status| status.ready && status.cluster_id != before.cluster_id)
     })
     .await;
@@ -142,10 +143,10 @@ async fn a_pin_that_is_acknowledged_during_the_switch_ends_it() {
             continue;
         }
         // The pin belongs to the other cluster if it arrived after the switch.
-        until("the switch is complete or revoked, and the pin exists", || async {
+        eventually("the switch is complete or revoked, and the pin exists", || async {
             let (Some(inviter), Some(invited)) = (inviter.status().await, invited.status().await) else { return false };
-            let is_settled = invited.cluster_id != own_cluster || inviter.peerset.unwrap().peers.len() == 1;
-            is_settled && invited.ready && invited.pins == 1
+            let is_settled = invited.cluster_id != own_cluster || progress(inviter.peerset.unwrap().peers.len()) == 1;
+            is_settled && invited.ready && progress(invited.pins) == 1
         })
         .await;
     }

@@ -11,9 +11,10 @@ use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::*;
 use pinfold_proto::types::repin_change_call::Switch;
 use pinfold_proto::types::{PeerSet, RepinChangeCall};
+use pinfold_test_support::wait::{eventually, progress};
 use serde_json::json;
 
-use crate::harness::{Cluster, Peer, cid, leader, pin, request, until};
+use crate::harness::{Cluster, Peer, cid, leader, pin, request};
 
 async fn get(peer: &Peer, call: GetCall) -> GetReply {
     peer.pins().get(call).await.unwrap().into_inner()
@@ -56,7 +57,7 @@ async fn every_peer_serves_reads_and_writes() {
             );
         }
     }
-    until("contacts reach the monitors", || async { cluster.monitors.contacts.lock().len() == 3 }).await;
+    eventually("contacts reach the monitors", || async { progress(cluster.monitors.contacts.lock().len()) == 3 }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,7 +213,7 @@ async fn without_a_majority_writes_fail_and_local_reads_are_marked_as_stale() {
     peers[0].ready().await;
     peers[1].stop().await.unwrap();
     peers[2].stop().await.unwrap();
-    until("the leader is lost", || async { peers[0].status().await.is_some_and(|status| !status.ready) }).await;
+    eventually("the leader is lost", || async { peers[0].status().await.is_some_and(|status| !status.ready) }).await;
     let applied = get(&peers[0], GetCall { cid: cid(1), ..GetCall::default() }).await.index;
     // The read must succeed and be marked as stale, even if the client asks for a log entry that this peer does not
     // have.
@@ -373,12 +374,12 @@ async fn three_of_five_peers_keep_serving_the_same_pinset() {
         let read = GetCall { cid: cid(1), consistency: Consistency::Linearizable as i32, ..GetCall::default() };
         assert!(get(&peers[offset], read).await.pin.is_some());
     }
-    until("everybody has the same pinset", || async {
+    eventually("everybody has the same pinset", || async {
         let mut digests = Vec::new();
         for offset in running {
             digests.push(peers[offset].peers().digest(DigestCall {}).await.unwrap().into_inner());
         }
-        digests.windows(2).all(|pair| pair[0] == pair[1]) && digests[0].pins == 4
+        digests.windows(2).all(|pair| pair[0] == pair[1]) && progress(digests[0].pins) == 4
     })
     .await;
 }

@@ -4,8 +4,9 @@ use futures::future::join_all;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::{PinCall, PinManyCall, PinReply, pin_result};
 use pinfold_proto::{WIRE_VERSION, types};
+use pinfold_test_support::wait::{eventually, progress};
 
-use crate::harness::{Cluster, Peer, cid, leader, pin, request, until};
+use crate::harness::{Cluster, Peer, cid, leader, pin, request};
 
 /// The first wire version. It has no pin objects.
 const OLD_VERSION: &str = "1.0";
@@ -40,9 +41,9 @@ async fn new_commands_wait_until_the_last_member_is_upgraded() {
     peers[old].speak(OLD_VERSION);
     peers[old].start(&[]).await;
     peers[old].ready().await;
-    until("all peers know its version", || async {
+    eventually("all peers know its version", || async {
         let rows = join_all(peers.iter().map(|peer| row(peer, &peers[old]))).await;
-        rows.into_iter().flatten().filter(|row| row.wire_version == OLD_VERSION).count() == peers.len()
+        progress(rows.into_iter().flatten().filter(|row| row.wire_version == OLD_VERSION).count()) == peers.len()
     })
     .await;
 
@@ -63,18 +64,18 @@ async fn new_commands_wait_until_the_last_member_is_upgraded() {
     peers[old].speak(WIRE_VERSION);
     peers[old].start(&[]).await;
     peers[old].ready().await;
-    until("the request succeeds", || async { pin_object(&peers[old], 13).await.is_ok() }).await;
+    eventually("the request succeeds", || async { pin_object(&peers[old], 13).await.is_ok() }).await;
     assert_eq!(pin_object(&peers[first], 14).await.unwrap().pin.unwrap().cid, cid(14));
-    until("all peers have the same pins", || async {
+    eventually("all peers have the same pins", || async {
         let statuses = join_all(peers.iter().map(Peer::status)).await;
-        statuses.into_iter().flatten().filter(|status| status.pins == 7).count() == peers.len()
+        progress(statuses.into_iter().flatten().filter(|status| status.pins == 7).count()) == peers.len()
     })
     .await;
 
     let mut late = cluster.peer().await;
     late.speak(OLD_VERSION);
     late.start(&[peers[first].multiaddress()]).await;
-    until("the reason for its refusal", || async {
+    eventually("the reason for its refusal", || async {
         late.status().await.is_some_and(|status| status.not_ready_reason.contains("need at least minor version"))
     })
     .await;

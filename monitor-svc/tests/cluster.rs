@@ -1,7 +1,6 @@
 //! Runs complete monitors, which communicate over TLS on loopback. The tests publish the metrics that the connectors
 //! would normally provide.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use pinfold_proto::monitor::{
     PullCall, PushCall, Verdict, VerdictsCall, verdict,
 };
 use pinfold_proto::types::{IpfsId, Metric, ServiceAddresses};
+use pinfold_test_support::wait::{eventually, progress};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -187,15 +187,6 @@ fn batch(range: std::ops::Range<u32>, factor: i32) -> AllocateRequest {
     AllocateRequest { items: range.map(item).collect() }
 }
 
-async fn until<F: Future<Output = bool>>(what: &str, condition: impl Fn() -> F) {
-    let wait = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
-}
-
 /// Two monitors that start together exchange metrics, names and the status of their services within seconds. Then both
 /// can allocate pins.
 // guarantees: G4
@@ -212,17 +203,22 @@ async fn two_new_monitors_exchange_metrics_and_can_allocate_within_seconds() {
 
     a.publish(1000).await;
     b.publish(2000).await;
-    until("both monitors have both metrics", || async {
+    eventually("both monitors have both metrics", || async {
         a.free_space().await == [1000, 2000] && b.free_space().await == [1000, 2000]
     })
     .await;
     let may_allocate = async |peer: &Peer| call("allocate", DEADLINE, peer.monitor().allocate(batch(0..1, 2))).await;
-    until("both monitors can allocate", || async { may_allocate(a).await.is_ok() && may_allocate(b).await.is_ok() })
-        .await;
+    eventually("both monitors can allocate", || async {
+        may_allocate(a).await.is_ok() && may_allocate(b).await.is_ok()
+    })
+    .await;
 
     let names = call("names", DEADLINE, a.monitor().metric_names(MetricNamesCall {})).await.unwrap().names;
     assert_eq!(names, ["freespace", "ping", "tag:group"]);
-    until("b reports that its services are down", || async { a.verdict_of(b).await.degraded.len() == 3 }).await;
+    eventually("b reports that its services are down", || async {
+        progress(a.verdict_of(b).await.degraded.len()) == 3
+    })
+    .await;
     let verdict = a.verdict_of(b).await;
     assert_eq!(verdict.state(), verdict::State::Healthy);
     assert_eq!(verdict.peername, "p1");
@@ -243,15 +239,15 @@ async fn a_stopped_peer_is_suspect_and_raises_an_alert_until_it_returns() {
     peers[0].start("p0").await;
     peers[1].start("p1").await;
     let state = async |peers: &[Peer]| peers[0].verdict_of(&peers[1]).await.state();
-    until("a ping arrives", || async { peers[0].verdict_of(&peers[1]).await.ping_age_ms != u64::MAX }).await;
+    eventually("a ping arrives", || async { peers[0].verdict_of(&peers[1]).await.ping_age_ms != u64::MAX }).await;
 
     peers[1].stop().await;
-    until("the peer is suspect", || async { state(&peers).await == verdict::State::Suspect }).await;
+    eventually("the peer is suspect", || async { state(&peers).await == verdict::State::Suspect }).await;
     let alerts = async |peers: &[Peer]| {
         let alerts = call("alerts", DEADLINE, peers[0].monitor().alerts(AlertsCall {})).await.unwrap().alerts;
         alerts.into_iter().filter(|alert| alert.what.contains("arrive from")).collect::<Vec<_>>()
     };
-    until("an alert fires", || async { !alerts(&peers).await.is_empty() }).await;
+    eventually("an alert fires", || async { !alerts(&peers).await.is_empty() }).await;
     let alert = alerts(&peers).await.remove(0);
     assert_eq!(alert.resolved_at, None);
     assert_eq!(alert.metric.unwrap().peer, peers[1].id.to_bytes());
@@ -264,7 +260,7 @@ async fn a_stopped_peer_is_suspect_and_raises_an_alert_until_it_returns() {
         );
     let contact = Contact { peer_id: peers[1].id.to_bytes(), age_ms: 100 };
     let report = ContactReport { contacts: vec![contact], ..ContactReport::default() };
-    until("raft contact makes the peer healthy", || async {
+    eventually("raft contact makes the peer healthy", || async {
         // Send reports repeatedly, because each one is valid for only a second.
         reports.send(report.clone()).await.unwrap();
         state(&peers).await == verdict::State::Healthy
@@ -274,8 +270,10 @@ async fn a_stopped_peer_is_suspect_and_raises_an_alert_until_it_returns() {
     contacts.await.unwrap().unwrap();
 
     peers[1].start("p1").await;
-    until("the alert is resolved", || async { alerts(&peers).await.iter().all(|alert| alert.resolved_at.is_some()) })
-        .await;
+    eventually("the alert is resolved", || async {
+        alerts(&peers).await.iter().all(|alert| alert.resolved_at.is_some())
+    })
+    .await;
     assert_eq!(alerts(&peers).await.len(), 1);
     for peer in &mut peers {
         peer.stop().await;
@@ -285,7 +283,6 @@ async fn a_stopped_peer_is_suspect_and_raises_an_alert_until_it_returns() {
 /// The other members tell a peer that they cannot connect to the address that it announces.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_learns_that_nobody_can_reach_it() {
-    const LONG_DEADLINE: Duration = Duration::from_secs(120);
     let mut peers = peers(2);
     let (_reserved_port, nowhere) = reserve_port();
     let mut wrong = view(&peers);
@@ -295,17 +292,12 @@ async fn a_peer_learns_that_nobody_can_reach_it() {
         peer.ping_interval = SHORT_PING_INTERVAL;
         peer.start(&format!("p{number}")).await;
     }
-    let reported = async {
-        loop {
-            let reply = call("verdicts", DEADLINE, peers[0].monitor().verdicts(VerdictsCall {})).await.unwrap();
-            let unreachable = reply.unreachable;
-            if unreachable.contains(&nowhere) && unreachable.contains("services.monitor.announce_multiaddress") {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(LONG_DEADLINE, reported).await.expect("the peer learns that it is unreachable");
+    eventually("the peer learns that it is unreachable", || async {
+        let reply = call("verdicts", DEADLINE, peers[0].monitor().verdicts(VerdictsCall {})).await.unwrap();
+        let unreachable = progress(reply.unreachable);
+        unreachable.contains(&nowhere) && unreachable.contains("services.monitor.announce_multiaddress")
+    })
+    .await;
     for peer in &mut peers {
         peer.stop().await;
     }
@@ -321,11 +313,11 @@ async fn a_restarted_monitor_allocates_at_once() {
     for peer in &peers {
         peer.publish(1000).await;
     }
-    until("all metrics have arrived", || async { peers[0].free_space().await.len() == 3 }).await;
+    eventually("all metrics have arrived", || async { progress(peers[0].free_space().await.len()) == 3 }).await;
     peers[0].stop().await;
     peers[0].start("p0").await;
     let allocate = async || call("allocate", DEADLINE, peers[0].monitor().allocate(batch(0..1, 3))).await;
-    until("the restarted monitor allocates", || async {
+    eventually("the restarted monitor allocates", || async {
         match allocate().await {
             Err(error) => {
                 // The first request may fail because it still uses the connection to the stopped monitor.
@@ -358,16 +350,19 @@ async fn a_member_can_allocate_through_another_monitor() {
     for peer in &peers {
         peer.publish(10_000_000_000).await;
     }
-    until("the four peers have each other's metrics", || async { peers[0].free_space().await.len() == 4 }).await;
+    eventually("the four peers have each other's metrics", || async {
+        progress(peers[0].free_space().await.len()) == 4
+    })
+    .await;
     for peer in &peers {
         peer.peers.set(whole.clone());
     }
-    until("the fifth peer has exchanged metrics with the others", || async {
-        peers[0].free_space().await.len() == 5 && peers[4].free_space().await.len() == 5
+    eventually("the fifth peer has exchanged metrics with the others", || async {
+        progress(peers[0].free_space().await.len()) == 5 && progress(peers[4].free_space().await.len()) == 5
     })
     .await;
     // A peer without a connector gets pins only if no other peer is left. This must apply to all peers.
-    until("all peers have reported that their services are down", || async {
+    eventually("all peers have reported that their services are down", || async {
         for peer in &peers {
             if peers[0].verdict_of(peer).await.degraded.len() != 3 {
                 return false;
@@ -442,7 +437,7 @@ async fn a_monitor_starts_from_a_folder_and_locks_it() {
     let listeners = async || Listeners { grpc: listener().await, metrics: Some(listener().await) };
     let first = tokio::spawn(run(config.clone(), listeners().await, shutdown.clone()));
     let lock = folder.path().join("monitor/lock");
-    until("the folder is locked", || async { lock.exists() }).await;
+    eventually("the folder is locked", || async { lock.exists() }).await;
     let refused = run(config, listeners().await, Shutdown::new()).await.unwrap_err();
     assert_eq!(refused.code, Code::Rejected, "{refused}");
     shutdown.trigger();

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use ctl::local::service::State;
 use pinfold_proto::consensus::status_reply::Role;
-use pinfold_tests::cluster::{TIMEOUT, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::needs::{self, Need};
 use pinfold_tests::process::is_stopped;
 use rustix::process::Signal;
@@ -226,7 +227,7 @@ impl ActiveFault {
                 // Wait until the firewall has dropped a packet. This does not take long, because peers send pings even
                 // without requests.
                 eventually(&format!("{kind}: a dropped packet"), || async {
-                    (network(cluster).dropped(at) > 0).then_some(())
+                    (progress(network(cluster).dropped(at)) > 0).then_some(())
                 })
                 .await;
                 network(cluster).restore(at);

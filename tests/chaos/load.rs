@@ -11,7 +11,7 @@ use pinfold_common::channel::{explain, no_reply};
 use pinfold_common::json::PinJson;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::{api, types};
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::pins;
 use pinfold_tests::rest::Rest;

@@ -5,8 +5,9 @@ use std::process::Command;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::tls::ServiceKind;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::certificates::write_certificate;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::terminal;
 use serde_json::json;

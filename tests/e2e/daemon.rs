@@ -7,7 +7,8 @@ use ctl::local::cluster::addresses;
 use ctl::local::ports::Ports;
 use pinfold_common::config::keys::environment_name;
 use pinfold_common::tls::ClusterSecret;
-use pinfold_tests::cluster::{POLL_INTERVAL, TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{Wait, eventually};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::process::{self, ProcessTree};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -129,12 +130,7 @@ async fn the_services_end_if_ctl_daemon_is_killed() {
         let state = process::state(Path::new(&format!("/proc/{pid}")));
         !matches!(state, None | Some('Z' | 'X'))
     };
-    let all_end = async {
-        while services.iter().any(is_running) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let ended = tokio::time::timeout(TIMEOUT, all_end).await;
+    let ended = Wait::new("all services end").until(|| async { !services.iter().any(is_running) }).await;
     if ended.is_err() {
         services.iter().for_each(|pid| process::kill_tree(*pid));
     }

@@ -5,7 +5,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pinfold_common::tls::ServiceKind;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 
 /// Kills the peer through which all other peers have joined. The other peers must continue to work, even after they
@@ -73,7 +74,7 @@ async fn a_killed_leader_loses_no_acknowledged_pin() {
     let enough = |more_than: usize| {
         let acknowledged = &acknowledged;
         eventually("acknowledged pins", move || async move {
-            (acknowledged.lock().unwrap().len() > more_than).then_some(())
+            (progress(acknowledged.lock().unwrap().len()) > more_than).then_some(())
         })
     };
     let drive = async {

@@ -2,7 +2,8 @@
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AlertJson;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use serde_json::json;
 
@@ -74,7 +75,7 @@ async fn all_peers_report_a_failed_peer_until_it_returns() {
     .await;
     eventually("the pin has its maximum number of replicas", || async {
         cluster.ctl_prints(0, &["pin", &during, "--rmin", "1", "--rmax", "3", "--no-status"]).await;
-        (allocations(&cluster, &during).await == 3).then_some(())
+        (progress(allocations(&cluster, &during).await) == 3).then_some(())
     })
     .await;
     // The restarted peer gets the history of alerts from the other peers.

@@ -114,11 +114,12 @@ fn crates_depend_in_one_direction() {
         ("api-gateway", with(&["components/backup", "components/transfer", "ipfs/site"])),
         ("ctl", with(&["components/backup"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
-        ("tests/http", vec![]),
-        ("tests", with(&["ctl", "tests/http"])),
-        ("tests/bench", with(&["ctl", "tests/http", "tests"])),
+        ("tests/support", vec![]),
+        ("tests/http", vec!["tests/support"]),
+        ("tests", with(&["ctl", "tests/support", "tests/http"])),
+        ("tests/bench", with(&["ctl", "tests/support", "tests/http", "tests"])),
         ("tests/simulation", vec![]),
-        ("tests/soak", with(&["ctl", "tests/http", "tests"])),
+        ("tests/soak", with(&["ctl", "tests/support", "tests/http", "tests"])),
     ];
     rules.extend(FOUNDATIONS.map(|(folder, allowed)| (folder, allowed.to_vec())));
     let name_of = |folder: &str| {

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use pinfold_common::config::{Args, File};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::process::ProcessTree;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -56,7 +57,7 @@ fn configuration(folder: &Path) -> File {
 async fn wait_for_peers(cluster: &TestCluster, count: usize) {
     let seen = format!("Sees {} other peers", count - 1);
     eventually(&format!("a cluster of {count} peers"), || async {
-        (cluster.ctl_prints(0, &["peers", "ls"]).await.matches(&seen).count() == count).then_some(())
+        (progress(cluster.ctl_prints(0, &["peers", "ls"]).await.matches(&seen).count()) == count).then_some(())
     })
     .await;
 }

@@ -6,7 +6,8 @@ use std::process::Stdio;
 use ctl::local::peer::Peer;
 use ctl::local::service::Service;
 use pinfold_common::telemetry::levels::COMPONENTS;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::process::ProcessTree;
 use pinfold_tests::sources::{root, rust_files};
 use pinfold_tests::terminal;
@@ -191,7 +192,7 @@ async fn log_levels_change_on_all_peers_and_services_while_they_run() {
     assert_eq!((shown.matches(" | info\n").count(), shown.matches("changed: debug").count()), (1, 1), "{shown}");
     cluster.ctl_prints(0, &["log", "level", "warn", "--for", "1s"]).await;
     eventually("the configured levels", || async {
-        (cluster.ctl_prints(0, &["log", "level"]).await.matches(" | info\n").count() == 2).then_some(())
+        (progress(cluster.ctl_prints(0, &["log", "level"]).await.matches(" | info\n").count()) == 2).then_some(())
     })
     .await;
     let (code, _, errors) = cluster.run_ctl(0, &["log", "level", "rfat:debug"]).await;

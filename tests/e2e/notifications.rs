@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use pinfold_common::tls::ServiceKind;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -57,7 +58,8 @@ impl Receiver {
     }
 
     async fn wait_for(&self, start: &str, part: &str) {
-        eventually(&format!("{start} {part}"), || async { (self.count(start, part) > 0).then_some(()) }).await;
+        eventually(&format!("{start} {part}"), || async { (progress(self.count(start, part)) > 0).then_some(()) })
+            .await;
     }
 }
 

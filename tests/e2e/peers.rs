@@ -10,7 +10,8 @@ use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_proto::types::departure::Phase;
 use pinfold_test_http::Reply;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use serde_json::json;
 
@@ -62,7 +63,7 @@ async fn a_peer_removed_by_ctl_stops_and_disappears_from_all_lists() {
     assert!(err.contains(&format!("{gone} | removed")), "{err}");
     for at in [0, 1] {
         eventually("the removed peer is no longer listed", || async {
-            (listed_peers(&cluster, at).await.len() == 2).then_some(())
+            (progress(listed_peers(&cluster, at).await.len()) == 2).then_some(())
         })
         .await;
     }
@@ -85,7 +86,8 @@ async fn a_peer_removed_by_ctl_stops_and_disappears_from_all_lists() {
     assert_eq!(cluster.rest(0).send(&format!("DELETE /peers/{gone}")).await.unwrap().status, 204);
     let other = cluster.peer(1).peer_id.to_string();
     assert_eq!(cluster.rest(1).send(&format!("DELETE /peers/{other}")).await.unwrap().status, 204);
-    eventually("one peer is left", || async { (listed_peers(&cluster, 0).await.len() == 1).then_some(()) }).await;
+    eventually("one peer is left", || async { (progress(listed_peers(&cluster, 0).await.len()) == 1).then_some(()) })
+        .await;
     let last = cluster.peer(0).peer_id.to_string();
     let refused = cluster.rest(0).send(&format!("DELETE /peers/{last}")).await.unwrap();
     assert_eq!(refused.status, 409);
@@ -248,8 +250,10 @@ async fn a_stopped_peer_leaves_and_a_killed_one_remains_a_member() {
     cluster.peer(1).stop().await;
     assert_eq!(cluster.peer(1).consensus_exit_code(), Some(0));
     assert!(cluster.peer(1).folder.join("removed.json").exists());
-    eventually("the stopped peer has left", || async { (listed_peers(&cluster, 0).await.len() == 2).then_some(()) })
-        .await;
+    eventually("the stopped peer has left", || async {
+        (progress(listed_peers(&cluster, 0).await.len()) == 2).then_some(())
+    })
+    .await;
 }
 
 /// If one service of a peer fails, the peer's other services must continue, and the readiness check must name the

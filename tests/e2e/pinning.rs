@@ -2,7 +2,8 @@
 
 use pinfold_common::json::AddedJson;
 use pinfold_common::{Cid, ids};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use pinfold_tests::pins::pin_range;
 
@@ -16,6 +17,7 @@ pub fn holders(cluster: &TestCluster, allocations: &[String]) -> Vec<usize> {
 pub async fn settled(cluster: &TestCluster, at: usize, cid: &str, count: usize) {
     eventually(&format!("{cid} pinned on {count} peers"), || async {
         let status = cluster.rest(at).status(cid).await;
+        progress(status.peer_map.values().map(|peer| &peer.status).collect::<Vec<_>>());
         let with = |name: &str| status.peer_map.values().filter(|peer| peer.status == name).count();
         (with("pinned") == count && with("remote") == status.peer_map.len() - count).then_some(())
     })
@@ -108,7 +110,7 @@ async fn options_of_one_pin_do_not_appear_on_another() {
     for index in 0..3 {
         let pins = eventually("all pins on this peer", || async {
             let pins = cluster.rest(index).allocations().await;
-            (pins.len() == plain.len() + 2).then_some(pins)
+            (progress(pins.len()) == plain.len() + 2).then_some(pins)
         })
         .await;
         for cid in &plain {

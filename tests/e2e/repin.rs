@@ -12,7 +12,8 @@ use pinfold_proto::types::{
     MaintainCall, RepinChangeCall, RepinStatusCall, RepinStatusReply, UnsatisfiedCall, peer_repin,
 };
 use pinfold_proto::{api, types};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use pinfold_tests::pins::{self, Pinset, pin_all};
 use serde_json::json;
@@ -65,7 +66,7 @@ pub(super) async fn status_when(
     what: &str,
     condition: impl Fn(&RepinStatusReply) -> bool,
 ) -> RepinStatusReply {
-    eventually(what, || async { status(cluster, at).await.filter(&condition) }).await
+    eventually(what, || async { progress(status(cluster, at).await).filter(&condition) }).await
 }
 
 fn state_of(status: &RepinStatusReply, peer: &[u8]) -> Option<peer_repin::State> {
@@ -114,7 +115,7 @@ async fn all_pins_regain_their_minimum_after_two_of_five_peers_are_killed() {
             let min = usize::try_from(pin.options.as_ref().unwrap().replication_factor_min).unwrap_or(0);
             counts(pin) >= min && pin.leaving.is_empty()
         };
-        (pins.len() == before.len() && pins.values().all(has_minimum)).then_some(pins)
+        (progress(pins.len()) == before.len() && pins.values().all(has_minimum)).then_some(pins)
     })
     .await;
     let mut moved = 0;
@@ -153,7 +154,7 @@ async fn all_pins_regain_their_minimum_after_two_of_five_peers_are_killed() {
             let (_, max) = factors(pin);
             pin.leaving.is_empty() && (max == -1 || pin.allocations.len() <= max as usize)
         };
-        (pins.len() == before.len() && pins.values().all(is_settled)).then_some(())
+        (progress(pins.len()) == before.len() && pins.values().all(is_settled)).then_some(())
     })
     .await;
 }
@@ -254,7 +255,7 @@ async fn after_a_restart_of_the_cluster_only_the_missing_peer_is_replaced() {
     assert!(before.values().any(needs_one));
     let after = eventually("all pins have their minimum again", || async {
         let pins = pinset(&cluster, running[0]).await?;
-        (pins.len() == before.len() && pins.values().all(|pin| !needs_one(pin) && pin.leaving.is_empty()))
+        (progress(pins.len()) == before.len() && pins.values().all(|pin| !needs_one(pin) && pin.leaving.is_empty()))
             .then_some(pins)
     })
     .await;
@@ -324,7 +325,7 @@ async fn pins_that_cannot_be_repaired_are_listed_until_a_peer_returns() {
         let (overview, list) = (page("/ui/").await, page("/ui/pins?show=few").await);
         let (_, figure) = overview.split_once("\"/ui/pins?show=few\"")?;
         let is_shown = figure.split_once("</strong>")?.0.ends_with(">20");
-        (is_shown && list.matches("id=\"pin-").count() == 20).then_some(())
+        (is_shown && progress(list.matches("id=\"pin-").count()) == 20).then_some(())
     })
     .await;
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use ctl::local::peer::Peer;
 use ctl::local::service::Service;
 use pinfold_common::tls::{ClusterSecret, ServiceKind};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::content;
 use pinfold_tests::pins::pin_range;
 use rustix::process::Signal;
@@ -77,7 +78,7 @@ async fn killing_all_peers_at_once_loses_no_acknowledged_pin() {
     let (acknowledged, ()) = tokio::join!(stream, async {
         // Kill all peers while pins are being created.
         eventually("some pins of the stream", || async {
-            (cluster.rest(1).allocations().await.len() > PINS + 20).then_some(())
+            (progress(cluster.rest(1).allocations().await.len()) > PINS + 20).then_some(())
         })
         .await;
         futures::future::join_all(cluster.cluster.peers.iter().map(|peer| peer.kill())).await;

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use pinfold_common::config::Overrides;
 use pinfold_proto::api;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::pins::pin_range;
 
 use crate::pinning::settled;

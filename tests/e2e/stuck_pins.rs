@@ -7,7 +7,8 @@ use ctl::local::cluster::Ipfs;
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
 use pinfold_common::tls::ServiceKind;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::rest::PinStatus;
 use pinfold_tests::{content, router};
 use serde_json::json;
@@ -68,7 +69,7 @@ async fn unpins_after_a_loss_of_the_tracker_wait_for_approval() {
     cluster.ctl_prints(0, &["pin", "rm", &kept, "--no-status"]).await;
     let held = eventually("the unpin waits for approval", || async {
         let held = cluster.ctl_json(0, &["approve"]).await;
-        (held[0]["held"].as_array()?.len() == 1).then_some(held)
+        (progress(held[0]["held"].as_array()?.len()) == 1).then_some(held)
     })
     .await;
     assert_eq!((&held[0]["held"][0]["cid"], &held[0]["held"][0]["cause"]), (&kept.as_str().into(), &"adopted".into()));
@@ -107,7 +108,7 @@ async fn the_pin_queue_survives_a_crash() {
     let before = eventually("ten pins were attempted", || async {
         let tracked = tracked(&cluster).await;
         let tried = dead.iter().filter(|cid| tracked.get(*cid).is_some_and(|(_, attempts)| *attempts > 0)).count();
-        (tried >= 10).then_some(tracked)
+        (progress(tried) >= 10).then_some(tracked)
     })
     .await;
     let connector = cluster.peer(0).service(ServiceKind::Connector).unwrap();
@@ -149,7 +150,7 @@ async fn a_mass_unpin_after_an_import_waits_for_approval() {
 
     let held = eventually("the unpins wait for approval", || async {
         let held = cluster.ctl_json(0, &["approve"]).await;
-        (held[0]["held"].as_array()?.len() == 30).then_some(held)
+        (progress(held[0]["held"].as_array()?.len()) == 30).then_some(held)
     })
     .await;
     let first = &held[0]["held"][0];
@@ -162,7 +163,7 @@ async fn a_mass_unpin_after_an_import_waits_for_approval() {
     assert!(cluster.ctl_prints(0, &["approve", "--all"]).await.contains("30 unpins approved"));
     eventually("ten pins are left", || async {
         let tracked = tracked(&cluster).await;
-        (tracked.len() == 10 && tracked.values().all(|(status, _)| status == "pinned")).then_some(())
+        (progress(tracked.len()) == 10 && tracked.values().all(|(status, _)| status == "pinned")).then_some(())
     })
     .await;
 }

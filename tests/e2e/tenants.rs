@@ -2,7 +2,8 @@
 
 use pinfold_common::json::AddedJson;
 use pinfold_test_http::{Part, Reply, Request};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::{Value, json};
 

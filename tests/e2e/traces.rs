@@ -9,7 +9,8 @@ use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::json;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -110,7 +111,8 @@ async fn one_trace_follows_a_pin_from_the_request_to_the_ipfs_nodes() {
             let own = span_of(&trace, follower, "consensus-svc", "/pinfold.consensus.v1.Pins/Pin")?;
             let forwarded = span_of(&trace, leader, "consensus-svc", "/pinfold.consensus.v1.Forward/PinMany");
             let pins: Vec<Received> = trace.into_iter().filter(|received| received.span.name == "pin").collect();
-            let is_complete = pins.len() == 2 && (forwarded.is_some() || cluster.leader(&[0, 1, 2]).await != leader);
+            let is_complete =
+                progress(pins.len()) == 2 && (forwarded.is_some() || cluster.leader(&[0, 1, 2]).await != leader);
             is_complete.then_some((request, own, forwarded, pins))
         })
         .await;

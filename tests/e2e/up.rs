@@ -5,7 +5,8 @@ use std::process::Stdio;
 use ctl::local::ports::Ports;
 use pinfold_common::config::{Args, File};
 use pinfold_common::json::AddedJson;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use pinfold_tests::process::ProcessTree;
 use pinfold_tests::rest::Rest;
@@ -103,7 +104,7 @@ async fn a_restarted_local_cluster_keeps_its_pins() {
     drop((lines, child.stderr.take()));
     eventually("the pin of the first run", || async {
         let status = rest.status(&cid).await;
-        (status.peer_map.values().filter(|peer| peer.status == "pinned").count() == 2).then_some(())
+        (progress(status.peer_map.values().filter(|peer| peer.status == "pinned").count()) == 2).then_some(())
     })
     .await;
     interrupt(&child);

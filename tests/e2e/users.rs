@@ -4,7 +4,8 @@ use std::process::Stdio;
 
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::{Part, Reply, Request};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use pinfold_tests::raw::Connection;
 use tokio::io::AsyncWriteExt as _;

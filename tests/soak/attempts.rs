@@ -1,6 +1,8 @@
 //! The error type of the soak test, and a function that repeats an attempt until it succeeds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use pinfold_test_support::wait::Wait;
 
 pub type SoakError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -16,15 +18,9 @@ pub async fn eventually<T, F>(timeout: Duration, mut attempt: impl FnMut() -> F)
 where
     F: Future<Output = Result<T, SoakError>>,
 {
-    let started = Instant::now();
-    loop {
-        let outcome = tokio::time::timeout(ATTEMPT_TIMEOUT, attempt()).await;
-        match outcome.unwrap_or_else(|_| Err(format!("no answer within {ATTEMPT_TIMEOUT:?}").into())) {
-            Ok(answer) => return Ok(answer),
-            Err(error) if started.elapsed() >= timeout => {
-                return Err(format!("gave up after {timeout:?}: {error}").into());
-            }
-            Err(_) => tokio::time::sleep(INTERVAL).await,
-        }
-    }
+    let with_timeout = || {
+        let outcome = tokio::time::timeout(ATTEMPT_TIMEOUT, attempt());
+        async { outcome.await.unwrap_or_else(|_| Err(format!("no answer within {ATTEMPT_TIMEOUT:?}").into())) }
+    };
+    Ok(Wait::new("a successful attempt").with_limit(timeout).with_pause(INTERVAL).until(with_timeout).await?)
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ctl::local::Programs;
 use ctl::local::cluster::{Cluster, Ipfs, Options, PortPlan};
@@ -16,13 +16,14 @@ use pinfold_common::identity::Identity;
 use pinfold_common::metric::PINQUEUE;
 use pinfold_common::tls::{ServiceKind, Tls};
 use pinfold_proto::{api, connector, consensus, monitor};
+use pinfold_test_support::wait::{eventually, progress, record_reply};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::Channel;
 
 use crate::rest::Rest;
 
-/// Timeout of every wait. It is so long that only a bug can exceed it.
+/// Timeout of a request or a command. It is so long that only a bug can exceed it.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks of a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -110,7 +111,7 @@ impl TestCluster {
             eventually("the metrics of all peers", || async {
                 let call = monitor::LatestMetricsCall { name: name.to_owned() };
                 let known = client.clone().latest_metrics(call).await.ok()?.into_inner().metrics;
-                (known.len() == self.len()).then_some(())
+                (progress(known.len()) == self.len()).then_some(())
             })
             .await;
         }
@@ -201,7 +202,7 @@ impl TestCluster {
                     leaders.push(*index);
                 }
             }
-            if leaders.len() == 1 { leaders.pop() } else { None }
+            if progress(leaders.len()) == 1 { leaders.pop() } else { None }
         });
         found.await
     }
@@ -227,6 +228,7 @@ impl TestCluster {
         command.env("XDG_CACHE_HOME", self.peer(0).folder.with_file_name("cache"));
         let output =
             tokio::time::timeout(TIMEOUT, command.output()).await.expect("ctl ends in time").expect("ctl runs");
+        record_reply(format_args!("ctl {}", arguments.join(" ")), &[&output.stdout[..], &output.stderr].concat());
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
         (output.status.code().unwrap_or(-1), text(output.stdout), text(output.stderr))
     }
@@ -270,16 +272,4 @@ pub fn internal_channel(peer: &Peer, service: ServiceKind) -> Channel {
 pub fn config(peer: &Peer) -> File {
     let args = Args { folder: Some(peer.folder.clone()), ..Args::default() };
     File::load(&args).expect("the peer's configuration")
-}
-
-/// Calls `ask` repeatedly until it returns a value. Panics after [`TIMEOUT`].
-pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(answer) = ask().await {
-            return answer;
-        }
-        assert!(started.elapsed() < TIMEOUT, "waited {TIMEOUT:?} for {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }

@@ -15,11 +15,12 @@ use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{StatusCall, StatusReply};
 use pinfold_proto::types;
+use pinfold_test_support::wait::{Wait, progress};
 use serde_json::json;
 use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
-use crate::cluster::{POLL_INTERVAL, TIMEOUT, programs};
+use crate::cluster::programs;
 use crate::port_lease::PortLease;
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
@@ -142,14 +143,14 @@ impl ConsensusPeer {
 
     /// Waits until the process reports that it is ready.
     pub async fn ready(&self) {
-        let becomes_ready = async {
-            while !self.status().await.is_some_and(|status| status.ready) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+        let is_ready = || async {
+            let status = self.status().await?;
+            progress((status.applied_index, &status.not_ready_reason));
+            status.ready.then_some(())
         };
-        let is_ready = tokio::time::timeout(TIMEOUT, becomes_ready).await;
-        let folder = self.folder.display();
-        assert!(is_ready.is_ok(), "waited {TIMEOUT:?} for {folder} to be ready\n{}", self.log_tail());
+        if let Err(failure) = Wait::new(&format!("{} is ready", self.folder.display())).until(is_ready).await {
+            panic!("{failure}\n{}", self.log_tail());
+        }
     }
 
     /// The last lines of the log, for failure messages.

@@ -3,15 +3,15 @@
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Instant;
 
+use pinfold_test_support::wait::{Wait, progress};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
 use crate::browser::{Browser, arguments};
-use crate::cluster::{POLL_INTERVAL, TIMEOUT};
+use crate::cluster::TIMEOUT;
 
 /// Chromium uses the file descriptors 3 and 4 for the DevTools protocol.
 const START: &str = r#"exec chromium "$@" 3<&0 4>&1 0</dev/null 1>/dev/null 2>/dev/null"#;
@@ -142,21 +142,16 @@ impl Tab {
 
     /// Waits until an expression is true, and returns its value. The browser may open other pages in the meantime.
     pub async fn wait_for(&mut self, condition: &str) -> Value {
-        let started = Instant::now();
-        loop {
-            // This fails while the browser is loading another page.
-            let outcome = self.run(condition).await;
-            if let Ok(value) = &outcome
-                && !matches!(value, Value::Null | Value::Bool(false))
-                && *value != json!("")
-            {
-                return value.clone();
+        let browser = tokio::sync::Mutex::new(self);
+        let is_true = |value: &Value| !matches!(value, Value::Null | Value::Bool(false)) && *value != json!("");
+        // An expression fails while the browser is loading another page.
+        let evaluate = || async { progress(browser.lock().await.run(condition).await).ok().filter(is_true) };
+        match Wait::new(condition).until(evaluate).await {
+            Ok(value) => value,
+            Err(failure) => {
+                let text = browser.lock().await.run("location.href + '\\n' + document.body.innerText").await;
+                panic!("{failure}\n{}", text.unwrap_or_default().as_str().unwrap_or_default());
             }
-            if started.elapsed() > TIMEOUT {
-                let text = self.run("location.href + '\\n' + document.body.innerText").await;
-                panic!("{condition}: {outcome:?}\n{}", text.unwrap_or_default().as_str().unwrap_or_default());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use pinfold_test_support::wait::eventually;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-use crate::cluster::{TIMEOUT, eventually};
+use crate::cluster::TIMEOUT;
 use crate::internet::Machine;
 
 pub struct KuboNode {

@@ -7,10 +7,10 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::pins_client::PinsClient;
 use pinfold_proto::{api, types};
+use pinfold_test_support::wait::eventually;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::cluster::eventually;
 use crate::content;
 
 /// Pins by CID.

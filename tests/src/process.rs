@@ -147,10 +147,10 @@ fn memory_bytes(pid: u32, field: &str) -> u64 {
 mod tests {
     use std::process::Stdio;
 
+    use pinfold_test_support::wait::eventually;
     use tokio::io::{AsyncBufReadExt as _, BufReader};
 
     use super::*;
-    use crate::cluster::eventually;
 
     #[tokio::test]
     async fn dropping_a_program_also_kills_what_it_has_started() {

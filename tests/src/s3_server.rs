@@ -4,11 +4,11 @@ use std::process::Stdio;
 
 use ctl::local::ports::Ports;
 use pinfold_test_http::Request;
+use pinfold_test_support::wait::eventually;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use crate::cluster::eventually;
 use crate::process::ProcessTree;
 
 pub const BUCKET: &str = "backups";

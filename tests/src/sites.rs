@@ -5,9 +5,10 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use pinfold_common::identity::Identity;
+use pinfold_test_support::wait::eventually;
 use tempfile::TempDir;
 
-use crate::cluster::{eventually, programs};
+use crate::cluster::programs;
 use crate::content;
 use crate::process::ProcessTree;
 use crate::wan::{Host, Wan};

@@ -4,11 +4,10 @@
 pub mod slow_line;
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consensus_svc::config::Config;
 use consensus_svc::error::Error;
@@ -39,6 +38,7 @@ use pinfold_proto::monitor::{
     VerdictsCall, VerdictsReply, item, result,
 };
 use pinfold_proto::{WIRE_VERSION, types};
+use pinfold_test_support::wait::{eventually, progress};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
@@ -50,18 +50,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// Maximum time to wait for any condition in these tests.
+/// Maximum time to wait for a message or a stop in these tests.
 pub const DEADLINE: Duration = Duration::from_secs(30);
-
-/// Waits until the condition holds. Panics after [`DEADLINE`].
-pub async fn until<F: Future<Output = bool>>(what: &str, condition: impl Fn() -> F) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(tokio::time::timeout(DEADLINE, poll).await.is_ok(), "not within {DEADLINE:?}: {what}");
-}
 
 /// The state that all fake monitors of a cluster share.
 #[derive(Default)]
@@ -303,9 +293,9 @@ impl Cluster {
         for peer in &peers {
             peer.ready().await;
             // A ready peer is a voter, but the other peers may not know that yet.
-            until("all peers are listed as voters", || async {
+            eventually("all peers are listed as voters", || async {
                 let peerset = peer.status().await.and_then(|status| status.peerset).unwrap_or_default();
-                peerset.peers.iter().filter(|row| row.voter && row.pending_since == 0).count() == count
+                progress(peerset.peers.iter().filter(|row| row.voter && row.pending_since == 0).count()) == count
             })
             .await;
         }
@@ -385,15 +375,8 @@ impl Peer {
     pub async fn start(&mut self, bootstrap: &[String]) {
         let mut config = Config::with_identity(&self.file, bootstrap, self.identity.clone()).unwrap();
         config.wire_version.clone_from(&self.wire_version);
-        let deadline = Instant::now() + DEADLINE;
-        let grpc = loop {
-            // The previous service may not have released the port yet.
-            match TcpListener::bind(&self.address).await {
-                Ok(listener) => break listener,
-                Err(error) => assert!(Instant::now() < deadline, "listen on {}: {error}", self.address),
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        };
+        // The previous service may not have released the port yet.
+        let grpc = eventually("the port is free", || TcpListener::bind(&self.address)).await;
         let shutdown = Shutdown::new();
         let running = tokio::spawn(run(config, Listeners { grpc, metrics: None }, shutdown.clone()));
         self.running = Some((shutdown, running));
@@ -404,7 +387,7 @@ impl Peer {
         self.monitor_end.trigger();
         let port = self.file.multiaddr("services.monitor.listen_multiaddress").unwrap();
         let address = pinfold_common::address::host_port(&port).unwrap();
-        until("the monitor is gone", || async { tokio::net::TcpStream::connect(&address).await.is_err() }).await;
+        eventually("the monitor is gone", || async { tokio::net::TcpStream::connect(&address).await.is_err() }).await;
     }
 
     /// Stops the service. Returns its result.
@@ -462,7 +445,7 @@ impl Peer {
     }
 
     pub async fn ready(&self) {
-        until("ready", || async { self.status().await.is_some_and(|status| status.ready) }).await;
+        eventually("ready", || async { self.status().await.is_some_and(|status| status.ready) }).await;
     }
 }
 
@@ -518,14 +501,13 @@ pub async fn pin(peer: &Peer, number: u32) -> Result<PinReply, pinfold_common::E
 
 /// Waits for a leader. Returns its offset in `peers`.
 pub async fn leader(peers: &[Peer]) -> usize {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
+    eventually("a leader", || async {
         for (offset, peer) in peers.iter().enumerate() {
             if peer.status().await.is_some_and(|status| status.ready && status.leader == peer.id()) {
-                return offset;
+                return Some(offset);
             }
         }
-        assert!(Instant::now() < deadline, "no leader");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        None
+    })
+    .await
 }

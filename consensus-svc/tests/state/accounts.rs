@@ -6,9 +6,10 @@ use pinfold_common::password;
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{ChangeAccountsCall, CreateBackupCall, WatchAccountsCall};
 use pinfold_proto::types::{Accounts, Role, Token, User};
+use pinfold_test_support::wait::eventually;
 
 use super::{IPFS_CLUSTER_EXPORT, ok, pin_some};
-use crate::harness::{Cluster, Peer, until};
+use crate::harness::{Cluster, Peer};
 
 pub async fn change(peer: &Peer, change: Change) {
     peer.accounts().change(ChangeAccountsCall { change: Some(change) }).await.unwrap();
@@ -91,11 +92,11 @@ async fn a_locked_out_operator_resets_an_administrator() {
     ok(&peers[2], &reset, "new password\n");
     peers[2].start(&[]).await;
     for peer in &peers {
-        until("bob is an administrator", || async { accounts(peer).await.users[1].role() == Role::Admin }).await;
+        eventually("bob is an administrator", || async { accounts(peer).await.users[1].role() == Role::Admin }).await;
         let accounts = accounts(peer).await;
         assert_eq!(accounts.users[0], User { role: Role::Admin.into(), created: accounts.users[0].created, ..ann() });
         assert!(password::verify("new password", &accounts.users[1].password_hash));
     }
     let file = peers[2].path().join("reset-admin.json");
-    until("the file is deleted", || async { !file.exists() }).await;
+    eventually("the file is deleted", || async { !file.exists() }).await;
 }

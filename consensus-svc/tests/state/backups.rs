@@ -7,10 +7,11 @@ use pinfold_common::service::Fatal as _;
 use pinfold_common::size::number_text;
 use pinfold_common::{Code, Error};
 use pinfold_proto::types;
+use pinfold_test_support::wait::{eventually, progress};
 
 use super::damage::SmallDisk;
 use super::{Running, export, files, list, ok, pin_some};
-use crate::harness::{Cluster, until};
+use crate::harness::Cluster;
 
 /// A backup that is created during writes contains the pinset as of one log entry. It contains secrets only if they
 /// were requested. Restoring it creates a new cluster with exactly these pins. A damaged backup is rejected and changes
@@ -115,11 +116,11 @@ async fn only_old_scheduled_backups_are_deleted() {
         assert!(backups.contains(&asked), "requested backups are kept");
         backups.into_iter().filter(|backup| backup.automatic).collect::<Vec<_>>()
     };
-    until("two are there", || async { automatic().await.len() == 2 }).await;
+    eventually("two are there", || async { progress(automatic().await.len()) == 2 }).await;
     let first = automatic().await.pop().unwrap();
-    until("the oldest is gone, and a newer one is there", || async {
+    eventually("the oldest is gone, and a newer one is there", || async {
         let now = automatic().await;
-        now.len() == 2 && !now.contains(&first)
+        progress(now.len()) == 2 && !now.contains(&first)
     })
     .await;
     peer.stop().await.unwrap();
@@ -134,7 +135,7 @@ async fn unfinished_backups_are_deleted_even_without_a_schedule() {
     let unfinished = peer.path().join("backups/.partial-2026");
     std::fs::create_dir_all(&unfinished).unwrap();
     peer.start(&[]).await;
-    until("it is deleted", || async { !unfinished.exists() }).await;
+    eventually("it is deleted", || async { !unfinished.exists() }).await;
 }
 
 /// If a copy of the state filled the disk, the peer could not write its log, and would stop.

@@ -7,12 +7,13 @@ use pinfold_common::member::Member;
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{PinManyCall, UnpinCall, pin_result};
 use pinfold_sqlite::VFS;
+use pinfold_test_support::wait::eventually;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions as _, Connection as _, Row as _};
 
 use super::accounts::{accounts, change};
 use super::{Running, copy_folder, export, list, pin_some};
-use crate::harness::{Cluster, cid, request, until};
+use crate::harness::{Cluster, cid, request};
 
 /// Whichever bit is flipped, the peer either still has all its pins, or refuses to start and names the damaged file.
 // guarantees: I12
@@ -197,7 +198,7 @@ fn disk_used(folder: &Path) -> usize {
 async fn until_purged(raft: &Path, index: u64) {
     // With its default VFS, SQLite could not open the file while the peer uses it.
     let options = SqliteConnectOptions::new().filename(raft.join("log.db")).vfs(VFS).read_only(true);
-    until("the log is purged", || async {
+    eventually("the log is purged", || async {
         let mut log = options.connect().await.unwrap();
         let first = sqlx::query("SELECT min(first) FROM groups").fetch_one(&mut log).await.unwrap().get::<i64, _>(0);
         log.close().await.unwrap();

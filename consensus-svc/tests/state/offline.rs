@@ -10,9 +10,10 @@ use pinfold_common::member::Member;
 use pinfold_common::service::Fatal as _;
 use pinfold_proto::consensus::{PinCall, UnpinCall};
 use pinfold_proto::types;
+use pinfold_test_support::wait::{eventually, progress};
 
 use super::{IPFS_CLUSTER_EXPORT, Running, copy_folder, export, files, list, ok, pin_some, sorted};
-use crate::harness::{Cluster, Peer, cid, request, until};
+use crate::harness::{Cluster, Peer, cid, request};
 
 /// An export after `kill -9` contains exactly the acknowledged pins, in the format of IPFS Cluster, and changes nothing
 /// on disk. While a peer is running, the commands fail and say why.
@@ -193,8 +194,10 @@ async fn a_single_survivor_recovers_all_acknowledged_pins() {
     let (cluster, mut peers) = Cluster::started(3).await;
     pin_some(&peers[0], 0..1200).await;
     let old = peers[0].status().await.unwrap();
-    until("the last peer has all", || async { peers[2].status().await.is_some_and(|status| status.pins == 1200) })
-        .await;
+    eventually("the last peer has all", || async {
+        peers[2].status().await.is_some_and(|status| progress(status.pins) == 1200)
+    })
+    .await;
     let pins = list(&peers[0]).await;
     for peer in &mut peers {
         peer.write_folder();
@@ -216,7 +219,7 @@ async fn a_single_survivor_recovers_all_acknowledged_pins() {
     // The lost peers come back after all. The new cluster does not accept them, and they do not disturb it.
     first.start(&[survivor.multiaddress()]).await;
     second.start(&[]).await;
-    until("the old cluster is one of its own", || async {
+    eventually("the old cluster is one of its own", || async {
         first.status().await.is_some_and(|status| status.cluster_id == old.cluster_id && !status.leader.is_empty())
     })
     .await;

@@ -5,11 +5,12 @@ use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::connector::RecoverAllCall;
 use pinfold_proto::types::{self, Reason};
+use pinfold_test_support::wait::eventually;
 
 use super::kubo::{start, store_blocks};
 use super::kubo_sim::KuboSim;
 use super::node::{Plan, TestNode};
-use super::{Connector, TestPeer, cid, eventually};
+use super::{Connector, TestPeer, cid};
 use crate::node::{NodeError, PinAdd, PinState};
 
 async fn node_has(sim: &KuboSim, number: u32, expected: PinState) {

@@ -7,9 +7,10 @@ use futures::{StreamExt as _, stream};
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::connector::{Block, PutBlocks};
+use pinfold_test_support::wait::eventually;
 
 use super::kubo_sim::KuboSim;
-use super::{Connector, TestPeer, cid, daemon, eventually};
+use super::{Connector, TestPeer, cid, daemon};
 use crate::kubo::{KuboConfig, KuboNode};
 use crate::node::{self, GcMode, IpfsNode as _, NodeError, PinAdd};
 

@@ -16,9 +16,10 @@ use pinfold_common::status::TrackerStatus;
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::{GcCall, ResolveCall};
 use pinfold_proto::types::Reason;
+use pinfold_test_support::wait::eventually;
 
 use super::kubo_sim::{KuboSim, ListFault, Mood, PinFault};
-use super::{Connector, TestPeer, cid, cluster_of, eventually};
+use super::{Connector, TestPeer, cid, cluster_of};
 use crate::health::Health;
 use crate::node::{Block, IpfsNode as _, NodeError, PinAdd, PinState};
 use crate::swarm::SwarmConnect;

@@ -12,9 +12,10 @@ use pinfold_proto::connector::{
     Block, GetBlocks, Held, HoldingsCall, PutBlocks, RecoverAllCall, StatusAllCall, TrackerStatusCall,
 };
 use pinfold_proto::types::Reason;
+use pinfold_test_support::wait::eventually;
 
 use super::node::{Plan, TestNode};
-use super::{TestPeer, WAIT_TIMEOUT, cid, cluster_of, eventually};
+use super::{TestPeer, WAIT_TIMEOUT, cid, cluster_of};
 use crate::node::{NodeError, PinProgress, PinState};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,9 +6,10 @@ use pinfold_common::json::{PinSource, PinWriter};
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
 use pinfold_proto::types;
+use pinfold_test_support::wait::eventually;
 
 use super::node::TestNode;
-use super::{Connector, TestPeer, cid, eventually};
+use super::{Connector, TestPeer, cid};
 use crate::take_over;
 
 const DEFAULTS: Factors = Factors { min: 1, max: 1 };

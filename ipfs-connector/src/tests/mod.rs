@@ -34,6 +34,7 @@ use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{ApproveCall, DescribeCall, HeldCall, RecoverCall, StatusAllCall, TrackerStatusCall};
 use pinfold_proto::types::{self, PinInfo};
+use pinfold_test_support::wait::eventually;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -297,22 +298,6 @@ impl Connector {
         self.stop.trigger();
         self.running.await.unwrap().unwrap();
     }
-}
-
-/// Waits until `ask` succeeds. On a timeout, panics with its last error.
-async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let mut last = String::new();
-    let waiting = async {
-        loop {
-            match ask().await {
-                Ok(value) => return value,
-                Err(now) => last = now,
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let waited = tokio::time::timeout(WAIT_TIMEOUT, waiting).await;
-    waited.unwrap_or_else(|_| panic!("not within {WAIT_TIMEOUT:?}: {what}; last: {last}"))
 }
 
 /// The CID of a raw block that contains `number`.

@@ -8,9 +8,10 @@ use futures::StreamExt as _;
 use pinfold_common::Cid;
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
+use pinfold_test_support::wait::eventually;
 
+use super::TestPeer;
 use super::kubo_sim::{KuboSim, ListFault, Mood};
-use super::{TestPeer, eventually};
 use crate::node::{PinAdd, PinState};
 
 /// Enough pins for the connector to request a pin list.

@@ -2,9 +2,10 @@
 
 use pinfold_common::pin::PinMode;
 use pinfold_common::status::TrackerStatus;
+use pinfold_test_support::wait::eventually;
 
 use super::node::{Plan, TestNode};
-use super::{TestPeer, cid, eventually, remove_folder};
+use super::{TestPeer, cid, remove_folder};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_resumes_the_queue_and_pins_nothing_twice() {

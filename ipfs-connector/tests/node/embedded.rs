@@ -18,6 +18,7 @@ use multihash::Multihash;
 use pinfold_base::worker::Change;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::pin::PinMode;
+use pinfold_test_support::wait::{eventually, progress};
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -72,9 +73,7 @@ pub async fn scrub(node: &EmbeddedNode) -> u64 {
     let worker = node.workers().into_iter().find(|worker| worker.name() == "scrub").unwrap();
     let before = worker.status().last_run;
     worker.change(Change::Start).unwrap();
-    while worker.status().last_run == before {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually("the end of the scrub", || async { worker.status().last_run != before }).await;
     let run = worker.status().last_run.unwrap();
     assert_eq!(run.error, None);
     run.damaged
@@ -461,9 +460,10 @@ async fn a_block_that_can_be_read_again_needs_no_other_copy() {
     // Damage another block, so that the node tries to replace all damaged blocks again.
     make_unreadable(&files[1]);
     assert!(!has(&node, &blocks[1]).await);
-    while node.damaged_pins().await != Some(vec![blocks[1].cid]) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually("only the second pin is damaged", || async {
+        progress(node.damaged_pins().await) == Some(vec![blocks[1].cid])
+    })
+    .await;
 }
 
 /// If more than 100 blocks are damaged, the disk may be failing. The blocks are then replaced slowly, but pins do not
@@ -563,9 +563,8 @@ async fn a_pin_does_not_finish_over_damage_that_was_found_meanwhile() {
     healing.change(Change::Pause(Duration::from_secs(600))).unwrap();
     let damage_root = async {
         // Links are followed when their block is on disk.
-        while exchange.requests.load(Ordering::SeqCst) < 2 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        eventually("a request for the links", || async { progress(exchange.requests.load(Ordering::SeqCst)) >= 2 })
+            .await;
         damage(&folders[1], &blocks[0]).await;
         assert!(!has(&node, &blocks[0]).await);
         exchange.allowed.add_permits(100);

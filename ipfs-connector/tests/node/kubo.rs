@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use ipfs_connector::kubo::{KuboConfig, KuboNode};
 use ipfs_connector::node::{IpfsNode, NodeError, PinAdd, PinEvent, PinState};
 use pinfold_common::pin::PinMode;
+use pinfold_test_support::wait::eventually;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -29,11 +30,7 @@ fn node(daemon: &Daemon) -> KuboNode {
 }
 
 async fn until_ready(node: &KuboNode) {
-    let started = Instant::now();
-    while node.id().await.is_err() {
-        assert!(started.elapsed() < START_DEADLINE, "kubo does not respond");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("Kubo responds", || node.id()).await;
 }
 
 async fn connect(from: &KuboNode, to: &KuboNode) {

@@ -15,6 +15,7 @@ use multiaddr::{Multiaddr, Protocol};
 use multihash::Multihash;
 use parking_lot::Mutex;
 use pinfold_base::{Cid, PeerId, PinMode, Result};
+use pinfold_test_support::wait::{Wait, progress};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exchange::Want;
@@ -177,9 +178,10 @@ async fn a_large_dag_comes_from_several_nodes_and_survives_the_loss_of_one() {
     assert!(node.gets(&blocks[0], &blocks[0]).await);
     let sent = |holder: &Node| holder.network.swarm().traffic.sent.total();
     let losing = async {
-        while holders.iter().filter(|holder| sent(holder) > 500_000).count() < 2 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let senders = || holders.iter().filter(|holder| sent(holder) > 500_000).count();
+        // Look often, so that the holder is lost before the transfer ends.
+        let wait = Wait::new("two holders send").with_pause(Duration::from_millis(10));
+        wait.until(|| async { progress(senders()) >= 2 }).await.unwrap();
         holders.iter().max_by_key(|holder| sent(holder)).unwrap().network.close().await;
     };
     let both = tokio::time::timeout(Duration::from_secs(60), async {

@@ -1,11 +1,10 @@
 //! Starts and fills the clusters that these benchmarks use, and reads their state.
 
-use std::time::Instant;
-
 use ctl::local::cluster::Cluster;
 use futures::{StreamExt, TryStreamExt, stream};
 use pinfold_proto::types::{RepinStatusCall, RepinStatusReply};
 use pinfold_proto::{api, types};
+use pinfold_test_support::wait::Wait;
 use pinfold_tests::pins::{self, Pinset};
 
 use super::{BATCH_SIZE, CLIENTS, POLL_INTERVAL, TIMEOUT};
@@ -90,17 +89,8 @@ pub async fn status(cluster: &Cluster, at: usize) -> Option<RepinStatusReply> {
     Some(client.status(RepinStatusCall::default()).await.ok()?.into_inner())
 }
 
-pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> Result<T, BenchError> {
-    let started = Instant::now();
-    loop {
-        if let Some(answer) = ask().await {
-            return Ok(answer);
-        }
-        if started.elapsed() > TIMEOUT {
-            return Err(format!("waited {TIMEOUT:?} for: {what}").into());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, ask: impl FnMut() -> F) -> Result<T, BenchError> {
+    Ok(Wait::new(what).with_limit(TIMEOUT).with_pause(POLL_INTERVAL).until(ask).await?)
 }
 
 pub fn min_of(pin: &types::Pin) -> usize {

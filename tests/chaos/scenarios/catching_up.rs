@@ -1,6 +1,6 @@
 //! Tests that a follower catches up after an outage during which the leader has purged its log.
 
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::needs;
 use serde_json::json;
 

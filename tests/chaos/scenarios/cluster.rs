@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::needs;
 
 use crate::cluster::{ChaosCluster, ClusterOptions, NAMESPACES, NetworkKind};

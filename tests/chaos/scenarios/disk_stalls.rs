@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::needs::{self, Need};
 
 use crate::cluster::{ChaosCluster, ClusterOptions};

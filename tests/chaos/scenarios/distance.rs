@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::needs;
 use pinfold_tests::sites::Sites;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ctl::local::service::State;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api;
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 
 use crate::cluster::{ChaosCluster, ClusterOptions};
 use crate::fault::{Fault, TargetRole};
@@ -75,7 +75,7 @@ pub(super) async fn wait_until_all_vote(cluster: &ChaosCluster) {
         for peer in cluster.all() {
             let peerset = cluster.status(peer).await?.peerset?;
             let voters = peerset.peers.iter().filter(|row| row.voter).count();
-            (voters == cluster.len() && peerset.peers.len() == cluster.len()).then_some(())?;
+            (voters == cluster.len() && progress(peerset.peers.len()) == cluster.len()).then_some(())?;
         }
         Some(())
     })

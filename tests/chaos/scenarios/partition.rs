@@ -6,7 +6,7 @@ use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_proto::api;
 use pinfold_proto::types::peer_repin::State;
 use pinfold_proto::types::{self, RepinStatusCall, RepinStatusReply};
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::needs;
 use pinfold_tests::pins::{Pinset, pin_all, request};
 use pinfold_tests::rest::Rest;
@@ -95,7 +95,8 @@ async fn only_the_majority_moves_pins_during_a_partition() {
     .await;
     let after = eventually("all peers agree and surplus replicas are removed", || async {
         let pins = pinset(&cluster, new_leader).await?;
-        let is_settled = |pin: &types::Pin| pin.leaving.is_empty() && pin.allocations.len() == REPLICAS as usize;
+        let is_settled =
+            |pin: &types::Pin| pin.leaving.is_empty() && progress(pin.allocations.len()) == REPLICAS as usize;
         if pins.len() != PINS || !pins.values().all(is_settled) {
             return None;
         }

@@ -9,7 +9,8 @@ use pinfold_common::ids::parse_cid;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::{ClusterSecret, ServiceKind};
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use pinfold_tests::loop_disk::LoopDisk;
 use pinfold_tests::needs::{self, Need};
@@ -63,7 +64,7 @@ async fn power_cuts_of_one_peer_lose_no_acknowledged_pin() {
         };
         let cut = async {
             eventually("acknowledged pins", || async {
-                (pinned.lock().unwrap().acknowledged.len() >= enough).then_some(())
+                (progress(pinned.lock().unwrap().acknowledged.len()) >= enough).then_some(())
             })
             .await;
             disk.cut_power();
@@ -143,7 +144,10 @@ async fn power_cuts_lose_no_acknowledged_content() {
             }
         };
         let cut = async {
-            eventually("acknowledged uploads", || async { (kept.lock().unwrap().len() >= enough).then_some(()) }).await;
+            eventually("acknowledged uploads", || async {
+                (progress(kept.lock().unwrap().len()) >= enough).then_some(())
+            })
+            .await;
             disk.cut_power();
             connector.kill().await;
         };

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use pinfold_proto::api;
-use pinfold_tests::cluster::{TIMEOUT, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::content;
 use pinfold_tests::rest::Rest;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 
 use crate::cluster::{ChaosCluster, ClusterOptions, NetworkKind};
 use crate::load::Load;

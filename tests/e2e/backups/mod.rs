@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use ctl::local::cluster::Ipfs;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use pinfold_tests::kubo_node::KuboNode;
 use pinfold_tests::needs::{Need, are_met};
@@ -198,7 +199,7 @@ async fn interruptions_and_damage_are_overcome_and_old_backups_expire() {
     cluster.ctl_prints(0, &["pin", "rm", &old]).await;
     upload(&cluster, "", "new", &content::bytes(2, 150_000_000)).await;
     let mut pushing = target.command(&cluster, "push", &[]).stdout(Stdio::null()).spawn().unwrap();
-    eventually("a further pack", || async { (target.packs().len() > old_packs.len()).then_some(()) }).await;
+    eventually("a further pack", || async { (progress(target.packs().len()) > old_packs.len()).then_some(()) }).await;
     pushing.kill().await.unwrap();
     assert_eq!(target.run(&cluster, "verify", &[]).await["complete"], true);
     let resumed = target.run(&cluster, "push", &[]).await;

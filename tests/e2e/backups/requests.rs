@@ -1,6 +1,7 @@
 //! Restores and imports give each user back what that user has asked for.
 
 use pinfold_test_http::Request;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::programs;
 use pinfold_tests::content::identity_cid;
 

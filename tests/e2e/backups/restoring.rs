@@ -1,5 +1,6 @@
 //! Tests restores under the conditions of a bad day: too few machines, or none.
 
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::stored::{self, AS_PIECES};
 
 use super::*;

@@ -1,5 +1,7 @@
 //! Tests that a failed backup is noticed, and that a target which has vanished is not created again.
 
+use pinfold_test_support::wait::eventually;
+
 use super::*;
 use crate::doctor::reports;
 

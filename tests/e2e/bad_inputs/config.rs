@@ -9,7 +9,8 @@ use ctl::local::ports::Ports;
 use pinfold_common::config::{FILE_NAME, write_new};
 use pinfold_common::identity::Identity;
 use pinfold_common::tls::{ClusterSecret, ServiceKind};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::process::ProcessTree;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -425,7 +426,7 @@ async fn a_valid_configuration_is_accepted_and_its_secret_not_logged() {
         })
         .unwrap();
         let address = file.announce(service).unwrap();
-        pinfold_tests::cluster::eventually(&format!("{service} listens"), || async {
+        eventually(&format!("{service} listens"), || async {
             tokio::net::TcpStream::connect(&address).await.ok().map(drop)
         })
         .await;

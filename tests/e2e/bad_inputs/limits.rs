@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::{BOUNDARY, Request};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::process::resident_bytes;
 use pinfold_tests::raw::Connection;

@@ -21,7 +21,8 @@ mod uploads;
 
 use pinfold_proto::api;
 use pinfold_test_http::{Reply, Request};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::raw::{Connection, single_answer};
 
 /// Maximum length of an error message. Messages must not contain the whole input.
@@ -105,7 +106,7 @@ impl<'a> RefusalChecks<'a> {
         // On a busy machine, a peer may respond too late to a single request.
         eventually("all peers respond", || async {
             let peers: Vec<serde_json::Value> = cluster.rest(0).get("/peers").await.lines();
-            (peers.len() == cluster.len() && peers.iter().all(|peer| peer["error"] == "")).then_some(())
+            (progress(peers.len()) == cluster.len() && peers.iter().all(|peer| peer["error"] == "")).then_some(())
         })
         .await;
         for index in 0..cluster.len() {

@@ -2,7 +2,8 @@
 
 use cid::multibase::{self, Base};
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 
 use super::cars::varint;

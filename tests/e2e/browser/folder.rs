@@ -1,8 +1,9 @@
 //! Opens a folder with pictures and a video in a browser, through the IPFS gateway.
 
 use ctl::local::cluster::Ipfs;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::browser::Site;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::needs::{self, Need};
 use pinfold_tests::video;
 use serde_json::{Value, json};
@@ -47,7 +48,7 @@ async fn a_folder_with_pictures_and_a_video_opens_in_a_browser() {
     eventually("two requests for parts of the video in the access log", || async {
         let text = std::fs::read_to_string(&log).unwrap();
         let ranges = text.lines().filter(|line| line.contains("GET /holiday.webm ") && line.contains(" 206 ")).count();
-        (ranges >= 2).then_some(())
+        (progress(ranges) >= 2).then_some(())
     })
     .await;
 }

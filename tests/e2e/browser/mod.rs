@@ -12,8 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ctl::local::cluster::Ipfs;
 use pinfold_common::address::host_port;
 use pinfold_common::tls::ServiceKind;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::browser::Site;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::needs::{self, Need};
 use serde_json::json;
@@ -50,7 +51,7 @@ async fn wait_for_refusals(cluster: &TestCluster, techniques: &[&str], times: us
         let request = format!("POST /pins/{}?name={technique} HTTP/1.1\" 403", identity_cid(technique));
         eventually(&format!("{times} refused requests with {technique}"), || async {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
-            (text.matches(&request).count() >= times).then_some(())
+            (progress(text.matches(&request).count()) >= times).then_some(())
         })
         .await;
     }

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use pinfold_common::tls::ServiceKind;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::devtools::{Footprint, Tab};
 use pinfold_tests::needs::{self, Need};

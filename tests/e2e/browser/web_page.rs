@@ -2,7 +2,8 @@
 
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content::{absent_cid, bytes, identity_cid};
 use pinfold_tests::devtools::Scripts;
 use pinfold_tests::needs::{self, Need};

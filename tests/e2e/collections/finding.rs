@@ -1,6 +1,7 @@
 //! Names in place of CIDs, lists, comparisons and the report of an audit.
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::stored::{self, Damage, PIECE_ARGUMENTS};
 
 use super::Keeper;

@@ -1,6 +1,7 @@
 //! Pins are found by their names although the search index lags behind, as it does on a busy machine.
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::starved_index::StarvableIndexes;
 
 use super::Keeper;

@@ -10,7 +10,8 @@ mod versions;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::tcp_line::TcpLine;
 use pinfold_tests::{content, stored};
 use tokio::process::Command;

@@ -1,7 +1,8 @@
 //! An upload does not start again from zero.
 
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::{content, stored};
 
 use super::{Keeper, MB};
@@ -44,7 +45,7 @@ async fn the_same_command_continues_on_the_same_peers_even_after_a_restart_and_a
     let cid = keeper.ok("ctl add -Q --only-hash box/020").await.out;
     eventually("the blocks on the disks", || async {
         let holders = (0..4).filter(|peer| stored::bytes_of_blocks(cluster.peer(*peer)) >= 35 * MB);
-        (holders.count() == 2).then_some(())
+        (progress(holders.count()) == 2).then_some(())
     })
     .await;
     // This also waits until the index has the files that are on the disks.

@@ -1,7 +1,8 @@
 //! The versions of a collection stay on the same peers, and do not block each other's quota.
 
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::json;
 
@@ -76,7 +77,7 @@ async fn a_replaced_request_does_not_count_against_its_successor() {
         path = format!("/pins/{}", accepted["requestid"].as_str().unwrap_or_else(|| panic!("{text}: {accepted}")));
         eventually("the only pin", || async {
             let is_pinned = send(Request::line(&format!("GET {path}"))).await["status"] == "pinned";
-            (is_pinned && ann.ok("ctl pin ls").await.out.lines().count() == 1).then_some(())
+            (is_pinned && progress(ann.ok("ctl pin ls").await.out.lines().count()) == 1).then_some(())
         })
         .await;
     }

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pinfold_common::metric::FREESPACE;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually, programs};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::stored;
 use tempfile::TempDir;
 

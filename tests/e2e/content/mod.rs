@@ -15,7 +15,8 @@ use pinfold_common::config::Overrides;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api::{SummaryReply, SummaryRequest};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::stored::{self, AS_PIECES};
 use serde_json::json;
 
@@ -44,7 +45,7 @@ fn only_on(cluster: &TestCluster, peer: usize) -> String {
 
 async fn summary_when(cluster: &TestCluster, what: &str, condition: impl Fn(&SummaryReply) -> bool) -> SummaryReply {
     let ask = || async { cluster.api(0).summary(SummaryRequest {}).await.ok().map(tonic::Response::into_inner) };
-    eventually(what, || async { ask().await.filter(&condition) }).await
+    eventually(what, || async { progress(ask().await).filter(&condition) }).await
 }
 
 /// Stops the connector of a peer, changes its files, and starts it again.

@@ -3,7 +3,8 @@
 use ctl::local::cluster::Ipfs;
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored;
 use rustix::process::Signal;

@@ -1,7 +1,8 @@
 //! Tests that embedded nodes find damage that nobody reads, and survive the loss of their index.
 
 use pinfold_common::tls::ServiceKind;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::stored::{self, Damage};
 
 use super::{cat, summary_when, upload, with_stopped_connector};

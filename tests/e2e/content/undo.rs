@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use pinfold_common::metric::FREESPACE;
 use pinfold_common::tls::ServiceKind;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::clock::{self, ShiftableClocks};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::stored;
 use serde_json::json;
 

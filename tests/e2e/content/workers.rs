@@ -1,6 +1,7 @@
 //! Tests that operators see the maintenance of all peers, and can hold it up without hiding damage.
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::stored::{self, Damage};
 use serde_json::{Value, json};
 

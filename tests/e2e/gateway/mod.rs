@@ -5,7 +5,8 @@ mod kubo;
 
 use pinfold_common::json::AddedJson;
 use pinfold_test_http::{Reply, Request};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 
 use crate::pinning::{holders, settled};

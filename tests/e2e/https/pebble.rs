@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use ctl::local::ports::Ports;
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use reqwest::{Certificate, Client};
 use serde_json::json;

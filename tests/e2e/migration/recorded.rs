@@ -5,7 +5,8 @@ use std::path::Path;
 use ctl::local::ports::Ports;
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::identity::Identity;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::sources::root;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pinfold_common::json::PinJson;
 use pinfold_common::tls::ClusterSecret;
 use pinfold_test_http::{Part, Request};
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::rest::Rest;
 
@@ -33,7 +33,7 @@ async fn pins(kubo: &Daemon) -> BTreeSet<String> {
 async fn until_pinned(rest: &Rest, cid: &str, peers: usize) {
     eventually(&format!("{cid} is pinned on {peers} peers"), || async {
         let status = rest.status(cid).await;
-        (status.peer_map.values().filter(|peer| peer.status == "pinned").count() == peers).then_some(())
+        (progress(status.peer_map.values().filter(|peer| peer.status == "pinned").count()) == peers).then_some(())
     })
     .await;
 }

@@ -3,7 +3,8 @@
 use std::os::unix::fs::symlink;
 
 use pinfold_test_http::{Part, Request};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::{Value, json};
 
@@ -113,7 +114,7 @@ async fn each_rollback_goes_further_back_and_none_waits_in_vain() {
     fails(&cluster, &["publish", "blog", &absent, "--keep=1"], "cannot get the content").await;
     assert_eq!(cluster.ctl_json(0, &["name", "rollback", "blog"]).await["keep"], 3);
     cluster.ctl_prints(0, &["name", "set", "blog", "--keep=1"]).await;
-    eventually("one pin", || async { (cluster.rest(0).allocations().await.len() == 1).then_some(()) }).await;
+    eventually("one pin", || async { (progress(cluster.rest(0).allocations().await.len()) == 1).then_some(()) }).await;
     let worse = state(&cluster, 0, "blog").await["versions"][2]["cid"].as_str().unwrap().to_owned();
     eventually("the collection", || async {
         cluster.ctl_prints(0, &["ipfs", "gc"]).await;

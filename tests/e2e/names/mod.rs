@@ -10,7 +10,8 @@ mod versions;
 use std::path::{Path, PathBuf};
 
 use pinfold_test_http::{Reply, Request};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::sources::root;
 use serde_json::Value;
 

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ctl::local::cluster::Ipfs;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use serde_json::json;
 
 use super::{guide_commands, publish, serves, state, visit, write_site};

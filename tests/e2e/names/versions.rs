@@ -1,7 +1,8 @@
 //! When a name moves, and what it keeps.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
 use serde_json::json;

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::Stdio;
 
 use pinfold_common::time::Timestamp;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::bytes;
 use pinfold_tests::internet::{Internet, ROUTER};
 use pinfold_tests::kubo_node::KuboNode;
@@ -131,7 +132,7 @@ async fn an_archive_comes_back_from_three_partial_mirrors() {
     }
     let list_cid = list.trim_start_matches("/ipfs/");
     eventually("three providers", || async {
-        (servers[1].run(&["routing", "findprovs", list_cid]).await.lines().count() == 3).then_some(())
+        (progress(servers[1].run(&["routing", "findprovs", list_cid]).await.lines().count()) == 3).then_some(())
     })
     .await;
 

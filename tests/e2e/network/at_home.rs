@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use pinfold_common::PeerId;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::bytes;
 use pinfold_tests::internet::{Internet, Machine};
 use pinfold_tests::kubo_node::KuboNode;

@@ -1,6 +1,6 @@
 //! A page that fetches from the IPFS network by itself, as the gateways that run in a browser do.
 
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::devtools::Tab;
 use pinfold_tests::internet::Internet;
 use pinfold_tests::kubo_node::KuboNode;

@@ -1,7 +1,8 @@
 //! Pins of content that only other IPFS nodes have.
 
 use pinfold_common::tls::ServiceKind;
-use pinfold_tests::cluster::{TIMEOUT, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::content::{absent_cid, bytes};
 use pinfold_tests::internet::{Internet, ROUTER};
 use pinfold_tests::kubo_node::KuboNode;

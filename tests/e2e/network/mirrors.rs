@@ -2,7 +2,8 @@
 
 use std::process::Stdio;
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::bytes;
 use pinfold_tests::internet::{Internet, ROUTER};
 use pinfold_tests::kubo_node::KuboNode;
@@ -97,7 +98,7 @@ async fn a_mirror_serves_its_part_after_the_cluster_is_gone() {
 
     // One removal is followed, and many wait.
     cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cids[29]]).await;
-    eventually("one removal", || async { (held().await.len() == 29).then_some(()) }).await;
+    eventually("one removal", || async { (progress(held().await.len()) == 29).then_some(()) }).await;
     cluster.ctl_prints(0, &["share", "archive", "--filter", "name=archive-1*"]).await;
     says("would remove 18 pins").await;
     assert_eq!(held().await.len(), 29);
@@ -112,7 +113,7 @@ async fn a_mirror_serves_its_part_after_the_cluster_is_gone() {
     assert!(reader.try_run(&["cat", &cids[0]]).await.unwrap() == bytes(0, PIN_BYTES));
 
     assert!(shell(&approve, "127.0.0.1:9094").status().await.unwrap().success());
-    eventually("the approved removals", || async { (held().await.len() == 11).then_some(()) }).await;
+    eventually("the approved removals", || async { (progress(held().await.len()) == 11).then_some(()) }).await;
     eventually("the end of the warning", || async {
         (rest.get("/names/mirror").await.parse::<Value>()["mirror"]["held_removals"] == 0).then_some(())
     })

@@ -1,7 +1,8 @@
 //! Embedded nodes beside Kubo: in one cluster, and in a private swarm. Everything here runs on loopback.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::bytes;
 use pinfold_tests::kubo_node::KuboNode;
 use pinfold_tests::needs::{Need, are_met};

@@ -1,6 +1,6 @@
 //! IPNS between the cluster and stock Kubo nodes.
 
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::content::bytes;
 use pinfold_tests::internet::Internet;
 use pinfold_tests::kubo_node::KuboNode;

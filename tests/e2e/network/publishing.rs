@@ -1,7 +1,8 @@
 //! Other IPFS nodes find and read the content of a public cluster.
 
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_tests::cluster::{TIMEOUT, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::content::bytes;
 use pinfold_tests::internet::Internet;
 use pinfold_tests::kubo_node::KuboNode;

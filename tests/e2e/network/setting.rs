@@ -4,7 +4,8 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use ctl::local::ports::Ports;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
 use super::{NETWORK, add, reconfigure};

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::Output;
 
 use ctl::local::cluster::Ipfs;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::needs::{self, Need};
 use tokio::process::Command;
 
@@ -104,7 +105,7 @@ async fn use_pins(ipfs: &CommandLine<'_>, other: &CommandLine<'_>) {
         .await;
     eventually("complete pins", || async {
         let verified = ipfs.run(&["pin", "verify", "--verbose"]).await;
-        (verified.matches(" ok").count() == 2).then_some(())
+        (progress(verified.matches(" ok").count()) == 2).then_some(())
     })
     .await;
 }

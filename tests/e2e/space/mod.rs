@@ -8,7 +8,8 @@ mod zones;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use serde_json::Value;
 
 pub const EMBEDDED: Ipfs = Ipfs::Embedded { gateways: Vec::new() };

@@ -1,6 +1,7 @@
 //! Tests that pins go where they fit, and that rebalancing evens out the fill levels.
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::{Value, json};
 

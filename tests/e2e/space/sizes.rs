@@ -1,7 +1,8 @@
 //! Tests the sizes of pins, and the commands that show them.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
 

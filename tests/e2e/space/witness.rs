@@ -1,6 +1,7 @@
 //! Tests a cluster of two peers and a witness.
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 
 use super::{EMBEDDED, get_when, upload};

@@ -1,6 +1,7 @@
 //! Tests `--zone`, `--data` and `--capacity` of a new peer.
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::json;
 

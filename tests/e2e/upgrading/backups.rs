@@ -1,7 +1,8 @@
 //! The backups that the previous release has made: one of the pinset, and those with content in S3.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::s3_server::BUCKET;
 use tokio::process::Command;
 

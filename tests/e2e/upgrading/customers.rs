@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use pinfold_test_http::Request;
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::Value;
 

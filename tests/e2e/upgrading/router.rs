@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::internet::Internet;
 use pinfold_tests::needs::Need;
 

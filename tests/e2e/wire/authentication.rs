@@ -10,7 +10,8 @@ use pinfold_common::config::write_new;
 use pinfold_common::identity::Identity;
 use pinfold_common::tls::ClusterSecret;
 use pinfold_test_http::{Reply, Request};
-use pinfold_tests::cluster::{eventually, programs};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::programs;
 use serde_json::json;
 use tokio::process::{Child, Command};
 

@@ -10,7 +10,8 @@ mod shape;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_test_http::{Part, Reply, Request};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::needs::{Need, are_met};
 use serde_json::{Value, json};
 
@@ -131,7 +132,7 @@ async fn prepare(cluster: &TestCluster, number: u32) {
             eventually("metrics of all three peers", || async {
                 let names: Vec<String> = ask(cluster, "GET /monitor/metrics").await.parse();
                 let reply = ask(cluster, "GET /monitor/metrics/freespace").await;
-                (names.len() >= 4 && reply.json().as_array()?.len() == 3).then_some(())
+                (progress(names.len()) >= 4 && progress(reply.json().as_array()?.len()) == 3).then_some(())
             })
             .await;
         }

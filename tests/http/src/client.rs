@@ -10,6 +10,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use pinfold_test_support::wait::record_reply;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -40,7 +41,11 @@ impl Client {
 
     pub async fn send(&self, request: &Request) -> io::Result<Reply> {
         let mut body = Vec::new();
-        let reply = self.send_and_read(request, |data| body.extend_from_slice(data)).await?;
+        let reply = self.send_and_read(request, |data| body.extend_from_slice(data)).await;
+        let Request { method, target, .. } = request;
+        let reply =
+            reply.inspect_err(|error| record_reply(format_args!("{method} {target}"), error.to_string().as_bytes()))?;
+        record_reply(format_args!("{method} {target} (status {})", reply.status), &body);
         Ok(Reply { body, ..reply })
     }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use pinfold_common::identity::Identity;
 use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
+use pinfold_test_support::wait::eventually;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::harness::{CLUSTER_ID, DEADLINE, until};
+use super::harness::{CLUSTER_ID, DEADLINE};
 use super::put;
 use crate::raft::{Links, Node, NodeAndPeer, RaftConfig, Start};
 use crate::store::Stores;
@@ -43,7 +44,7 @@ async fn start(folder: &Path) -> Node {
         node.initialize(&[own]).await.unwrap();
     }
     let status = node.status();
-    until("it leads", async || status.borrow().is_ready_to_lead).await;
+    eventually("it leads", async || status.borrow().is_ready_to_lead).await;
     node
 }
 

@@ -1,7 +1,7 @@
 //! Runs nodes with stores in temporary folders, and stops or kills them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pinfold_common::PeerId;
 use pinfold_common::audience::{MemberStatus, Members};
@@ -12,6 +12,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::consensus::raft_client::RaftClient;
 use pinfold_proto::storage::{self, Introduction, KnownNode};
+use pinfold_test_support::wait::eventually;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -24,21 +25,11 @@ use crate::store::{State, Stores};
 pub const CLUSTER_ID: &[u8] = b"a test cluster";
 /// Maximum time to wait for an expected event.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(20);
 
 /// Settings with which no follower starts an election during a test, not even on a busy machine. The first leader is
 /// elected at once.
 pub fn without_elections() -> RaftConfig {
     RaftConfig { election_timeout_min: 5 * DEADLINE, election_timeout_max: 6 * DEADLINE, ..RaftConfig::default() }
-}
-
-/// Polls until the condition is true.
-pub async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < DEADLINE, "waited {DEADLINE:?} for {what}");
-        tokio::time::sleep(POLL).await;
-    }
 }
 
 impl Node {
@@ -187,7 +178,7 @@ impl Cluster {
             let mut running = self.processes.iter().filter(|process| process.running.is_some());
             running.find(|process| process.node_id != node_id && process.node().status().borrow().is_ready_to_lead)
         };
-        until("a leader", async || find().is_some()).await;
+        eventually("a leader", async || find().is_some()).await;
         find().unwrap()
     }
 
@@ -214,14 +205,7 @@ impl Cluster {
     pub async fn restart(&mut self, node_id: u64) {
         let process = self.process(node_id);
         let port = process.port;
-        let deadline = Instant::now() + DEADLINE;
-        let listener = loop {
-            match TcpListener::bind(("127.0.0.1", port)).await {
-                Ok(listener) => break listener,
-                Err(error) => assert!(Instant::now() < deadline, "listen on port {port}: {error}"),
-            }
-            tokio::time::sleep(POLL).await;
-        };
+        let listener = eventually("the port is free", || TcpListener::bind(("127.0.0.1", port))).await;
         let running = self.start(process, listener).await;
         self.processes.iter_mut().find(|process| process.node_id == node_id).unwrap().running = Some(running);
     }

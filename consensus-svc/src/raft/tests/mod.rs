@@ -14,12 +14,13 @@ use futures::StreamExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use pinfold_proto::storage::{self, command::Command as Kind};
 use pinfold_proto::{consensus as wire, types as proto};
+use pinfold_test_support::wait::{eventually, progress};
 
 use super::types::{Address, EntryPayload, Membership, vote_to_proto};
 use super::{ChangeError, Node, ProposeError, RaftConfig, Role};
 use crate::pinset::Outcome;
 use crate::store::StateSnapshot;
-use harness::{Cluster, Process, until, without_elections};
+use harness::{Cluster, Process, without_elections};
 
 fn put(cid: &str) -> storage::Command {
     let pin = proto::Pin { cid: cid.as_bytes().to_vec(), r#type: 1, ..Default::default() };
@@ -128,11 +129,11 @@ async fn a_killed_leader_loses_no_acknowledged_pin() {
             acknowledged
         })
     };
-    until("some writes", async || cluster.processes[0].state().pin_count() > 50).await;
+    eventually("some writes", async || progress(cluster.processes[0].state().pin_count()) > 50).await;
     cluster.kill(first).await;
     let second = cluster.leader_other_than(first).await.node_id;
     let before = cluster.process(second).state().pin_count();
-    until("more writes", async || cluster.process(second).state().pin_count() > before + 50).await;
+    eventually("more writes", async || cluster.process(second).state().pin_count() > before + 50).await;
     done.store(true, Ordering::Release);
     let acknowledged = writer.await.unwrap();
     cluster.restart(first).await;
@@ -182,7 +183,7 @@ async fn a_follower_with_an_older_copy_of_its_log_does_not_disturb_the_leader() 
     let write_to_follower = async |cid: &str| {
         let (index, _) = leader.propose(put(cid)).await.unwrap();
         let matched = || leader.status().borrow().followers.get(&follower).and_then(|known| known.matched);
-        until("the confirmation", async || matched() >= Some(index)).await;
+        eventually("the confirmation", async || matched() >= Some(index)).await;
     };
     write_to_follower("first").await;
     cluster.stop(follower).await;
@@ -196,7 +197,7 @@ async fn a_follower_with_an_older_copy_of_its_log_does_not_disturb_the_leader() 
     std::fs::rename(folder.join("older"), folder.join("raft")).unwrap();
     cluster.restart(follower).await;
     let later = Instant::now() + Duration::from_secs(1);
-    until("answers of the follower", async || leader.contacts().last(follower) > Some(later)).await;
+    eventually("answers of the follower", async || leader.contacts().last(follower) > Some(later)).await;
     leader.propose(put("third")).await.unwrap();
     drop(leader);
     cluster.shutdown().await;
@@ -224,14 +225,14 @@ async fn a_leader_whose_state_hangs_hands_over_and_catches_up_later() {
     let (release, released) = std::sync::mpsc::channel::<()>();
     let hang = Box::new(move |_| tokio::task::block_in_place(|| assert!(released.recv().is_err())));
     first.state().queue(Vec::new(), 0, Some(hang)).await.unwrap();
-    until("the writer to hang", async || first.state().longest_operation() > Duration::from_millis(500)).await;
+    eventually("the writer to hang", async || first.state().longest_operation() > Duration::from_millis(500)).await;
     assert!(first.node().propose(put("a")).await.is_err());
 
     let others = cluster.processes.iter().filter(|process| process.node_id != first.node_id);
     write_somewhere(&others.map(|process| process.node().clone()).collect::<Vec<_>>(), "b").await;
     assert!(!has_pin(first, "b").await);
     drop(release);
-    until("the old leader to catch up", async || has_pin(first, "b").await).await;
+    eventually("the old leader to catch up", async || has_pin(first, "b").await).await;
     cluster.shutdown().await;
 }
 
@@ -280,7 +281,10 @@ async fn a_joiner_catches_up_from_a_snapshot() {
     for number in 0..400 {
         leader.propose(put(&format!("pin-{number}"))).await.unwrap();
     }
-    until("the log is purged", async || leader.stores().log.status().purged.is_some_and(|id| id.index > 200)).await;
+    eventually("the log is purged", async || {
+        leader.stores().log.status().purged.is_some_and(|id| progress(id.index) > 200)
+    })
+    .await;
 
     let joiner = cluster.add_process(1 << 63 | 7).await;
     assert_eq!(joiner.node().status().borrow().role, Role::Joining);
@@ -301,14 +305,15 @@ async fn a_joiner_catches_up_from_a_snapshot() {
     assert!(joiner.folder.path().join("raft/CURRENT").exists(), "installed from a snapshot");
     assert_eq!(joiner.node().status().borrow().role, Role::Learner);
 
-    until("its lag is known", async || leader.status().borrow().lag(address.node_id).is_some_and(|lag| lag < 50)).await;
+    eventually("its lag is known", async || leader.status().borrow().lag(address.node_id).is_some_and(|lag| lag < 50))
+        .await;
     leader.promote(BTreeSet::from([address.node_id])).await.unwrap();
     let (index, _) = leader.propose(setting("both".to_owned())).await.unwrap();
     joiner.node().wait_applied(index, harness::DEADLINE).await.unwrap();
     assert_eq!(joiner.node().status().borrow().voters.len(), 2);
-    until("nothing is left of the transfer", async || {
+    eventually("nothing is left of the transfer", async || {
         let mut folders = cluster.processes.iter().map(|process| process.folder.path().join("raft/snapshots"));
-        folders.all(|folder| !folder.exists() || std::fs::read_dir(folder).unwrap().count() == 0)
+        folders.all(|folder| !folder.exists() || progress(std::fs::read_dir(folder).unwrap().count()) == 0)
     })
     .await;
 
@@ -389,7 +394,7 @@ async fn proposals_are_rejected_without_a_majority() {
     }
     assert!(matches!(leader.read_index().await, Err(ProposeError::Unavailable(_) | ProposeError::NotLeader(_))));
     cluster.restart(other).await;
-    until("a write", async || {
+    eventually("a write", async || {
         for process in &cluster.processes {
             if process.node().propose(put("a")).await.is_ok() {
                 return true;

@@ -1,6 +1,7 @@
 //! Tests which nodes can take part in elections and become the leader.
 
 use pinfold_common::{Code, Error};
+use pinfold_test_support::wait::eventually;
 
 use super::*;
 
@@ -120,16 +121,16 @@ async fn a_node_that_was_offline_follows_a_leader_that_joined_in_the_meantime() 
         let address = cluster.admit_process(id, admitted_by).await.address();
         let leader = cluster.leader().await.node().clone();
         leader.add_learner(&address).await.unwrap();
-        until("it has caught up", async || leader.status().borrow().lag(id).is_some_and(|lag| lag < 5)).await;
+        eventually("it has caught up", async || leader.status().borrow().lag(id).is_some_and(|lag| lag < 5)).await;
         leader.promote(BTreeSet::from([id])).await.unwrap();
     }
     for gone in [1, 2] {
-        until("another node leads", async || {
+        eventually("another node leads", async || {
             let leader = cluster.leader().await;
             leader.node_id != gone || leader.node().transfer_leader(5).await.is_ok()
         })
         .await;
-        until("it is out of the configuration", async || {
+        eventually("it is out of the configuration", async || {
             let leader = cluster.leader_other_than(gone).await.node();
             leader.remove_nodes(BTreeSet::from([gone])).await.is_ok() && !leader.status().borrow().is_member(gone)
         })

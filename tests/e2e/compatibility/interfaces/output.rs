@@ -5,7 +5,8 @@ use std::fs;
 
 use ctl::local::peer::Peer;
 use pinfold_common::ids::{parse_cid, parse_peer_id};
-use pinfold_tests::cluster::{TIMEOUT, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::content;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};

@@ -5,7 +5,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use ctl::local::ports::Ports;
-use pinfold_tests::cluster::{TIMEOUT, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::content;
 use pinfold_tests::process::ProcessTree;
 use rustix::process::{Pid, Signal, kill_process};

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::config::tree::find;
 use pinfold_common::optional_port::{IPFS_GATEWAY, IPFS_PROXY};
-use pinfold_tests::cluster::{TestCluster, eventually};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use libp2p_identity::Keypair;
 use pinfold_test_http::{Client, Request};
-use pinfold_tests::cluster::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::content;
 use serde_json::json;
 
@@ -26,7 +26,7 @@ async fn record_samples() {
     let mut cluster = LocalCluster::start(&release, folder.path(), PEERS).await;
     eventually("the metrics of all peers", || async {
         let metrics = cluster.ctl(&["health", "metrics", "freespace"]).await;
-        (metrics.lines().count() == usize::from(PEERS)).then_some(())
+        (progress(metrics.lines().count()) == usize::from(PEERS)).then_some(())
     })
     .await;
 
