@@ -9,15 +9,17 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 skip() {
-  echo "compose: $1, test skipped"
-  if [ -n "${PINFOLD_SKIPPED:-}" ]; then echo "$1, 1 test skipped" > "$PINFOLD_SKIPPED/compose"; fi
+  echo "compose: skipped, because this machine lacks: $1"
+  [ -n "${PINFOLD_SKIPPED:-}" ] || exit 77
+  echo "$1" >> "$PINFOLD_SKIPPED"
   exit 0
 }
 
+docker info >/dev/null 2>&1 || command -v dockerd >/dev/null || skip "a Docker engine"
 for program in docker docker-compose debootstrap; do
-  command -v "$program" >/dev/null || skip "$program is not on the PATH"
+  command -v "$program" >/dev/null || skip "$program"
 done
-[ "$(id -u)" = 0 ] || skip "debootstrap needs root"
+[ "$(id -u)" = 0 ] || skip "root"
 [ -x target/debug/ctl ] || { echo "compose: target/debug/ctl is missing, run make build first" >&2; exit 1; }
 
 work=$(mktemp -d)
@@ -50,11 +52,10 @@ trap finish EXIT
 trap 'echo "compose: failed at line $LINENO"' ERR
 
 if ! docker info >/dev/null 2>&1; then
-  command -v dockerd >/dev/null || skip "Docker is not running and dockerd is not on the PATH"
   dockerd >"$work/dockerd.log" 2>&1 &
   daemon=$!
   for _ in $(seq 60); do docker info >/dev/null 2>&1 && break; sleep 1; done
-  docker info >/dev/null 2>&1 || skip "dockerd could not be started"
+  docker info >/dev/null 2>&1 || skip "a Docker engine"
 fi
 
 if ! docker image inspect "$RUNTIME_IMAGE" >/dev/null 2>&1; then
@@ -63,7 +64,7 @@ if ! docker image inspect "$RUNTIME_IMAGE" >/dev/null 2>&1; then
   mirror=$(apt-get indextargets --format '$(SITE)' 'Label: Debian' 2>/dev/null | head -n 1 || true)
   debootstrap --variant=minbase --include="$packages" bookworm "$work/base" ${mirror:+"$mirror"} \
     >"$work/debootstrap.log" 2>&1 \
-    || { tail -n 5 "$work/debootstrap.log"; skip "debootstrap could not create a base image"; }
+    || { tail -n 5 "$work/debootstrap.log"; skip "access to the packages of Debian"; }
   tar -C "$work/base" -c . | docker import - "$RUNTIME_IMAGE" >/dev/null
   rm -rf "$work/base"
 fi
@@ -105,7 +106,7 @@ else
     || { tail -n 40 "$work/build.log"; exit 1; }
   if ! docker run --rm pinfold ctl --version >"$work/version.log" 2>&1; then
     grep -q GLIBC "$work/version.log" || { cat "$work/version.log"; exit 1; }
-    skip "the programs need a newer glibc than the image has; use COMPILE=1"
+    skip "a glibc as old as that of the image; use COMPILE=1"
   fi
 fi
 

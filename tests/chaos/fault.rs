@@ -94,7 +94,7 @@ impl Fault {
     }
 
     pub fn is_possible(&self) -> bool {
-        needs::missing(self.needs()).is_none()
+        needs::are_met(self.needs())
     }
 
     /// Injects the fault into a peer that is not in `busy`. Returns `None` if there is no suitable peer.

@@ -3,8 +3,9 @@
 # machine has its own Docker and its own network.
 # guarantees: B2, B3
 source "$(dirname "$0")/lib.sh"
-need curl dockerd docker docker-compose buildah mmdebstrap strip unshare nsenter ip ipfs
-[ "$(id -u)" = 0 ] || skip "dockerd needs root"
+command -v dockerd >/dev/null || skip "a Docker engine"
+need curl docker docker-compose buildah mmdebstrap strip unshare nsenter ip ipfs
+[ "$(id -u)" = 0 ] || skip "root"
 if [ "${1:-}" != --inside ]; then
   # Create the image now, because the machines of this test cannot reach the package mirror that it needs.
   export WORK
@@ -86,7 +87,7 @@ for machine in first second; do
   daemons+=($!)
   is_up() { on "$machine" docker info || ! kill -0 "${daemons[-1]}"; }
   eventually is_up
-  on "$machine" docker info >/dev/null 2>&1 || { tail -n 3 "$folder.log"; skip "dockerd could not be started"; }
+  on "$machine" docker info >/dev/null 2>&1 || { tail -n 3 "$folder.log"; skip "a Docker engine"; }
   on "$machine" docker load --quiet --input "$work/pinfold.tar" >/dev/null
   on "$machine" docker build --quiet --tag kubo "$work/kubo" >/dev/null
 done

@@ -3,7 +3,7 @@
 # container from the image, and starts the programs of other architectures in an emulator. Downloads the distributions.
 source "$(dirname "$0")/lib.sh"
 need mmdebstrap podman jq
-[ "$(id -u)" = 0 ] || skip "installing distributions needs root"
+[ "$(id -u)" = 0 ] || skip "root"
 dist=$PWD/target/dist
 (cd "$dist" && sha256sum --quiet --check SHA256SUMS) || fail "run make dist first"
 jq -e '[.components[] | select(.type == "application")] | length == 5' "$dist"/*.cdx.json >/dev/null \
@@ -27,7 +27,7 @@ untested=()
 for suite in bullseye jammy; do
   say "installing the package on $suite"
   mmdebstrap --quiet --variant=minbase --include=systemd,procps "$suite" "$work/$suite" >"$work/log" 2>&1 \
-    || { note "$suite cannot be installed here: $(grep -m 1 '^E:' "$work/log")"; untested+=("$suite"); continue; }
+    || { note "the packages of $suite: $(grep -m 1 '^E:' "$work/log")"; untested+=("$suite"); continue; }
   PINFOLD_ROOT=$work/$suite PINFOLD_PROGRAMS=$(echo "$work"/pinfold-*-"$machine"/bin) tests/deploy/packages.sh
   rm -rf "${work:?}/$suite"
 done
@@ -43,14 +43,14 @@ if [ -e "$image_archive" ]; then
     --env CLUSTER_IPFS_BACKEND=embedded "$image")
   eventually run exec "$container" ctl health ready
 else
-  note "make dist has built no container image, so none was started"
+  note "the container image of make dist"
 fi
 
 for folder in "$work"/pinfold-*; do
   architecture=${folder##*-}
   [ "$architecture" != "$machine" ] || continue
   command -v "qemu-$architecture-static" >/dev/null \
-    || { note "qemu-$architecture-static is missing, programs for $architecture not started"; continue; }
+    || { note "qemu-$architecture-static"; continue; }
   say "starting the programs for $architecture"
   # The programs need only the C library. `make dist` has already checked which versions of it are sufficient.
   dpkg_architecture=${architecture/aarch64/arm64}

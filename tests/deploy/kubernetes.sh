@@ -23,7 +23,7 @@ kubectl annotate --local -f "$work/embedded.yaml" checked=yes -o json > "$work/m
 if command -v kubernetes-validate >/dev/null; then
   kubernetes-validate --strict --quiet "$work"/{manifests,embedded}.yaml || fail "the manifests do not match the schema"
 else
-  note "kubernetes-validate is not on the PATH, schema not checked"
+  note "kubernetes-validate"
 fi
 
 if command -v ipfs >/dev/null; then
@@ -43,7 +43,7 @@ if command -v ipfs >/dev/null; then
   [ "$(ipfs config Datastore.BlockKeyCacheSize)" = 1000 ] || fail "the cache size of the operator was replaced"
   unset IPFS_PATH
 else
-  note "ipfs is not on the PATH, storage settings not checked"
+  note "ipfs"
 fi
 
 say "running the pods"

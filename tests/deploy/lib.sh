@@ -1,4 +1,4 @@
-# Functions of the tests in this folder. A test that cannot run here ends with exit code 0.
+# Functions of the tests in this folder.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 test_name=$(basename "$0" .sh)
@@ -6,21 +6,22 @@ programs=${PINFOLD_PROGRAMS:-$PWD/target/debug}
 
 say() { echo "$test_name: $1"; }
 
-# Reports that a part of the test cannot run here. `make test` lists these reports at the end.
+# Reports what this machine lacks for a part of the test. The test then counts as skipped.
 note() {
-  say "$1"
-  if [ -n "${PINFOLD_SKIPPED:-}" ]; then echo "$1" >> "$PINFOLD_SKIPPED/deploy-$test_name"; fi
+  say "skipped, because this machine lacks: $1"
+  if [ -n "${PINFOLD_SKIPPED:-}" ]; then echo "$1" >> "$PINFOLD_SKIPPED"; fi
 }
 
-# Ends the test because this machine lacks something.
+# Ends the test because this machine lacks something. Without the runner, only the exit code can say so.
 skip() {
-  note "$1, test skipped"
+  note "$1"
+  [ -n "${PINFOLD_SKIPPED:-}" ] || exit 77
   exit 0
 }
 
 need() {
   for program in "$@"; do
-    command -v "$program" >/dev/null || skip "$program is not on the PATH"
+    command -v "$program" >/dev/null || skip "$program"
   done
 }
 
@@ -41,10 +42,10 @@ strip_programs() {
 # /opt/pinfold.
 on_new_machine() {
   need unshare ip
-  [ "$(id -u)" = 0 ] || skip "booting systemd needs root"
+  [ "$(id -u)" = 0 ] || skip "root"
   local output status=0
   output=$(tests/deploy/boot.sh "$programs" "tests/deploy/$1" "${@:2}" 2>&1) || status=$?
-  [ "$status" != 200 ] || skip "this machine cannot boot systemd in a namespace"
+  [ "$status" != 200 ] || skip "permission to boot systemd in a namespace"
   [ "$status" = 0 ] || { echo "$output"; fail "$1 failed"; }
 }
 

@@ -8,7 +8,7 @@
 #
 # A script that uses this file defines `prepare MACHINE`, which runs before the first command, and calls `run_guide`.
 need unshare nsenter ip script jq
-[ "$(id -u)" = 0 ] || skip "booting systemd needs root"
+[ "$(id -u)" = 0 ] || skip "root"
 # The script runs in the namespace of the client, which also contains the network bridge between the machines.
 [ "${1:-}" = --inside ] || exec unshare --net "$0" --inside
 
@@ -70,7 +70,7 @@ start_machine() {
   boots+=($!)
   is_up() { [ -s "$work/$name.pid" ] || ! kill -0 "${boots[-1]}" 2>/dev/null; }
   eventually is_up
-  [ -s "$work/$name.pid" ] || skip "this machine cannot boot systemd in a namespace"
+  [ -s "$work/$name.pid" ] || skip "permission to boot systemd in a namespace"
   ip link add "$name" type veth peer name eth0 netns "$(cat "$work/$name.pid")"
   ip link set "$name" master machines up
   on "$name" ip addr add "$address/24" dev eth0

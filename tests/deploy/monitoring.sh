@@ -13,7 +13,7 @@ check promtool test rules deploy/monitoring/alerts.test.yml
 if ! promtool check config deploy/monitoring/prometheus-kubernetes.yml > "$work/output" 2>&1; then
   grep -q 'kubernetes_sd_configs not found' "$work/output" \
     || { cat "$work/output"; fail "prometheus-kubernetes.yml is invalid"; }
-  note "promtool does not support Kubernetes, prometheus-kubernetes.yml not checked"
+  note "a promtool that supports Kubernetes"
 fi
 
 # Promtool checks expressions only in rules.

@@ -121,7 +121,7 @@ if command -v docker-compose > /dev/null; then
     if grep -E '^CLUSTER_(MONITOR|BACKUP)_' <<< "$found"; then fail "$file overrides service.json"; fi
   done
 else
-  note "docker-compose is not on the PATH, .env not checked"
+  note "docker-compose"
 fi
 
 say "the variables that the files offer"

@@ -213,7 +213,7 @@ impl SmallDiskPeer {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
     const FULL: &str = "No space left on device";
-    if !needs::are_met("an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid", &[Need::Root, Need::Tmpfs]) {
+    if !needs::are_met(&[Need::Root, Need::Tmpfs]) {
         return;
     }
     let data = content::bytes(11, 24 << 20);
@@ -264,8 +264,7 @@ async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_crash_a_node_with_a_full_disk_still_serves_all_content() {
-    let test = "after_a_crash_a_node_with_a_full_disk_still_serves_all_content";
-    if !needs::are_met(test, &[Need::Root, Need::Tmpfs]) {
+    if !needs::are_met(&[Need::Root, Need::Tmpfs]) {
         return;
     }
     let peer = SmallDiskPeer::start().await;

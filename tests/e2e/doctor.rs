@@ -131,8 +131,7 @@ async fn a_wrong_address_and_a_slow_link_are_explained() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_clock_is_found() {
-    let test = "a_wrong_clock_is_found";
-    if !needs::are_met(test, &[Need::Faketime]) {
+    if !needs::are_met(&[Need::Faketime]) {
         return;
     }
     let library = needs::faketime().unwrap();
@@ -183,7 +182,7 @@ async fn limits_of_the_machine_and_a_missing_backup_are_found() {
     prlimit(Pid::from_raw(monitor.try_into().unwrap()), Resource::Nofile, few).unwrap();
     reports(&peer.folder, "open-files", "monitor-svc of peer0 may open only 1000 files").await;
 
-    if needs::are_met("a_full_disk_is_found", &[Need::Root, Need::Tmpfs]) {
+    if needs::are_met(&[Need::Root, Need::Tmpfs]) {
         let _disk = SmallDisk::mount_over(&peer.folder.join("monitor"), "1m").unwrap();
         reports(&peer.folder, "disk", "The disk of peer0 is nearly full: 1.0 MB of 1.0 MB are free").await;
     }
@@ -191,7 +190,7 @@ async fn limits_of_the_machine_and_a_missing_backup_are_found() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unsuitable_settings_of_kubo_are_found() {
-    if !needs::are_met("unsuitable_settings_of_kubo_are_found", &[Need::Kubo]) {
+    if !needs::are_met(&[Need::Kubo]) {
         return;
     }
     let settings = [("Datastore.StorageMax", "\"100MB\""), ("Swarm.ConnMgr.HighWater", "1")];

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
-use pinfold_tests::needs::{Need, are_met, report_skipped};
+use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::sources::root;
 use tokio::process::Command;
 
@@ -59,8 +59,7 @@ pub async fn run_all(source: &Path, cluster: &TestCluster, token: &str) {
     symlink(source.join("proto"), folder.path().join("proto")).unwrap();
     let variables = [("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", token)];
     for (number, Example { name, need, install, run }) in EXAMPLES.into_iter().enumerate() {
-        let test = format!("example_in_{name}");
-        if !are_met(&test, &[need]) {
+        if !are_met(&[need]) {
             continue;
         }
         let copy = examples.join(name);
@@ -68,10 +67,7 @@ pub async fn run_all(source: &Path, cluster: &TestCluster, token: &str) {
         let copied = Command::new("cp").arg("-r").arg(&original).arg(&copy).status().await.unwrap();
         assert!(copied.success());
         let (is_installed, output) = shell(&copy, install, variables).await;
-        if !is_installed {
-            report_skipped(&test, &format!("access to the libraries of {name}: {}", output.replace('\n', " ")));
-            continue;
-        }
+        assert!(is_installed, "the libraries of {name} cannot be installed: {output}");
         let file = copy.join(format!("{name}.bin"));
         std::fs::write(&file, content::bytes(number as u64, 900_000)).unwrap();
         let (is_done, output) = shell(&copy, &format!("{run} {}", file.display()), variables).await;

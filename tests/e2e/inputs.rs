@@ -27,7 +27,7 @@ async fn shell(cluster: &TestCluster, folder: &Path, script: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn add_and_get_do_what_ipfs_does() {
-    if !are_met("add_and_get_do_what_ipfs_does", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());

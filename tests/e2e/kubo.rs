@@ -26,7 +26,7 @@ pub async fn cat(cluster: &TestCluster, index: usize, cid: &str) -> Result<Vec<u
 
 #[tokio::test(flavor = "multi_thread")]
 async fn added_files_can_be_read_from_the_kubo_node_of_each_holder() {
-    if !are_met("added_files_can_be_read_from_the_kubo_node_of_each_holder", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start_with(3, Ipfs::StartKubo, Vec::new()).await;
@@ -49,7 +49,7 @@ async fn added_files_can_be_read_from_the_kubo_node_of_each_holder() {
 // guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn successful_uploads_are_complete_despite_an_automatic_gc_of_kubo() {
-    if !are_met("successful_uploads_are_complete_despite_an_automatic_gc_of_kubo", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     // Kubo starts a GC at 1% of its storage limit, which the first upload exceeds.
@@ -79,7 +79,7 @@ async fn successful_uploads_are_complete_despite_an_automatic_gc_of_kubo() {
 /// The cluster connects its Kubo nodes, so they can fetch content from each other over Bitswap.
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_nodes_fetch_pinned_content_from_each_other() {
-    if !are_met("kubo_nodes_fetch_pinned_content_from_each_other", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start_with(3, Ipfs::StartKubo, Vec::new()).await;
@@ -103,7 +103,7 @@ async fn kubo_nodes_fetch_pinned_content_from_each_other() {
 /// The owner of a node has protected it with a token, and has a direct pin of their own on it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_protected_kubo_node_can_be_used_and_keeps_the_pins_of_its_owner() {
-    if !are_met("a_protected_kubo_node_can_be_used_and_keeps_the_pins_of_its_owner", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let users = json!({"cluster": {"AuthSecret": "bearer:open", "AllowedPaths": ["/api/v0"]}}).to_string();

@@ -94,7 +94,7 @@ async fn scripts_for_ipfs_cluster_ctl_work_unchanged() {
 // guarantees: M1
 #[tokio::test(flavor = "multi_thread")]
 async fn the_output_equals_that_of_the_real_ipfs_cluster_ctl() {
-    if !are_met("the_output_equals_that_of_the_real_ipfs_cluster_ctl", &[Need::IpfsClusterCtl]) {
+    if !are_met(&[Need::IpfsClusterCtl]) {
         return;
     }
     let cluster = TestCluster::start(2).await;

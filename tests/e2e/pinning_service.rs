@@ -6,10 +6,11 @@ use std::process::Stdio;
 use ctl::local::cluster::Ipfs;
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::{Reply, Request};
+use pinfold_test_support::skip;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content::{absent_cid, identity_cid};
-use pinfold_tests::needs::{Need, are_met, npm_package, report_skipped};
+use pinfold_tests::needs::{Need, are_met, npm_package};
 use serde_json::{Value, json};
 
 use crate::kubo::daemon;
@@ -224,13 +225,12 @@ async fn objects_are_listed_page_by_page_also_after_a_failure_and_a_restart() {
 // guarantees: L1
 #[tokio::test(flavor = "multi_thread")]
 async fn the_compliance_checker_accepts_the_api() {
-    let test = "the_compliance_checker_accepts_the_api";
-    if !are_met(test, &[Need::PinningCompliance]) {
+    if !are_met(&[Need::PinningCompliance]) {
         return;
     }
     // This package comes from the authors of the checker, and contains the official description of the API.
     let Some(package) = npm_package("mock-ipfs-pinning-service") else {
-        return report_skipped(test, "mock-ipfs-pinning-service (npm)");
+        return skip::lacks("mock-ipfs-pinning-service (npm)");
     };
     let cluster = start(1).await;
     let token = as_ann(&cluster, 0, &["token", "create", "--role", "pin"], "").await;
@@ -248,7 +248,7 @@ async fn the_compliance_checker_accepts_the_api() {
 // guarantees: L2
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_uses_a_cluster_as_its_remote_pinning_service() {
-    if !are_met("kubo_uses_a_cluster_as_its_remote_pinning_service", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start_with(1, Ipfs::StartKubo, Vec::new()).await;

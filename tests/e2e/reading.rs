@@ -100,7 +100,7 @@ async fn a_folder_comes_back_as_it_was_added_from_every_peer() {
 // guarantees: D10
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_comes_back_from_kubo_nodes() {
-    if are_met("a_folder_comes_back_from_kubo_nodes", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         assert_a_folder_comes_back(&TestCluster::start_with(2, Ipfs::StartKubo, Vec::new()).await).await;
     }
 }

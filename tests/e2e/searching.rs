@@ -288,7 +288,7 @@ async fn events_arrive_without_a_gap_over_reconnects_restarts_and_a_new_leader()
 // guarantees: N4
 #[tokio::test(flavor = "multi_thread")]
 async fn the_apis_give_no_answer_that_their_descriptions_lack() {
-    if !needs::are_met("the_apis_give_no_answer_that_their_descriptions_lack", &[needs::Need::Schemathesis]) {
+    if !needs::are_met(&[needs::Need::Schemathesis]) {
         return;
     }
     let cluster = TestCluster::start(1).await;

@@ -96,9 +96,14 @@ impl Internet {
             ));
             return Some(Internet { machines: Cell::new(0) });
         }
-        if are_met(test, &[&[Need::Root, Need::Ip, Need::Namespaces], needs].concat()) {
+        if are_met(&[&[Need::Root, Need::Ip, Need::Namespaces], needs].concat()) {
             let mut command = unshare();
-            command.arg(std::env::current_exe().expect("the path of the test")).args(["--exact", test, "--nocapture"]);
+            command.arg(std::env::current_exe().expect("the path of the test")).args([
+                "--exact",
+                test,
+                "--include-ignored",
+                "--nocapture",
+            ]);
             let output = command.env(INSIDE, "1").env("SSL_CERT_FILE", AUTHORITY).output().expect("unshare starts");
             let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             assert!(output.status.success() && out.contains("1 passed"), "{out}\n{errors}");

@@ -1,14 +1,11 @@
-//! Skips tests if this machine lacks the necessary programs or permissions. `make test` lists the skipped tests.
+//! Skips tests if this machine lacks the necessary programs or permissions.
 
 use std::path::{Path, PathBuf};
 
+use pinfold_test_support::skip;
 use rustix::process::{Resource, getrlimit};
 
 use crate::small_disk::SmallDisk;
-
-/// Environment variable with the path of a folder. For each skipped test, a file with the name of the test is created
-/// there.
-const SKIPPED: &str = "PINFOLD_SKIPPED";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
@@ -177,19 +174,12 @@ pub fn missing(needs: &[Need]) -> Option<String> {
     (!missing.is_empty()).then(|| missing.join(", "))
 }
 
-/// Returns whether this machine meets all requirements. If not, reports `test` as skipped, and the caller must return
-/// at once.
-pub fn are_met(test: &str, needs: &[Need]) -> bool {
-    let Some(missing) = missing(needs) else { return true };
-    report_skipped(test, &missing);
-    false
-}
-
-/// Reports `test` as skipped. `missing` says what this machine lacks.
-pub fn report_skipped(test: &str, missing: &str) {
-    eprintln!("{test} skipped: this machine lacks {missing}");
-    if let Some(folder) = std::env::var_os(SKIPPED) {
-        let line = format!("lacks: {missing}\n");
-        std::fs::write(Path::new(&folder).join(test), line).expect("the folder of skipped tests is writable");
+/// Returns whether this machine meets all requirements. If not, the test counts as skipped, and the caller must leave
+/// out what needs them.
+pub fn are_met(needs: &[Need]) -> bool {
+    let missing: Vec<&Need> = needs.iter().filter(|need| !need.is_met()).collect();
+    for need in &missing {
+        skip::lacks(need.name());
     }
+    missing.is_empty()
 }

@@ -7,6 +7,7 @@ use pinfold_common::service::Fatal as _;
 use pinfold_common::size::number_text;
 use pinfold_common::{Code, Error};
 use pinfold_proto::types;
+use pinfold_test_support::skip;
 use pinfold_test_support::wait::{eventually, progress};
 
 use super::damage::SmallDisk;
@@ -145,8 +146,7 @@ async fn the_state_is_not_copied_while_the_disk_is_nearly_full() {
     let cluster = Cluster::new();
     let mut peer = cluster.peer().await;
     let Some(disk) = SmallDisk::over(peer.path(), "32m") else {
-        eprintln!("SKIPPED: no small disk can be mounted here");
-        return;
+        return skip::lacks("permission to mount a tmpfs");
     };
     peer.set("backup.interval", "0s".into());
     peer.write_folder();

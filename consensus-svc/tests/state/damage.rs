@@ -7,6 +7,7 @@ use pinfold_common::member::Member;
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{PinManyCall, UnpinCall, pin_result};
 use pinfold_sqlite::VFS;
+use pinfold_test_support::skip;
 use pinfold_test_support::wait::eventually;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions as _, Connection as _, Row as _};
@@ -142,8 +143,7 @@ async fn a_full_disk_stops_the_peer_and_loses_no_acknowledged_pin() {
     let cluster = Cluster::new();
     let mut peer = cluster.peer().await;
     let Some(disk) = SmallDisk::over(peer.path(), "6m") else {
-        eprintln!("SKIPPED: no small disk can be mounted here");
-        return;
+        return skip::lacks("permission to mount a tmpfs");
     };
     peer.set("backup.interval", "0s".into());
     peer.write_folder();

@@ -10,6 +10,7 @@ use pinfold_common::member::Member;
 use pinfold_common::service::Fatal as _;
 use pinfold_proto::consensus::{PinCall, UnpinCall};
 use pinfold_proto::types;
+use pinfold_test_support::skip;
 use pinfold_test_support::wait::{eventually, progress};
 
 use super::{IPFS_CLUSTER_EXPORT, Running, copy_folder, export, files, list, ok, pin_some, sorted};
@@ -267,8 +268,7 @@ async fn ipfs_cluster_imports_an_export_without_loss() {
     };
     let folder = tempfile::tempdir().unwrap();
     let Ok(made) = theirs(folder.path(), &["init", "--consensus", "raft"]) else {
-        eprintln!("SKIPPED: ipfs-cluster-service is not on the PATH");
-        return;
+        return skip::lacks("ipfs-cluster-service");
     };
     assert!(made.status.success(), "{made:?}");
     let cluster = Cluster::new();

@@ -129,7 +129,7 @@ async fn a_pin_that_waits_for_a_gc_does_not_fail_because_of_its_content() {
 // guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn an_automatic_gc_of_a_real_kubo_causes_a_warning() {
-    if !daemon::is_here("an_automatic_gc_of_a_real_kubo_causes_a_warning") {
+    if !daemon::is_here() {
         return;
     }
     for (options, expected) in [

@@ -7,26 +7,19 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use pinfold_test_support::skip;
 use tempfile::TempDir;
 
 /// Maximum time for a daemon to start on a busy machine.
 pub const START_DEADLINE: Duration = Duration::from_secs(60);
 
-pub fn is_on_path() -> bool {
-    Command::new("ipfs").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
-}
-
-/// Whether Kubo is available for the calling test. If not, the test is recorded as skipped, and `make test` reports the
-/// number of skipped tests.
-pub fn is_here(test: &str) -> bool {
-    if is_on_path() {
-        return true;
+/// Whether Kubo is available. If not, the calling test counts as skipped.
+pub fn is_here() -> bool {
+    let is_on_path = Command::new("ipfs").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
+    if !is_on_path {
+        skip::lacks("ipfs");
     }
-    println!("kubo: not on the PATH, {test} skipped");
-    if let Some(folder) = std::env::var_os("PINFOLD_SKIPPED") {
-        let _ = std::fs::write(Path::new(&folder).join(test), "kubo");
-    }
-    false
+    is_on_path
 }
 
 /// A running daemon. It is killed when dropped.

@@ -126,6 +126,7 @@ const CHILD: &str = "PINFOLD_TEST_CRASH_FOLDER";
 /// Not a test by itself. `a_killed_node_loses_no_acknowledged_block` runs this function in a separate process, and
 /// kills the process. Prints the CIDs of the stored blocks.
 #[tokio::test]
+#[ignore = "started and killed by the test below"]
 async fn writes_until_killed() {
     let Some(folder) = std::env::var_os(CHILD) else { return };
     let config =
@@ -147,7 +148,7 @@ async fn a_killed_node_loses_no_acknowledged_block() {
     let mut stored = Vec::new();
     for round in 1..=3 {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["crash::writes_until_killed", "--exact", "--nocapture", "--test-threads=1"])
+            .args(["crash::writes_until_killed", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
             .env(CHILD, folder.path().join("ipfs"))
             .stdout(std::process::Stdio::piped())
             .spawn()

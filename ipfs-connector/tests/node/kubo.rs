@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 #[path = "../daemon/mod.rs"]
 mod daemon;
 
-use daemon::{Daemon, START_DEADLINE, is_here, is_on_path, start};
+use daemon::{Daemon, START_DEADLINE, is_here, start};
 
 use crate::cases::{CASES, Fixture, PIN_TIMEOUT};
 use crate::dag::*;
@@ -42,15 +42,7 @@ async fn connect(from: &KuboNode, to: &KuboNode) {
 /// Also tests what only Kubo supports, such as connecting to other nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubo_passes_the_common_cases() {
-    if !is_on_path() {
-        println!("kubo: not on the PATH, {} tests skipped", CASES.len() + 3);
-        // `make test` counts the files in the folder `PINFOLD_SKIPPED` to report how many tests were skipped.
-        if let Some(folder) = std::env::var_os("PINFOLD_SKIPPED") {
-            let alone = ["origins_are_dialed", "interop", "killed_in_mid_pin"];
-            for name in CASES.iter().map(|(name, _)| *name).chain(alone) {
-                let _ = std::fs::write(std::path::Path::new(&folder).join(format!("kubo_node_{name}")), "kubo");
-            }
-        }
+    if !is_here() {
         return;
     }
     let (mut first, second) = (start(), start());
@@ -87,7 +79,7 @@ async fn kubo_passes_the_common_cases() {
 
 #[tokio::test]
 async fn kubo_opens_its_repository_after_a_crash_that_follows_two_collections() {
-    if !is_here("kubo_opens_its_repository_after_a_crash_that_follows_two_collections") {
+    if !is_here() {
         return;
     }
     let mut daemon = start();

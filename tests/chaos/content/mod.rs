@@ -40,7 +40,7 @@ async fn acknowledged_content_survives_on_embedded_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn acknowledged_content_survives_on_kubo() {
-    if are_met("acknowledged_content_survives_on_kubo", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         check_histories("content on Kubo", || Ipfs::StartKubo).await;
     }
 }

@@ -21,7 +21,7 @@ async fn until_logged(cluster: &ChaosCluster, peer: usize, text: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_catches_up_when_the_leader_has_given_up_on_it_and_purged_the_log() {
-    if !needs::are_met("a_follower_catches_up_when_the_leader_has_given_up_on_it_and_purged_the_log", &NAMESPACES) {
+    if !needs::are_met(&NAMESPACES) {
         return;
     }
     let mut report = Report::new("catching up from a snapshot");

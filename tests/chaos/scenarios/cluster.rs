@@ -127,7 +127,7 @@ async fn a_single_fault_neither_stops_the_majority_nor_loses_a_write() {
     let network_kind = if has_namespaces { NetworkKind::Namespaces } else { NetworkKind::Loopback };
     let cluster = ChaosCluster::start(ClusterOptions { network_kind, ..ClusterOptions::default() }).await;
     for (number, trial) in TRIALS.iter().enumerate() {
-        if !needs::are_met(&trial.name.replace(' ', "_"), trial.fault.needs()) {
+        if !needs::are_met(trial.fault.needs()) {
             continue;
         }
         let rounds = match scope() {

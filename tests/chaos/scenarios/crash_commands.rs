@@ -135,7 +135,7 @@ impl Template {
 // guarantees: I6, I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_restore_or_import_leaves_the_old_or_the_new_state() {
-    if !needs::are_met("a_killed_restore_or_import_leaves_the_old_or_the_new_state", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let mut report = Report::new("kill -9 during restore and import");

@@ -148,7 +148,7 @@ fn delete_folder(folder: &Path) {
 // guarantees: I4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_killed_at_any_write_loses_no_acknowledged_pin() {
-    if !needs::are_met("a_peer_killed_at_any_write_loses_no_acknowledged_pin", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let mut report = Report::new("kill -9 at every write");

@@ -370,7 +370,7 @@ fn last_transaction(wal: &[u8]) -> (usize, usize) {
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_last_transaction_is_ignored() {
-    if !needs::are_met("an_incomplete_last_transaction_is_ignored", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let mut report = Report::new("incomplete last transaction, one peer");

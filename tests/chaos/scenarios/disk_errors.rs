@@ -37,7 +37,7 @@ const FAILURES: [(&str, &str); 6] = [
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_disk_error_ends_the_process() {
-    if !needs::are_met("the_first_disk_error_ends_the_process", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let mut report = Report::new("EIO and ENOSPC, one peer");
@@ -101,7 +101,7 @@ async fn expect_disk_error_exit(
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_error_during_a_checkpoint_ends_the_process() {
-    if !needs::are_met("a_disk_error_during_a_checkpoint_ends_the_process", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let mut report = Report::new("disk errors during checkpoints, one peer");

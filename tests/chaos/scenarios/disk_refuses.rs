@@ -25,7 +25,7 @@ const MAX_REQUESTS: usize = 2_000;
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_only_disk_ends_the_process_until_it_is_writable_again() {
-    if !needs::are_met("a_read_only_disk_ends_the_process_until_it_is_writable_again", &DISK) {
+    if !needs::are_met(&DISK) {
         return;
     }
     let mut report = Report::new("read-only disk, one peer");
@@ -57,7 +57,7 @@ async fn a_read_only_disk_ends_the_process_until_it_is_writable_again() {
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_does_not_start_without_free_inodes() {
-    if !needs::are_met("a_peer_does_not_start_without_free_inodes", &DISK) {
+    if !needs::are_met(&DISK) {
         return;
     }
     let mut report = Report::new("no free inodes, one peer");
@@ -96,7 +96,7 @@ async fn a_peer_does_not_start_without_free_inodes() {
 /// end the process with a signal.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_with_small_blocks_ends_the_peer_as_documented() {
-    if !needs::are_met("a_full_disk_with_small_blocks_ends_the_peer_as_documented", &DISK) {
+    if !needs::are_met(&DISK) {
         return;
     }
     let mut report = Report::new("full disk with small blocks, one peer");
@@ -139,7 +139,7 @@ async fn a_full_disk_with_small_blocks_ends_the_peer_as_documented() {
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_reads_end_the_process_and_never_shorten_a_list() {
-    if !needs::are_met("failed_reads_end_the_process_and_never_shorten_a_list", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let mut report = Report::new("EIO on reads, one peer");

@@ -32,7 +32,7 @@ enum Leadership {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn slow_syncs_of_the_leader_delay_writes_but_never_stop_them() {
-    if !needs::are_met("slow_syncs_of_the_leader_delay_writes_but_never_stop_them", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let cluster = ChaosCluster::start(ClusterOptions::default()).await;
@@ -56,7 +56,7 @@ async fn slow_syncs_of_the_leader_delay_writes_but_never_stop_them() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn a_leader_whose_disk_hangs_hands_over() {
-    if !needs::are_met("a_leader_whose_disk_hangs_hands_over", &[Need::Strace]) {
+    if !needs::are_met(&[Need::Strace]) {
         return;
     }
     let cluster = ChaosCluster::start(ClusterOptions::default()).await;

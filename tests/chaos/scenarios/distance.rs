@@ -31,7 +31,7 @@ async fn assert_has_copy(sites: &Sites, site: usize, cid: &str, name: &str) {
 // guarantees: C6
 #[tokio::test(flavor = "multi_thread")]
 async fn far_peers_accept_pins_on_a_full_line_and_an_upload_survives_an_outage() {
-    if !needs::are_met("far_peers_accept_pins_on_a_full_line_and_an_upload_survives_an_outage", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let sites = Sites::start(3).await;
@@ -64,7 +64,7 @@ async fn far_peers_accept_pins_on_a_full_line_and_an_upload_survives_an_outage()
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn a_copy_continues_after_a_long_outage_and_a_small_pin_passes_it() {
-    if !needs::are_met("a_copy_continues_after_a_long_outage_and_a_small_pin_passes_it", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let sites = Sites::start(3).await;
@@ -95,7 +95,7 @@ async fn a_copy_continues_after_a_long_outage_and_a_small_pin_passes_it() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn an_upload_for_all_peers_leaves_a_slow_one_behind_which_catches_up() {
-    if !needs::are_met("an_upload_for_all_peers_leaves_a_slow_one_behind_which_catches_up", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let sites = Sites::start(3).await;
@@ -111,7 +111,7 @@ async fn an_upload_for_all_peers_leaves_a_slow_one_behind_which_catches_up() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn a_reader_leaves_a_near_and_slow_holder_for_a_far_and_fast_one() {
-    if !needs::are_met("a_reader_leaves_a_near_and_slow_holder_for_a_far_and_fast_one", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let sites = Sites::start(3).await;

@@ -112,7 +112,7 @@ async fn form_a_cluster(machines: &mut [Machine], command_line: &[&str]) {
 /// that announces a loopback address must report which setting is wrong.
 #[tokio::test(flavor = "multi_thread")]
 async fn machines_form_a_cluster_with_an_invitation() {
-    if !needs::are_met("machines_form_a_cluster_with_an_invitation", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let root = tempfile::tempdir().expect("a temporary folder");
@@ -148,7 +148,7 @@ async fn machines_form_a_cluster_with_an_invitation() {
 /// addresses of all its services from it.
 #[tokio::test(flavor = "multi_thread")]
 async fn machines_form_a_cluster_with_the_configuration_of_ipfs_cluster() {
-    if !needs::are_met("machines_form_a_cluster_with_the_configuration_of_ipfs_cluster", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let root = tempfile::tempdir().expect("a temporary folder");

@@ -18,7 +18,7 @@ const ALL_ROUNDS: usize = 40;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run it with make chaos"]
 async fn overlapping_faults_lose_no_acknowledged_pin() {
-    let has_namespaces = needs::missing(&NAMESPACES).is_none();
+    let has_namespaces = needs::are_met(&NAMESPACES);
     let network_kind = if has_namespaces { NetworkKind::Namespaces } else { NetworkKind::Loopback };
     let cluster = ChaosCluster::start(ClusterOptions { network_kind, ..ClusterOptions::default() }).await;
     let mut report = Report::new("composed faults");

@@ -27,7 +27,7 @@ const SAMPLE: usize = 5;
 // guarantees: H9.9
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_majority_moves_pins_during_a_partition() {
-    if !needs::are_met("only_the_majority_moves_pins_during_a_partition", &NAMESPACES) {
+    if !needs::are_met(&NAMESPACES) {
         return;
     }
     let mut report = Report::new("re-pinning during a partition");

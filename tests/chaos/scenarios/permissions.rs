@@ -20,7 +20,7 @@ const REQUESTS: usize = 5;
 // guarantees: I12
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_may_not_access_a_file_exits_with_its_name() {
-    if !needs::are_met("a_service_that_may_not_access_a_file_exits_with_its_name", &[Need::Root]) {
+    if !needs::are_met(&[Need::Root]) {
         return;
     }
     let mut report = Report::new("inaccessible files, one peer");

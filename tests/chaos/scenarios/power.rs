@@ -35,7 +35,7 @@ const BETWEEN_CUTS: std::ops::Range<usize> = 20..200;
 // guarantees: I4
 #[tokio::test(flavor = "multi_thread")]
 async fn power_cuts_of_one_peer_lose_no_acknowledged_pin() {
-    if !needs::are_met("power_cuts_of_one_peer_lose_no_acknowledged_pin", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let mut report = Report::new("power cuts, one peer");
@@ -86,7 +86,7 @@ async fn power_cuts_of_one_peer_lose_no_acknowledged_pin() {
 // guarantees: I4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_cut_of_all_peers_loses_no_acknowledged_pin() {
-    if !needs::are_met("a_power_cut_of_all_peers_loses_no_acknowledged_pin", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let mut report = Report::new("power cut of all peers");
@@ -115,7 +115,7 @@ async fn a_power_cut_of_all_peers_loses_no_acknowledged_pin() {
 // guarantees: D3, I12
 #[tokio::test(flavor = "multi_thread")]
 async fn power_cuts_lose_no_acknowledged_content() {
-    if !needs::are_met("power_cuts_lose_no_acknowledged_content", &NEEDS) {
+    if !needs::are_met(&NEEDS) {
         return;
     }
     let mut report = Report::new("power cuts of the block store");

@@ -118,7 +118,7 @@ async fn check_the_loss_of_all_peers(target: Target, ipfs: fn() -> Ipfs) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_on_s3_brings_back_every_file_after_the_loss_of_all_peers() {
-    if are_met("a_backup_on_s3_brings_back_every_file_after_the_loss_of_all_peers", &[Need::Seaweed]) {
+    if are_met(&[Need::Seaweed]) {
         let server = S3Server::start().await;
         check_the_loss_of_all_peers(Target(format!("s3://{BUCKET}/site"), server.variables()), || EMBEDDED).await;
 
@@ -173,7 +173,7 @@ async fn check_a_schedule_on_s3(cluster: &TestCluster, server: &S3Server) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_in_a_folder_brings_back_every_file_of_kubo_and_kubo_reads_it() {
-    if are_met("a_backup_in_a_folder_brings_back_every_file_of_kubo_and_kubo_reads_it", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         let folder = tempfile::tempdir().unwrap();
         check_the_loss_of_all_peers(Target::folder(folder.path()), || Ipfs::StartKubo).await;
 

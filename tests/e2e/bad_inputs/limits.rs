@@ -90,8 +90,7 @@ async fn the_memory_of_an_upload_depends_on_its_size_and_is_returned() {
 // guarantees: S9
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_idle_connections_do_not_block_the_api() {
-    const TEST: &str = "thousands_of_idle_connections_do_not_block_the_api";
-    if !are_met(TEST, &[Need::ManyFiles]) {
+    if !are_met(&[Need::ManyFiles]) {
         return;
     }
     let limit = getrlimit(Resource::Nofile);

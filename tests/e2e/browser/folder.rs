@@ -16,7 +16,7 @@ const VIDEO_SECONDS: u16 = 60;
 // guarantees: K11
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_with_pictures_and_a_video_opens_in_a_browser() {
-    if !needs::are_met("a_folder_with_pictures_and_a_video_opens_in_a_browser", &[Need::Chromium]) {
+    if !needs::are_met(&[Need::Chromium]) {
         return;
     }
     let folder = tempfile::tempdir().unwrap();

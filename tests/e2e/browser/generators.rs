@@ -42,7 +42,7 @@ const IS_RED: &str = "getComputedStyle(document.body).color === 'rgb(200, 0, 0)'
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_application_of_vite_works_at_each_of_its_routes() {
-    if !needs::are_met("an_application_of_vite_works_at_each_of_its_routes", &[Need::Chromium, Need::Vite]) {
+    if !needs::are_met(&[Need::Chromium, Need::Vite]) {
         return;
     }
     let project = Folder::with(&[
@@ -72,7 +72,7 @@ async fn an_application_of_vite_works_at_each_of_its_routes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pages_of_astro_link_to_each_other_without_extensions() {
-    if !needs::are_met("the_pages_of_astro_link_to_each_other_without_extensions", &[Need::Chromium, Need::Astro]) {
+    if !needs::are_met(&[Need::Chromium, Need::Astro]) {
         return;
     }
     let config = "export default { cacheDir: 'cache', vite: { cacheDir: 'cache' }, \
@@ -99,7 +99,7 @@ async fn the_pages_of_astro_link_to_each_other_without_extensions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manual_of_mkdocs_can_be_searched() {
-    if !needs::are_met("a_manual_of_mkdocs_can_be_searched", &[Need::Chromium, Need::MkDocs]) {
+    if !needs::are_met(&[Need::Chromium, Need::MkDocs]) {
         return;
     }
     let project = Folder::with(&[

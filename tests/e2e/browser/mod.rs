@@ -60,7 +60,7 @@ async fn wait_for_refusals(cluster: &TestCluster, techniques: &[&str], times: us
 // guarantees: S1
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_web_pages_neither_change_nor_read_anything() {
-    if !needs::are_met("foreign_web_pages_neither_change_nor_read_anything", &[Need::Chromium]) {
+    if !needs::are_met(&[Need::Chromium]) {
         return;
     }
     let mut page = Site::start(PAGE, None).await;

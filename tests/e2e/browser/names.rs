@@ -6,15 +6,13 @@ use pinfold_tests::needs::{self, Need};
 use super::person::Person;
 use crate::names::{Folder, write_site};
 
-const TEST: &str = "a_folder_is_dropped_on_a_name_and_rolled_back";
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
-    if !needs::are_met(TEST, &[Need::Chromium]) {
+    if !needs::are_met(&[Need::Chromium]) {
         return;
     }
     let (cluster, folder) = (TestCluster::start(2).await, tempfile::tempdir().unwrap());
-    let (mut person, site) = (Person::new(&cluster, TEST).await, folder.path().join("site"));
+    let (mut person, site) = (Person::new(&cluster).await, folder.path().join("site"));
     person.open("names").await;
     person.tab.fill("Name, such as my-blog", "blog").await;
     person.tab.run("document.querySelector('[name=site]').click()").await.unwrap();

@@ -10,7 +10,6 @@ use pinfold_tests::devtools::{Footprint, Tab};
 use pinfold_tests::needs::{self, Need};
 use pinfold_tests::process::resident_bytes;
 
-const TEST: &str = "a_page_that_stays_open_needs_no_more_memory";
 /// Environment variable with the duration of the test in seconds, such as 3600 for an hour.
 const SECONDS: &str = "PINFOLD_OPEN_PAGE_SECONDS";
 const DEFAULT_SECONDS: u64 = 60;
@@ -54,7 +53,7 @@ async fn use_page(cluster: &TestCluster, tab: &mut Tab, duration: Duration) -> U
 // guarantees: O4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_that_stays_open_needs_no_more_memory() {
-    if !needs::are_met(TEST, &[Need::Chromium]) {
+    if !needs::are_met(&[Need::Chromium]) {
         return;
     }
     let seconds = std::env::var(SECONDS).map_or(DEFAULT_SECONDS, |text| text.parse().expect("a number of seconds"));

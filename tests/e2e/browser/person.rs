@@ -27,8 +27,8 @@ pub struct Person {
 impl Person {
     /// Opens a browser for the web page of the first peer. If the accessibility checker is not installed, reports that
     /// a part of `test` is skipped.
-    pub async fn new(cluster: &TestCluster, test: &str) -> Person {
-        let axe = needs::are_met(&format!("{test} (accessibility)"), &[Need::AxeCore]).then(|| {
+    pub async fn new(cluster: &TestCluster) -> Person {
+        let axe = needs::are_met(&[Need::AxeCore]).then(|| {
             let folder = npm_package("axe-core").expect("the package is installed");
             std::fs::read_to_string(folder.join("axe.min.js")).expect("the script of axe-core")
         });

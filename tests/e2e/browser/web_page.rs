@@ -13,7 +13,6 @@ use serde_json::json;
 use super::person::Person;
 use crate::repin;
 
-const TEST: &str = "people_do_their_five_jobs_on_the_web_page_while_a_peer_dies";
 /// Number of pins that a single search finds and a single form then changes.
 const REPORTS: usize = 120;
 /// The peer that is killed while a file of [`UPLOAD_BYTES`] is being uploaded.
@@ -26,11 +25,11 @@ const FORGETFUL: usize = 1;
 // guarantees: O1
 #[tokio::test(flavor = "multi_thread")]
 async fn people_do_their_five_jobs_on_the_web_page_while_a_peer_dies() {
-    if !needs::are_met(TEST, &[Need::Chromium]) {
+    if !needs::are_met(&[Need::Chromium]) {
         return;
     }
     let cluster = repin::start(4, repin::settings("5s")).await;
-    let mut person = Person::new(&cluster, TEST).await;
+    let mut person = Person::new(&cluster).await;
     person.open("").await;
     person.tab.wait_for_text("Nothing is pinned yet").await;
     person.look("empty").await;
@@ -69,7 +68,7 @@ impl Person {
     /// A second browser window stays open while a peer dies during an upload. It must show the failure without a
     /// reload.
     async fn sees_that_all_is_well_until_a_peer_dies(&mut self, cluster: &TestCluster) {
-        let mut wall = Person::new(cluster, TEST).await;
+        let mut wall = Person::new(cluster).await;
         wall.open("").await;
         wall.tab.wait_for("document.querySelector('h1').innerText.trim() === 'All copies are complete'").await;
         wall.look("overview").await;

@@ -60,7 +60,7 @@ async fn a_damaged_only_copy_is_lost_until_it_is_uploaded_again() {
 // guarantees: P1, P2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again() {
-    if !are_met("a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let create_repository = |folder: &Path| {
@@ -75,7 +75,7 @@ async fn a_damaged_only_copy_in_kubo_is_lost_until_it_is_uploaded_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_block_in_kubo_is_replaced_while_somebody_keeps_reading_it() {
-    if !are_met("a_damaged_block_in_kubo_is_replaced_while_somebody_keeps_reading_it", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start_with(1, Ipfs::StartKubo, without_retries()).await;
@@ -124,7 +124,7 @@ async fn verify_repairs_what_it_can_and_names_the_other_files() {
 // guarantees: P2
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_works_with_kubo() {
-    if are_met("verify_works_with_kubo", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         verify_repairs_and_names_files(Ipfs::StartKubo).await;
     }
 }
@@ -214,7 +214,7 @@ async fn a_restore_on_an_empty_machine_tells_lost_from_never_available() {
 // guarantees: P4
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
-    if !are_met("a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced", &[Need::Tmpfs]) {
+    if !are_met(&[Need::Tmpfs]) {
         return;
     }
     let mut disk = None;

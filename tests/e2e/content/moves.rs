@@ -44,7 +44,7 @@ async fn damaged_leftovers_do_not_replace_the_last_good_copy() {
 // guarantees: P5
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_leftovers_in_kubo_do_not_replace_the_last_good_copy() {
-    if are_met("damaged_leftovers_in_kubo_do_not_replace_the_last_good_copy", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         a_move_hashes_leftovers(Ipfs::StartKubo).await;
     }
 }

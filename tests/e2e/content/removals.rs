@@ -80,7 +80,7 @@ async fn a_mistaken_bulk_removal_is_undone_on_an_embedded_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistaken_bulk_removal_is_undone_on_kubo() {
-    if are_met("a_mistaken_bulk_removal_is_undone_on_kubo", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         a_mistaken_bulk_removal_is_undone(Ipfs::StartKubo).await;
     }
 }

@@ -19,7 +19,7 @@ use crate::pinning::settled;
 // guarantees: D3
 #[tokio::test(flavor = "multi_thread")]
 async fn a_collection_of_kubo_keeps_uploads_and_removes_garbage() {
-    if !are_met("a_collection_of_kubo_keeps_uploads_and_removes_garbage", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start_with(1, Ipfs::StartKubo, without_retries()).await;

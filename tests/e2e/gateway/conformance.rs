@@ -115,7 +115,7 @@ async fn load_fixtures(cluster: &TestCluster, folder: &Path) {
 // guarantees: K2
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gateway_passes_the_conformance_suite() {
-    if !are_met("the_gateway_passes_the_conformance_suite", &[Need::GatewayConformance]) {
+    if !are_met(&[Need::GatewayConformance]) {
         return;
     }
     let folder = tempfile::tempdir().unwrap();

@@ -44,7 +44,7 @@ async fn providers(cluster: &TestCluster, cid: &str) -> Vec<String> {
 // guarantees: K7
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_reads_from_the_holders_even_if_one_is_down() {
-    if !are_met("kubo_reads_from_the_holders_even_if_one_is_down", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start(3).await;
@@ -78,7 +78,7 @@ async fn kubo_reads_from_the_holders_even_if_one_is_down() {
 // guarantees: K7
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_reads_from_a_public_gateway_with_a_certificate() {
-    if !are_met("kubo_reads_from_a_public_gateway_with_a_certificate", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let folder = tempfile::tempdir().unwrap();

@@ -55,7 +55,7 @@ async fn new_certificate(ports: &Ports, root: &Certificate, previous: &[u8]) -> 
 // guarantees: K10
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_is_obtained_renewed_and_used_by_all_public_ports() {
-    if !needs::are_met("a_certificate_is_obtained_renewed_and_used_by_all_public_ports", &[Need::Pebble]) {
+    if !needs::are_met(&[Need::Pebble]) {
         return;
     }
     let ports = Ports::free().unwrap();
@@ -107,7 +107,7 @@ async fn a_certificate_is_obtained_renewed_and_used_by_all_public_ports() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_domain_of_a_name_gets_a_certificate_without_a_restart() {
-    if !needs::are_met("a_domain_of_a_name_gets_a_certificate_without_a_restart", &[Need::Pebble]) {
+    if !needs::are_met(&[Need::Pebble]) {
         return;
     }
     let port = Ports::free().unwrap().ipfs_gateway;
@@ -140,7 +140,7 @@ async fn take_turns(listener: TcpListener, ports: Vec<String>) {
 // guarantees: K10
 #[tokio::test(flavor = "multi_thread")]
 async fn each_peer_of_a_domain_obtains_its_own_certificate() {
-    if !needs::are_met("each_peer_of_a_domain_obtains_its_own_certificate", &[Need::Pebble]) {
+    if !needs::are_met(&[Need::Pebble]) {
         return;
     }
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -76,7 +76,7 @@ async fn an_interrupted_import_from_a_pinning_service_continues() {
 // guarantees: M2
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
-    if !are_met("the_pins_of_a_kubo_node_are_imported_with_their_content", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let old = daemon::start();

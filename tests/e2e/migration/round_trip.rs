@@ -125,7 +125,7 @@ async fn migrate_and_go_back(consensus: &str) {
 // guarantees: I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raft_cluster_moves_to_pinfold_and_back() {
-    if are_met("a_raft_cluster_moves_to_pinfold_and_back", &[Need::Kubo, Need::IpfsCluster]) {
+    if are_met(&[Need::Kubo, Need::IpfsCluster]) {
         migrate_and_go_back("raft").await;
     }
 }
@@ -133,7 +133,7 @@ async fn a_raft_cluster_moves_to_pinfold_and_back() {
 // guarantees: I9
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crdt_cluster_moves_to_pinfold_and_back() {
-    if are_met("a_crdt_cluster_moves_to_pinfold_and_back", &[Need::Kubo, Need::IpfsCluster]) {
+    if are_met(&[Need::Kubo, Need::IpfsCluster]) {
         migrate_and_go_back("crdt").await;
     }
 }
@@ -142,7 +142,7 @@ async fn a_crdt_cluster_moves_to_pinfold_and_back() {
 /// again and stopped cleanly.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_was_killed_is_migrated_only_after_a_clean_stop() {
-    if !are_met("a_peer_that_was_killed_is_migrated_only_after_a_clean_stop", &[Need::Kubo, Need::IpfsCluster]) {
+    if !are_met(&[Need::Kubo, Need::IpfsCluster]) {
         return;
     }
     let outer = tempfile::tempdir().unwrap();

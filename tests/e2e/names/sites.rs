@@ -150,7 +150,7 @@ async fn a_site_sets_allowed_headers_on_its_own_hosts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redirects_give_the_same_results_as_in_kubo() {
-    if !are_met("redirects_give_the_same_results_as_in_kubo", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let rules = "/help /#faq 302\n/app /?tab=1#/start\n/a/:id /b/:id_x/:idy/:splat 303\n/news/* /blog/:splat 307\n\

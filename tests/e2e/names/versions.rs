@@ -102,7 +102,7 @@ async fn only_changes_are_sent_to_embedded_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_version_is_sent_whole_to_kubo() {
-    if are_met("every_version_is_sent_whole_to_kubo", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         versions_are_published(Ipfs::StartKubo, ["sent 10"; 3]).await;
     }
 }

@@ -13,7 +13,7 @@ use super::{NETWORK, add, address, announcers, eventually_has, proxy, reconfigur
 // guarantees: Q7
 #[tokio::test(flavor = "multi_thread")]
 async fn kubo_is_replaced_on_one_peer_and_copies_go_both_ways() {
-    if !are_met("network::mixed::kubo_is_replaced_on_one_peer_and_copies_go_both_ways", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let settings = vec![("ipfs.routers", json!([])), ("ipfs.embedded.bootstrap", json!([]))];
@@ -38,7 +38,7 @@ async fn kubo_is_replaced_on_one_peer_and_copies_go_both_ways() {
 // guarantees: Q4
 #[tokio::test(flavor = "multi_thread")]
 async fn one_public_peer_serves_the_whole_cluster_to_a_private_swarm() {
-    if !are_met("network::mixed::one_public_peer_serves_the_whole_cluster_to_a_private_swarm", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let key = format!("/key/swarm/psk/1.0.0/\n/base16/\n{}\n", "5a".repeat(32));

@@ -103,7 +103,7 @@ fn folder(name: &str) -> Part<'_> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_proxy_answers_like_kubo() {
-    if !are_met("the_proxy_answers_like_kubo", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let (kubo, cluster) = (daemon::start_with(&[], &["--offline"]), TestCluster::start(1).await);
@@ -249,7 +249,7 @@ fn page(reply: &Reply) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn websites_work_as_on_the_gateway_of_kubo() {
-    if !are_met("websites_work_as_on_the_gateway_of_kubo", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let subdomains = r#"{"localhost": {"Paths": ["/ipfs"], "UseSubdomains": true, "DeserializedResponses": true}}"#;

@@ -140,8 +140,8 @@ async fn use_the_node(ipfs: &CommandLine<'_>, cluster: &TestCluster) {
 }
 
 /// Runs `client.mjs`, unless Node.js or the library is missing on this machine.
-async fn use_javascript(cluster: &TestCluster, test: &str) {
-    if !needs::are_met(test, &[Need::KuboRpcClient]) {
+async fn use_javascript(cluster: &TestCluster) {
+    if !needs::are_met(&[Need::KuboRpcClient]) {
         return;
     }
     let library = needs::kubo_rpc_client().expect("it was found before");
@@ -167,12 +167,12 @@ async fn use_everything(cluster: &TestCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applications_for_kubo_work_with_embedded_nodes() {
-    if !needs::are_met("applications_for_kubo_work_with_embedded_nodes", &[Need::Kubo]) {
+    if !needs::are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start(2).await;
     use_everything(&cluster).await;
-    use_javascript(&cluster, "kubo_rpc_client_works_with_embedded_nodes").await;
+    use_javascript(&cluster).await;
     let folder = tempfile::tempdir().unwrap();
     let ipfs = CommandLine { api: address(&cluster, 0), folder: folder.path() };
     ipfs.assert_fails(&["bitswap", "wantlist"], "this peer has an embedded IPFS node").await;
@@ -180,12 +180,12 @@ async fn applications_for_kubo_work_with_embedded_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applications_for_kubo_work_with_kubo_nodes() {
-    if !needs::are_met("applications_for_kubo_work_with_kubo_nodes", &[Need::Kubo]) {
+    if !needs::are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = TestCluster::start_with(2, Ipfs::StartKubo, Vec::new()).await;
     use_everything(&cluster).await;
-    use_javascript(&cluster, "kubo_rpc_client_works_with_kubo_nodes").await;
+    use_javascript(&cluster).await;
     let folder = tempfile::tempdir().unwrap();
     let ipfs = CommandLine { api: address(&cluster, 0), folder: folder.path() };
     ipfs.assert_fails(&["config", "show"], "config/show: not allowed").await;

@@ -69,7 +69,7 @@ async fn every_pin_with_content_has_a_size() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_pin_with_content_in_kubo_has_a_size() {
-    if are_met("every_pin_with_content_in_kubo_has_a_size", &[Need::Kubo]) {
+    if are_met(&[Need::Kubo]) {
         check_sizes(Ipfs::StartKubo).await;
     }
 }

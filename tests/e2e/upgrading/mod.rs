@@ -47,15 +47,11 @@ const NETWORKS: [&str; 3] = ["public", "public", "off"];
 const LINE: Line = Line::new(30, 1000.0);
 const CLIENTS: usize = 4;
 
-/// The folder with the programs of the previous release. Reports the test as skipped if there is none.
-fn previous_programs(test: &str) -> Option<PathBuf> {
-    let Some(previous) = std::env::var_os(PREVIOUS).map(PathBuf::from) else {
-        let missing = "the programs of the previous release; `make test-upgrade` builds them and runs this test";
-        needs::report_skipped(test, missing);
-        return None;
-    };
+/// The folder with the programs of the previous release.
+fn previous_programs() -> PathBuf {
+    let previous = PathBuf::from(std::env::var_os(PREVIOUS).expect("`make test-upgrade` names the previous release"));
     assert!(previous.join("consensus-svc").is_file(), "no programs in {}", previous.display());
-    Some(previous)
+    previous
 }
 
 /// Creates the folders of the peers with `ctl init` of the previous release. The new release must accept this
@@ -194,10 +190,10 @@ async fn assert_acknowledged(cluster: &TestCluster, done: &[Done], token: &str) 
 
 // guarantees: E3
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the previous release; run it with make test-upgrade"]
 async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
-    let name = "a_cluster_is_upgraded_peer_by_peer_without_a_failed_request";
-    let Some(previous) = previous_programs(name) else { return };
-    if !needs::are_met(name, &[&wan::NEEDS[..], &[Need::Kubo, Need::Seaweed]].concat()) {
+    let previous = previous_programs();
+    if !needs::are_met(&[&wan::NEEDS[..], &[Need::Kubo, Need::Seaweed]].concat()) {
         return;
     }
     let peers = NETWORKS.len();

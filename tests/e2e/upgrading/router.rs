@@ -12,9 +12,10 @@ use crate::network::at_home::{Home, stop};
 use crate::network::dht;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the previous release; run it with make test-upgrade"]
 async fn an_upgraded_mirror_opens_no_port_on_its_router() {
     let name = "upgrading::router::an_upgraded_mirror_opens_no_port_on_its_router";
-    let Some(previous) = previous_programs(name) else { return };
+    let previous = previous_programs();
     let Some(internet) = Internet::enter(name, &[Need::Kubo, Need::Nft, Need::Miniupnpd]) else { return };
     let servers = dht(&internet, 3).await;
     let mut home = Home::new(&internet, &servers).await;

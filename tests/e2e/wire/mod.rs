@@ -86,7 +86,7 @@ async fn answers_match_those_of_ipfs_cluster() {
 /// Repeats the comparison with Kubo nodes, which the recorded cluster used.
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_match_those_of_ipfs_cluster_with_kubo() {
-    if !are_met("answers_match_those_of_ipfs_cluster_with_kubo", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = start_replicating_everywhere_with(Ipfs::StartKubo).await;

@@ -167,7 +167,7 @@ async fn status_queries_can_be_limited_by_peer_status_and_cid() {
 /// for unpin operations must list the CID until every peer has unpinned it.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_unpins_are_listed_by_operation_filters() {
-    if !are_met("pending_unpins_are_listed_by_operation_filters", &[Need::Kubo]) {
+    if !are_met(&[Need::Kubo]) {
         return;
     }
     let cluster = start_replicating_everywhere_with(Ipfs::StartKubo).await;

@@ -247,7 +247,7 @@ mod tests {
     /// A new option of Kubo must be examined before the proxy may ignore it.
     #[test]
     fn every_option_of_kubo_is_obeyed_or_refused_or_has_no_effect() {
-        if !daemon::is_here("every_option_of_kubo_is_obeyed_or_refused_or_has_no_effect") {
+        if !daemon::is_here() {
             return;
         }
         let listed = std::process::Command::new("ipfs").args(["commands", "--flags"]).output().unwrap().stdout;
