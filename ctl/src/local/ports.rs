@@ -1,6 +1,5 @@
 //! Assigns ports to local peers. The first peer has the default ports. The ports of each further peer are 10 higher.
 
-use std::fs::{File, TryLockError};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 
@@ -20,10 +19,10 @@ const BLOCK_SIZE: u16 = 100;
 
 static RESERVED: Mutex<ReservedPorts> = Mutex::new(ReservedPorts { locks: Vec::new(), next_block: 0, remaining: 0..0 });
 
-/// The blocks of ports that this process has reserved. Each block has a lock file. The kernel releases the lock when
-/// the process ends.
+/// The blocks of ports that this process has reserved. A listener on the first port of a block is its lock. Unlike a
+/// file, it holds for all users, and is gone when the process ends.
 struct ReservedPorts {
-    locks: Vec<File>,
+    locks: Vec<TcpListener>,
     /// Number of the next block to try.
     next_block: u16,
     /// Ports of the current block that have not been returned yet.
@@ -41,21 +40,17 @@ impl ReservedPorts {
     }
 
     fn reserve_block(&mut self) -> std::io::Result<()> {
-        let folder = std::env::temp_dir().join("pinfold-test-ports");
-        std::fs::create_dir_all(&folder)?;
         while self.next_block < BLOCK_COUNT {
-            let block = self.next_block;
+            let first = FIRST_FREE_PORT + self.next_block * BLOCK_SIZE;
             self.next_block += 1;
-            let file = File::options().create(true).append(true).open(folder.join(block.to_string()))?;
-            match file.try_lock() {
-                Ok(()) => {
-                    let first = FIRST_FREE_PORT + block * BLOCK_SIZE;
-                    self.remaining = first..first + BLOCK_SIZE;
-                    self.locks.push(file);
+            match TcpListener::bind((Ipv4Addr::LOCALHOST, first)) {
+                Ok(lock) => {
+                    self.remaining = first + 1..first + BLOCK_SIZE;
+                    self.locks.push(lock);
                     return Ok(());
                 }
-                Err(TryLockError::WouldBlock) => {}
-                Err(TryLockError::Error(error)) => return Err(error),
+                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}
+                Err(error) => return Err(error),
             }
         }
         Err(std::io::Error::new(
@@ -167,5 +162,24 @@ mod tests {
         ports.monitor = held.local_addr().unwrap().port();
         let error = ports.check_free(1).unwrap_err().to_string();
         assert!(error.contains(&ports.monitor.to_string()) && error.contains("in use"), "{error}");
+    }
+
+    /// Another user may own what is in the temporary folder, or have a different one.
+    #[test]
+    fn reserving_ports_needs_no_temporary_folder() {
+        let mut other = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = other.arg("each_peer_has_its_own_ports").env("TMPDIR", "/dev/null").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("ok. 1 passed"), "{text}");
+    }
+
+    #[test]
+    fn two_reservations_share_no_port() {
+        let mut first = ReservedPorts { locks: Vec::new(), next_block: 0, remaining: 0..0 };
+        let mut second = ReservedPorts { locks: Vec::new(), next_block: 0, remaining: 0..0 };
+        let mut ports = std::collections::HashSet::new();
+        for _ in 0..2 * BLOCK_SIZE {
+            assert!(ports.insert(first.next().unwrap()) && ports.insert(second.next().unwrap()));
+        }
     }
 }
