@@ -23,6 +23,7 @@ pub mod raw;
 pub mod rest;
 pub mod router;
 pub mod s3_server;
+mod settle;
 pub mod sites;
 pub mod small_disk;
 pub mod sources;
