@@ -16,6 +16,5 @@ mod proxy;
 mod report;
 mod scenarios;
 mod schedule;
-mod scope;
 mod single_peer;
 mod trace;

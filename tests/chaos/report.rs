@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Instant;
 
+use pinfold_test_support::scope::seed;
+
 use crate::history::{Answer, Operation};
-use crate::scope::seed;
 
 /// Environment variable with the path of a file. Every finished scenario appends its line to this file.
 const REPORT: &str = "PINFOLD_CHAOS_REPORT";

@@ -166,6 +166,7 @@ async fn waiting_for_a_list_of_pins_outlasts_a_holder_that_is_silent_for_a_momen
 
 /// The outages overlap, and together they last longer than the 30 seconds that a peer may be silent.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn waiting_for_a_pin_gives_each_silent_peer_its_own_time() {
     let cluster = TestCluster::start(3).await;
     let cid = content::identity_cid("awaited").to_string();
@@ -195,9 +196,7 @@ async fn waiting_for_a_list_of_pins_is_not_held_up_again_and_again_by_a_peer_tha
     std::fs::write(&list, cids.join("\n")).unwrap();
     let add = ["pin", "add", "--wait", "--replication", "-1", "--from-file", list.path().to_str().unwrap()];
     cluster.ctl_prints(0, &add).await;
-    for cid in &cids {
-        settled(&cluster, 0, cid, 2).await;
-    }
+    cluster.settle().await;
 
     cluster.peer(1).service(ServiceKind::Connector).unwrap().signal(Signal::STOP).unwrap();
     cluster.ctl_prints(0, &add).await;

@@ -80,9 +80,9 @@ pub async fn until(
         }
 
         let is_timed_out = !wait.wait_timeout.is_zero() && started.elapsed() >= wait.wait_timeout;
-        silences.update(silent_peers(&info));
+        silences.update(silent_peers(&info), Instant::now());
         // ipfs-cluster-ctl does not wait for a silent peer.
-        let is_patient = !output::is_original() && !is_timed_out && !silences.has_any_failed();
+        let is_patient = !output::is_original() && !is_timed_out && !silences.has_any_failed(Instant::now());
         let may_recover = |status: &TrackerStatus| is_patient && *status == TrackerStatus::ClusterError;
         if statuses.iter().any(|status| failed(status) && !may_recover(status)) {
             let peers = info.peers.iter().filter(|peer| failed(&TrackerStatus::from_proto(peer.status)));

@@ -524,6 +524,21 @@ async fn ten_thousand_blocks_are_pinned_and_collected() {
     assert_eq!((stat.size_bytes, stat.blocks), (0, Some(0)));
 }
 
+// guarantees: P8
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pin_of_many_batches_fetches_each_block_once() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let blocks = tree(10, 5);
+    let source = open(&folders[0], Vec::new()).await;
+    put(&source, &blocks).await;
+    let exchange = Arc::new(NodeExchange::new(source));
+    let config = EmbeddedConfig { batch_blocks: 4, pin_timeout: Duration::from_secs(120), ..config(&folders[1]) };
+    let node = EmbeddedNode::open(config, vec![exchange.clone()]).await.unwrap();
+    pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
+    assert_eq!(count_here(&node, &blocks).await, blocks.len());
+    assert_eq!(exchange.requests.load(Ordering::SeqCst), blocks.len());
+}
+
 /// Nearly 300,000 links wait at the same time. The files are in their CIDs, so that the test need not write them.
 // guarantees: P8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

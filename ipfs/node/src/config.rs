@@ -12,6 +12,7 @@ use crate::DEFAULT_PROTECTION;
 
 /// Default number of blocks that one pin fetches in parallel.
 const FETCH_PARALLEL: usize = 24;
+const BATCH_BLOCKS: usize = 1024;
 
 /// Settings of the embedded node.
 #[derive(Clone, Debug)]
@@ -28,6 +29,8 @@ pub struct EmbeddedConfig {
     pub gateways: Vec<String>,
     /// Number of blocks that one pin fetches in parallel; at least 1.
     pub fetch_parallel: usize,
+    /// Number of blocks that one pin looks up and requests together; at least 1.
+    pub batch_blocks: usize,
     /// Maximum time without progress before a pin is given up.
     pub pin_timeout: Duration,
     /// Time for which the blocks of an upload are protected from garbage collection, unless they are pinned before.
@@ -51,6 +54,7 @@ impl EmbeddedConfig {
             network: None,
             gateways: Vec::new(),
             fetch_parallel: FETCH_PARALLEL,
+            batch_blocks: BATCH_BLOCKS,
             pin_timeout: Duration::from_secs(120),
             protection: DEFAULT_PROTECTION,
             retention: None,

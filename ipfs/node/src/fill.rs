@@ -19,8 +19,6 @@ use super::Inner;
 use crate::dag::is_new;
 use crate::{NodeError, PinEvent, PinProgress, Result};
 
-/// Number of blocks that are looked up and requested together.
-const BATCH_BLOCKS: usize = 1024;
 /// Number of batches that run at the same time, so that one begins while another one ends.
 const PARALLEL_BATCHES: usize = 2;
 /// Maximum number of streamed blocks that are handed to the store together.
@@ -28,8 +26,7 @@ const GROUP_BLOCKS: usize = 256;
 /// Maximum size of the blocks whose links wait until the blocks are on disk.
 const WAITING_BYTES: usize = 32 * 1024 * 1024;
 /// After a block that no source has, the attempt goes on with the others, because they may be the last copies. It ends
-/// when this many blocks in a row are missing, or none has arrived for this time.
-const MAX_MISSES: usize = BATCH_BLOCKS * PARALLEL_BATCHES;
+/// when as many blocks in a row are missing as the running batches hold, or none has arrived for this time.
 const AFTER_MISS: Duration = Duration::from_secs(20);
 /// Minimum interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -95,6 +92,7 @@ impl<'a> Fill<'a> {
         let mut stalled_at = Instant::now() + timeout;
         let mut first_miss = None;
         let mut misses = 0;
+        let max_misses = inner.config.batch_blocks * PARALLEL_BATCHES;
         loop {
             while batches.len() < PARALLEL_BATCHES {
                 let cids = self.pop().await?;
@@ -117,7 +115,7 @@ impl<'a> Fill<'a> {
                 }
                 group = next_or_end(&mut batches, running), if running > 0 && waiting_bytes < WAITING_BYTES => {
                     match group {
-                        Some(Err(error @ NodeError::NoProviders(_))) if misses < MAX_MISSES => {
+                        Some(Err(error @ NodeError::NoProviders(_))) if misses < max_misses => {
                             if first_miss.is_none() {
                                 first_miss = Some(error);
                                 timeout = timeout.min(AFTER_MISS);
@@ -199,7 +197,7 @@ impl<'a> Fill<'a> {
 
     async fn pop(&mut self) -> Result<Vec<Cid>> {
         let mut cids = Vec::new();
-        while cids.len() < BATCH_BLOCKS
+        while cids.len() < self.inner.config.batch_blocks
             && let Some(cid) = self.pending.pop().await?
         {
             cids.push(cid);

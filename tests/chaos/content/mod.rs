@@ -10,10 +10,10 @@ mod world;
 use std::time::Duration;
 
 use ctl::local::cluster::Ipfs;
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{Need, are_met};
 
 use crate::report::Report;
-use crate::scope::{scope, seed};
 
 /// The histories use these in turn. With the short one, embedded nodes collect garbage four times a second. The long one
 /// leaves time for an undo.

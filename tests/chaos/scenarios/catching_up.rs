@@ -1,5 +1,6 @@
 //! Tests that a follower catches up after an outage during which the leader has purged its log.
 
+use pinfold_test_support::scope::seed;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::needs;
 use serde_json::json;
@@ -8,7 +9,6 @@ use crate::cluster::{ChaosCluster, ClusterOptions, NAMESPACES, NetworkKind};
 use crate::load::Load;
 use crate::network::Direction;
 use crate::report::Report;
-use crate::scope::seed;
 
 /// More log entries than fit into one request, so that the oldest request consists only of purged ones.
 const ENTRIES: u64 = 600;

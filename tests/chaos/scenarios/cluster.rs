@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pinfold_test_support::scope::{Scope, scope, seed};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::needs;
 
@@ -12,7 +13,6 @@ use crate::fault::{Fault, TargetRole};
 use crate::load::Load;
 use crate::network::Direction;
 use crate::report::Report;
-use crate::scope::{Scope, scope, seed};
 use crate::trace::Effect;
 
 /// Number of writes that must be acknowledged before a fault, so that the cluster is busy when the fault happens.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use pinfold_common::tls::ClusterSecret;
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -14,7 +15,6 @@ use rand::seq::SliceRandom as _;
 
 use crate::report::Report;
 use crate::scenarios::EXIT_REFUSED;
-use crate::scope::{scope, seed};
 use crate::single_peer::{Pinned, SinglePeer};
 use crate::trace::{Effect, Point, Trace};
 

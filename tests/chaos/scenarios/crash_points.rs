@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use pinfold_common::tls::ClusterSecret;
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
 use crate::report::Report;
-use crate::scope::{scope, seed};
 use crate::single_peer::{Pinned, SinglePeer, was_killed};
 use crate::trace::{Effect, Point, Trace};
 

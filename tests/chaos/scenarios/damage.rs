@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use pinfold_common::config::keys::KEYS;
 use pinfold_common::tls::ClusterSecret;
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -16,7 +17,6 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::report::Report;
 use crate::scenarios::{EXIT_DISK, EXIT_REFUSED};
-use crate::scope::{scope, seed};
 use crate::single_peer::{Pinned, SinglePeer, was_killed};
 use crate::trace::{Effect, Point, Trace};
 

@@ -4,6 +4,7 @@
 use std::sync::Mutex;
 
 use pinfold_common::tls::ClusterSecret;
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -11,7 +12,6 @@ use rand::seq::SliceRandom as _;
 
 use crate::report::Report;
 use crate::scenarios::EXIT_DISK;
-use crate::scope::{scope, seed};
 use crate::single_peer::{Pinned, SinglePeer};
 use crate::trace::{Effect, Point, Trace};
 

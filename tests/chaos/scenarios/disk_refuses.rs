@@ -4,13 +4,13 @@
 use std::sync::Mutex;
 
 use pinfold_common::tls::ClusterSecret;
+use pinfold_test_support::scope::scope;
 use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::loop_disk::LoopDisk;
 use pinfold_tests::needs::{self, Need};
 
 use crate::report::Report;
 use crate::scenarios::{EXIT_DISK, EXIT_REFUSED};
-use crate::scope::scope;
 use crate::single_peer::{Pinned, SinglePeer};
 use crate::trace::Trace;
 

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use pinfold_test_support::scope::seed;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::needs::{self, Need};
 
 use crate::cluster::{ChaosCluster, ClusterOptions};
 use crate::load::Load;
 use crate::report::Report;
-use crate::scope::seed;
 use crate::trace::Trace;
 
 const SYNCS: &str = "fsync,fdatasync";

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use pinfold_common::member::Member;
+use pinfold_test_support::scope::seed;
 use pinfold_tests::cluster::programs;
 use tokio::process::Command;
 
@@ -11,7 +12,6 @@ use crate::cluster::{ChaosCluster, ClusterOptions};
 use crate::load::Load;
 use crate::report::Report;
 use crate::scenarios::membership::{remove, wait_until_all_vote};
-use crate::scope::seed;
 use crate::single_peer::copy;
 
 const WRITES: u64 = 30;

@@ -6,13 +6,13 @@ use std::time::Duration;
 use ctl::local::service::State;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api;
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_test_support::wait::{eventually, progress};
 
 use crate::cluster::{ChaosCluster, ClusterOptions};
 use crate::fault::{Fault, TargetRole};
 use crate::load::Load;
 use crate::report::Report;
-use crate::scope::{scope, seed};
 
 const REMOVE_DEADLINE: Duration = Duration::from_secs(30);
 

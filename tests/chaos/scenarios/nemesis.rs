@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs;
 
 use crate::cluster::{ChaosCluster, ClusterOptions, NAMESPACES, NetworkKind};
@@ -9,7 +10,6 @@ use crate::fault::{ActiveFault, Fault};
 use crate::load::Load;
 use crate::report::Report;
 use crate::schedule::rounds;
-use crate::scope::{scope, seed};
 
 const SELECTED_ROUNDS: usize = 2;
 const ALL_ROUNDS: usize = 40;

@@ -9,6 +9,7 @@ use pinfold_common::ids::parse_cid;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::{ClusterSecret, ServiceKind};
 use pinfold_test_http::Request;
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
@@ -21,7 +22,6 @@ use serde_json::json;
 use crate::cluster::{ChaosCluster, ClusterOptions};
 use crate::load::Load;
 use crate::report::Report;
-use crate::scope::{scope, seed};
 use crate::single_peer::SinglePeer;
 
 const NEEDS: [Need; 4] = [Need::Root, Need::LoopDevice, Need::Mkfs, Need::XfsIo];

@@ -6,12 +6,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use pinfold_common::tls::ClusterSecret;
+use pinfold_test_support::scope::scope;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _, Row as _};
 
 use crate::report::Report;
 use crate::scenarios::EXIT_LOCKED;
-use crate::scope::scope;
 use crate::single_peer::SinglePeer;
 
 const CLIENTS: usize = 4;

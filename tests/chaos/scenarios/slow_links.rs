@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use pinfold_test_support::scope::{scope, seed};
 use pinfold_test_support::wait::eventually;
 
 use crate::cluster::{ChaosCluster, ClusterOptions, NetworkKind};
 use crate::load::Load;
 use crate::report::Report;
-use crate::scope::{scope, seed};
 
 const ONE_WAY: Duration = Duration::from_millis(100);
 const WATCHED_WRITES: u64 = 40;

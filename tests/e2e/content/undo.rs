@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ctl::local::peer::Peer;
 use pinfold_common::metric::FREESPACE;
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
@@ -95,6 +96,19 @@ async fn a_purge_is_not_repeated_after_a_restart() {
     assert_eq!(cat(&cluster, 0, &again).await, Some(stored::file(&[1, 2])));
 }
 
+/// Advances the running time of a peer's block store, by which its garbage ages.
+async fn let_time_pass(peer: &Peer, time: Duration) {
+    let connector = peer.service(ServiceKind::Connector).unwrap();
+    connector.stop().await;
+    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(peer.folder.join("ipfs/store.db"));
+    let mut database = sqlx::ConnectOptions::connect(&options).await.unwrap();
+    let later = sqlx::query("UPDATE meta SET value = value + ? WHERE key = 'clock'").bind(time.as_secs() as i64);
+    assert_eq!(later.execute(&mut database).await.unwrap().rows_affected(), 1);
+    sqlx::Connection::close(database).await.unwrap();
+    connector.resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+}
+
 /// The retention is long enough for the undo, and short enough to see collections run.
 // guarantees: P9
 #[tokio::test(flavor = "multi_thread")]
@@ -107,7 +121,7 @@ async fn a_clock_that_jumps_ahead_deletes_nothing() {
     settled(&cluster, 0, &recent, 1).await;
     cluster.ctl_prints(0, &["ipfs", "gc"]).await;
     cluster.ctl_prints(0, &["pin", "rm", "--wait", &old]).await;
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    let_time_pass(cluster.peer(0), Duration::from_secs(30)).await;
     cluster.ctl_prints(0, &["pin", "rm", "--wait", &recent]).await;
 
     clock::shift(cluster.peer(0), 8 * 24 * 3600);
@@ -136,14 +150,7 @@ async fn a_copy_that_waits_for_approval_survives_the_loss_of_the_index() {
     peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
     eventually("the rebuild", || async { (cluster.run_ctl(0, &["ipfs", "gc"]).await.0 == 0).then_some(()) }).await;
     // This lets the week pass for which a rebuild keeps all that it has found.
-    peer.service(ServiceKind::Connector).unwrap().stop().await;
-    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(peer.folder.join("ipfs/store.db"));
-    let mut database = sqlx::ConnectOptions::connect(&options).await.unwrap();
-    let later = "UPDATE meta SET value = value + 8 * 86400 WHERE key = 'clock'";
-    assert_eq!(sqlx::query(later).execute(&mut database).await.unwrap().rows_affected(), 1);
-    sqlx::Connection::close(database).await.unwrap();
-    peer.service(ServiceKind::Connector).unwrap().resume().await;
-    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    let_time_pass(peer, Duration::from_secs(8 * 24 * 3600)).await;
 
     cluster.ctl_prints(0, &["ipfs", "gc"]).await;
     assert!(stored::has_all(peer, &[1]));

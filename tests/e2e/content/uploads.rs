@@ -1,11 +1,10 @@
 //! Tests what the answer to an upload promises.
 
-use std::time::Duration;
-
 use ctl::local::cluster::Ipfs;
 use pinfold_common::json::AddedJson;
 use pinfold_common::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
+use pinfold_test_support::scope::scope;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
@@ -90,7 +89,9 @@ async fn an_upload_for_all_peers_is_not_acknowledged_from_one_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_of_many_small_files_is_copied_in_the_first_attempt() {
     let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
-    let names = (0..15_000).map(|number| format!("all%2F{}%2F{number}", number / 10));
+    // Even the smaller number is more than the parallel batches of a copy hold.
+    let files = scope().choose(2_500, 15_000);
+    let names = (0..files).map(|number| format!("all%2F{}%2F{number}", number / 10));
     let files: Vec<(String, Vec<u8>)> = names.zip(0..).map(|(name, seed)| (name, content::bytes(seed, 100))).collect();
     let parts: Vec<Part<'_>> = files.iter().map(|(name, data)| Part::file(name, data)).collect();
     let request = Request::line("POST /add?local=true&replication-min=2&replication-max=2").multipart(&parts);
@@ -98,16 +99,7 @@ async fn a_pin_of_many_small_files_is_copied_in_the_first_attempt() {
     let root = reply.lines::<AddedJson>().pop().unwrap();
     assert_eq!(root.name, "all");
     let cid = root.cid.unwrap();
-    // On a busy machine, the whole copy can take longer than one wait may, so each part of it has its own deadline.
-    for blocks in (3_000..=15_000).step_by(3_000) {
-        eventually("more blocks on both peers", || async {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            let explained = cluster.ctl_json(0, &["pin", "explain", &cid]).await;
-            let has_them = |peer: &Value| peer["status"] == "pinned" || peer["blocks"].as_u64() >= Some(blocks);
-            explained["peers"].as_array()?.iter().all(has_them).then_some(())
-        })
-        .await;
-    }
+    cluster.settle().await;
     settled(&cluster, 0, &cid, 2).await;
 }
 

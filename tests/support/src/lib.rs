@@ -1,4 +1,5 @@
-//! What the tests of all crates share: how they wait, and how they report that they cannot run.
+//! What the tests of all crates share: how large they are, how they wait, and how they report that they cannot run.
 
+pub mod scope;
 pub mod skip;
 pub mod wait;

@@ -75,8 +75,8 @@ pub async fn wait(
             }
         }
         bar.set_position(total - left.count());
-        silences.update(all_silent);
-        let is_settled = !is_running && !silences.may_any_return();
+        silences.update(all_silent, Instant::now());
+        let is_settled = !is_running && !silences.may_any_return(Instant::now());
         let ends_within = |time: Duration| !timeout.is_zero() && started.elapsed() + time >= timeout;
         let may_retry = failures == Failures::Retry && (1..retried).contains(&left.count());
         if is_settled && may_retry && !ends_within(RETRY_PAUSE) {

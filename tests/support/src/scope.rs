@@ -1,4 +1,4 @@
-//! Reads two environment variables. `PINFOLD_CHAOS=all` runs all scenarios completely, and
+//! Reads two environment variables. `PINFOLD_CHAOS=all` runs all scenarios completely and at full size, and
 //! `PINFOLD_CHAOS_SEED=<number>` sets the random seed.
 
 use std::sync::OnceLock;
@@ -9,7 +9,7 @@ const SELECTION_SEED: u64 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Only a few cases of each scenario. This is the default.
+    /// Only a few cases of each scenario, at a size that just crosses the limits. This is the default.
     Selection,
     All,
 }
