@@ -9,7 +9,7 @@ use pinfold_common::json::PinJson;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_test_http::{Client, Request};
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{POLL_INTERVAL, TIMEOUT, TestCluster};
 use pinfold_tests::{content, needs, pins};
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ async fn search(cluster: &TestCluster, at: usize, conditions: &str) -> Vec<Strin
 /// Waits until a search returns this number of pins, and returns their names.
 async fn found(cluster: &TestCluster, at: usize, conditions: &str, count: usize) -> Vec<String> {
     eventually(&format!("{count} pins with {conditions}"), || async {
-        Some(search(cluster, at, conditions).await).filter(|names| names.len() == count)
+        Some(search(cluster, at, conditions).await).filter(|names| progress(names.len()) == count)
     })
     .await
 }
@@ -92,6 +92,7 @@ async fn pins_are_found_by_every_condition_while_others_change() {
     found(&cluster, 0, &format!("name-prefix=Report&status=pinned&peer={peer}"), on_peer).await;
     stop.store(true, Ordering::Relaxed);
     noise.await.unwrap();
+    cluster.settle().await;
 
     let listed = cluster.ctl_prints(1, &["pin", "ls", "--name-contains", "RARE", "--status", "pinned"]).await;
     assert!(listed.lines().count() == 1 && listed.contains(&special), "{listed}");

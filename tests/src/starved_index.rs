@@ -27,6 +27,10 @@ impl StarvableIndexes {
         std::fs::write(self.marker(), "").expect("the folder is writable");
     }
 
+    pub fn resume(&self) {
+        std::fs::remove_file(self.marker()).expect("the indexes have been stopped");
+    }
+
     fn marker(&self) -> PathBuf {
         self.0.path().join("starved")
     }

@@ -1,5 +1,7 @@
 //! Pins are found by their names although the search index lags behind, as it does on a busy machine.
 
+use std::time::Duration;
+
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::starved_index::StarvableIndexes;
@@ -68,6 +70,7 @@ async fn a_name_means_the_current_pin_whatever_the_index_says() {
     bob.ok("echo kept > a; ctl add --wait --name maps a; echo old > a; ctl add --wait --name letters a").await;
     let renamed = bob.ok("echo renamed > a; ctl add -Q --wait --name drafts a").await.out;
     until_indexed(&bob, &renamed).await;
+    cluster.settle_as("ann:ann-password").await;
     indexes.starve();
 
     bob.ok(&format!("ctl pin rm letters && ctl pin add --name bills {renamed}")).await;
@@ -93,4 +96,19 @@ async fn the_page_of_a_pin_shows_copies_that_the_index_lacks() {
     })
     .await;
     assert!(!is_indexed(&keeper, &new).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_has_not_settled_while_an_index_lacks_a_pin() {
+    let indexes = StarvableIndexes::compile();
+    let cluster = start(1, &indexes).await;
+    let keeper = Keeper::new(&cluster).await;
+    cluster.settle().await;
+    indexes.starve();
+    let cid = keeper.ok("echo new > a; ctl add -Q --wait a").await.out;
+    assert!(tokio::time::timeout(Duration::from_secs(3), cluster.settle()).await.is_err());
+
+    indexes.resume();
+    cluster.settle().await;
+    assert!(keeper.ok("ctl pin ls --status pinned").await.out.contains(&cid));
 }

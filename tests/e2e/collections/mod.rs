@@ -10,7 +10,7 @@ mod versions;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{eventually, record_reply};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::tcp_line::TcpLine;
 use pinfold_tests::{content, stored};
@@ -70,6 +70,7 @@ impl Keeper {
     async fn run(&self, line: &str) -> Ran {
         let before = self.line.sent_bytes();
         let output = tokio::time::timeout(2 * TIMEOUT, self.shell(line).output()).await.expect(line).unwrap();
+        record_reply(format_args!("{line}"), &[&output.stdout[..], &output.stderr].concat());
         Ran {
             code: output.status.code().unwrap(),
             out: String::from_utf8_lossy(&output.stdout).trim_end().to_owned(),

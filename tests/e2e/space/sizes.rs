@@ -1,7 +1,6 @@
 //! Tests the sizes of pins, and the commands that show them.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
@@ -52,10 +51,8 @@ async fn check_sizes(ipfs: Ipfs) {
         lines.lines().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
     };
     let by_size = [large, repeated.clone(), small];
-    eventually("a sorted list", || async {
-        (listed(&["--sort", "size", "--min-size", "1"]).await == by_size).then_some(())
-    })
-    .await;
+    cluster.settle().await;
+    assert_eq!(listed(&["--sort", "size", "--min-size", "1"]).await, by_size);
     assert_eq!(listed(&["--min-size", "1kB", "--max-size", "1MB"]).await, [repeated]);
     let page = cluster.rest(0).get("/ui/pins").await.text();
     assert!(page.contains("note.txt"), "an upload without a name shows its file name: {page}");
