@@ -19,6 +19,15 @@ async fn an_upgraded_mirror_opens_no_port_on_its_router() {
     let Some(internet) = Internet::enter(name, &[Need::Kubo, Need::Nft, Need::Miniupnpd]) else { return };
     let servers = dht(&internet, 3).await;
     let mut home = Home::new(&internet, &servers).await;
+    // A mirror that 0.3.0 has created has no setting for UPnP.
+    home.program = previous.join("ctl");
+    let mirror = home.start_mirror().await;
+    home.says("others cannot reach this peer").await;
+    stop(mirror).await;
+    let file = home.folder.path().join("pinfold-mirror/peer0/service.json");
+    let mut settings: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    settings["ipfs"]["embedded"].as_object_mut().unwrap().remove("use_upnp");
+    std::fs::write(&file, settings.to_string()).unwrap();
     let _router = home.machine.start_upnp(home.folder.path());
 
     for ctl in [previous.join("ctl"), TestCluster::ctl()] {
