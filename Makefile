@@ -1,9 +1,10 @@
 # Run "make up" for a local cluster, "make test-quick" after a change, and "make check" and "make test" before a commit.
-# The other targets are benchmarks and fault tests.
+# "make test-full" adds the slower tests. The other targets are benchmarks and fault tests.
 
-.PHONY: build build-tests up release check test test-quick test-upgrade chaos soak fuzz dist
+.PHONY: build build-tests up release check test test-quick test-full test-rest test-upgrade chaos soak fuzz dist
 .PHONY: bench bench-peers bench-state bench-status bench-search bench-huge-pin bench-large bench-failover
 CARGO ?= cargo
+TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 
 # The five programs of a peer. The package `pinfold` has the same ones, for `cargo install`.
 PROGRAMS = --workspace --exclude pinfold \
@@ -14,9 +15,12 @@ PROGRAMS = --workspace --exclude pinfold \
 build:
 	$(CARGO) build $(PROGRAMS) --examples
 
-# Build the programs and the tests.
+# Build the programs, the tests and their runner. The runner finds the tests in Cargo's messages.
+BUILT = $(TARGET_DIR)/tests/built.json
 build-tests:
-	$(CARGO) build $(PROGRAMS) --tests
+	@mkdir -p $(TARGET_DIR)/tests
+	$(CARGO) build $(PROGRAMS) --bin run-tests --tests --message-format json-render-diagnostics > $(BUILT).$$$$ \
+	  && mv $(BUILT).$$$$ $(BUILT)
 
 # Run a local cluster of three peers with a web page, until Ctrl-C. UP="…" passes more options to `ctl up`.
 up: build
@@ -36,7 +40,7 @@ check:
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	[ fuzz/Cargo.lock -nt Cargo.lock ] || cp Cargo.lock fuzz/Cargo.lock
-	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target) \
+	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir $(TARGET_DIR) \
 	  --no-default-features -- -D warnings
 	tests/lint/run.sh
 	@if command -v cargo-deny >/dev/null; then \
@@ -45,24 +49,30 @@ check:
 	  echo "The dependencies were not checked, because cargo-deny is missing: cargo install cargo-deny --locked"; \
 	fi
 
-# Run all tests, and list the slowest ones. Tests that need a missing program (Kubo, Docker, Ansible, …) are skipped and
-# listed at the end.
-test: build-tests
-	tests/run.sh $(CARGO)
+# Runs tiers of tests/tiers.txt. ONLY="a b" selects the tests whose names contain a or b. JOBS=n runs at most n at a time.
+RUN_TESTS = $(TARGET_DIR)/debug/run-tests --built $(BUILT) $(addprefix --only=,$(ONLY)) $(addprefix --jobs=,$(JOBS))
+FOR_HOURS = --timeout-seconds 14400
 
-# Run the unit tests, the rules for code and documentation, and a few tests with real clusters.
+# Run the unit tests, and the rules for code and documentation.
 test-quick: build-tests
-	@if command -v cargo-nextest >/dev/null; then \
-	  set -x; $(CARGO) nextest run --workspace --profile quick; \
-	else \
-	  echo "Without cargo-nextest, only the unit tests run: cargo install cargo-nextest --locked"; \
-	  set -x; $(CARGO) test --workspace --lib; \
-	fi
+	@$(RUN_TESTS) quick
+
+# Also test the APIs and the main job on real processes. Needs no root, no network and no further program.
+test: build-tests
+	@$(RUN_TESTS) quick core
+
+# Also test faults, other IPFS software, browsers and deployment. Lists the tests that this machine cannot run.
+test-full: build-tests
+	@$(RUN_TESTS) quick core full
+
+# Run only what `make test-full` adds to `make test`.
+test-rest: build-tests
+	@$(RUN_TESTS) full
 
 # Upgrade a running cluster from the previous release to this source tree. Builds both. PREVIOUS="<commit>" upgrades
 # from another release.
 test-upgrade: build-tests
-	tests/upgrade.sh $(CARGO)
+	tests/upgrade.sh $(CARGO) $(RUN_TESTS) $(FOR_HOURS) upgrade
 
 # Run the standard benchmarks. API=http://host:port benchmarks only the REST API of a running cluster instead.
 bench:
@@ -109,14 +119,11 @@ bench-failover:
 	target/lto/bench --failover $(FAILOVER) $(BENCH)
 	$(CARGO) test --profile lto -p monitor-svc --lib -- --ignored --nocapture --test-threads=1
 
-# Run all fault tests with a new random seed, the whole simulation and the whole damage sweep. PINFOLD_CHAOS_SEED=n
-# repeats a run; FAULT=name selects fault tests.
+# Run all fault tests with a new random seed, the whole simulation, the whole damage sweep, and the large variants of
+# other tests. PINFOLD_CHAOS_SEED=n repeats a run; FAULT=name selects tests, as ONLY does.
 chaos: build-tests
-	PINFOLD_CHAOS=all $(CARGO) test --workspace --test chaos -- --nocapture --include-ignored --test-threads=2 $(FAULT)
-ifndef FAULT
-	PINFOLD_SIMULATIONS=10000 $(CARGO) test --workspace --test simulation any_history
-	PINFOLD_CHAOS=all PINFOLD_CHAOS_SEED=$${PINFOLD_CHAOS_SEED:-$$(date +%s)} $(CARGO) test --workspace --test node sweep::
-endif
+	PINFOLD_CHAOS=all PINFOLD_CHAOS_SEED=$(or $(PINFOLD_CHAOS_SEED),$(shell date +%s)) PINFOLD_SIMULATIONS=10000 \
+	  $(RUN_TESTS) $(addprefix --only=,$(FAULT)) $(FOR_HOURS) chaos
 
 # Put a cluster through a year's worth of failures and maintenance in an hour, and check that nothing is lost.
 # SOAK="--minutes 5" makes the run short.

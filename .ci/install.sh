@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Installs the programs of `make check` and `make test` that this machine lacks, and sets PATH and NODE_PATH for them.
+# Installs the programs of `make check` and `make test-full` that this machine lacks, and sets PATH and NODE_PATH for them.
 # Source it as root. Everything that Debian lacks goes to /opt/pinfold-ci.
 tools=/opt/pinfold-ci
 # The folder `first` has links to the programs that must take precedence over other versions on this machine.
@@ -28,8 +28,8 @@ fi
 # The JavaScript clients need Node.js 22.
 has_node() { "$1" -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null; }
 mapfile -t missing < <(
-  missing_packages cargo-deny=cargo-deny cargo-nextest=cargo-nextest=0.9.132 kubectl=kubernetes-client ipfs=kubo \
-    weed=seaweedfs
+  missing_packages cargo-deny=cargo-deny actionlint=actionlint kubectl=kubernetes-client ipfs=kubo \
+    weed=seaweedfs go=go docker-compose=docker-compose
   has_node node || has_node "$tools/bin/node" || echo nodejs=22
 )
 if [ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null; then
@@ -55,3 +55,21 @@ npm install --prefix "$tools/npm" --save-exact --ignore-scripts --no-audit --no-
   @ipfs-shipyard/pinning-service-compliance@1.8.1 mock-ipfs-pinning-service@0.4.2 \
   eslint@10.17.0 @eslint/js@10.0.1 typescript-eslint@8.77.0 typescript@5.9.3 @types/node@22.20.8
 ln -sf "$NODE_PATH"/.bin/{pinning-service-compliance,eslint,tsc} "$tools/first/"
+
+# Installs programs of a Go module, with the dependencies of its go.sum: install_go MODULE@VERSION PROGRAM …
+# They are not optimized, because the tests spend less time in them than the compiler would.
+install_go() {
+  local module=$1 folder=$tools/go/${1##*/} download program
+  shift
+  for program in "$@"; do
+    if [ ! -x "$folder/$program" ]; then
+      download=$(go mod download -json "$module") || { jq -r .Error <<< "$download"; return 1; }
+      GOBIN=$folder go install -C "$(jq -r .Dir <<< "$download")" -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' \
+        "./cmd/$program" || return 1
+    fi
+    ln -sf "$folder/$program" "$tools/first/"
+  done
+}
+install_go github.com/ipfs-cluster/ipfs-cluster@v1.1.6 ipfs-cluster-service ipfs-cluster-ctl
+install_go github.com/ipfs/gateway-conformance@v0.13.2 gateway-conformance \
+  || echo "gateway-conformance could not be installed, so its test is skipped (tests/allowed-skips.txt)"

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # `make test-upgrade`: upgrades a running cluster from the previous release to this source tree, one peer after the
-# other.
+# other. The arguments are Cargo, and the command that runs the tests.
 #
 # tests/previous-release names the previous release, and PREVIOUS=<commit> replaces it. This script builds it in
 # target/previous, which takes as long as the first build of this tree. The test needs 0.3.0 or later.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cargo=${1:-cargo}
+cargo=${1:?run make test-upgrade}
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 previous=${PREVIOUS:-$(grep -v '^#' tests/previous-release)}
 
@@ -31,4 +31,4 @@ fi
     -p ctl -p consensus-svc -p monitor-svc -p ipfs-connector -p api-gateway
 )
 export PINFOLD_PREVIOUS=$folder/target/debug PINFOLD_PREVIOUS_SOURCE=$folder/source
-"$cargo" test --workspace --test e2e -- --nocapture upgrading::
+"${@:2}"

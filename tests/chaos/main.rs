@@ -1,5 +1,5 @@
 //! Fault tests on real processes. tests/faults.md lists the faults and explains how to repeat a run. A
-//! selection runs with all tests; `make chaos` runs everything.
+//! selection runs in `make test-full`; `make chaos` runs everything.
 //!
 //! Most scenarios start clients (`load`) on a cluster (`cluster`), inject a fault (`fault`), verify that it took
 //! effect, and end it. Then every operation must succeed, all peers must list every acknowledged pin, and the recorded

@@ -2,15 +2,11 @@
 //! prints the random seed with which it can be repeated.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::time::Instant;
 
 use pinfold_test_support::scope::seed;
 
 use crate::history::{Answer, Operation};
-
-/// Environment variable with the path of a file. Every finished scenario appends its line to this file.
-const REPORT: &str = "PINFOLD_CHAOS_REPORT";
 
 pub struct Report {
     name: &'static str,
@@ -61,7 +57,7 @@ impl Report {
         assert!(!self.faults.is_empty(), "{}: no fault took effect", self.name);
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         let notes = self.notes.iter().map(|note| format!("; {note}")).collect::<String>();
-        let line = format!(
+        eprintln!(
             "{}: seed {}, {} operations, {} unknown, {} refused; faults: {}; {:.1} s{notes}",
             self.name,
             seed(),
@@ -71,12 +67,6 @@ impl Report {
             faults.join(", "),
             self.started.elapsed().as_secs_f64(),
         );
-        eprintln!("{line}");
-        if let Some(path) = std::env::var_os(REPORT) {
-            let file = std::fs::File::options().create(true).append(true).open(&path);
-            let mut file = file.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-            writeln!(file, "{line}").unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        }
     }
 }
 

@@ -115,6 +115,7 @@ fn crates_depend_in_one_direction() {
         ("ctl", with(&["components/backup"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
         ("tests/support", vec![]),
+        ("tests/runner", vec![]),
         ("tests/http", vec!["tests/support"]),
         ("tests", with(&["ctl", "tests/support", "tests/http"])),
         ("tests/bench", with(&["ctl", "tests/support", "tests/http", "tests"])),

@@ -1,5 +1,5 @@
 //! Generates tests/requirements.md from the guarantees in tests/guarantees.txt and the marks on the tests. A test is
-//! either a function in a source file, or a script that `make test` runs.
+//! either a function in a source file, or a script that `make test-full` runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,8 +9,10 @@ use pinfold_tests::sources::root;
 
 const CATALOGUE: &str = "tests/guarantees.txt";
 const PAGE: &str = "tests/requirements.md";
-/// The script behind `make test`. It names every other script that it runs.
-const RUNNER: &str = "tests/run.sh";
+const TIERS: &str = "tests/tiers.txt";
+/// The notes behind tests that `make test-full` does not run.
+const ONLY_IN_CHAOS: &str = " (only in `make chaos`)";
+const ONLY_IN_UPGRADE: &str = " (only in `make test-upgrade`)";
 /// If this environment variable is set, the test below writes the page before it compares it.
 const UPDATE: &str = "UPDATE_DOCS";
 /// Folders that tools generate.
@@ -20,18 +22,20 @@ const INTRODUCTION: &str = "\
 # Guarantees and their tests
 
 What Pinfold guarantees, and the tests that check it. [Fault tests](faults.md) describes those below `tests/chaos`. To
-run a test, pass its name to Cargo:
+run a test, pass its name to make:
 
 ```
-cargo test -p consensus-svc any_peer_can_remove_any_peer_including_itself
+make test-full ONLY=any_peer_can_remove_any_peer_including_itself
 ```
+
+Each guarantee has a test that runs in CI, or that [allowed-skips.txt](allowed-skips.txt) lists.
 
 This page is generated; do not edit it. The guarantees are in [guarantees.txt](guarantees.txt). An ID never changes,
 and missing numbers are not in use. A test names the guarantees that it checks in a mark: `// guarantees: A2, A3` above
-`#[test]`, or `# guarantees: B1` in a script that `make test` runs. After a change to either, run:
+`#[test]`, or `# guarantees: B1` in a script that `make test-full` runs. After a change to either, run:
 
 ```
-UPDATE_DOCS=1 cargo test -p pinfold-tests --test e2e promises
+UPDATE_DOCS=1 make test ONLY=promises
 ```
 ";
 
@@ -62,15 +66,15 @@ fn sources(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The marks in a file. `runner` is the text of [`RUNNER`].
-fn marks(file: &str, text: &str, runner: &str) -> Vec<Mark> {
+/// The marks in a file. `tiers` is the text of [`TIERS`].
+fn marks(file: &str, text: &str, tiers: &str) -> Vec<Mark> {
     let is_script = Path::new(file).extension().is_some_and(|extension| extension == "sh");
     let prefix = if is_script { "# guarantees:" } else { "// guarantees:" };
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let mark = |(at, line): (usize, &&str)| {
         let ids = line.strip_prefix(prefix)?.split(',').map(|id| id.trim().to_owned()).collect();
         let test = if is_script {
-            runs(runner, file).then(|| format!("`{file}`"))
+            runs(tiers, file).then(|| format!("`{file}`"))
         } else {
             test_function(file, &lines[at + 1..])
         };
@@ -79,15 +83,13 @@ fn marks(file: &str, text: &str, runner: &str) -> Vec<Mark> {
     lines.iter().enumerate().filter_map(mark).collect()
 }
 
-/// Whether the runner names a script outside of comments: by its path, or by its bare name if it is in `tests/deploy`.
-fn runs(runner: &str, script: &str) -> bool {
-    let name = script.strip_prefix("tests/deploy/").and_then(|name| name.strip_suffix(".sh"));
-    let code = runner.lines().filter(|line| !line.trim_start().starts_with('#'));
-    code.flat_map(|line| line.split(|letter: char| !letter.is_alphanumeric() && !"-_./".contains(letter)))
-        .any(|word| word == script || Some(word) == name)
+/// Whether `make test-full` runs a script.
+fn runs(tiers: &str, script: &str) -> bool {
+    let section = tiers.lines().skip_while(|line| *line != "[full]").skip(1);
+    section.take_while(|line| !line.starts_with('[')).any(|line| line == script)
 }
 
-/// The test function with which these lines start. An ignored one counts only if `make chaos` runs it.
+/// The test function with which these lines start. An ignored one counts only if another target runs it.
 fn test_function(file: &str, lines: &[&str]) -> Option<String> {
     let (attributes, rest) = lines.split_at(lines.iter().position(|line| !line.starts_with("#["))?);
     let has = |prefix: &str| attributes.iter().any(|line| line.starts_with(prefix));
@@ -96,7 +98,15 @@ fn test_function(file: &str, lines: &[&str]) -> Option<String> {
         return None;
     }
     if has("#[ignore") {
-        return file.starts_with("tests/chaos/").then(|| format!("`{file}::{name}` (only in `make chaos`)"));
+        let is_run_by = |target: &str| attributes.iter().any(|line| line.contains(target));
+        let note = if is_run_by("make chaos") {
+            ONLY_IN_CHAOS
+        } else if is_run_by("make test-upgrade") {
+            ONLY_IN_UPGRADE
+        } else {
+            return None;
+        };
+        return Some(format!("`{file}::{name}`{note}"));
     }
     Some(format!("`{file}::{name}`"))
 }
@@ -127,7 +137,11 @@ fn list(catalogue: &str, marks: &[Mark]) -> Result<String, Vec<String>> {
             }
         }
     }
-    errors.extend(tests.iter().filter(|(_, known)| known.is_empty()).map(|(id, _)| format!("{id} has no test")));
+    for (id, known) in &tests {
+        if known.iter().all(|test| test.ends_with(ONLY_IN_CHAOS) || test.ends_with(ONLY_IN_UPGRADE)) {
+            errors.push(format!("{id} has no test in `make test-full`"));
+        }
+    }
     if !errors.is_empty() {
         return Err(errors);
     }
@@ -146,10 +160,10 @@ fn list(catalogue: &str, marks: &[Mark]) -> Result<String, Vec<String>> {
 fn every_guarantee_is_listed_with_its_tests() {
     let root = root();
     let read = |file: &Path| fs::read_to_string(root.join(file)).unwrap();
-    let runner = read(Path::new(RUNNER));
+    let tiers = read(Path::new(TIERS));
     let found: Vec<Mark> = sources(&root)
         .iter()
-        .flat_map(|path| marks(&path.strip_prefix(&root).unwrap().to_string_lossy(), &read(path), &runner))
+        .flat_map(|path| marks(&path.strip_prefix(&root).unwrap().to_string_lossy(), &read(path), &tiers))
         .collect();
     let expected = match list(&read(Path::new(CATALOGUE)), &found) {
         Ok(guarantees) => format!("{INTRODUCTION}\n{guarantees}\n"),
@@ -160,18 +174,18 @@ fn every_guarantee_is_listed_with_its_tests() {
     }
     assert!(
         read(Path::new(PAGE)) == expected,
-        "{PAGE} is out of date; to write it again, run\n  {UPDATE}=1 cargo test -p pinfold-tests --test e2e promises"
+        "{PAGE} is out of date; to write it again, run\n  {UPDATE}=1 make test ONLY=promises"
     );
 }
 
 #[test]
 fn a_mark_counts_only_on_a_test_that_runs() {
-    let runner = "# tests/old.sh\nfor name in systemd; do\n\"tests/compose.sh\"";
-    let counts = |file: &str, text: &str| marks(file, text, runner)[0].test.is_some();
+    let tiers = "[full]\ntests/compose.sh\ntests/deploy/systemd.sh\n[manual]\ntests/old.sh";
+    let counts = |file: &str, text: &str| marks(file, text, tiers)[0].test.is_some();
     assert!(counts("a.rs", "// guarantees: A1\n#[cfg(unix)]\n#[tokio::test]\nasync fn holds() {}"));
     assert!(!counts("a.rs", "// guarantees: A1\n#[cfg(test)]\nfn helper() {}"));
     assert!(!counts("a.rs", "// guarantees: A1\n#[test]\n#[ignore]\nfn holds() {}"));
-    assert!(counts("tests/chaos/a.rs", "// guarantees: A1\n#[test]\n#[ignore]\nfn holds() {}"));
+    assert!(counts("tests/chaos/a.rs", "// guarantees: A1\n#[test]\n#[ignore = \"make chaos\"]\nfn holds() {}"));
     assert!(!counts("a.rs", "// guarantees: A1"));
     assert!(counts("tests/compose.sh", "# guarantees: A1"));
     assert!(counts("tests/deploy/systemd.sh", "# guarantees: A1"));
@@ -186,7 +200,14 @@ fn repeated_unknown_and_untested_guarantees_are_reported() {
         "A1 is listed twice",
         "a.rs:1: unknown guarantee `B1`",
         "a.rs:4: the mark is not on a test that runs",
-        "A2 has no test",
+        "A2 has no test in `make test-full`",
     ];
     assert_eq!(list(catalogue, &marks("a.rs", text, "")).unwrap_err(), expected);
+}
+
+#[test]
+fn a_guarantee_needs_a_test_that_ci_runs() {
+    let text = "// guarantees: A1\n#[test]\n#[ignore = \"make chaos\"]\nfn holds() {}";
+    let errors = list("## Pins\n- **A1** One.", &marks("a.rs", text, "")).unwrap_err();
+    assert_eq!(errors, ["A1 has no test in `make test-full`"]);
 }

@@ -50,7 +50,7 @@ struct Trial {
     name: &'static str,
     fault: Fault,
     expect: Expect,
-    /// Whether this trial is part of `make test`. `make chaos` runs all trials.
+    /// Whether this trial is part of `make test-full`. `make chaos` runs all trials.
     selected: bool,
 }
 

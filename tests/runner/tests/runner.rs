@@ -1,0 +1,106 @@
+//! Runs the runner in small repositories whose tests are scripts.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+const LACKS_DOCKER: &str = "echo Docker >> \"$PINFOLD_SKIPPED\"";
+/// Starts a process outside of the test's session, as `ctl` does with services.
+const LEAVES_A_PROCESS: &str = "setsid sleep 600 & echo $! > pid";
+
+struct Repository(TempDir);
+
+impl Repository {
+    /// Creates the tests `tests/0.sh`, `tests/1.sh` and so on, and lists them all below each of the `headings`.
+    fn new(headings: &[&str], scripts: &[&str]) -> Repository {
+        let repository = Repository(tempfile::tempdir().unwrap());
+        fs::create_dir_all(repository.0.path().join("tests/deploy")).unwrap();
+        let mut names = String::new();
+        for (number, script) in scripts.iter().enumerate() {
+            repository.write(&format!("tests/{number}.sh"), &format!("#!/bin/sh -e\n{script}\n"));
+            names.push_str(&format!("tests/{number}.sh\n"));
+        }
+        let tiers: String = headings.iter().map(|heading| format!("[{heading}]\n{names}")).collect();
+        repository.write("tests/tiers.txt", &tiers);
+        repository.write("tests/allowed-skips.txt", "");
+        repository.write("built.json", "");
+        repository
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        let path = self.0.path().join(file);
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.0.path().join(file)).unwrap()
+    }
+
+    /// Runs the runner with a value for the variable `CI`, checks how it ends, and returns its output.
+    fn run(&self, ci: &str, arguments: &str, code: i32, last_line: &str) -> String {
+        let mut runner = Command::new(env!("CARGO_BIN_EXE_run-tests"));
+        runner.args(["--built", "built.json"]).args(arguments.split(' ')).env("CI", ci).current_dir(&self.0);
+        let output = runner.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!((output.status.code(), text.lines().last()), (Some(code), Some(last_line)), "{text}");
+        text
+    }
+}
+
+#[test]
+fn a_failed_test_is_shown_and_not_repeated() {
+    let repository = Repository::new(&["core"], &["true", "echo once >> runs; echo the cause; false", "kill -9 $$"]);
+    let output = repository.run("", "core", 1, "1 passed, 2 failed");
+    assert!(output.contains("| the cause") && output.contains("FAILED tests/2.sh: signal 9"), "{output}");
+    assert_eq!(repository.read("runs"), "once\n");
+    assert_eq!(repository.read("core/junit.xml").matches("<failure").count(), 2);
+}
+
+#[test]
+fn a_skip_never_passes_and_fails_in_ci_unless_it_is_listed_with_its_reason() {
+    let repository = Repository::new(&["full"], &["true", LACKS_DOCKER]);
+    repository.run("", "full", 0, "1 passed, 0 failed, 1 skipped");
+    repository.write("tests/allowed-skips.txt", "tests/0.sh lacks Docker\ntests/1.sh lacks root");
+    repository.run("true", "full", 1, "1 passed, 1 failed");
+    repository.write("tests/allowed-skips.txt", "tests/1.sh lacks Docker");
+    repository.run("true", "full", 0, "1 passed, 0 failed, 1 skipped");
+    repository.write("tests/1.sh", &format!("#!/bin/sh\n{LACKS_DOCKER}; false"));
+    repository.run("true", "full", 1, "1 passed, 1 failed");
+}
+
+#[test]
+fn make_test_skips_nothing() {
+    let repository = Repository::new(&["core"], &[LACKS_DOCKER]);
+    repository.write("tests/allowed-skips.txt", "tests/0.sh lacks Docker");
+    assert!(repository.run("", "core", 1, "0 passed, 1 failed").contains("skips nothing"));
+}
+
+#[test]
+fn a_test_without_a_tier_stops_the_run() {
+    let repository = Repository::new(&["core"], &["true"]);
+    repository.write("tests/deploy/new.sh", "");
+    repository.run("", "core", 2, "  tests/deploy/new.sh is not in [quick], [core] or [full]");
+}
+
+#[test]
+fn no_process_outlives_its_test() {
+    let repository = Repository::new(&["core"], &[LEAVES_A_PROCESS]);
+    repository.run("", "core", 0, "1 passed, 0 failed");
+    assert!(!Path::new("/proc").join(repository.read("pid").trim()).exists());
+}
+
+#[test]
+fn a_test_that_hangs_fails_even_if_it_ends_politely() {
+    let repository = Repository::new(&["core"], &["trap 'exit 0' TERM; sleep 600 & wait"]);
+    assert!(repository.run("", "core --timeout-seconds 1", 1, "0 passed, 1 failed").contains("no end within 1s"));
+}
+
+#[test]
+fn the_tests_of_a_lane_do_not_overlap() {
+    let repository = Repository::new(&["full", "1 at a time"], &["mkdir lock; sleep 0.2; rmdir lock"; 3]);
+    repository.run("", "full", 0, "3 passed, 0 failed");
+}
