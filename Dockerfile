@@ -13,7 +13,8 @@ ARG PROFILE=release
 ARG CARGO_FLAGS=
 WORKDIR /src
 COPY . .
-RUN cargo build --workspace --exclude 'pinfold-test*' --exclude pinfold-bench --bins --profile ${PROFILE} ${CARGO_FLAGS} \
+RUN cargo build --locked --workspace --exclude 'pinfold-test*' --exclude pinfold-bench --bins \
+      --profile ${PROFILE} ${CARGO_FLAGS} \
  && mkdir /programs \
  && if [ "${PROFILE}" = dev ]; then from=target/debug; else from=target/${PROFILE}; fi \
  && for program in consensus-svc monitor-svc ipfs-connector api-gateway ctl; do \

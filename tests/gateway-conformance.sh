@@ -8,4 +8,4 @@ command -v gateway-conformance >/dev/null || { echo "gateway-conformance is not 
 make build
 report=$(mktemp)
 trap 'cat "$report"; rm "$report"' EXIT
-PINFOLD_CONFORMANCE_REPORT=$report cargo test --workspace --test e2e -- the_gateway_passes_the_conformance_suite
+PINFOLD_CONFORMANCE_REPORT=$report cargo test --locked --workspace --test e2e -- the_gateway_passes_the_conformance_suite
