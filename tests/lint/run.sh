@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the linters and type checkers for shell, Python and TypeScript on all files that exempt.txt does not list.
-# Reports the checkers that are missing.
+# Also checks the workflows. Reports the checkers that are missing.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 if [ ! -e .git ]; then
@@ -48,4 +48,5 @@ done
 [ ${#typescript[@]} = 0 ] || check eslint --config tests/lint/eslint.config.cjs --max-warnings 0 "${typescript[@]}"
 [ ${#typescript_source[@]} = 0 ] || check tsc --noEmit --strict --skipLibCheck --target es2022 --module nodenext \
   --types node --typeRoots "${NODE_PATH:-node_modules}/@types" "${typescript_source[@]}"
+check actionlint
 exit $status

@@ -1,0 +1,44 @@
+name: Scheduled
+on:
+  schedule:
+    - cron: 17 3 * * *
+  workflow_dispatch:
+permissions:
+  contents: read
+env:
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  minimum-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - run: make check-msrv
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - run: cargo install cargo-deny --locked
+      - run: make check-advisories
+
+  chaos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      - shell: bash
+        run: |
+          source .ci/install.sh
+          make chaos
+      - uses: actions/upload-artifact@v5
+        if: failure()
+        with:
+          name: chaos-logs
+          path: target/tests
