@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use pinfold_common::config::Args;
 use pinfold_common::factors::Factors;
+use pinfold_common::pace::BACKGROUND_NICENESS;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, VERSION, service};
 
@@ -32,15 +33,11 @@ enum Command {
     },
 }
 
-/// CPU priority ("niceness") of this service. It is lower than normal, because Raft elections are more urgent than
-/// pinning.
-const NICENESS: i32 = 5;
-
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     // Threads inherit the priority, so set it before any thread starts. A failure does no harm.
-    let _ = rustix::process::nice(NICENESS);
+    let _ = rustix::process::nice(BACKGROUND_NICENESS);
     let check = |file: &_, identity: &_| {
         let warnings = Config::with_identity(file, identity)?.check_sources()?;
         warnings.iter().for_each(|warning| eprintln!("{}{warning}", service::WARNING));

@@ -117,6 +117,12 @@ pub fn state(folder: &Path) -> Option<char> {
     fields(folder)?.chars().next()
 }
 
+/// The nice values of all threads of a process.
+pub fn nice_values(pid: u32) -> Vec<i32> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("a running process").flatten();
+    threads.filter_map(|thread| fields(&thread.path())?.split(' ').nth(16)?.parse().ok()).collect()
+}
+
 /// Number of open files and connections of a process.
 pub fn open_files(pid: u32) -> u64 {
     std::fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, |entries| entries.count() as u64)

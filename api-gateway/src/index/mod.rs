@@ -5,7 +5,7 @@
 //! on disk ([`store`]), so its memory does not grow with the pinset. While an index is built for the first time,
 //! searches fail, because their results would be wrong. The error shows the progress.
 //!
-//! Accepting pins has priority over the index. A low-priority thread writes the index, and slows down while the
+//! Accepting pins has priority over the index. A thread of its own writes the index, and slows down while the
 //! processors are busy ([`Pace`](pinfold_common::pace::Pace)). The index may then lag behind, and searches say that
 //! recent changes may be missing.
 
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::Channels;
+use pinfold_common::pace::BACKGROUND_NICENESS;
 use pinfold_common::peerset::PeersHandle;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::workers::Worker;
@@ -33,10 +34,8 @@ use store::{Failure, Writer};
 
 const FILE: &str = "index.db";
 /// Maximum time that requests wait for the index to open, or to be built if there are few pins. This usually takes a
-/// fraction of a second, but can take longer, because the threads of the index have a low priority.
+/// fraction of a second, but can take longer on a busy machine.
 const OPENING_DEADLINE: Duration = Duration::from_secs(30);
-/// Added to the nice value of the index's threads. They then get about a thirtieth of a busy processor.
-const NICENESS: i32 = 15;
 /// Minimum and maximum pause before a failed database is reopened. The pause doubles with each failure. It starts again
 /// at the minimum after the database has worked for longer than the maximum pause.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
@@ -122,7 +121,7 @@ impl Index {
         let work = move || {
             // SQLite's threads inherit the low priority. If the system does not allow it, they keep the normal
             // priority.
-            if let Err(error) = rustix::process::nice(NICENESS) {
+            if let Err(error) = rustix::process::nice(BACKGROUND_NICENESS) {
                 tracing::debug!(%error, "could not lower the priority of the index");
             }
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -8,9 +8,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+/// Added to the nice value of background work. The kernel counts the time of every positive value separately, so this
+/// work does not make the processors look busy. A higher value would starve it beside any busy program.
+pub const BACKGROUND_NICENESS: i32 = 1;
+
 /// Maximum number of processed changes per second while the processors are busy. At this rate, updating an index takes
 /// a few percent of one processor.
 const BUSY_CHANGES_PER_SECOND: f64 = 700.0;
+/// Maximum time for which an unused rate is saved up. The load may come from another program and never end, so a burst
+/// of changes must not wait for its end.
+const MAX_CREDIT: Duration = Duration::from_secs(10);
 /// The processors count as busy if programs with at least normal priority use more than this share of the processor
 /// time, and fewer than [`SPARE_PROCESSORS`] processors remain for other work.
 const BUSY_SHARE: f64 = 0.125;
@@ -29,19 +36,28 @@ pub struct Pace {
     is_busy: bool,
     /// Time at which the next batch may start even if the processors are busy.
     due: Instant,
+    /// The time that had been saved up at `due`.
+    credit: Duration,
 }
 
 impl Default for Pace {
     fn default() -> Pace {
         let now = Instant::now();
-        Pace { usage: Usage::read(), measured_at: now, is_busy: false, due: now }
+        Pace { usage: Usage::read(), measured_at: now, is_busy: false, due: now, credit: MAX_CREDIT }
     }
 }
 
 impl Pace {
     /// Records a batch of work with this number of changes. The next [`Pace::wait`] depends on it.
     pub fn record(&mut self, changes: usize) {
-        self.due = Instant::now() + Duration::from_secs_f64(changes as f64 / BUSY_CHANGES_PER_SECOND);
+        self.record_at(changes, Instant::now());
+    }
+
+    fn record_at(&mut self, changes: usize, now: Instant) {
+        let credit = MAX_CREDIT.min(self.credit + now.saturating_duration_since(self.due));
+        let cost = Duration::from_secs_f64(changes as f64 / BUSY_CHANGES_PER_SECOND);
+        self.credit = credit.saturating_sub(cost);
+        self.due = now + cost.saturating_sub(credit);
     }
 
     /// Waits until the next batch of work may start. Returns at once if the processors are not busy.
@@ -104,6 +120,21 @@ mod tests {
 
     fn usage(urgent: u64, total: u64, processors: u64) -> Usage {
         Usage { urgent, total, processors }
+    }
+
+    #[test]
+    fn a_burst_of_changes_does_not_wait_but_a_flood_does() {
+        let mut pace = Pace::default();
+        let start = pace.due;
+        let after = |seconds| start + Duration::from_secs(seconds);
+        pace.record_at(7_000, start);
+        assert_eq!(pace.due, start);
+        pace.record_at(700, start);
+        assert_eq!(pace.due, after(1));
+        pace.record_at(700, after(1));
+        assert_eq!(pace.due, after(2));
+        pace.record_at(7_700, after(1000));
+        assert_eq!(pace.due, after(1001), "a long rest allows only one burst");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::process::nice_values;
 use pinfold_tests::stored::{self, Damage};
 use serde_json::{Value, json};
 
@@ -67,4 +68,16 @@ async fn a_damaged_copy_stops_counting_even_while_healing_is_paused() {
     cluster.ctl_prints(0, &["workers", "resume", "healing"]).await;
     let healing = worker_when(&cluster, "healing", |worker| worker["state"] == "failed").await;
     assert_eq!(healing["last_run"]["items"], 2, "{healing}");
+}
+
+/// Each step of the nice value costs a fifth of the share of a busy processor, whoever keeps it busy.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_work_is_left_to_starve_beside_a_busy_program() {
+    let cluster = TestCluster::start(1).await;
+    cluster.settle().await;
+    let normal = nice_values(std::process::id())[0];
+    for service in cluster.peer(0).services() {
+        let highest = nice_values(service.pid().unwrap()).into_iter().max().unwrap();
+        assert!(highest <= normal + 1, "a thread of {} has the nice value {highest}", service.name());
+    }
 }
