@@ -22,7 +22,7 @@ use pinfold_proto::monitor::{
     PullCall, PushCall, Verdict, VerdictsCall, verdict,
 };
 use pinfold_proto::types::{IpfsId, Metric, ServiceAddresses};
-use pinfold_test_support::wait::{eventually, progress};
+use pinfold_test_support::wait::{Wait, eventually, progress};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -203,15 +203,17 @@ async fn two_new_monitors_exchange_metrics_and_can_allocate_within_seconds() {
 
     a.publish(1000).await;
     b.publish(2000).await;
-    eventually("both monitors have both metrics", || async {
-        a.free_space().await == [1000, 2000] && b.free_space().await == [1000, 2000]
-    })
-    .await;
+    Wait::new("both monitors have both metrics")
+        .with_limit(DEADLINE)
+        .until(|| async { a.free_space().await == [1000, 2000] && b.free_space().await == [1000, 2000] })
+        .await
+        .unwrap();
     let may_allocate = async |peer: &Peer| call("allocate", DEADLINE, peer.monitor().allocate(batch(0..1, 2))).await;
-    eventually("both monitors can allocate", || async {
-        may_allocate(a).await.is_ok() && may_allocate(b).await.is_ok()
-    })
-    .await;
+    Wait::new("both monitors can allocate")
+        .with_limit(DEADLINE)
+        .until(|| async { may_allocate(a).await.is_ok() && may_allocate(b).await.is_ok() })
+        .await
+        .unwrap();
 
     let names = call("names", DEADLINE, a.monitor().metric_names(MetricNamesCall {})).await.unwrap().names;
     assert_eq!(names, ["freespace", "ping", "tag:group"]);
@@ -242,7 +244,11 @@ async fn a_stopped_peer_is_suspect_and_raises_an_alert_until_it_returns() {
     eventually("a ping arrives", || async { peers[0].verdict_of(&peers[1]).await.ping_age_ms != u64::MAX }).await;
 
     peers[1].stop().await;
-    eventually("the peer is suspect", || async { state(&peers).await == verdict::State::Suspect }).await;
+    Wait::new("the peer is suspect")
+        .with_limit(DEADLINE)
+        .until(|| async { state(&peers).await == verdict::State::Suspect })
+        .await
+        .unwrap();
     let alerts = async |peers: &[Peer]| {
         let alerts = call("alerts", DEADLINE, peers[0].monitor().alerts(AlertsCall {})).await.unwrap().alerts;
         alerts.into_iter().filter(|alert| alert.what.contains("arrive from")).collect::<Vec<_>>()
@@ -317,20 +323,23 @@ async fn a_restarted_monitor_allocates_at_once() {
     peers[0].stop().await;
     peers[0].start("p0").await;
     let allocate = async || call("allocate", DEADLINE, peers[0].monitor().allocate(batch(0..1, 3))).await;
-    eventually("the restarted monitor allocates", || async {
-        match allocate().await {
-            Err(error) => {
-                // The first request may fail because it still uses the connection to the stopped monitor.
-                assert!(matches!(error.code, Code::Unavailable | Code::OutcomeUnknown), "{error}");
-                false
+    Wait::new("the restarted monitor allocates")
+        .with_limit(DEADLINE)
+        .until(|| async {
+            match allocate().await {
+                Err(error) => {
+                    // The first request may fail because it still uses the connection to the stopped monitor.
+                    assert!(matches!(error.code, Code::Unavailable | Code::OutcomeUnknown), "{error}");
+                    false
+                }
+                Ok(reply) => {
+                    assert!(matches!(&reply.results[0].result, Some(Outcome::Peers(peers)) if peers.peers.len() == 3));
+                    true
+                }
             }
-            Ok(reply) => {
-                assert!(matches!(&reply.results[0].result, Some(Outcome::Peers(peers)) if peers.peers.len() == 3));
-                true
-            }
-        }
-    })
-    .await;
+        })
+        .await
+        .unwrap();
     for peer in &mut peers {
         peer.stop().await;
     }

@@ -197,6 +197,8 @@ async fn waiting_for_a_list_of_pins_is_not_held_up_again_and_again_by_a_peer_tha
     let add = ["pin", "add", "--wait", "--replication", "-1", "--from-file", list.path().to_str().unwrap()];
     cluster.ctl_prints(0, &add).await;
     cluster.settle().await;
+    let unfinished = cluster.rest(0).get("/pins?filter=error,remote").await;
+    assert_eq!(unfinished.status, 204, "{}", unfinished.text());
 
     cluster.peer(1).service(ServiceKind::Connector).unwrap().signal(Signal::STOP).unwrap();
     cluster.ctl_prints(0, &add).await;

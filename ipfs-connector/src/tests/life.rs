@@ -12,7 +12,7 @@ use pinfold_proto::connector::{
     Block, GetBlocks, Held, HoldingsCall, PutBlocks, RecoverAllCall, StatusAllCall, TrackerStatusCall,
 };
 use pinfold_proto::types::Reason;
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{Wait, eventually};
 
 use super::node::{Plan, TestNode};
 use super::{TestPeer, WAIT_TIMEOUT, cid, cluster_of};
@@ -205,11 +205,14 @@ async fn metrics_are_published_every_half_ttl() {
     let monitor = peer.serve_monitor().await;
     let started = std::time::Instant::now();
     let connector = peer.start(node).await;
-    eventually("each metric is published 12 times", async || {
-        let seen = ["freespace", "pinqueue", "tag:group"].map(|name| monitor.count(name));
-        if seen.iter().all(|count| *count >= 12) { Ok(()) } else { Err(format!("{seen:?}")) }
-    })
-    .await;
+    Wait::new("each metric is published 12 times")
+        .with_limit(WAIT_TIMEOUT)
+        .until(async || {
+            let seen = ["freespace", "pinqueue", "tag:group"].map(|name| monitor.count(name));
+            if seen.iter().all(|count| *count >= 12) { Ok(()) } else { Err(format!("{seen:?}")) }
+        })
+        .await
+        .unwrap();
     assert_eq!(monitor.get("freespace").unwrap().ttl_ms, 400);
     // Twelve reports span eleven intervals. Require only five, because all metrics are also published whenever the
     // node's state changes.
