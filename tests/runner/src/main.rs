@@ -47,6 +47,12 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    // After a panic, such as for a closed pipe, do not wait for the running tests. Their supervisors end them.
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print_panic(panic);
+        std::process::exit(2);
+    }));
     let is_supervisor = std::env::args_os().nth(1).is_some_and(|first| first == supervisor::COMMAND);
     let result = if is_supervisor { supervisor::main() } else { run(&Arguments::parse()) };
     result.unwrap_or_else(|error| {
@@ -89,11 +95,13 @@ fn take_folder(folder: &Path) -> Result<fs::File> {
     let lock = fs::File::open(folder)?;
     lock.try_lock().map_err(|_| "another run of this tier writes its results there; wait until it has ended")?;
     for entry in fs::read_dir(folder)? {
-        fs::remove_file(entry?.path())?;
+        fs::remove_file(entry?.path())
+            .map_err(|error| format!("{error}; delete the folder as the user who owns it"))?;
     }
     Ok(lock)
 }
 
 fn read(path: &Path) -> Result<String> {
-    Ok(fs::read_to_string(path).map_err(|error| format!("read {}: {error}", path.display()))?)
+    let text = fs::read_to_string(path).map_err(|error| format!("read {}: {error}", path.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }

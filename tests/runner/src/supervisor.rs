@@ -1,10 +1,13 @@
 //! The process between the runner and one test. It inherits all that the test leaves running, and ends it. It also ends
 //! the test when its standard input is closed: after a timeout, or because the runner is gone.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +24,9 @@ pub const COMMAND: &str = "--supervise";
 /// Time in which a script can remove its mounts and namespaces, and in which killed processes must end.
 const GRACE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Whether the processes of the test have been asked to end, and still have time for it.
+static IS_IN_GRACE: AtomicBool = AtomicBool::new(false);
 
 #[derive(Serialize, Deserialize)]
 pub struct Ended {
@@ -57,14 +63,18 @@ pub fn main() -> Result<ExitCode> {
     process::set_child_subreaper(Some(process::getpid()))?;
     let mut words = std::env::args_os().skip(2);
     let program = words.next().ok_or("the command is missing")?;
-    let started = Command::new(&program).args(words).stdin(Stdio::null()).stdout(io::stderr()).spawn();
+    let started = Command::new(&program).args(words).stdin(Stdio::null()).stdout(io::stderr()).process_group(0).spawn();
     let test = Pid::from_child(&started.map_err(|error| format!("start {}: {error}", program.display()))?);
     thread::spawn(|| {
         // An error also means that the runner is gone.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
-        signal_children(Signal::TERM);
+        IS_IN_GRACE.store(true, Ordering::SeqCst);
+        signal_descendants(Signal::TERM);
+        // A stopped process would not see the signal.
+        signal_descendants(Signal::CONT);
         thread::sleep(GRACE);
-        signal_children(Signal::KILL);
+        IS_IN_GRACE.store(false, Ordering::SeqCst);
+        signal_descendants(Signal::KILL);
     });
     let status = loop {
         if let Some((ended, status)) = process::wait(WaitOptions::empty())?
@@ -83,29 +93,38 @@ pub fn main() -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Kills children until there are none. The children of a killed process become those of the supervisor.
+/// Ends all processes that the test has left.
 fn kill_orphans() -> Result<()> {
-    let deadline = Instant::now() + GRACE;
+    let deadline = Instant::now() + 2 * GRACE;
     while let Ok(ended) = process::wait(WaitOptions::NOHANG) {
         if Instant::now() > deadline {
             return Err("the test has left processes that do not end".into());
         }
         if ended.is_none() {
-            signal_children(Signal::KILL);
+            if !IS_IN_GRACE.load(Ordering::SeqCst) {
+                signal_descendants(Signal::KILL);
+            }
             thread::sleep(POLL_INTERVAL);
         }
     }
     Ok(())
 }
 
-fn signal_children(signal: Signal) {
+fn signal_descendants(signal: Signal) {
     const PARENT: usize = 4;
+    let mut children: HashMap<u32, Vec<u32>> = HashMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let pid = entry.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw);
-        if let Some(pid) = pid
-            && stat_field(&entry.path(), PARENT) == Some(std::process::id())
+        if let Ok(pid) = entry.file_name().to_string_lossy().parse()
+            && let Some(parent) = stat_field(&entry.path(), PARENT)
         {
-            // The child may have ended meanwhile.
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    let mut pending = children.remove(&std::process::id()).unwrap_or_default();
+    while let Some(pid) = pending.pop() {
+        pending.extend(children.remove(&pid).unwrap_or_default());
+        if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
+            // The process may have ended meanwhile.
             let _ = process::kill_process(pid, signal);
         }
     }

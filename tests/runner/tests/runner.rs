@@ -104,3 +104,18 @@ fn the_tests_of_a_lane_do_not_overlap() {
     let repository = Repository::new(&["full", "1 at a time"], &["mkdir lock; sleep 0.2; rmdir lock"; 3]);
     repository.run("", "full", 0, "3 passed, 0 failed");
 }
+
+#[test]
+fn inner_scripts_clean_up_after_a_timeout() {
+    let inner = "touch dirt; trap \"sleep 0.2; rm dirt\" TERM; sleep 600 & wait";
+    let repository = Repository::new(&["core"], &[&format!("sh -c '{inner}'; true")]);
+    repository.run("", "core --timeout-seconds 3", 1, "0 passed, 1 failed");
+    assert!(!repository.0.path().join("dirt").exists());
+}
+
+#[test]
+fn a_test_that_kills_its_process_group_leaves_nothing() {
+    let repository = Repository::new(&["core"], &[&format!("{LEAVES_A_PROCESS}; kill 0")]);
+    assert!(repository.run("", "core", 1, "0 passed, 1 failed").contains("signal 15"));
+    assert!(!Path::new("/proc").join(repository.read("pid").trim()).exists());
+}
