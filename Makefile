@@ -25,7 +25,7 @@ build-tests:
 
 # Run a local cluster of three peers with a web page, until Ctrl-C. UP="…" passes more options to `ctl up`.
 up: build
-	target/debug/ctl up --peers 3 $(UP)
+	$(TARGET_DIR)/debug/ctl up --peers 3 $(UP)
 
 # Build the optimized programs of a peer for other machines, in target/release. `make dist` builds packages instead.
 release:

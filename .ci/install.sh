@@ -71,5 +71,9 @@ install_go() {
   done
 }
 install_go github.com/ipfs-cluster/ipfs-cluster@v1.1.6 ipfs-cluster-service ipfs-cluster-ctl
-install_go github.com/ipfs/gateway-conformance@v0.13.2 gateway-conformance \
-  || echo "gateway-conformance could not be installed, so its test is skipped (tests/allowed-skips.txt)"
+conformance=github.com/ipfs/gateway-conformance@v0.13.2
+if [ -n "${GITHUB_ACTIONS:-}" ] || go mod download "$conformance"; then
+  install_go "$conformance" gateway-conformance
+else
+  echo "This machine cannot download gateway-conformance, so its test is skipped (tests/allowed-skips.txt)"
+fi

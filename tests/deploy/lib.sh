@@ -2,7 +2,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 test_name=$(basename "$0" .sh)
-programs=${PINFOLD_PROGRAMS:-$PWD/target/debug}
+programs=${PINFOLD_PROGRAMS:-$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug}
 
 say() { echo "$test_name: $1"; }
 
@@ -47,6 +47,7 @@ on_new_machine() {
   output=$(tests/deploy/boot.sh "$programs" "tests/deploy/$1" "${@:2}" 2>&1) || status=$?
   [ "$status" != 200 ] || skip "permission to boot systemd in a namespace"
   [ "$status" = 0 ] || { echo "$output"; fail "$1 failed"; }
+  sed -n 's/^[a-z-]*: skipped, because this machine lacks: //p' <<< "$output" | while read -r missing; do note "$missing"; done
 }
 
 # Repeats a command until it succeeds, for at most two minutes.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the linters and type checkers for shell, Python and TypeScript on all files that exempt.txt does not list.
-# Also checks the workflows. Reports the checkers that are missing.
+# Also checks the workflows. Reports the checkers that are missing, which is a failure in CI.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 if [ ! -e .git ]; then
@@ -36,6 +36,7 @@ check() {
     "$@" || status=1
   else
     echo "Some scripts were not checked, because $1 is missing: .ci/install.sh installs it"
+    [ "${CI:-}" != true ] || status=1
   fi
 }
 
