@@ -253,8 +253,8 @@ fn libraries_are_used_only_in_their_modules() {
     ];
     for service in product() {
         for (file, text) in rust_files(&format!("{service}/src")) {
-            let code = code_of(&file, &text);
-            for (library, modules) in rules {
+            for (library, modules) in rules.iter().filter(|(library, _)| text.contains(library)) {
+                let code = code_of(&file, &text);
                 let named = code.contains(&format!("{library}::")) || code.contains(&format!("use {library}"));
                 assert!(!named || modules.iter().any(|module| file.starts_with(module)), "{file} uses {library}");
             }
@@ -339,7 +339,8 @@ fn claims_of_purity_are_recognised() {
 fn bound_limits_do_not_cause_replanning() {
     let mut seen = 0;
     for service in product() {
-        for (file, text) in rust_files(&format!("{service}/src")) {
+        for (file, text) in rust_files(&format!("{service}/src")).into_iter().filter(|(_, text)| text.contains("LIMIT"))
+        {
             let code = code_of(&file, &text);
             assert!(!code.contains("LIMIT ?"), "{file}: write LIMIT +? instead of LIMIT ?");
             seen += code.matches("LIMIT +?").count();

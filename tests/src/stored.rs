@@ -16,7 +16,8 @@ pub const PIECE_ARGUMENTS: [&str; 2] = ["--raw-leaves", "--chunker=size-66000"];
 
 /// A file that consists of numbered pieces. Pieces with the same number are equal.
 pub fn file(pieces: &[u64]) -> Vec<u8> {
-    pieces.iter().flat_map(|piece| content::bytes(*piece, PIECE_BYTES)).collect()
+    let parts: Vec<Vec<u8>> = pieces.iter().map(|piece| content::bytes(*piece, PIECE_BYTES)).collect();
+    parts.concat()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,6 +15,7 @@ use multiaddr::{Multiaddr, Protocol};
 use multihash::Multihash;
 use parking_lot::Mutex;
 use pinfold_base::{Cid, PeerId, PinMode, Result};
+use pinfold_test_support::scope::{Scope, scope};
 use pinfold_test_support::wait::{Wait, progress};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -326,11 +327,24 @@ async fn other_nodes_are_asked_to_dial_the_announced_port() {
     assert_eq!(node.network.swarm().addresses.outside_port(), Some(14001));
 }
 
+/// Lets the timers of all nodes run ten times as fast. A paused clock would not wait for their sockets.
+async fn speed_up_the_clock() {
+    loop {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_millis(90)).await;
+        tokio::time::resume();
+    }
+}
+
 #[tokio::test]
 async fn an_origin_may_answer_late_and_pause_in_the_middle() {
     let blocks = [block(1, 5000), block(2, 5000)];
     let (origin, node) = (Node::start(Mode::Public, &blocks).await, Node::start(Mode::Fetch, &[]).await);
     node.network.set_origins(blocks[0].cid(), &origin.address());
+    if scope() == Scope::Selection {
+        tokio::spawn(speed_up_the_clock());
+    }
     for (block, seconds) in blocks.iter().zip([11, 21]) {
         *origin.content.delay.lock() = Duration::from_secs(seconds);
         assert!(node.gets(block, &blocks[0]).await);

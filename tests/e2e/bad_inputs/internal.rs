@@ -158,32 +158,44 @@ async fn internal_ports_serve_only_members_of_the_cluster() {
             checks.record(&format!("{path} on the port of {kind}"), found);
         }
     }
+    refuses_what_is_not_tls(&cluster, &mut checks).await;
     check_raft(&cluster, &mut checks, &secret, &stranger, &member).await;
     check_joining(&cluster, &mut checks, &secret, &stranger).await;
     checks.finish(60).await;
 }
 
-/// If a client does not use TLS 1.3 with a certificate, the server must close the connection without an answer.
-async fn refuses_other_protocols(cluster: &TestCluster, checks: &mut RefusalChecks<'_>, kind: ServiceKind) {
-    let at = address(cluster, kind);
-    for (what, bytes) in [
+/// Some connections are closed only at the deadline of the handshake, so all are opened before the first is read.
+async fn refuses_what_is_not_tls(cluster: &TestCluster, checks: &mut RefusalChecks<'_>) {
+    let inputs = [
         ("plain HTTP/1", b"GET /id HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
         ("plain HTTP/2", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec()),
         ("64 KiB of random bytes", content::bytes(1, 65_536)),
         ("half a client hello", old_hello()[..20].to_vec()),
         ("no data", Vec::new()),
         ("a TLS record of unknown type", vec![0xff; 100]),
-    ] {
-        let mut connection = Connection::open(&at).await.unwrap();
-        connection.write(&bytes).await;
+    ];
+    let mut connections = Vec::new();
+    for kind in SERVICES {
+        for (what, bytes) in &inputs {
+            let mut connection = Connection::open(&address(cluster, kind)).await.unwrap();
+            connection.write(bytes).await;
+            connections.push((format!("{what} to {kind}"), connection));
+        }
+    }
+    for (what, mut connection) in connections {
         let found = match connection.read_to_close().await {
             None => Err("the connection stays open".to_owned()),
             // The server may send a TLS alert before it closes the connection.
             Some(answer) if answer.is_empty() || answer[0] == ALERT_RECORD && answer.len() < 64 => Ok(()),
             Some(answer) => Err(format!("an answer of {} bytes: {:?}", answer.len(), String::from_utf8_lossy(&answer))),
         };
-        checks.record(&format!("{what} to {kind}"), found);
+        checks.record(&what, found);
     }
+}
+
+/// If a client does not use TLS 1.3 with a certificate, the server must close the connection without an answer.
+async fn refuses_other_protocols(cluster: &TestCluster, checks: &mut RefusalChecks<'_>, kind: ServiceKind) {
+    let at = address(cluster, kind);
     let mut connection = Connection::open(&at).await.unwrap();
     connection.write(&old_hello()).await;
     let found = match connection.read_to_close().await {

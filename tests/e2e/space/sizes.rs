@@ -28,6 +28,8 @@ async fn check_sizes(ipfs: Ipfs) {
     cluster.ctl_prints(1, &["pin", "add", "--wait", &repeated]).await;
     assert_eq!(size_of(&cluster, &repeated).await, sizes[2]);
 
+    cluster.settle().await;
+
     let absent = content::absent_cid(1).to_string();
     cluster.ctl_prints(0, &["pin", "add", "--no-status", &absent]).await;
     let usage =
@@ -51,7 +53,6 @@ async fn check_sizes(ipfs: Ipfs) {
         lines.lines().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
     };
     let by_size = [large, repeated.clone(), small];
-    cluster.settle().await;
     assert_eq!(listed(&["--sort", "size", "--min-size", "1"]).await, by_size);
     assert_eq!(listed(&["--min-size", "1kB", "--max-size", "1MB"]).await, [repeated]);
     let page = cluster.rest(0).get("/ui/pins").await.text();
