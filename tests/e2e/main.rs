@@ -25,6 +25,7 @@ mod inputs;
 mod joining;
 mod kubo;
 mod logs;
+mod main_job;
 mod metrics;
 mod migration;
 mod names;
