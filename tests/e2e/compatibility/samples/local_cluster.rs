@@ -5,16 +5,19 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use ctl::local::ports::Ports;
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{Wait, eventually};
 use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::content;
 use pinfold_tests::process::ProcessTree;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::TcpListener;
 
 use crate::compatibility::release::{Release, stdout_of};
 
 /// With this offset, the ports are above those of all other tests, and above those of outgoing connections.
 const PORT_OFFSET: u16 = 53_000;
+/// Whoever listens on this port may use those of the samples.
+const LOCK_PORT: u16 = 61_000;
 /// The administrator, in the samples of releases that have users.
 pub const USER: &str = "ann";
 
@@ -26,12 +29,10 @@ pub fn ports(index: u16) -> Ports {
     Ports::of(index, PORT_OFFSET).unwrap()
 }
 
-/// Waits until no other test uses the ports of the samples. They are reserved until the file is closed.
-pub async fn reserve_ports() -> File {
-    let path = std::env::temp_dir().join("pinfold-sample-ports");
-    let file = File::options().create(true).append(true).open(path).unwrap();
-    eventually("the ports of the samples", || async { file.try_lock().ok() }).await;
-    file
+/// Waits until no other test uses the ports of the samples. They are reserved until the listener is closed.
+pub async fn reserve_ports() -> TcpListener {
+    let wait = Wait::new("the ports of the samples").with_limit(5 * TIMEOUT);
+    wait.until(|| TcpListener::bind(("127.0.0.1", LOCK_PORT))).await.unwrap()
 }
 
 pub struct LocalCluster {
