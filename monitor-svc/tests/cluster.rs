@@ -319,7 +319,10 @@ async fn a_restarted_monitor_allocates_at_once() {
     for peer in &peers {
         peer.publish(1000).await;
     }
-    eventually("all metrics have arrived", || async { progress(peers[0].free_space().await.len()) == 3 }).await;
+    // The monitor gets its own metrics back from the others, so they must have them before it stops.
+    for peer in &peers {
+        eventually("all metrics have arrived", || async { progress(peer.free_space().await.len()) == 3 }).await;
+    }
     peers[0].stop().await;
     peers[0].start("p0").await;
     let allocate = async || call("allocate", DEADLINE, peers[0].monitor().allocate(batch(0..1, 3))).await;
