@@ -19,6 +19,8 @@ pub struct Budget {
     /// Number of tests that run even on a busy machine.
     min_tests: usize,
     max_tests: usize,
+    /// Processors of the machine that the tests may not use, as in a container. Their idle time does not count.
+    foreign_processors: usize,
     idle_time: Duration,
     measured_at: Instant,
 }
@@ -28,7 +30,9 @@ impl Budget {
         let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let max_tests = max_tests.map_or(MAX_TESTS.min(processors * MAX_TESTS_PER_PROCESSOR), NonZeroUsize::get);
         let min_tests = max_tests.min(processors + 1);
-        Budget { min_tests, max_tests, idle_time: idle_time().unwrap_or_default(), measured_at: Instant::now() }
+        let foreign_processors = processors_of_machine().saturating_sub(processors);
+        let idle_time = idle_time().unwrap_or_default();
+        Budget { min_tests, max_tests, foreign_processors, idle_time, measured_at: Instant::now() }
     }
 
     /// Returns how many tests may run now, if `running` tests do.
@@ -44,7 +48,7 @@ impl Budget {
         let idle_processors = idle_time.saturating_sub(self.idle_time).div_duration_f64(window);
         self.idle_time = idle_time;
         self.measured_at = now;
-        if idle_processors < MIN_IDLE_PROCESSORS {
+        if idle_processors < self.foreign_processors as f64 + MIN_IDLE_PROCESSORS {
             return self.min_tests;
         }
         (running + 1).clamp(self.min_tests, self.max_tests)
@@ -58,14 +62,32 @@ fn idle_time() -> Option<Duration> {
     Some(TICK.mul_f64(ticks))
 }
 
+fn processors_of_machine() -> usize {
+    let times = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    // The first line has the sums.
+    times.lines().skip(1).take_while(|line| line.starts_with("cpu")).count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn budget(foreign_processors: usize, start: Instant) -> Budget {
+        Budget { min_tests: 3, max_tests: 5, foreign_processors, idle_time: Duration::ZERO, measured_at: start }
+    }
+
+    #[test]
+    fn idle_processors_outside_of_a_container_admit_no_test() {
+        let start = Instant::now();
+        let mut budget = budget(6, start);
+        assert_eq!(budget.limit_at(3, start + WINDOW, 6 * WINDOW), 3);
+        assert_eq!(budget.limit_at(3, start + 2 * WINDOW, 13 * WINDOW), 4);
+    }
+
     #[test]
     fn only_idle_time_admits_further_tests() {
         let start = Instant::now();
-        let mut budget = Budget { min_tests: 3, max_tests: 5, idle_time: Duration::ZERO, measured_at: start };
+        let mut budget = budget(0, start);
         assert_eq!(budget.limit_at(3, start + WINDOW, Duration::ZERO), 3);
         assert_eq!(budget.limit_at(3, start + 2 * WINDOW, WINDOW), 4);
         assert_eq!(budget.limit_at(4, start + 2 * WINDOW, WINDOW), 3, "that idle time has been used");
