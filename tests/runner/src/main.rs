@@ -7,14 +7,15 @@ mod junit;
 mod outcome;
 mod report;
 mod schedule;
+mod scratch;
 mod supervisor;
 mod tiers;
 
-use std::fs;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
+use std::{fs, io};
 
 use clap::Parser;
 
@@ -81,22 +82,32 @@ fn run(arguments: &Arguments) -> Result<ExitCode> {
     let last_tier = jobs.iter().map(|job| job.tier).max().ok_or("these tiers have no tests")?;
 
     let folder = std::path::absolute(arguments.built.with_file_name(last_tier.to_string()))?;
-    let _lock = take_folder(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let is_selection = !arguments.only.is_empty();
+    let _lock = take_folder(&folder, is_selection).map_err(|error| format!("{}: {error}", folder.display()))?;
     let mut report = Report::new(jobs.len());
     let timeout = Duration::from_secs(arguments.timeout_seconds.into());
     let run_job = |job: &Job| outcome::of(job, &folder, timeout, &skips);
     schedule::run(jobs, Budget::new(arguments.jobs), &run_job, &mut report);
-    report.finish(&folder.join("junit.xml"))
+    report.finish(&folder.join(if is_selection { "junit-selection.xml" } else { "junit.xml" }))
 }
 
-/// Empties the folder for the results. No other run can take it until the returned file is closed.
-fn take_folder(folder: &Path) -> Result<fs::File> {
+/// Takes the folder for the results, so that no other run can do so until the returned file is closed. Only a whole run
+/// empties it: whoever repeats a failed test still needs the other logs.
+fn take_folder(folder: &Path, is_selection: bool) -> Result<fs::File> {
+    let not_ours = |error: io::Error| format!("{error}; delete the folder as the user who owns it");
     fs::create_dir_all(folder)?;
     let lock = fs::File::open(folder)?;
     lock.try_lock().map_err(|_| "another run of this tier writes its results there; wait until it has ended")?;
+    let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
-        fs::remove_file(entry?.path())
-            .map_err(|error| format!("{error}; delete the folder as the user who owns it"))?;
+        let path = entry?.path();
+        // A supervisor holds the lock of its log until it has ended, even if its runner is gone.
+        let file = fs::File::options().append(true).open(&path).map_err(not_ours)?;
+        file.try_lock().map_err(|_| "the tests of an interrupted run are still cleaning up; try again in a minute")?;
+        files.push(path);
+    }
+    if !is_selection {
+        files.iter().try_for_each(fs::remove_file).map_err(not_ours)?;
     }
     Ok(lock)
 }

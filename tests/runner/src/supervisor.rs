@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::Result;
 use crate::budget::TICK;
 use crate::catalogue::Test;
+use crate::scratch::Scratch;
 
 /// The first argument that makes this program a supervisor. The command of the test follows.
 pub const COMMAND: &str = "--supervise";
@@ -42,7 +43,11 @@ pub fn run(test: &Test, log: &Path, skipped: &Path, timeout: Duration) -> Result
     let mut command = Command::new("/proc/self/exe");
     command.arg(COMMAND).arg(&test.program).args(&test.arguments);
     command.current_dir(&test.folder).env("PINFOLD_SKIPPED", skipped);
+    for earlier in [log, skipped].into_iter().filter(|file| file.exists()) {
+        fs::remove_file(earlier)?;
+    }
     let log = File::options().create(true).append(true).open(log)?;
+    log.try_lock()?;
     let mut supervisor = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
     let input = supervisor.stdin.take();
     let (sender, receiver) = mpsc::sync_channel(1);
@@ -63,7 +68,10 @@ pub fn main() -> Result<ExitCode> {
     process::set_child_subreaper(Some(process::getpid()))?;
     let mut words = std::env::args_os().skip(2);
     let program = words.next().ok_or("the command is missing")?;
-    let started = Command::new(&program).args(words).stdin(Stdio::null()).stdout(io::stderr()).process_group(0).spawn();
+    let scratch = Scratch::new()?;
+    let mut command = Command::new(&program);
+    command.args(words).env("TMPDIR", scratch.path());
+    let started = command.stdin(Stdio::null()).stdout(io::stderr()).process_group(0).spawn();
     let test = Pid::from_child(&started.map_err(|error| format!("start {}: {error}", program.display()))?);
     thread::spawn(|| {
         // An error also means that the runner is gone.
@@ -84,6 +92,7 @@ pub fn main() -> Result<ExitCode> {
         }
     };
     kill_orphans()?;
+    drop(scratch);
     let failure = match status.exit_status() {
         Some(0) => None,
         Some(code) => Some(format!("exit code {code}")),

@@ -8,8 +8,8 @@ use std::process::Command;
 use tempfile::TempDir;
 
 const LACKS_DOCKER: &str = "echo Docker >> \"$PINFOLD_SKIPPED\"";
-/// Starts a process outside of the test's session, as `ctl` does with services.
-const LEAVES_A_PROCESS: &str = "setsid sleep 600 & echo $! > pid";
+/// Starts a process outside of the test's session, as `ctl` does with services. Fails without `setsid`.
+const LEAVES_A_PROCESS: &str = "setsid true; setsid sleep 600 & echo $! > pid";
 
 struct Repository(TempDir);
 
@@ -40,11 +40,17 @@ impl Repository {
         fs::read_to_string(self.0.path().join(file)).unwrap()
     }
 
-    /// Runs the runner with a value for the variable `CI`, checks how it ends, and returns its output.
-    fn run(&self, ci: &str, arguments: &str, code: i32, last_line: &str) -> String {
+    /// The command of the runner, with a value for the variable `CI`.
+    fn runner(&self, ci: &str, arguments: &str) -> Command {
         let mut runner = Command::new(env!("CARGO_BIN_EXE_run-tests"));
         runner.args(["--built", "built.json"]).args(arguments.split(' ')).env("CI", ci).current_dir(&self.0);
-        let output = runner.output().unwrap();
+        runner.env_remove("PINFOLD_KEEP");
+        runner
+    }
+
+    /// Runs the runner, checks how it ends, and returns its output.
+    fn run(&self, ci: &str, arguments: &str, code: i32, last_line: &str) -> String {
+        let output = self.runner(ci, arguments).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!((output.status.code(), text.lines().last()), (Some(code), Some(last_line)), "{text}");
         text
@@ -118,4 +124,35 @@ fn a_test_that_kills_its_process_group_leaves_nothing() {
     let repository = Repository::new(&["core"], &[&format!("{LEAVES_A_PROCESS}; kill 0")]);
     assert!(repository.run("", "core", 1, "0 passed, 1 failed").contains("signal 15"));
     assert!(!Path::new("/proc").join(repository.read("pid").trim()).exists());
+}
+
+#[test]
+fn the_temporary_files_of_a_killed_test_are_removed() {
+    let repository = Repository::new(&["core"], &["mktemp -d > folder; kill -9 $$"]);
+    repository.run("", "core", 1, "0 passed, 1 failed");
+    let folder = repository.read("folder");
+    assert!(folder.starts_with('/') && !Path::new(folder.trim()).exists(), "{folder}");
+}
+
+#[test]
+fn repeating_one_test_keeps_the_results_of_the_others() {
+    let repository = Repository::new(&["full"], &["echo the cause; false", LACKS_DOCKER]);
+    repository.run("", "full", 1, "0 passed, 1 failed, 1 skipped");
+    repository.write("tests/1.sh", "#!/bin/sh\n");
+    repository.run("", "full --only 1.sh", 0, "1 passed, 0 failed");
+    assert_eq!(repository.read("full/tests-0.sh.log"), "the cause\n");
+    assert!(repository.read("full/junit.xml").contains("<failure"));
+}
+
+#[test]
+fn no_run_begins_while_an_interrupted_one_cleans_up() {
+    // The script kills the runner, which is the parent of its supervisor. It cleans up until the file `dirt` is gone.
+    let script = "[ ! -e dirt ] || exit 0; touch dirt; trap '' TERM
+        read -r _ _ _ runner _ < /proc/$PPID/stat; kill -9 $runner
+        while [ -e dirt ]; do sleep 0.1 || true; done";
+    let repository = Repository::new(&["core"], &[script]);
+    assert_eq!(repository.runner("", "core").output().unwrap().status.code(), None);
+    let second = repository.runner("", "core").output().unwrap();
+    fs::remove_file(repository.0.path().join("dirt")).unwrap();
+    assert!(String::from_utf8_lossy(&second.stderr).contains("still cleaning up"), "{second:?}");
 }
