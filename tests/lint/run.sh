@@ -5,7 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 if [ ! -e .git ]; then
   echo "The scripts were not checked, because this folder is not a Git repository"
-  exit 0
+  [ -z "${CI:-}" ]
+  exit
 fi
 
 shell=() python=() python_source=() typescript=() typescript_source=()
