@@ -8,6 +8,7 @@ use pinfold_common::password;
 use pinfold_proto::types::{self, Role};
 use pinfold_proto::{PERMISSIONS, Permission, api};
 use pinfold_test_http::Request;
+use pinfold_test_support::wait::{eventually, progress};
 use prost::Message as _;
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -43,9 +44,7 @@ pub async fn start_with_users(users: &[(&str, Role)]) -> Gateway {
         accounts.users = users.collect();
         accounts.session_key = vec![1; 32];
     });
-    while gateway.send("GET /id").await.status != 401 {
-        tokio::task::yield_now().await;
-    }
+    eventually("the users", || async { progress(gateway.send("GET /id").await.status) == 401 }).await;
     gateway
 }
 

@@ -4,6 +4,7 @@
 use pinfold_common::password;
 use pinfold_proto::types::{self, Role};
 use pinfold_test_http::Reply;
+use pinfold_test_support::wait::{eventually, progress};
 
 use super::{CID, Gateway, header};
 use crate::auth::ApiToken;
@@ -123,9 +124,7 @@ async fn a_login_allows_what_the_role_of_the_user_allows() {
         accounts.tokens = vec![screen_token.clone()];
         accounts.session_key = vec![1; 32];
     });
-    while gateway.send("GET /id").await.status != 401 {
-        tokio::task::yield_now().await;
-    }
+    eventually("the users", || async { progress(gateway.send("GET /id").await.status) == 401 }).await;
     let page = gateway.send("GET /ui/peers").await;
     assert!(page.status == 401 && page.header("WWW-Authenticate").is_empty() && page.text().contains("Log in"));
     let (visit, first_token) = (cookies(&page), token(&page));

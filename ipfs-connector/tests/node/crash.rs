@@ -7,6 +7,7 @@ use cid::multibase::Base;
 use ipfs_connector::node::{Block, IpfsNode, PinAdd, PinState, RepoStat};
 use ipfs_node::EmbeddedNode;
 use pinfold_common::pin::PinMode;
+use pinfold_test_support::wait::eventually;
 use sqlx::ConnectOptions as _;
 
 use tempfile::TempDir;
@@ -34,13 +35,11 @@ pub async fn damage(folder: &TempDir, block: &Block) {
 
 /// Opens the folder again. Retries while the tasks of the dropped node still hold the lock.
 async fn reopen(folder: &TempDir) -> EmbeddedNode {
-    loop {
-        match EmbeddedNode::open(config(folder), Vec::new()).await {
-            Ok(node) => return node,
-            Err(error) => assert!(error.to_string().contains("lock"), "{error}"),
-        }
-        tokio::task::yield_now().await;
-    }
+    eventually("the lock of the folder", || async {
+        let opened = EmbeddedNode::open(config(folder), Vec::new()).await;
+        opened.inspect_err(|error| assert!(error.to_string().contains("lock"), "{error}"))
+    })
+    .await
 }
 
 /// Blocks, pins, counters and the identity survive a crash. An unfinished pin and half-written files do not.

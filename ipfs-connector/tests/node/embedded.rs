@@ -178,9 +178,7 @@ async fn gc_takes_no_blocks_from_a_running_pin() {
     put(&pair.node, &blocks[..50]).await;
     pair.allowed.forget_permits(1_000_000);
     let mut events = pair.node.pin_add(PinAdd::new(blocks[0].cid, PinMode::Recursive));
-    while pair.requests.load(Ordering::SeqCst) == 0 {
-        tokio::task::yield_now().await;
-    }
+    eventually("the first request", || async { pair.requests.load(Ordering::SeqCst) > 0 }).await;
     for _ in 0..60 {
         gc(&pair.node).await;
         pair.allowed.add_permits(1);
@@ -271,9 +269,7 @@ async fn gc_keeps_the_old_blocks_that_an_upload_needs() {
         let node = node.clone();
         async move { node.put_blocks(ReceiverStream::new(blocks).boxed()).await }
     });
-    while !has(&*node, &new).await {
-        tokio::task::yield_now().await;
-    }
+    eventually("the new block", || has(&*node, &new)).await;
     pin_unpin_and_collect(None).await;
     sender.send(Ok(root.clone())).await.unwrap();
     drop(sender);
@@ -296,9 +292,7 @@ async fn an_interrupted_pin_continues_where_it_stopped() {
     pair.allowed.forget_permits(1_000_000);
     pair.allowed.add_permits(40);
     let events = pair.node.pin_add(PinAdd::new(blocks[0].cid, PinMode::Recursive));
-    while pair.node.repo_stat().await.unwrap().blocks != Some(40) {
-        tokio::task::yield_now().await;
-    }
+    eventually("40 blocks", || async { progress(pair.node.repo_stat().await.unwrap().blocks) == Some(40) }).await;
     drop(events);
     gc(&pair.node).await;
     assert_eq!(count_here(&pair.node, &blocks).await, 40);
@@ -357,13 +351,11 @@ async fn only_one_gc_runs_at_a_time() {
     let second: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
     assert!(matches!(second.as_slice(), [Err(NodeError::Refused(_))]), "{second:?}");
     drop(first);
-    loop {
+    eventually("the next garbage collection", || async {
         let events: Vec<_> = node.gc(futures::stream::empty().boxed()).collect().await;
-        if !matches!(events.as_slice(), [Err(NodeError::Refused(_))]) {
-            break;
-        }
-        tokio::task::yield_now().await;
-    }
+        !matches!(events.as_slice(), [Err(NodeError::Refused(_))])
+    })
+    .await;
     assert_eq!(node.repo_stat().await.unwrap().blocks, Some(0));
     assert_eq!(count_here(&node, &leaves).await, 0);
 }
@@ -395,9 +387,7 @@ async fn scrubbing_finds_missing_and_damaged_blocks_and_they_are_fetched_again()
     damage(&pair.folders[0], &blocks[1]).await;
     damage(&pair.folders[0], &blocks[5]).await;
     assert_eq!(scrub(&pair.node).await, 2);
-    while count_here(&pair.node, &blocks).await < blocks.len() {
-        tokio::task::yield_now().await;
-    }
+    eventually("all blocks", || async { progress(count_here(&pair.node, &blocks).await) == blocks.len() }).await;
     assert_eq!(scrub(&pair.node).await, 0);
 }
 
@@ -434,9 +424,7 @@ async fn a_block_that_the_disk_cannot_read_comes_from_another_peer_and_is_replac
     make_unreadable(&file);
     let source = pair.node.blocks(block.cid, Reach::Cluster, ReaderMemory::default());
     assert_eq!(*read_block(&source, &block.cid).await.unwrap().data(), block.data);
-    while !has(&pair.node, &block).await {
-        tokio::task::yield_now().await;
-    }
+    eventually("the repaired block", || has(&pair.node, &block)).await;
     assert!(std::fs::symlink_metadata(&file).unwrap().is_file());
 }
 

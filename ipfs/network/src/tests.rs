@@ -16,7 +16,7 @@ use multihash::Multihash;
 use parking_lot::Mutex;
 use pinfold_base::{Cid, PeerId, PinMode, Result};
 use pinfold_test_support::scope::{Scope, scope};
-use pinfold_test_support::wait::{Wait, progress};
+use pinfold_test_support::wait::{Wait, eventually, progress};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exchange::Want;
@@ -364,9 +364,7 @@ async fn a_dead_connection_does_not_hide_the_new_address_of_its_node() {
     let carrying = async { tokio::io::copy_bidirectional(near.insert(line.accept().await.unwrap().0), &mut far).await };
     let connecting = async {
         assert!(old.network.connect(&address).await);
-        while node.network.swarm().connections().is_empty() {
-            tokio::task::yield_now().await;
-        }
+        eventually("the connection", || async { !node.network.swarm().connections().is_empty() }).await;
     };
     // Afterwards, the line stays open but carries nothing.
     tokio::select! {
