@@ -158,7 +158,6 @@ fn backend(file: &File) -> Result<Backend> {
     let pin_timeout = file.positive_duration("ipfs_connector.ipfshttp.pin_timeout")?;
     match file.string(BACKEND)?.as_str() {
         "kubo" => Ok(Backend::Kubo(KuboConfig {
-            api: file.multiaddr(KUBO_ADDRESS)?,
             headers: match file.string(KUBO_SECRET)?.as_str() {
                 "" => http::HeaderMap::new(),
                 secret => http_client::authorization(secret).map_err(|error| error.context(KUBO_SECRET))?,
@@ -167,7 +166,7 @@ fn backend(file: &File) -> Result<Backend> {
             pin_timeout,
             unpin_timeout: file.positive_duration("ipfs_connector.ipfshttp.unpin_timeout")?,
             gc_timeout: file.positive_duration("ipfs_connector.ipfshttp.repogc_timeout")?,
-            scratch: std::env::temp_dir(),
+            ..KuboConfig::new(file.multiaddr(KUBO_ADDRESS)?)
         })),
         "embedded" => {
             let folder = file.string("ipfs.embedded.folder")?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ctl::local::peer::Peer;
 use ctl::local::service::Service;
 use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_test_support::scope::scope;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::content;
@@ -201,7 +202,9 @@ async fn waiting_for_a_list_of_pins_is_not_held_up_again_and_again_by_a_peer_tha
     assert_eq!(unfinished.status, 204, "{}", unfinished.text());
 
     cluster.peer(1).service(ServiceKind::Connector).unwrap().signal(Signal::STOP).unwrap();
-    cluster.ctl_prints(0, &add).await;
+    // The timeout never cuts a round of look-ups short. Without it, the peer gets 30 seconds to return.
+    let timeout = scope().choose("1s", "0s");
+    cluster.ctl_prints(0, &[&add[..], &["--wait-timeout", timeout]].concat()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,7 +28,7 @@ const ROOTS_PER_DIRECTORY: usize = 2000;
 const UPLOADS_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum time that an upload waits for a collection. It is longer than [`UPLOADS_DEADLINE`], and shorter than the time
 /// after which a gateway gives up on a destination.
-const COLLECTION_DEADLINE: Duration = Duration::from_secs(20);
+pub const COLLECTION_DEADLINE: Duration = Duration::from_secs(20);
 /// Maximum size of an answer of the calls `files/…`, which is usually empty.
 const MAX_ANSWER_BYTES: usize = 64 * 1024;
 
@@ -56,9 +56,9 @@ impl Collections {
         *self.is_running.lock()
     }
 
-    /// Keeps collections away from an upload. Returns `None` if a running collection takes too long.
-    pub async fn exclude(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        timeout(COLLECTION_DEADLINE, self.turn.read()).await.ok()
+    /// Keeps collections away from an upload. Returns `None` if a running collection outlasts `deadline`.
+    pub async fn exclude(&self, deadline: Duration) -> Option<RwLockReadGuard<'_, ()>> {
+        timeout(deadline, self.turn.read()).await.ok()
     }
 }
 

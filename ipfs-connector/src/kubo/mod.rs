@@ -73,6 +73,8 @@ pub struct KuboConfig {
     pub unpin_timeout: Duration,
     /// Timeout of a whole garbage collection.
     pub gc_timeout: Duration,
+    /// Maximum time that an upload waits for a garbage collection.
+    pub max_wait_for_gc: Duration,
     /// An existing folder for the temporary files that the verification of a very large DAG needs.
     pub scratch: PathBuf,
 }
@@ -87,6 +89,7 @@ impl KuboConfig {
             pin_timeout: Duration::from_secs(2 * 60),
             unpin_timeout: Duration::from_secs(3 * 3600),
             gc_timeout: Duration::from_secs(24 * 3600),
+            max_wait_for_gc: gc::COLLECTION_DEADLINE,
             scratch: std::env::temp_dir(),
         }
     }
@@ -253,7 +256,7 @@ impl IpfsNode for KuboNode {
     }
 
     async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
-        let turn = self.0.collections.exclude().await;
+        let turn = self.0.collections.exclude(self.0.config.max_wait_for_gc).await;
         let shared = self.0.clone();
         let checked = blocks.map_ok(move |block| {
             let shared = shared.clone();
@@ -317,7 +320,7 @@ impl IpfsNode for KuboNode {
 
     async fn narrow_pin(&self, cid: &Cid) -> Result<()> {
         // Between the two calls, nothing protects the block.
-        let _turn = self.0.collections.exclude().await;
+        let _turn = self.0.collections.exclude(self.0.config.max_wait_for_gc).await;
         if is_pinned(&self.0, cid, PinMode::Direct).await? {
             return Ok(());
         }

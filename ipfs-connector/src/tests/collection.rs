@@ -99,7 +99,8 @@ async fn a_requested_gc_waits_for_a_running_upload() {
 async fn an_upload_during_a_long_gc_is_reported_as_unprotected() {
     let sim = KuboSim::start().await;
     sim.set_gc_time(Duration::from_secs(3600));
-    let node = sim.node(Duration::from_secs(20));
+    let config = KuboConfig { max_wait_for_gc: Duration::from_millis(100), ..sim.config(Duration::from_secs(20)) };
+    let node = KuboNode::new(config).unwrap();
     let _collecting = node.gc(stream::empty().boxed());
     eventually("the garbage collection runs", async || {
         if sim.journal("repo/gc").is_empty() { Err(String::new()) } else { Ok(()) }

@@ -145,14 +145,18 @@ impl KuboSim {
 
     /// A client for this simulator, with the given timeout for pins without progress.
     pub fn node(&self, pin_timeout: Duration) -> KuboNode {
-        let config = KuboConfig {
+        KuboNode::new(self.config(pin_timeout)).unwrap()
+    }
+
+    /// The settings of [`KuboSim::node`].
+    pub fn config(&self, pin_timeout: Duration) -> KuboConfig {
+        KuboConfig {
             request_timeout: Duration::from_secs(20),
             pin_timeout,
             unpin_timeout: Duration::from_secs(20),
             gc_timeout: Duration::from_secs(120),
             ..KuboConfig::new(self.api().parse().unwrap())
-        };
-        KuboNode::new(config).unwrap()
+        }
     }
 
     pub fn id(&self) -> PeerId {
