@@ -43,9 +43,13 @@ async fn a_peer_joins_through_any_working_address_and_later_restarts_without_one
     let status = joiner.status().await.unwrap();
     assert_eq!(status.pins, 1);
     let set = status.peerset.unwrap();
-    assert!(set.peers.len() == 3 && set.peers.iter().all(|row| row.addresses.is_some() && row.voter));
-    for peer in &peers {
-        eventually("every peer lists it", || async { progress(peerset(peer).await.peers.len()) == 3 }).await;
+    assert!(set.peers.len() == 3 && set.peers.iter().all(|row| row.addresses.is_some()), "{set:?}");
+    // A peer votes as soon as its log says so. The peerset shows that only when the entry has been applied.
+    for peer in peers.iter().chain([&joiner]) {
+        eventually("every peer lists it as a voter", || async {
+            progress(peerset(peer).await.peers.iter().filter(|row| row.voter).count()) == 3
+        })
+        .await;
     }
     joiner.stop().await.unwrap();
     let peerstore = std::fs::read_to_string(joiner.path().join("peerstore")).unwrap();
