@@ -54,7 +54,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use data_folder::DataFolder;
-use gateway::{BesideKubo, GatewayPorts, Holders};
+use gateway::{BesideKubo, GatewayPorts, Holders, Pinset};
 use kubo::KuboNode;
 use network::Participant;
 use node::{AbsentNode, IpfsNode, PeerExchange};
@@ -97,6 +97,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     }
     let others = Arc::new(PeerExchange::new(channels.clone(), peers.clone()));
     let holders = Holders::new(channels.clone(), peers.clone());
+    let pinset = Pinset::new(channels.to(ServiceKind::Consensus, &own, &config.consensus));
     let names = || {
         pinfold_common::names::follow(
             channels.to(ServiceKind::Consensus, &own, &config.consensus),
@@ -115,6 +116,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                     kubo: node.clone(),
                     peers: Arc::new(Sources::new(vec![others]).for_reader(Reader::Stranger)),
                     holders,
+                    pinset,
                 };
                 let records = Records { routers: config.routers.clone(), network: None };
                 let (denylist, gateway) = ports.prepare(source, records, names(), shutdown.clone()).await?;
@@ -134,7 +136,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                 let denylist = match gateway.zip(names) {
                     Some((ports, names)) => {
                         let records = Records { routers: config.routers.clone(), network: node.network().cloned() };
-                        let source = ports.source(node.clone(), holders);
+                        let source = ports.source(node.clone(), holders, pinset);
                         let (denylist, gateway) = ports.prepare(source, records, names, shutdown.clone()).await?;
                         serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
                         denylist

@@ -9,20 +9,22 @@ use ipfs_unixfs::content::{BlockSource, Resolved, resolve};
 use parking_lot::Mutex;
 use pinfold_common::channel::{call, traced};
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::{Cid, PeerId, Result};
+use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector::FindProvidersCall;
+use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types::Providers;
 
 use super::ipfs_path::content_path;
 use super::{Operations, Permission};
 use crate::auth::User;
+use crate::cluster::RESOLVE_DEADLINE;
 use crate::cluster::fanout;
-use crate::cluster::{Cluster, RESOLVE_DEADLINE};
 
 /// Reads blocks from all peers of the cluster.
 #[derive(Clone)]
 pub struct ClusterBlocks {
-    cluster: Arc<Cluster>,
+    operations: Operations,
+    user: User,
     /// The peer that had the previous blocks. It probably has the next ones too, so it is asked first.
     holder: Arc<Mutex<PeerId>>,
     /// The first block that was read. All others lie below it.
@@ -34,7 +36,7 @@ impl BlockSource for ClusterBlocks {
     async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
         let first_peer = *self.holder.lock();
         let root = *self.root.get_or_init(|| cids.first().copied());
-        let mut found = fanout::read_blocks(&self.cluster, cids, first_peer, root).await?;
+        let mut found = self.operations.find_blocks(&self.user, cids, first_peer, root).await?;
         let mut blocks = Vec::new();
         while let Some(next) = found.next().await {
             match next {
@@ -67,8 +69,32 @@ impl Operations {
         root: Option<Cid>,
     ) -> Result<BoxStream<'static, Result<(Option<PeerId>, Verified)>>> {
         let is_tenant = user.require_own(Permission::Read)?.tenant().is_some();
-        let found = fanout::read_blocks(&self.cluster, cids, first_peer.unwrap_or(self.cluster.own), root).await?;
+        let found = self.find_blocks(user, cids, first_peer.unwrap_or(self.cluster.own), root).await?;
         Ok(found.map_ok(move |(peer, block)| (Some(peer).filter(|_| !is_tenant), block)).boxed())
+    }
+
+    /// If no peer has the first block, the error says whether it is known to exist.
+    async fn find_blocks(
+        &self,
+        user: &User,
+        cids: Vec<Cid>,
+        first_peer: PeerId,
+        root: Option<Cid>,
+    ) -> Result<BoxStream<'static, Result<(PeerId, Verified)>>> {
+        let first = cids.first().copied();
+        let found = fanout::read_blocks(&self.cluster, cids, first_peer, root).await;
+        let (absent, cid) = match (found, first) {
+            (Err(error), Some(cid)) if error.code == Code::NotFound => (error, cid),
+            (found, _) => return found,
+        };
+        let need = match root.filter(|root| *root != cid) {
+            Some(root) => format!("is a part of {root}"),
+            None if self.get(user, &cid, Consistency::Local).await.is_ok_and(|reply| reply.pin.is_some()) => {
+                "is pinned".to_owned()
+            }
+            None => return Err(absent),
+        };
+        Err(Error::not_found(format!("{absent} now, although it {need}")))
     }
 
     /// Asks delegated routers and the DHT who provides a CID.
@@ -84,7 +110,7 @@ impl Operations {
     pub fn blocks(&self, user: &User, memory: ReaderMemory) -> Result<ClusterBlocks> {
         user.require_own(Permission::Read)?;
         let holder = Arc::new(Mutex::new(self.cluster.own));
-        Ok(ClusterBlocks { cluster: self.cluster.clone(), holder, root: Arc::default(), memory })
+        Ok(ClusterBlocks { operations: self.clone(), user: user.clone(), holder, root: Arc::default(), memory })
     }
 }
 

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
-use ipfs_gateway::{AnyBlockSource, Neighbour, Search};
+use ipfs_gateway::{AnyBlockSource, Neighbour, Search, Standing};
 use ipfs_network::exchange::Want;
-use ipfs_node::Sources;
+use ipfs_node::{NodeError, Sources};
 use ipfs_unixfs::Verified;
 use ipfs_unixfs::content::BlockSource;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::{Cid, Error, PeerId, Result};
 
 use super::holders::Holders;
+use super::pinset::Pinset;
 use crate::node::IpfsNode;
 
 /// Timeout for fetching one block.
@@ -25,6 +26,7 @@ pub struct BesideKubo {
     pub kubo: Arc<dyn IpfsNode>,
     pub peers: Arc<Sources>,
     pub holders: Holders,
+    pub pinset: Pinset,
 }
 
 #[async_trait]
@@ -40,6 +42,10 @@ impl ipfs_gateway::Node for BesideKubo {
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {
         Ok(self.kubo.get_block_local(cid).await?.is_some())
+    }
+
+    async fn standing(&self, root: &Cid) -> Result<Standing> {
+        self.pinset.standing(root).await
     }
 
     async fn neighbours(&self, cid: Option<&Cid>) -> Vec<Neighbour> {
@@ -58,10 +64,15 @@ struct Blocks {
 impl Blocks {
     /// If Kubo is down, the other peers may still have the block.
     async fn block(&self, cid: Cid) -> Result<Verified> {
-        let data = match (self.kubo.get_block_local(&cid).await.ok().flatten(), &self.peers) {
-            (Some(data), _) => data,
-            (None, Some(peers)) => peers.fetch(Want { cid, root: self.root }, BLOCK_DEADLINE).await?.into_data(),
-            (None, None) => return Err(Error::not_found(format!("block {cid}: not on this node's disk"))),
+        let data = match (self.kubo.get_block_local(&cid).await, &self.peers) {
+            (Ok(Some(data)), _) => data,
+            (local, Some(peers)) => match (peers.read(Want { cid, root: self.root }, BLOCK_DEADLINE).await, local) {
+                (Err(NodeError::NoProviders(_)), Err(of_kubo)) if of_kubo.is_node_trouble() => {
+                    return Err(Error::unavailable(format!("block {cid}: this peer's IPFS node does not answer")));
+                }
+                (fetched, _) => fetched?.into_data(),
+            },
+            (_, None) => return Err(Error::not_found(format!("block {cid}: not on this node's disk"))),
         };
         Ok(Verified::unchanged(cid, self.memory.hold(data)))
     }

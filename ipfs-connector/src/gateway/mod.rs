@@ -3,6 +3,7 @@
 mod config;
 mod holders;
 mod kubo;
+mod pinset;
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use async_trait::async_trait;
 use futures::TryStreamExt as _;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
-use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, Own, PROBE, Search, Site};
+use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, Own, PROBE, Search, Site, Standing};
 use ipfs_network::Network;
 use ipfs_network::names::Records;
 
@@ -27,6 +28,7 @@ use tokio::net::TcpListener;
 pub use config::{GatewayConfig, denylists};
 pub use holders::Holders;
 pub use kubo::BesideKubo;
+pub use pinset::Pinset;
 
 /// After a start, visitors wait at most this long until the gateway knows the names of the cluster.
 const NAMES_DEADLINE: Duration = Duration::from_secs(3);
@@ -44,8 +46,8 @@ impl GatewayPorts {
     }
 
     /// The embedded node as the source of this gateway.
-    pub fn source(&self, node: EmbeddedNode, holders: Holders) -> impl ipfs_gateway::Node + use<> {
-        ClusterNode { node, reach: self.config.reach, holders }
+    pub fn source(&self, node: EmbeddedNode, holders: Holders, pinset: Pinset) -> impl ipfs_gateway::Node + use<> {
+        ClusterNode { node, reach: self.config.reach, holders, pinset }
     }
 
     /// Returns the denylist of the gateway, and the task that serves requests until `shutdown`.
@@ -142,6 +144,7 @@ struct ClusterNode {
     node: EmbeddedNode,
     reach: Reach,
     holders: Holders,
+    pinset: Pinset,
 }
 
 #[async_trait]
@@ -160,6 +163,10 @@ impl ipfs_gateway::Node for ClusterNode {
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {
         Ok(self.node.get_run(&[*cid], Reader::Stranger).await?.iter().any(Option::is_some))
+    }
+
+    async fn standing(&self, root: &Cid) -> Result<Standing> {
+        self.pinset.standing(root).await
     }
 
     async fn neighbours(&self, cid: Option<&Cid>) -> Vec<Neighbour> {

@@ -6,6 +6,7 @@
 //! [`address`] finds out which content a request names, and [`format`] which format the client wants. The modules
 //! `web`, `site`, `trustless` and `tar` create the responses.
 
+mod absence;
 mod address;
 mod call;
 mod compression;
@@ -48,7 +49,7 @@ pub use config::Options;
 pub use denylist::Rules as DenylistRules;
 pub use denylist::{Denylist, check_denylists};
 pub use ipfs_network::names::{BY_DNS, Own};
-pub use node::{AnyBlockSource, Neighbour, Node, Search};
+pub use node::{AnyBlockSource, Neighbour, Node, Search, Standing};
 
 /// An empty identity CID, with which clients check whether a gateway works.
 pub const PROBE: &str = "/ipfs/bafkqaaa";
@@ -67,7 +68,7 @@ pub struct Site {
 pub struct Gateway(Arc<Shared>);
 
 struct Shared {
-    node: Box<dyn Node>,
+    node: Arc<dyn Node>,
     config: Options,
     denylist: Denylist,
     names: Names,
@@ -82,7 +83,7 @@ impl Gateway {
     pub async fn new(config: Options, node: impl Node, records: Records) -> Result<Gateway> {
         let denylist = Denylist::load(config.denylists.clone()).await?;
         let names = Names::new(config.sites.clone(), records);
-        let node = Box::new(node);
+        let node = Arc::new(node);
         let memory = MemoryLimit::default();
         Ok(Gateway(Arc::new(Shared {
             node,

@@ -21,8 +21,19 @@ pub trait Node: Send + Sync + 'static {
     /// Whether the block is on the node's own disk.
     async fn has_block(&self, cid: &Cid) -> Result<bool>;
 
+    /// What the owner of the node has promised about this content.
+    async fn standing(&self, root: &Cid) -> Result<Standing>;
+
     /// Returns the other nodes whose blocks this node serves, and asks them whether they have the block `cid`.
     async fn neighbours(&self, cid: Option<&Cid>) -> Vec<Neighbour>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    Pinned,
+    /// It was pinned, and has been removed or purged.
+    Removed,
+    Unknown,
 }
 
 /// Where the node may look for blocks.

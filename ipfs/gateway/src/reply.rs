@@ -15,6 +15,7 @@ use pinfold_base::streamed::streamed;
 use super::pages;
 
 const METHODS: &str = "GET, HEAD, OPTIONS";
+const RETRY_AFTER_SECONDS: &str = "10";
 
 /// CORS headers that allow every web page to read the responses. This is safe, because the content is public and the
 /// gateway has no credentials.
@@ -160,12 +161,19 @@ impl Failure {
     /// Browsers get a page, other clients a line of text.
     pub fn into_reply(self, headers: &HeaderMap) -> Reply {
         let accept = headers.get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-        if accept.contains("text/html") {
-            return Reply::html(self.status, pages::error_page(self.status, &self.message));
+        let reply = if accept.contains("text/html") {
+            Reply::html(self.status, pages::error_page(self.status, &self.message))
+        } else {
+            Reply::new(self.status)
+                .with("content-type", "text/plain; charset=utf-8")
+                .body(format!("{}\n", self.message).into())
+        };
+        match self.status {
+            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+                reply.with("retry-after", RETRY_AFTER_SECONDS).with("cache-control", "no-store")
+            }
+            _ => reply,
         }
-        Reply::new(self.status)
-            .with("content-type", "text/plain; charset=utf-8")
-            .body(format!("{}\n", self.message).into())
     }
 }
 

@@ -6,6 +6,7 @@ use pinfold_base::ids::parse_cid;
 use pinfold_base::query::Query;
 use pinfold_base::shutdown::Shutdown;
 
+use super::absence::NeededBlocks;
 use super::address::{HostKind, Namespace, Resource, Route, Target, Trust, route, without_final_dot, without_port};
 use super::call::{Call, Hosting, filename, header, redirect};
 use super::etag::Freshness;
@@ -13,7 +14,7 @@ use super::format::{Format, content_location, negotiate};
 use super::reply::{Failure, Reply};
 use super::routing::{self, RoutingRequest};
 use super::{Shared, pages, site, tar, trustless, web};
-use crate::Search;
+use crate::{AnyBlockSource, Search};
 
 /// Answers a request with the method `OPTIONS`. Only a site has its own answer.
 pub async fn preflight(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Reply {
@@ -78,9 +79,14 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
     };
 
     let is_cached_only = header(&head.headers, "cache-control").contains("only-if-cached");
-    let search = if is_cached_only { Search::OwnDisk } else { Search::AllSources };
     let memory = shared.memory.reader(disconnect);
-    let blocks = shared.denylist.filter(shared.node.blocks(root, search, memory));
+    let blocks = if is_cached_only {
+        shared.node.blocks(root, Search::OwnDisk, memory)
+    } else {
+        let blocks = shared.node.blocks(root, Search::AllSources, memory);
+        AnyBlockSource::new(NeededBlocks { blocks, node: shared.node.clone(), root })
+    };
+    let blocks = shared.denylist.filter(blocks);
     let call = Call {
         headers: &head.headers,
         query: parameters,

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
+use ipfs_network::FetchError;
+use ipfs_network::exchange::{BlockExchange, Want};
 use ipfs_network::routers::Routers;
 use ipfs_network::swarm::Trust;
 use ipfs_node::{Block, EmbeddedConfig, NodeError, PinAdd, PinEvent};
@@ -39,8 +41,22 @@ impl Answer {
     }
 }
 
-/// A node without neighbours.
-struct Alone(EmbeddedNode);
+/// A node without neighbours, and what its owner has promised.
+struct Alone(EmbeddedNode, Vec<(Cid, Standing)>);
+
+/// A source of blocks that cannot be asked.
+struct Broken;
+
+#[async_trait::async_trait]
+impl BlockExchange for Broken {
+    fn name(&self) -> &'static str {
+        "other peers"
+    }
+
+    async fn fetch(&self, _: Want) -> Result<Option<ipfs_unixfs::Verified>, FetchError> {
+        Err(FetchError::Down("connection refused".to_owned()))
+    }
+}
 
 #[async_trait::async_trait]
 impl crate::Node for Alone {
@@ -58,6 +74,10 @@ impl crate::Node for Alone {
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {
         Ok(self.0.get_block_local(cid).await?.is_some())
+    }
+
+    async fn standing(&self, root: &Cid) -> Result<Standing> {
+        Ok(self.1.iter().find(|(cid, _)| cid == root).map_or(Standing::Unknown, |(_, standing)| *standing))
     }
 
     async fn neighbours(&self, _: Option<&Cid>) -> Vec<Neighbour> {
@@ -78,14 +98,22 @@ impl Fixture {
     }
 
     async fn with_denylist(rules: &str) -> Fixture {
+        Fixture::with(rules, Vec::new(), Vec::new()).await
+    }
+
+    async fn with(rules: &str, sources: Vec<Arc<dyn BlockExchange>>, known: Vec<(Cid, Standing)>) -> Fixture {
         let folder = tempfile::tempdir().unwrap();
-        let node = EmbeddedNode::open(EmbeddedConfig::new(folder.path().join("ipfs")), Vec::new()).await.unwrap();
+        let node = EmbeddedNode::open(EmbeddedConfig::new(folder.path().join("ipfs")), sources).await.unwrap();
 
         let list = folder.path().join("list.deny");
         std::fs::write(&list, rules).unwrap();
         let config =
             Options { denylists: vec![list], subdomain_hosts: vec!["localhost".to_owned()], ..Options::default() };
-        Fixture { gateway: Gateway::new(config, Alone(node.clone()), Records::default()).await.unwrap(), node, folder }
+        Fixture {
+            gateway: Gateway::new(config, Alone(node.clone(), known), Records::default()).await.unwrap(),
+            node,
+            folder,
+        }
     }
 
     async fn put(&self, blocks: Vec<ipfs_unixfs::Block>) {
@@ -302,6 +330,55 @@ async fn missing_and_blocked_content_has_its_own_status() {
     let page = fixture.get(&format!("/ipfs/{missing}"), &[("accept", "text/html")]).await;
     assert!(page.text().contains("<h1>404 Not Found</h1>"), "{}", page.text());
     assert!(fixture.folder.path().exists());
+}
+
+/// The root of a file that no fixture has.
+fn absent_file(content: &'static [u8]) -> Node {
+    let mut file = FileBuilder::new(format(), Layout::Balanced, Attributes::default());
+    file.push(Bytes::from_static(content), &mut Vec::new());
+    file.finish(&mut Vec::new())
+}
+
+#[tokio::test]
+async fn a_file_that_its_folder_lists_is_never_reported_as_absent() {
+    let fixture = Fixture::new().await;
+    let fallback = fixture.file(b"fallback").await;
+    let rules = fixture.file(b"/* /404.html 200\n").await;
+    let chunk = absent_file(b"chunk");
+    let folder = fixture.directory(&[("404.html", &fallback), ("_redirects", &rules), ("chunk", &chunk)]).await;
+    let content = Own { cid: folder.cid, ttl: std::time::Duration::from_secs(60), is_site: true };
+    fixture.gateway.set_sites([Site { label: "site".to_owned(), names: Vec::new(), content }]);
+    let cid = folder.cid;
+    for (base, other) in [
+        (format!("/ipfs/{cid}"), 404),
+        (format!("http://{cid}.ipfs.localhost"), 200),
+        ("http://site.localhost".into(), 200),
+    ] {
+        assert_eq!(fixture.get(&format!("{base}/other"), &[]).await.status, other, "{base}");
+        for query in ["", "?format=raw", "?format=car"] {
+            let answer = fixture.get(&format!("{base}/chunk{query}"), &[]).await;
+            let headers = (answer.header("retry-after"), answer.header("cache-control"));
+            assert_eq!(
+                (answer.status.as_u16(), headers),
+                (503, ("10", "no-store")),
+                "{base}{query}: {}",
+                answer.text()
+            );
+        }
+    }
+    let cached = fixture.get(&format!("/ipfs/{cid}/chunk"), &[("cache-control", "only-if-cached")]).await;
+    assert_eq!(cached.status, StatusCode::PRECONDITION_FAILED);
+}
+
+#[tokio::test]
+async fn a_root_is_absent_only_if_it_was_removed_or_nobody_knows_it() {
+    let [pinned, removed, unknown] = [b"a", b"b", b"c"].map(|content| absent_file(content).cid);
+    let broken: Arc<dyn BlockExchange> = Arc::new(Broken);
+    for (sources, expected) in [(Vec::new(), [503, 404, 404]), (vec![broken], [503, 404, 503])] {
+        let fixture = Fixture::with("", sources, vec![(pinned, Standing::Pinned), (removed, Standing::Removed)]).await;
+        let status = async |root: Cid| fixture.get(&format!("/ipfs/{root}"), &[]).await.status.as_u16();
+        assert_eq!(futures::future::join_all([pinned, removed, unknown].map(status)).await, expected);
+    }
 }
 
 /// A cache may ask with `If-None-Match` whether its copy is still valid. For blocked content, the answer must be a

@@ -67,8 +67,8 @@ impl NodeBlocks {
         let asked_at = Instant::now();
         let block = match self.reach {
             // While one of the peers is down, retries would delay every block from outside the cluster.
-            Reach::Everywhere { .. } => peers.fetch_once(want, BLOCK_DEADLINE).await?,
-            Reach::Disk | Reach::Cluster => peers.fetch(want, BLOCK_DEADLINE).await?,
+            Reach::Everywhere { .. } => peers.read_once(want, BLOCK_DEADLINE).await?,
+            Reach::Disk | Reach::Cluster => peers.read(want, BLOCK_DEADLINE).await?,
         };
         if self.reader == Reader::Stranger {
             self.inner.fetched.add(&block, asked_at);
@@ -82,7 +82,9 @@ impl NodeBlocks {
             return Err(NodeError::NoProviders(format!("block {cid}: not on this node's disk")));
         }
         let from_peers = self.fetch_from_peers(want).await;
-        let (Err(_), Reach::Everywhere { max_outside_bytes }) = (&from_peers, self.reach) else { return from_peers };
+        let (Err(of_peers), Reach::Everywhere { max_outside_bytes }) = (&from_peers, self.reach) else {
+            return from_peers;
+        };
 
         if self.outside_bytes.load(Ordering::Relaxed) >= max_outside_bytes {
             let message = format!(
@@ -91,7 +93,11 @@ impl NodeBlocks {
             );
             return Err(NodeError::Refused(message));
         }
-        let block = self.inner.outside.fetch(want, BLOCK_DEADLINE).await?;
+        let block = match self.inner.outside.read(want, BLOCK_DEADLINE).await {
+            // A peer that could not be asked may have the block.
+            Err(NodeError::NoProviders(_)) if of_peers.is_node_trouble() => return from_peers,
+            other => other?,
+        };
         self.outside_bytes.fetch_add(block.data().len() as u64, Ordering::Relaxed);
         Ok(block)
     }

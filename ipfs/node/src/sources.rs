@@ -63,17 +63,23 @@ impl Sources {
 
     /// Fetches a block from any source. Fails with `NoProviders` if no source returns the block in time.
     pub async fn fetch(&self, want: Want, deadline: Duration) -> Result<Verified> {
-        self.fetch_with(want, deadline, &RETRY_PAUSES, IfBusy::GiveUp).await
+        self.read(want, deadline).await.map_err(as_no_providers)
     }
 
     /// Like [`fetch`](Sources::fetch), but waits for busy sources. Fails with `Stalled` if they are still busy at the
     /// deadline.
     pub async fn fetch_patiently(&self, want: Want, deadline: Duration) -> Result<Verified> {
-        self.fetch_with(want, deadline, &RETRY_PAUSES, IfBusy::Wait).await
+        self.fetch_with(want, deadline, &RETRY_PAUSES, IfBusy::Wait).await.map_err(as_no_providers)
     }
 
-    /// Like [`fetch`](Sources::fetch), but does not repeat the request if some sources could not be queried.
-    pub async fn fetch_once(&self, want: Want, deadline: Duration) -> Result<Verified> {
+    /// Fetches a block for a reader, who must know whether to come back. Fails with `NoProviders` only if all sources
+    /// have said that they lack the block, and otherwise with `Down` or `Timeout`.
+    pub async fn read(&self, want: Want, deadline: Duration) -> Result<Verified> {
+        self.fetch_with(want, deadline, &RETRY_PAUSES, IfBusy::GiveUp).await
+    }
+
+    /// Like [`read`](Sources::read), but does not repeat the request if some sources could not be queried.
+    pub async fn read_once(&self, want: Want, deadline: Duration) -> Result<Verified> {
         self.fetch_with(want, deadline, &[], IfBusy::GiveUp).await
     }
 
@@ -85,10 +91,11 @@ impl Sources {
         }
         let end = Instant::now() + deadline;
         let mut pauses = pauses.iter();
-        let reason = loop {
+        let message = |reason: &str| format!("block {}: not on this node's disk; {reason}", want.cid);
+        loop {
             match timeout_at(end, self.ask_all(want)).await {
                 Ok(Answer::Found(block)) => return Ok(block),
-                Ok(Answer::NotFound(text)) => break text,
+                Ok(Answer::NotFound(text)) => return Err(NodeError::NoProviders(message(&text))),
                 Ok(Answer::Busy(text)) if busy == IfBusy::Wait => {
                     if Instant::now() + 2 * BUSY_PAUSE >= end {
                         return Err(NodeError::Stalled(format!("block {}: a source is busy; {text}", want.cid)));
@@ -97,12 +104,11 @@ impl Sources {
                 }
                 Ok(Answer::Busy(text) | Answer::Unknown(text)) => match pauses.next() {
                     Some(pause) => sleep(*pause).await,
-                    None => break text,
+                    None => return Err(NodeError::Down(message(&text))),
                 },
-                Err(_) => break format!("no answer within {deadline:?}"),
+                Err(_) => return Err(NodeError::Timeout(message(&format!("no answer within {deadline:?}")))),
             }
-        };
-        Err(NodeError::NoProviders(format!("block {}: not on this node's disk; {reason}", want.cid)))
+        }
     }
 
     pub(crate) async fn ask_all(&self, want: Want) -> Answer {
@@ -135,6 +141,11 @@ impl Sources {
             Answer::Unknown(reason)
         }
     }
+}
+
+/// For a pin, `Down` and `Timeout` would mean that its own node has failed.
+fn as_no_providers(error: NodeError) -> NodeError {
+    if let NodeError::Down(text) | NodeError::Timeout(text) = error { NodeError::NoProviders(text) } else { error }
 }
 
 /// The state of [`Sources::fetch_many`].
