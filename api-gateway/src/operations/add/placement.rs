@@ -65,8 +65,12 @@ async fn find_earlier(context: &AddContext, params: &AddParams) -> Earlier {
 /// `keeping` are the peers that have a part of this upload. A backup is restored even if there are fewer peers than its
 /// pins ask for.
 pub(super) async fn choose_peers(context: &AddContext, params: &AddParams, keeping: &[PeerId]) -> Result<Allocation> {
+    // A local upload is allocated to this peer first, so that the other copies are spread around it.
+    let own = [context.own];
     let (preferred, bytes) = if !params.user_allocations.is_empty() {
         (&params.user_allocations[..], if keeping.is_empty() { params.expected_bytes } else { 0 })
+    } else if params.local && !context.target.is_witness() {
+        (&own[..], if keeping.is_empty() { params.expected_bytes } else { 0 })
     } else if keeping.is_empty() {
         (&params.preferred_peers[..], params.expected_bytes.saturating_sub(params.present_bytes))
     } else {
