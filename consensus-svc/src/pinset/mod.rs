@@ -7,6 +7,7 @@
 //! entries, and writes all changes ([`Dirty`]) in one transaction. The leader has made all decisions before it proposes
 //! a command. `apply` only checks that the pins and peers have not changed since then.
 
+pub mod census;
 mod keys;
 pub mod names;
 mod objects;

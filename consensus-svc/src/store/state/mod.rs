@@ -20,6 +20,7 @@
 
 mod batching;
 mod bulk_writer;
+mod census;
 mod columns;
 mod files;
 mod names;
@@ -58,6 +59,7 @@ use super::readers::Readers;
 use super::recent_changes::RecentChanges;
 use super::record::{LogId, Membership, Record};
 use super::sqlite::{self, BatchStatement, Purpose};
+use crate::pinset::census::Census;
 use crate::pinset::names::Names;
 use crate::pinset::tally::Tallies;
 use crate::pinset::{Outcome, PeerTable, View};
@@ -158,6 +160,7 @@ struct Shared {
     meta: Mutex<Meta>,
     pin_count: AtomicU64,
     tallies: Mutex<Arc<Tallies>>,
+    census: Mutex<Arc<Census>>,
     applied: watch::Sender<u64>,
 
     /// Number of callers in [`State::wait_applied`].
@@ -307,6 +310,7 @@ impl State {
             meta: Mutex::new(meta.clone()),
             pin_count: AtomicU64::new(view.pin_count),
             tallies: Mutex::new(Arc::new(tallies)),
+            census: Mutex::new(Arc::new(Census::begin(applied))),
             applied: watch::Sender::new(applied),
 
             waiters: watch::Sender::new(0),

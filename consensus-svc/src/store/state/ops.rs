@@ -56,6 +56,10 @@ pub enum Op {
         limit: usize,
         done: oneshot::Sender<Result<Vec<types::PinObject>>>,
     },
+    /// Adds the next pins to the census.
+    Count {
+        done: oneshot::Sender<Result<()>>,
+    },
     /// Makes sure that all applied entries are on disk.
     Checkpoint {
         done: oneshot::Sender<Result<Meta>>,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::{storage, types};
 use sqlx::Connection;
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,6 +16,7 @@ use super::ops::{Batch, Op, commands, rows_named_by};
 use super::rows::{self, Allocation, ExistingRow, Mode, PinRow, Rows};
 use super::tallies::Recount;
 use super::{Facts, Generation, Meta, Shared, files, objects, read};
+use crate::pinset::census::Census;
 use crate::pinset::tally::Tallies;
 use crate::pinset::{self, Dirty, Halt, Outcome, View};
 use crate::store::checkpointer::{Checkpointer, STATE_WAL_BYTES};
@@ -34,6 +35,18 @@ pub struct Writer {
     pub meta: Meta,
     pub path: PathBuf,
     pub shared: Arc<Shared>,
+}
+
+/// What a transaction changes in memory once it is committed.
+struct Written {
+    /// The sums that have changed.
+    tallies: Tallies,
+    pins: Vec<ChangedPin>,
+}
+
+struct ChangedPin {
+    before: Option<Arc<types::Pin>>,
+    after: Option<Arc<types::Pin>>,
 }
 
 impl Writer {
@@ -61,6 +74,10 @@ impl Writer {
                 }
                 Op::ListObjects { after, limit, done } => {
                     let result = objects::objects_after(&mut self.rows.connection, after, limit).await;
+                    self.answer(done, result)
+                }
+                Op::Count { done } => {
+                    let result = self.count_next_pins().await;
                     self.answer(done, result)
                 }
                 Op::Checkpoint { done } => {
@@ -182,10 +199,10 @@ impl Writer {
         let (outcomes, membership) = self.apply_each(records)?;
         let dirty = self.view.take_dirty();
         self.rows.begin().await?;
-        let tallies = self.write(&dirty, loaded).await?;
+        let written = self.write(&dirty, loaded).await?;
         next.membership = membership.unwrap_or(next.membership);
         self.rows.commit(&next, &self.view).await?;
-        self.committed(next, dirty, tallies);
+        self.committed(next, dirty, written);
         Ok(outcomes)
     }
 
@@ -205,14 +222,14 @@ impl Writer {
         let dirty = self.view.take_dirty();
         let is_row = |cid: &Vec<u8>| self.view.pins.get(cid).is_some_and(Option::is_some);
         if dirty.pins.len() == count && dirty.pins.iter().all(is_row) {
-            let written = async {
+            let writing = async {
                 self.rows.begin().await?;
-                let tallies = self.write(&dirty, HashMap::new()).await?;
-                self.rows.commit(next, &self.view).await.map(|()| tallies)
+                let written = self.write(&dirty, HashMap::new()).await?;
+                self.rows.commit(next, &self.view).await.map(|()| written)
             };
-            match written.await {
-                Ok(tallies) => {
-                    self.committed(next.clone(), dirty, tallies);
+            match writing.await {
+                Ok(written) => {
+                    self.committed(next.clone(), dirty, written);
                     return Ok(Some(outcomes));
                 }
                 Err(error) if error.is_unique_violation() => self.rows.roll_back().await?,
@@ -247,16 +264,24 @@ impl Writer {
         Ok((outcomes, membership))
     }
 
-    fn committed(&mut self, next: Meta, dirty: Dirty, tallies: Tallies) {
-        Arc::make_mut(&mut self.shared.tallies.lock()).0.extend(tallies.0);
+    fn committed(&mut self, next: Meta, dirty: Dirty, written: Written) {
+        Arc::make_mut(&mut self.shared.tallies.lock()).0.extend(written.tallies.0);
         self.meta = next;
+        if !written.pins.is_empty() {
+            let mut shared = self.shared.census.lock();
+            let census = Arc::make_mut(&mut shared);
+            census.index = self.applied();
+            for pin in &written.pins {
+                census.change(pin.before.as_deref(), pin.after.as_deref());
+            }
+        }
         self.view.forget_rows();
         self.publish(dirty);
     }
 
-    /// Returns the sums that have changed.
-    async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<Vec<u8>, ExistingRow>) -> Result<Tallies> {
+    async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<Vec<u8>, ExistingRow>) -> Result<Written> {
         let recount = Recount::begin(&mut self.rows, dirty, &loaded).await?;
+        let mut pins = Vec::with_capacity(dirty.pins.len());
         let mut inserts = Vec::new();
         let mut updates = Vec::new();
         let mut deletes = Vec::new();
@@ -265,6 +290,7 @@ impl Writer {
         for cid in &dirty.pins {
             let now = self.view.pins.get(cid).cloned().flatten();
             let before = loaded.remove(cid);
+            pins.push(ChangedPin { before: before.as_ref().map(|row| row.pin.clone()), after: now.clone() });
             if let Some(row) = &before {
                 self.rows.subtract_checksum(row);
             }
@@ -297,7 +323,8 @@ impl Writer {
         self.rows.put_allocations(&added).await?;
         self.write_others(dirty).await?;
         let before = self.shared.tallies.lock().clone();
-        recount.finish(&mut self.rows, dirty, &self.view, &before).await
+        let tallies = recount.finish(&mut self.rows, dirty, &self.view, &before).await?;
+        Ok(Written { tallies, pins })
     }
 
     async fn write_others(&mut self, dirty: &Dirty) -> Result<()> {
@@ -387,6 +414,7 @@ impl Writer {
             let _ = tokio::task::spawn_blocking(move || files::remove(&old)).await;
         });
         let applied = meta.applied.map_or(0, |id| id.index);
+        *shared.census.lock() = Arc::new(Census::begin(applied));
         *shared.meta.lock() = meta.clone();
         shared.pin_count.store(view.pin_count, Ordering::Release);
         shared.recent.restart(applied);
