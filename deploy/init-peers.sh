@@ -17,6 +17,7 @@ for peer in 0 1 2; do
   fi
   ctl --config "$folder" init --ipfs embedded --replication 2 --secret "$secret" \
     --set "cluster.peername=peer$peer" \
+    --set cluster.machine=docker-host \
     --set cluster.monitor_ping_interval=2s \
     --set services.consensus.listen_multiaddress=/ip4/0.0.0.0/tcp/9096 \
     --set "services.consensus.announce_multiaddress=/dns4/peer$peer-consensus/tcp/9096" \

@@ -20,7 +20,7 @@ use crate::shutdown::Shutdown;
 use crate::tasks::essential;
 use crate::telemetry::logs;
 use crate::tls::ServiceKind;
-use crate::{Code, Error, PeerId, Result};
+use crate::{Code, Error, PeerId, Result, spread};
 
 /// Maximum time to open the stream of peerset changes.
 const WATCH_DEADLINE: Duration = Duration::from_secs(5);
@@ -54,6 +54,8 @@ pub struct PeerInfo {
     pub voter: bool,
     pub joined_index: u64,
     pub witness: bool,
+    /// The setting `cluster.machine`. Use [`PeerInfo::machine`].
+    pub machine_name: String,
 }
 
 /// The members of the cluster at one log index.
@@ -70,6 +72,15 @@ pub struct PeerSet {
 }
 
 impl PeerInfo {
+    pub fn machine(&self) -> &str {
+        spread::machine(&self.machine_name, &self.addresses.consensus)
+    }
+
+    /// The name of the peer, or its ID if it has none.
+    pub fn display_name(&self) -> String {
+        if self.name.is_empty() { self.peer_id.to_string() } else { self.name.clone() }
+    }
+
     /// Returns the announced `host:port` of one of the peer's services, or `None` if it has announced none.
     pub fn address(&self, service: ServiceKind) -> Option<&str> {
         let address = match service {
@@ -144,6 +155,7 @@ impl TryFrom<types::Peer> for PeerInfo {
             voter: peer.voter,
             joined_index: peer.joined_index,
             witness: peer.witness,
+            machine_name: peer.machine,
         })
     }
 }
@@ -162,6 +174,7 @@ impl From<PeerInfo> for types::Peer {
             voter: info.voter,
             joined_index: info.joined_index,
             witness: info.witness,
+            machine: info.machine_name,
             // Only consensus-svc needs the remaining fields, and it does not use this conversion.
             draining: info.state == PeerState::Draining,
             removing: false,

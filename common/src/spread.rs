@@ -20,8 +20,11 @@ pub fn crowding<'a, T: PartialEq + 'a>(own: &[T], others: impl IntoIterator<Item
     crowding
 }
 
-/// The machine of a peer: the host of its announced `host:port`.
-pub fn machine(address: &str) -> &str {
+/// The machine of a peer: the name that it was given, or else the host of its announced `host:port`.
+pub fn machine<'a>(name: &'a str, address: &'a str) -> &'a str {
+    if !name.is_empty() {
+        return name;
+    }
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
@@ -37,5 +40,10 @@ mod tests {
         assert!(of(["us", "rack1", "host2"]) < of(["eu", "rack2", "host2"]));
         assert!(of(["eu", "rack2", "host2"]) < of(["eu", "rack1", "host2"]));
         assert!(of(["eu", "rack1", "host2"]) < of(holder));
+    }
+
+    #[test]
+    fn the_name_of_a_machine_counts_before_the_announced_host() {
+        assert_eq!((machine("", "10.0.0.1:9096"), machine("node-a", "10.0.0.1:9096")), ("10.0.0.1", "node-a"));
     }
 }

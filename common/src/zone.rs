@@ -15,8 +15,12 @@ const MAX_BYTES: usize = 64;
 
 /// The name of the tag that holds the zones.
 pub fn tag(file: &File) -> Result<String> {
-    let tag = file.string("repin.failure_domain")?;
-    Ok(if tag.is_empty() { DEFAULT_TAG.to_owned() } else { tag })
+    Ok(tag_or_default(&file.string("repin.failure_domain")?).to_owned())
+}
+
+/// The same, given the value of `repin.failure_domain`.
+pub fn tag_or_default(failure_domain: &str) -> &str {
+    if failure_domain.is_empty() { DEFAULT_TAG } else { failure_domain }
 }
 
 /// The zone of a peer that has published these tags.

@@ -69,6 +69,8 @@ pub struct Config {
     pub secret: ClusterSecret,
     /// The name that this peer announces.
     pub name: String,
+    /// `cluster.machine`, which may be empty.
+    pub machine: String,
     /// The wire version of this build. Tests use other versions.
     pub wire_version: String,
     pub addresses: types::ServiceAddresses,
@@ -162,7 +164,8 @@ impl Config {
             peerstore,
             backups_rotate,
             secret: file.secret()?,
-            name: peername(file)?,
+            name: short_name("cluster.peername", file.peername()?)?,
+            machine: short_name("cluster.machine", file.string("cluster.machine")?.trim().to_owned())?,
             wire_version: WIRE_VERSION.to_owned(),
             own_monitor: file.local(ServiceKind::Monitor)?,
             addresses,
@@ -212,19 +215,16 @@ impl Config {
             version: VERSION.to_owned(),
             wire_version: self.wire_version.clone(),
             witness: self.is_witness,
+            machine: self.machine.clone(),
             ..types::Peer::default()
         }
     }
 }
 
-/// Returns this peer's name, or an error if it is too long for the peerset.
-fn peername(file: &File) -> Result<String> {
-    let name = file.peername()?;
+/// Fails if a name is too long for the peerset.
+fn short_name(key: &str, name: String) -> Result<String> {
     if name.len() > MAX_NAME_BYTES {
-        return Err(Error::invalid(format!(
-            "cluster.peername: {} bytes long, at most {MAX_NAME_BYTES} allowed",
-            name.len()
-        )));
+        return Err(Error::invalid(format!("{key}: {} bytes long, at most {MAX_NAME_BYTES} allowed", name.len())));
     }
     Ok(name)
 }

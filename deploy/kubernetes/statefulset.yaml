@@ -73,6 +73,9 @@ spec:
           env:
             - name: CLUSTER_PEERNAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # Pods on one node share as few copies and votes as possible.
+            - name: CLUSTER_MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: CLUSTER_ANNOUNCEMULTIADDRESS
               value: /dns4/$(CLUSTER_PEERNAME).pinfold-peers/tcp/9096
           ports:

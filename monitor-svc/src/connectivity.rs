@@ -111,6 +111,7 @@ mod tests {
             voter: true,
             joined_index: 1,
             witness: false,
+            machine_name: String::new(),
         }
     }
 

@@ -73,6 +73,7 @@ fn row(peer: &Peer, name: usize) -> PeerInfo {
         voter: true,
         joined_index: 1,
         witness: false,
+        machine_name: String::new(),
     }
 }
 

@@ -82,6 +82,7 @@ mod tests {
             voter: *voter,
             joined_index: 1,
             witness: false,
+            machine_name: String::new(),
         };
         PeerSet { peers: peers.iter().map(info).collect(), ..PeerSet::default() }
     }

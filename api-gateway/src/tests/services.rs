@@ -607,6 +607,7 @@ fn info(identity: &Identity, at: usize) -> PeerInfo {
         voter: true,
         joined_index: 1,
         witness: false,
+        machine_name: String::new(),
     }
 }
 

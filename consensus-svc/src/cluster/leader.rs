@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Cluster;
+use crate::pinset::votes::Votes;
 use crate::pinset::{Outcome, versions};
 use crate::raft::{ProposeError, RaftStatus};
 use crate::store::Facts;
@@ -51,7 +52,7 @@ pub struct Leadership {
     /// Whether this peer has caught up since the leader last changed.
     pub caught_up: bool,
     /// Whether this peer has its final Raft role. A joining peer starts as a learner and becomes a voter later, unless
-    /// the cluster already has `max_voters`.
+    /// the cluster already has `max_voters`, or a voter on the same machine.
     pub has_final_role: bool,
 }
 
@@ -150,10 +151,13 @@ impl RaftRole {
         let has_final_role = if status.voters.contains(&cluster.node_id) {
             had_final_role || !status.is_joint
         } else {
-            // A learner has its final role if there are enough voters. The role stays final even if a voter is removed
+            // A learner has its final role if its vote is not wanted. The role stays final even if a voter is removed
             // later.
-            status.learners.contains(&cluster.node_id)
-                && (had_final_role || status.voters.len() >= cluster.config.max_voters)
+            let is_wanted = || {
+                let peers = &cluster.state.facts().peers;
+                Votes { peers, voters: &status.voters, max_voters: cluster.config.max_voters }.wants(cluster.node_id)
+            };
+            status.learners.contains(&cluster.node_id) && (had_final_role || !is_wanted())
         };
         RaftRole {
             is_leader: status.is_leader(),

@@ -11,7 +11,7 @@ use pinfold_proto::{storage, types};
 
 use super::checks::responding;
 use super::secret_change::SecretChange;
-use super::{Membership, has_same_description, propose};
+use super::{Membership, as_recordable, has_same_description, propose};
 use crate::cluster::{Cluster, Origin, Route};
 use crate::config::MAX_NAME_BYTES;
 use crate::pinset::{PeerTable, versions};
@@ -139,10 +139,11 @@ fn check_description(request: &JoinCall) -> Result<()> {
     for text in &request.multiaddresses {
         parse_multiaddr(text).map_err(|error| error.context("join: multiaddresses"))?;
     }
-    let longest = request.name.len().max(request.version.len()).max(request.wire_version.len());
+    let texts = [&request.name, &request.machine, &request.version, &request.wire_version];
+    let longest = texts.map(String::len).into_iter().max().unwrap_or(0);
     if longest > MAX_NAME_BYTES {
         return Err(Error::invalid(format!(
-            "join: name or version is {longest} bytes long, at most {MAX_NAME_BYTES} allowed"
+            "join: name, machine or version is {longest} bytes long, at most {MAX_NAME_BYTES} allowed"
         )));
     }
     Ok(())
@@ -194,8 +195,10 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
         version: request.version,
         wire_version: request.wire_version,
         witness: request.witness,
+        machine: request.machine,
         ..types::Peer::default()
     };
+    let peer = as_recordable(peer, &facts.peers);
     // If the row is unchanged, no log entry is needed.
     let row = match existing.filter(|row| has_same_description(row, &peer)) {
         Some(row) => row.clone(),

@@ -1,4 +1,4 @@
-//! Keeps this peer's own row in the peerset up to date: its name, addresses and version.
+//! Keeps this peer's own row in the peerset up to date: its name, machine, addresses and version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,10 @@ use pinfold_proto::types;
 use tonic::transport::Channel;
 
 use super::joining::{ask_leader, join_call};
-use super::{Membership, admission, has_same_description};
+use super::{Membership, admission, as_recordable, has_same_description};
 use crate::cluster::{Cluster, Leader};
+use crate::pinset::versions::{self, PROTECTION};
+use crate::store::Facts;
 
 /// Pause between attempts to update this peer's row. It starts at the lower value and doubles up to the upper one.
 const ANNOUNCE_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
@@ -29,7 +31,7 @@ pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option
         loop {
             if is_announced(cluster) {
                 rejection.send_replace(None);
-                return std::future::pending().await;
+                machine_is_due(cluster).await;
             }
             match announce_once(&membership).await {
                 Ok(()) => {
@@ -53,7 +55,18 @@ fn is_announced(cluster: &Cluster) -> bool {
     let facts = cluster.state.facts();
     let Some(row) = facts.peers.node(cluster.node_id) else { return false };
     let own = types::Peer { node_id: cluster.node_id, ..cluster.config.own_row() };
-    cluster.leadership.borrow().caught_up && has_same_description(row, &own)
+    cluster.leadership.borrow().caught_up && has_same_description(row, &as_recordable(own, &facts.peers))
+}
+
+/// Waits until this peer's row lacks its machine, although all members now know that field.
+async fn machine_is_due(cluster: &Cluster) {
+    let is_due = |facts: &Arc<Facts>| {
+        let own = facts.peers.node(cluster.node_id).filter(|_| !facts.peers.is_removed(cluster.node_id));
+        own.is_some_and(|row| row.machine != cluster.config.machine) && versions::all_have(&facts.peers, PROTECTION)
+    };
+    if cluster.state.watch_facts().wait_for(is_due).await.is_err() {
+        std::future::pending().await
+    }
 }
 
 async fn announce_once(membership: &Membership) -> Result<()> {

@@ -135,7 +135,8 @@ pub async fn found(cluster: Arc<Cluster>, cluster_id: Vec<u8>, shutdown: Shutdow
 /// Returns the initial rows of the peerset. This peer's own row is complete. The rows of the other founders contain only
 /// an address, until each of them completes its own row.
 fn rows(cluster: &Cluster) -> Vec<types::Peer> {
-    let own = types::Peer { node_id: cluster.node_id, ..cluster.config.own_row() };
+    // The machine is announced later, because another founder may have a release that does not know this field.
+    let own = types::Peer { node_id: cluster.node_id, machine: String::new(), ..cluster.config.own_row() };
     let nodes = cluster.raft.status().borrow().nodes.clone();
     let others = nodes.into_values().filter(|node| node.node_id != cluster.node_id).map(|node| types::Peer {
         peer_id: node.peer_id.to_bytes(),

@@ -217,6 +217,7 @@ pub fn join_call(config: &Config, cluster_id: Vec<u8>, node_id: u64) -> JoinCall
         version: row.version,
         wire_version: row.wire_version,
         witness: row.witness,
+        machine: row.machine,
         cluster_id,
         node_id,
     }

@@ -31,7 +31,7 @@ use pinfold_proto::types;
 use tokio::sync::watch;
 
 use crate::cluster::{Cluster, Leader};
-use crate::pinset::{JOINER_BIT, Outcome, Refusal};
+use crate::pinset::{JOINER_BIT, Outcome, PeerTable, Refusal, versions};
 use crate::repin::Repin;
 use crate::store::Facts;
 pub use admission::admit;
@@ -164,9 +164,18 @@ async fn propose(cluster: &Cluster, term: u64, kind: Kind) -> Result<Option<type
     }
 }
 
+/// Leaves out of a peer's description what some members could not store.
+fn as_recordable(mut announced: types::Peer, peers: &PeerTable) -> types::Peer {
+    if !versions::all_have(peers, versions::PROTECTION) {
+        announced.machine.clear();
+    }
+    announced
+}
+
 fn has_same_description(row: &types::Peer, announced: &types::Peer) -> bool {
     row.node_id == announced.node_id
         && row.name == announced.name
+        && row.machine == announced.machine
         && row.addresses == announced.addresses
         && row.multiaddresses == announced.multiaddresses
         && row.version == announced.version

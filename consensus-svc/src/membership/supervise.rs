@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, Result};
-use pinfold_proto::types::peer::State;
 
 use super::Membership;
 use crate::cluster::Cluster;
 use crate::pinset::PeerTable;
+use crate::pinset::votes::{self, Votes};
 use crate::raft::{ChangeError, NodeAndPeer, RaftStatus};
 
 /// A learner that lacks at least this many log entries cannot become a voter yet, because it could delay commits (Raft
@@ -116,6 +116,7 @@ enum ConfigChange {
     /// The peer's consensus service has a new address.
     SetAddress(NodeAndPeer),
     Promote(u64),
+    Demote(u64),
 }
 
 /// The other inputs of [`next_change`].
@@ -158,23 +159,16 @@ fn next_change(context: &Context, peers: &PeerTable, status: &RaftStatus) -> Opt
             ConfigChange::AddLearner(node)
         });
     }
-    if status.voters.len() >= max_voters {
-        return None;
+    let votes = Votes { peers, voters: &status.voters, max_voters };
+    let last_contact = |node: u64| status.followers.get(&node).and_then(|follower| follower.last_contact);
+    let is_there = |node: u64| node == own || last_contact(node).is_some_and(|at| at >= since);
+    let is_fit = |node: u64| is_close(status, round, node) && is_there(node);
+    let mut learners = status.learners.iter().copied().filter(|node| peers.node(*node).is_some_and(votes::stays));
+    if let Some(learner) = learners.find(|node| is_fit(*node) && votes.wants(*node)) {
+        return Some(ConfigChange::Promote(learner));
     }
-    let last_contact = |node: &u64| status.followers.get(node).and_then(|follower| follower.last_contact);
-    let is_there = |node: &u64| last_contact(node).is_some_and(|at| at >= since);
-    let stays = |node: &u64| {
-        peers.node(*node).is_some_and(|row| match row.state() {
-            State::Healthy | State::Draining => !row.removing,
-            State::Away | State::Removed => false,
-        })
-    };
-    status
-        .learners
-        .iter()
-        .copied()
-        .find(|node| is_close(status, round, *node) && is_there(node) && stays(node))
-        .map(ConfigChange::Promote)
+    let is_working = |node: u64| is_there(node) && !status.stragglers.contains_key(&node);
+    votes.surplus(own, is_working).map(ConfigChange::Demote)
 }
 
 /// Makes the next change. Returns whether it succeeded, so that the caller can continue immediately.
@@ -194,6 +188,7 @@ async fn supervise_once(membership: &Membership, round: Round) -> bool {
         ConfigChange::AddLearner(node) => cluster.raft.add_learner(node).await,
         ConfigChange::SetAddress(node) => cluster.raft.set_address(node).await,
         ConfigChange::Promote(node) => cluster.raft.promote([*node].into()).await,
+        ConfigChange::Demote(node) => cluster.raft.demote(*node).await,
     };
     match changed {
         Ok(()) => true,
@@ -209,6 +204,7 @@ async fn supervise_once(membership: &Membership, round: Round) -> bool {
 pub(super) mod tests {
     use pinfold_common::PeerId;
     use pinfold_proto::types;
+    use pinfold_proto::types::peer::State;
 
     use super::*;
 

@@ -19,6 +19,7 @@ pub mod tally;
 #[cfg(test)]
 mod tests;
 pub mod versions;
+pub mod votes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use pinfold_proto::{storage, types};
 
 pub use keys::{KEY_LIFE_SECONDS, KeyRange};
 pub use outcome::{ItemOutcome, Outcome, Refusal, Stale};
-pub use peers::{JOINER_BIT, PeerTable};
+pub use peers::{JOINER_BIT, PeerTable, machine_of};
 
 /// An error that stops the process. The command must not be skipped, because the state of this peer would then differ
 /// from that of the other peers forever.

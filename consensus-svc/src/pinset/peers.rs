@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pinfold_common::ids::{peer_from_bytes, shorten};
+use pinfold_common::spread;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{storage, types};
 
@@ -19,6 +20,11 @@ pub struct PeerTable {
     pub rows: BTreeMap<u64, types::Peer>,
     /// Log index of the last change.
     pub index: u64,
+}
+
+/// The name of the machine on which a member runs.
+pub fn machine_of(row: &types::Peer) -> &str {
+    spread::machine(&row.machine, row.addresses.as_ref().map_or("", |addresses| &addresses.consensus))
 }
 
 impl PeerTable {
@@ -117,6 +123,7 @@ pub(super) fn join(view: &mut View, index: u64, join: &storage::PeerJoin) -> Res
     row.multiaddresses = announced.multiaddresses.clone();
     row.version = announced.version.clone();
     row.wire_version = announced.wire_version.clone();
+    row.machine = announced.machine.clone();
     // A peer that does not know its node ID has not saved its membership yet, so it is pending.
     row.pending_since = if announced.node_id == 0 { index } else { 0 };
     write(view, index, row.clone());

@@ -46,6 +46,10 @@ pub const OWN_REQUESTS: u32 = 3;
 /// removes.
 pub const SITES: u32 = 3;
 
+/// Minor version of `Peer.machine`. Members with this version also agree on which peers vote and where copies belong, so
+/// the leader rearranges votes and copies only if all members have it.
+pub const PROTECTION: u32 = 4;
+
 fn has_site_fields(name: &types::Name) -> bool {
     // A share cannot do without this field, because it would replace the list of its link.
     let is_taking_over = name.sharing.as_ref().is_some_and(|sharing| sharing.is_taking_over);
@@ -129,6 +133,7 @@ fn has_user_limits(accounts: &types::Accounts) -> bool {
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
+        Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| !peer.machine.is_empty()) => PROTECTION,
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.keeps_absent_holders) => {
             ABSENT_HOLDERS
         }
@@ -205,6 +210,11 @@ pub fn check_members(settings: &BTreeMap<String, String>, peers: &PeerTable, nee
         Code::Incompatible,
         format!("this needs a newer release on all peers; still to be upgraded: {}", names.join(", ")),
     ))
+}
+
+/// Whether all members have this minor version.
+pub fn all_have(peers: &PeerTable, needed: u32) -> bool {
+    older_members(peers, needed).next().is_none()
 }
 
 /// Returns the members whose minor version is lower than `needed`. Members that have never started are left out,

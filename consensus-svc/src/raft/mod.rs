@@ -13,8 +13,8 @@
 //! - [`Node::status`] is the latest [`RaftStatus`].
 //! - [`service`] is the gRPC service that other nodes call.
 //!
-//! The membership changes in small steps ([`Node::add_learner`], [`Node::promote`], [`Node::remove_nodes`],
-//! [`Node::finish_joint`]). The leader makes further steps until Raft's configuration matches the peerset, so an
+//! The membership changes in small steps ([`Node::add_learner`], [`Node::promote`], [`Node::demote`],
+//! [`Node::remove_nodes`], [`Node::finish_joint`]). The leader makes further steps until Raft's configuration matches the peerset, so an
 //! interrupted step does no harm. Node IDs are never reused: a peer that lost its data returns under a new ID.
 //!
 //! After a disk error, openraft stops and [`Node::failed`] returns. The process must then end. A leader

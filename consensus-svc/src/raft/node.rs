@@ -334,6 +334,11 @@ impl Node {
         self.change(ChangeMembers::AddVoterIds(ids), true).await
     }
 
+    /// Turns a voter into a learner.
+    pub async fn demote(&self, id: u64) -> Result<(), ChangeError> {
+        self.change(ChangeMembers::RemoveVoters([id].into()), true).await
+    }
+
     /// Removes nodes from the membership. Ignores IDs that are not members. To remove itself, a leader must transfer
     /// its leadership first.
     pub async fn remove_nodes(&self, ids: BTreeSet<u64>) -> Result<(), ChangeError> {

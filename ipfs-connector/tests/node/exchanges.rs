@@ -104,6 +104,7 @@ fn info(identity: &Identity, connector: String) -> PeerInfo {
         voter: true,
         joined_index: 1,
         witness: false,
+        machine_name: String::new(),
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use pinfold_common::PeerId;
 use pinfold_common::metric::{FREESPACE, REPOSIZE, TAG_PREFIX};
 use pinfold_common::peerset::{PeerInfo, PeerState};
-use pinfold_common::spread::machine;
 use pinfold_common::tls::ServiceKind;
 use pinfold_proto::monitor::PingDetail;
 use pinfold_proto::types::{Disk, Site};
@@ -115,7 +114,7 @@ impl MonitorState {
         let tags = self.settings.allocate_by.iter().take_while(|name| name.starts_with(TAG_PREFIX));
         let value = |name: &String| self.metrics.newest(&info.peer_id, name).map(|entry| entry.metric().value.clone());
         let mut domains: Vec<String> = tags.map(|name| value(name).unwrap_or_default()).collect();
-        domains.push(machine(&info.addresses.consensus).to_owned());
+        domains.push(info.machine().to_owned());
         domains
     }
 

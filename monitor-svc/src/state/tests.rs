@@ -34,6 +34,7 @@ fn info(peer_id: PeerId, state: PeerState) -> PeerInfo {
         voter: true,
         joined_index: 1,
         witness: false,
+        machine_name: String::new(),
     }
 }
 

@@ -300,6 +300,7 @@ pub mod tests {
             voter: true,
             joined_index: 0,
             witness: false,
+            machine_name: String::new(),
         });
         let health = peers.iter().map(|peer| PeerHealth {
             peer_id: peer.peer_id.to_bytes(),

@@ -94,6 +94,9 @@ pub const KEYS: &[Key] = keys! {
 
     /// Display name of the peer. If empty, the host name is used.
     "cluster.peername", Text, "\"\"", Shown;
+    /// Name of the machine on which this peer runs. Peers on one machine fail together, so they share as few copies and
+    /// votes as possible. If empty, peers that announce the same host are on one machine. Set it in containers.
+    "cluster.machine", Text, "\"\"", Hidden;
     /// Secret of 64 hexadecimal digits that all peers of the cluster share. Anyone who knows it can join the cluster.
     "cluster.secret", Text, "\"\"", Shown;
     /// Leave the cluster at each normal shutdown, after other peers have copied the pins of this peer.

@@ -239,6 +239,7 @@ fn row(peer_id: PeerId, connector: String) -> PeerInfo {
         voter: true,
         joined_index: 0,
         witness: false,
+        machine_name: String::new(),
     }
 }
 
