@@ -103,6 +103,7 @@ impl Pins for Services {
 
     async fn replication(&self, request: Request<ReplicationCall>) -> Result<Response<ReplicationReply>, Status> {
         let counted = self.repin.counted().await.map_err(unreadable)?;
+        let spread = self.repin.spread();
         let listed = |group: &Group| if request.get_ref().list { group.cids.clone() } else { Vec::new() };
         Ok(Response::new(ReplicationReply {
             pins: self.cluster.state.pin_count(),
@@ -112,7 +113,15 @@ impl Pins for Services {
             unavailable: counted.unavailable.count,
             damaged: counted.damaged.count,
             copying: counted.copying,
-            badly_spread: self.repin.badly_spread(),
+            badly_spread: spread.unwrap_or_default().badly_spread,
+            spreadable: spread.unwrap_or_default().spreadable,
+            spread_unknown: spread.is_none(),
+            spreading_stalled: counted.has_spreading_stalled,
+            awaiting_repair: counted.awaiting_repair,
+            repair_stalled: counted.has_repair_stalled,
+            stalled: counted.stalled.count,
+            stalled_cids: listed(&counted.stalled),
+            uncounted_peers: counted.uncounted_peers.clone(),
             backups: Some(crate::content_backups::of(&self.cluster.state.facts())),
             partial: counted.is_partial,
             index: counted.index,

@@ -1,8 +1,10 @@
-//! Moves pins from full peers to emptier ones, on the leader, when an operator runs `ctl rebalance`. Pins with too few
-//! copies are moved first. The operator's request is a replicated setting, so that a new leader continues the work.
+//! Moves copies to better peers, on the leader, when no pin with too few copies can be moved. Badly spread pins move by
+//! themselves. Pins move from full peers to emptier ones when an operator runs `ctl rebalance`. That request is a
+//! replicated setting, so that a new leader continues the work.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
@@ -25,11 +27,16 @@ use crate::store::Facts;
 
 /// With more pins, the plan shows the shares of the peers instead of the result of each move.
 const MAX_PLANNED_PINS: u64 = 100_000;
+/// After a search for badly spread pins that has moved none, the pause is this many times as long as the search, within
+/// these limits.
+const PAUSE_FACTOR: u32 = 20;
+const MIN_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(600);
 
 /// The result of one step of rebalancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// Rebalancing was not requested, is complete, or waits until peers have confirmed their new copies.
+    /// There is nothing to move, or rebalancing waits until peers have confirmed their new copies.
     Idle,
     /// This many pins and bytes were moved, and more pins remain to be read.
     Moved { pins: usize, bytes: u64 },
@@ -39,11 +46,24 @@ pub(super) enum Progress {
 #[derive(Debug, Default)]
 pub(super) struct Balancer {
     round: Option<Round>,
+    /// No search for badly spread pins begins before this time.
+    pause_until: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Goal {
+    /// What `ctl rebalance` asks for.
+    Balance,
+    Spread,
 }
 
 /// One pass over the pinset for each phase.
 #[derive(Debug)]
 struct Round {
+    goal: Goal,
+    began: Instant,
+    /// Pins that stay where they are, because they lack copies.
+    skipped: HashSet<Vec<u8>>,
     holders: Holders,
     sites: Arc<Sites>,
     loads: Loads,
@@ -89,20 +109,21 @@ impl Balancer {
         holders: &Holders,
         allowance: Allowance,
     ) -> Result<Progress> {
-        if repin.cluster.state.facts().settings.get(REBALANCE).is_none_or(String::is_empty) {
+        let Some(goal) = goal(repin) else {
             self.round = None;
-            repin.status.lock().left_to_balance = 0;
             return Ok(Progress::Idle);
-        }
-        let mut round = match self.round.take().filter(|round| round.holders == *holders) {
+        };
+        let mut round = match self.round.take().filter(|round| round.goal == goal && round.holders == *holders) {
             Some(round) => round,
-            None => Round::begin(repin, holders).await?,
+            None if goal == Goal::Spread && self.pause_until.is_some_and(|until| Instant::now() < until) => {
+                return Ok(Progress::Idle);
+            }
+            None => Round::begin(repin, goal, holders).await?,
         };
         let Some(phase) = round.phases.front().copied() else {
             // The next round looks at the pins whose moves have ended in the meantime.
             if !round.has_moved {
-                repin.set(term, REBALANCE, String::new()).await?;
-                tracing::info!("rebalancing is complete");
+                self.finish(repin, term, &round).await?;
             }
             return Ok(Progress::Idle);
         };
@@ -110,14 +131,56 @@ impl Balancer {
         self.round = Some(round);
         Ok(progress)
     }
+
+    async fn finish(&mut self, repin: &Repin, term: u64, round: &Round) -> Result<()> {
+        match round.goal {
+            Goal::Balance => {
+                repin.set(term, REBALANCE, String::new()).await?;
+                tracing::info!("rebalancing is complete");
+            }
+            Goal::Spread => {
+                let pause = (round.began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+                self.pause_until = Some(Instant::now() + pause);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A rebalance also restores the spread.
+fn goal(repin: &Repin) -> Option<Goal> {
+    if repin.cluster.state.facts().settings.get(REBALANCE).is_some_and(|wish| !wish.is_empty()) {
+        return Some(Goal::Balance);
+    }
+    repin.status.lock().left_to_balance = 0;
+    let has_work = repin.spread().is_some_and(|spread| spread.spreadable > 0);
+    (has_work && repin.restores_spread()).then_some(Goal::Spread)
 }
 
 impl Round {
-    async fn begin(repin: &Repin, holders: &Holders) -> Result<Round> {
+    async fn begin(repin: &Repin, goal: Goal, holders: &Holders) -> Result<Round> {
         let sites = repin.read_sites().await?;
-        let loads = loads(repin, holders, sites.clone()).await?;
-        let phases = Phase::ALL.into_iter().skip_while(|phase| !loads.needs(*phase)).collect();
+        let mut loads = loads(repin, holders, sites.clone()).await?;
+        let mut skipped = HashSet::new();
+        let phases = match goal {
+            Goal::Balance => Phase::ALL.into_iter().skip_while(|phase| !loads.needs(*phase)).collect(),
+            Goal::Spread => {
+                // Nobody has asked for these moves, so they must neither fill a disk nor be undone by a replacement.
+                for peer in holders.live() {
+                    loads.reserve(peer, sites.free_bytes(peer) - sites.room_bytes(peer));
+                }
+                for peer in repin.status.lock().recently_stuck(Instant::now()) {
+                    loads.exclude(&peer);
+                }
+                let counted = repin.counted().await.map_err(unreadable)?;
+                skipped.extend(counted.under_replicated.cids.iter().chain(&counted.damaged.cids).cloned());
+                VecDeque::from([Phase::Spread])
+            }
+        };
         Ok(Round {
+            goal,
+            began: Instant::now(),
+            skipped,
             holders: holders.clone(),
             sites,
             loads,
@@ -171,6 +234,10 @@ impl Round {
             && let Some(pin) = self.unseen.pop_front()
         {
             let Some(Group { merged, pins }) = self.group_of(repin, &pin).await? else { continue };
+            let lacks_copies = !merged.stored || pins.iter().any(|pin| self.skipped.contains(&pin.cid));
+            if self.goal == Goal::Spread && lacks_copies {
+                continue;
+            }
             let Some(change) = self.loads.plan(&merged, phase, &self.sites, &self.holders) else { continue };
             let new: Vec<_> =
                 pins.iter().flat_map(|pin| moves::new_copies(pin, &change, repin.mean_item_bytes())).collect();
@@ -198,6 +265,13 @@ impl Round {
         // A pin that has changed in the meantime does not move. The next round has the right loads again.
         self.has_moved = true;
         let moved = repin.change_pins(term, planned, |moves| Kind::Reallocate(storage::Reallocate { moves })).await?;
+        if self.goal == Goal::Spread {
+            metrics::counter!("pinfold_consensus_repin_moved_total").increment(moved as u64);
+            let mut status = repin.status.lock();
+            status.moved += moved as u64;
+            status.moved_to(moved, given);
+            return Ok(Progress::Moved { pins: moved, bytes });
+        }
         metrics::counter!("pinfold_consensus_repin_rebalanced_total").increment(moved as u64);
 
         let excess: f64 =
@@ -303,7 +377,9 @@ fn without_labels(mut pin: Pin) -> Pin {
     options.name = String::new();
     options.metadata = Default::default();
     options.origins = Vec::new();
-    Pin { owners: Vec::new(), owner_options: Vec::new(), file_name: String::new(), ..pin }
+    pin.owner_options.retain(|request| !request.chosen_peers.is_empty());
+    pin.owner_options.iter_mut().for_each(|request| request.labels = None);
+    Pin { owners: Vec::new(), file_name: String::new(), ..pin }
 }
 
 fn record_sent(peer: &mut PeerLoad, pins: u64, bytes: u64) {

@@ -9,11 +9,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pinfold_proto::connector::IncompleteReply;
+use pinfold_proto::connector::incomplete_copy::State;
 use pinfold_proto::{monitor, types};
 use tokio::time::Instant;
 
 use super::Repin;
 use super::plan::copies::{self, Report, Shortage};
+use super::plan::moves::{self, Need};
+use super::plan::progress::{self, Advance, Backlog};
 use super::plan::{Holders, factors};
 use super::walk::{PAGE, PinWalk, Relation};
 use crate::holdings;
@@ -61,12 +64,22 @@ pub struct Counted {
     pub damaged: Group,
     /// Under-replicated pins whose missing copies are being made.
     pub copying: u64,
+    /// Under-replicated pins that have a complete copy, and wait for further allocations.
+    pub awaiting_repair: u64,
+    pub has_repair_stalled: bool,
+    pub has_spreading_stalled: bool,
+    /// Pins with a copy that is being made, but does not advance.
+    pub stalled: Group,
+    /// Moved pins whose new copies are being made.
+    on_their_way: u64,
     pub over_replicated: u64,
     /// Some of the pins whose holders must be replaced, each with its request to the allocator.
     pub(super) stuck: Vec<(types::Pin, monitor::Item)>,
     /// Whether there were too many pins to read all of them, or a connector did not answer. The numbers may then be too
     /// low.
     pub is_partial: bool,
+    /// The peers whose connectors did not answer, or not in full.
+    pub uncounted_peers: Vec<Vec<u8>>,
     /// Index of the last log entry that these numbers include.
     pub index: u64,
 }
@@ -80,8 +93,17 @@ impl Counted {
                 Shortage::Lost => self.lost.add(pin),
                 Shortage::Unavailable => self.unavailable.add(pin),
                 Shortage::Copying => self.copying += 1,
-                Shortage::TooFew => {}
+                Shortage::TooFew => {
+                    let needs_holders = matches!(moves::need(pin, holders), Need::Refill { .. });
+                    self.awaiting_repair += u64::from(needs_holders && judged.copies > 0);
+                }
             }
+        }
+        if copies::has_stalled(pin, &judged, reports) {
+            self.stalled.add(pin);
+        }
+        if !pin.leaving.is_empty() && reports.iter().any(|report| report.state == State::Pending) {
+            self.on_their_way += 1;
         }
         if judged.has_damaged_copy && judged.copies > 0 {
             self.damaged.add(pin);
@@ -116,21 +138,43 @@ pub(super) struct Counter {
     /// The last result, and the time until which it is reused.
     latest: Option<(Instant, Arc<Counted>)>,
     /// The last answer of each connector. A copy does not count again just because its peer has become silent.
-    answers: HashMap<Vec<u8>, IncompleteReply>,
+    answers: HashMap<Vec<u8>, Answered>,
+    repairs: Backlog,
+    spreading: Backlog,
+}
+
+#[derive(Default)]
+struct Answered {
+    reply: IncompleteReply,
+    advance: Advance,
 }
 
 impl Counter {
     /// The incomplete copies by CID.
     fn reports(&self) -> HashMap<Vec<u8>, Vec<Report>> {
         let mut reports: HashMap<Vec<u8>, Vec<Report>> = HashMap::new();
-        for (peer, answer) in &self.answers {
-            for copy in &answer.copies {
-                let report =
-                    Report { peer: peer.clone(), state: copy.state(), is_stuck: copy.stuck, bytes: copy.bytes };
+        for (peer, answered) in &self.answers {
+            let has_peer_stalled = answered.advance.has_stalled(Instant::now().into_std());
+            for copy in &answered.reply.copies {
+                let report = Report {
+                    peer: peer.clone(),
+                    state: copy.state(),
+                    is_stuck: copy.stuck,
+                    bytes: copy.bytes,
+                    has_peer_stalled,
+                };
                 reports.entry(copy.cid.clone()).or_default().push(report);
             }
         }
         reports
+    }
+
+    fn record(&mut self, peer: &[u8], reply: IncompleteReply) {
+        let answered = self.answers.entry(peer.to_vec()).or_default();
+        // A node that is down is a problem of its own.
+        let has_advanced = reply.node_down || progress::has_advanced(&answered.reply, &reply);
+        answered.advance.observe(has_advanced, Instant::now().into_std());
+        answered.reply = reply;
     }
 }
 
@@ -146,10 +190,15 @@ impl Repin {
         let facts = self.cluster.state.facts();
         let index = self.cluster.state.applied_index();
         let holders = self.holders(&facts.peers);
-        let is_complete = self.ask_connectors(&mut counter, &facts.peers, &holders, index).await;
+        let uncounted_peers = self.ask_connectors(&mut counter, &facts.peers, &holders, index).await;
         let started = Instant::now();
-        let mut counted = Counted { index, is_partial: !is_complete, ..Counted::default() };
+        let mut counted =
+            Counted { index, is_partial: !uncounted_peers.is_empty(), uncounted_peers, ..Counted::default() };
         self.count(&mut counted, &holders, &counter.reports()).await?;
+        let now = Instant::now().into_std();
+        let spreadable = self.spread().unwrap_or_default().spreadable;
+        counted.has_repair_stalled = counter.repairs.observe(counted.awaiting_repair, counted.on_their_way, now);
+        counted.has_spreading_stalled = counter.spreading.observe(spreadable, counted.on_their_way, now);
         counted.publish();
         self.lost.store(counted.lost.count, Ordering::Relaxed);
 
@@ -159,26 +208,33 @@ impl Repin {
         Ok(counted)
     }
 
-    /// Asks all available peers for their incomplete copies. Returns whether all of them have sent complete lists.
-    async fn ask_connectors(&self, counter: &mut Counter, peers: &PeerTable, holders: &Holders, index: u64) -> bool {
+    /// Asks all available peers for their incomplete copies. Returns those that have not sent a complete list.
+    async fn ask_connectors(
+        &self,
+        counter: &mut Counter,
+        peers: &PeerTable,
+        holders: &Holders,
+        index: u64,
+    ) -> Vec<Vec<u8>> {
         counter.answers.retain(|peer, _| holders.state_of(peer).has_copies());
         if self.cluster.state.pin_count() == 0 {
-            return true;
+            counter.answers.clear();
+            return Vec::new();
         }
         let available = peers.members().map(|row| &row.peer_id).filter(|peer| holders.state_of(peer).has_copies());
         let asked =
             available.map(|peer| async move { (peer, holdings::incomplete(&self.cluster, peers, peer, index).await) });
-        let mut is_complete = true;
+        let mut uncounted = Vec::new();
         for (peer, answer) in join_all(asked).await {
-            is_complete &= answer.as_ref().is_ok_and(|answer| !answer.more);
+            if !answer.as_ref().is_ok_and(|answer| !answer.more) {
+                uncounted.push(peer.clone());
+            }
             match answer {
-                Ok(answer) => {
-                    counter.answers.insert(peer.clone(), answer);
-                }
+                Ok(answer) => counter.record(peer, answer),
                 Err(error) => tracing::debug!(%error, "cannot ask a connector for its incomplete copies"),
             }
         }
-        is_complete
+        uncounted
     }
 
     async fn count(

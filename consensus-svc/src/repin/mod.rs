@@ -3,7 +3,8 @@
 //! The leader runs four loops. The first one reads the monitors' reports and marks failed peers as away. The second
 //! one finds pins with too few copies and allocates them to other peers. The third one waits until the new holders have
 //! the content, and then allows the former holders to delete their copies. The fourth one counts the complete copies,
-//! and replaces holders that cannot complete theirs. All decisions are pure functions in [`plan`].
+//! and replaces holders that cannot complete theirs. When no copy is missing, the second loop spreads the copies that
+//! share a failure domain. All decisions are pure functions in [`plan`].
 //!
 //! Each loop compares the replicated state with the desired one, so a new leader continues where the last one stopped.
 //! Every command contains the expected revision of the pin, so two leaders cannot move the same pin twice. See
@@ -42,12 +43,13 @@ use self::plan::away::{Assessment, AwayDetector, Observations, Rules};
 use self::plan::budget::{self, Allowance};
 use self::plan::gate::Gate;
 use self::plan::sites::Sites;
+use self::plan::spread::Spread;
 use self::plan::{BYTES_PER_SECOND, Holders};
 use self::status::{Incoming, Status};
 use crate::allocation::Allocator;
 use crate::changes::group_by_size;
 use crate::cluster::Cluster;
-use crate::pinset::{ItemOutcome, Outcome, PeerTable};
+use crate::pinset::{ItemOutcome, Outcome, PeerTable, versions};
 use crate::raft::ProposeError;
 
 /// Interval between checks for failed members.
@@ -66,8 +68,10 @@ pub struct Repin {
     counter: tokio::sync::Mutex<Counter>,
     /// Number of lost pins in the last count.
     lost: AtomicU64,
-    /// Number of badly spread pins in the last count.
-    badly_spread: AtomicU64,
+    /// The last count of badly spread pins. `None` before the first one.
+    spread: parking_lot::Mutex<Option<Spread>>,
+    /// The last answer of the local monitor.
+    sites: parking_lot::Mutex<Arc<Sites>>,
     /// The moves that are ahead of the limit in bytes per second.
     debt: parking_lot::Mutex<ByteDebt>,
 }
@@ -82,7 +86,8 @@ impl Repin {
             mean_item_bytes: AtomicU64::new(0),
             counter: tokio::sync::Mutex::default(),
             lost: AtomicU64::new(0),
-            badly_spread: AtomicU64::new(0),
+            spread: parking_lot::Mutex::default(),
+            sites: parking_lot::Mutex::default(),
             debt: parking_lot::Mutex::new(ByteDebt::new(Instant::now())),
         }
     }
@@ -113,13 +118,29 @@ impl Repin {
         self.mean_item_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn badly_spread(&self) -> u64 {
-        self.badly_spread.load(Ordering::Relaxed)
+    pub fn spread(&self) -> Option<Spread> {
+        *self.spread.lock()
+    }
+
+    /// Whether copies move to restore their spread. A leader with an older release would undo that.
+    fn restores_spread(&self) -> bool {
+        versions::all_have(&self.cluster.state.facts().peers, versions::PROTECTION)
     }
 
     /// Asks this peer's monitor for the failure domains and the disks of the peers.
     pub async fn read_sites(&self) -> pinfold_common::Result<Arc<Sites>> {
-        monitors::sites(&self.cluster).await.map(Arc::new)
+        let sites = Arc::new(monitors::sites(&self.cluster).await?);
+        *self.sites.lock() = sites.clone();
+        Ok(sites)
+    }
+
+    /// The failure domains by which former holders keep their copies. They are the last known ones if the monitor does
+    /// not answer.
+    async fn sites_for_settling(&self) -> Arc<Sites> {
+        if !self.restores_spread() {
+            return Arc::default();
+        }
+        self.read_sites().await.unwrap_or_else(|_| self.sites.lock().clone())
     }
 
     /// Returns the limit for repairs and rebalancing: the value that an operator has set, or else the configured one. 0

@@ -157,7 +157,7 @@ impl Mover {
         self.balance(repin, allowance).await
     }
 
-    /// Carries out one step of rebalancing. Called only when no pin with too few copies can be moved.
+    /// Carries out one step of spreading or rebalancing. Called only when no pin with too few copies can be moved.
     async fn balance(&mut self, repin: &Repin, allowance: Allowance) -> Duration {
         let Some(scan) = &self.scan else { return IDLE_PAUSE };
         let started = Instant::now();

@@ -1,7 +1,7 @@
 //! Gives a pin to another peer if one of its holders cannot repair its copy, or has no space for it. Runs on the
 //! leader.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pinfold_common::Result;
 use pinfold_proto::monitor::result::Result as Chosen;
@@ -48,6 +48,9 @@ pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> R
             let bytes = new.iter().map(|(_, bytes)| bytes).sum();
             allowance.spend(bytes);
             repin.debt.lock().add(bytes);
+            let replaced = pin.allocations.iter().filter(|peer| !change.allocations.contains(peer));
+            let stuck = replaced.filter(|peer| holders.state_of(peer).counts());
+            repin.status.lock().stuck_at.extend(stuck.map(|peer| (peer.clone(), Instant::now())));
             planned.push(change);
             given.extend(new);
         }

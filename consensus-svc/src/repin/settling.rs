@@ -3,8 +3,11 @@
 //! It does not matter whether re-pinning, rebalancing or a client's request has moved the pin.
 //!
 //! A move also ends if the content of the pin has never arrived. Otherwise, it would wait forever for new copies.
+//!
+//! An absent peer stays listed as a former holder while its copy spreads the pin better than the new ones.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -19,6 +22,7 @@ use prost::Message;
 use super::Repin;
 use super::plan::Holders;
 use super::plan::settle::{self, HolderChange};
+use super::plan::sites::Sites;
 use super::status::Incoming;
 use super::walk::{PinWalk, Relation};
 use crate::holdings::{self, Proof};
@@ -31,12 +35,25 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// Interval between searches for pins whose content no peer has.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+/// While the pins of absent peers only wait for their return, they are read again after this many times as long as
+/// reading them took.
+const WAITING_PAUSE_FACTOR: u32 = 100;
+
+/// A time in which the rounds leave out the pins of absent peers, of which there may be millions.
+struct Lull {
+    until: Instant,
+    /// The lull ends early if one of these changes.
+    term: u64,
+    holders: Holders,
+    moved: u64,
+}
 
 /// While this peer leads, allows former holders to delete copies that are no longer needed.
 pub(super) async fn run(repin: &Repin) {
     let mut backoff = PAUSES;
     let mut pause = backoff.pause();
     let mut last_search: Option<Instant> = None;
+    let mut lull: Option<Lull> = None;
     loop {
         tokio::time::sleep(pause).await;
         let Some(term) = repin.cluster.leading_term() else {
@@ -46,10 +63,19 @@ pub(super) async fn run(repin: &Repin) {
         };
         let facts = repin.cluster.state.facts();
         repin.status.lock().begin_round();
+        let began = Instant::now();
+        let holders = repin.holders(&facts.peers);
+        let moved = repin.status.lock().moved;
+        lull = lull
+            .filter(|lull| began < lull.until && lull.term == term && lull.holders == holders && lull.moved == moved);
         let mut round = Round {
             repin,
             term,
-            holders: repin.holders(&facts.peers),
+            holders,
+            sites: None,
+            skips_absent_peers: lull.is_some(),
+            has_work_for_absent_peers: false,
+            waiting: 0,
             peers: &facts.peers,
             silent: HashSet::new(),
             is_search_due: last_search.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL),
@@ -61,6 +87,10 @@ pub(super) async fn run(repin: &Repin) {
         match round.run().await {
             Ok(()) => repin.status.lock().end_round(round.unconfirmed, round.leaving),
             Err(error) => tracing::warn!(%error, "cannot read the pins that are being moved"),
+        }
+        if round.waiting > 0 && !round.has_work_for_absent_peers && lull.is_none() {
+            let until = Instant::now() + began.elapsed() * WAITING_PAUSE_FACTOR;
+            lull = Some(Lull { until, term, holders: round.holders, moved });
         }
         if round.has_searched {
             last_search = Some(Instant::now());
@@ -77,7 +107,14 @@ struct Round<'a> {
     repin: &'a Repin,
     term: u64,
     holders: Holders,
+    /// Read when the first pin needs them.
+    sites: Option<Arc<Sites>>,
     peers: &'a PeerTable,
+    skips_absent_peers: bool,
+    /// Whether a pin with an absent former holder does more than wait for its return.
+    has_work_for_absent_peers: bool,
+    /// Number of pins that only wait for the return of their former holders.
+    waiting: u64,
     /// Peers whose connectors did not answer. They are not asked again in this round.
     silent: HashSet<Vec<u8>>,
     /// Whether this round must look for pins whose content no peer has.
@@ -95,7 +132,9 @@ struct Round<'a> {
 impl Round<'_> {
     async fn run(&mut self) -> store::Result<()> {
         let state = &self.repin.cluster.state;
-        let mut walk = PinWalk::new(state.holders().await?, Relation::Leaving);
+        let is_skipped = |peer: &[u8]| self.skips_absent_peers && settle::is_absent(peer, &self.holders);
+        let named = state.holders().await?.into_iter().filter(|peer| !is_skipped(peer));
+        let mut walk = PinWalk::new(named, Relation::Leaving);
         while let Some(pins) = walk.next(state).await? {
             if !pins.is_empty() {
                 // Process a whole page at once. This needs only one request to each holder, and at most one command of
@@ -111,13 +150,29 @@ impl Round<'_> {
 
     /// Handles one page of pins.
     async fn settle(&mut self, pins: Vec<types::Pin>) {
-        let answers = self.ask_holders(&pins).await;
+        let sites = match &self.sites {
+            Some(sites) => sites.clone(),
+            None => self.sites.insert(self.repin.sites_for_settling().await).clone(),
+        };
+        let (waiting, moving): (Vec<&types::Pin>, Vec<&types::Pin>) =
+            pins.iter().partition(|pin| settle::awaits_return(pin, &self.holders, &sites));
+        let mut answers = self.ask_holders(&moving, &sites, Proof::HashedSince(0)).await;
+        answers.extend(self.ask_holders(&waiting, &sites, Proof::Pinned).await);
         let mut settles = Vec::new();
         let mut moves = Vec::new();
         let mut without_copy = Vec::new();
         for pin in &pins {
             let answer = |peer: &[u8]| answers.get(&(pin.cid.as_slice(), peer)).copied().unwrap_or(Answer::Unknown);
-            match settle::next_change(pin, &self.holders, answer) {
+            let is_complete = pin
+                .allocations
+                .iter()
+                .all(|peer| answer(peer) == Answer::Held || !self.holders.state_of(peer).counts());
+            if is_complete && settle::awaits_return(pin, &self.holders, &sites) {
+                self.waiting += 1;
+                continue;
+            }
+            self.has_work_for_absent_peers |= pin.leaving.iter().any(|peer| settle::is_absent(peer, &self.holders));
+            match settle::next_change(pin, &self.holders, &sites, answer) {
                 Some(HolderChange::Release(settle)) => settles.push(settle),
                 Some(HolderChange::TakeBack(change)) => moves.push(change),
                 None => {
@@ -182,10 +237,15 @@ impl Round<'_> {
     }
 
     /// Asks all holders at the same time which of these pins they have. Returns the answers by CID and peer.
-    async fn ask_holders<'a>(&mut self, pins: &'a [types::Pin]) -> HashMap<(&'a [u8], &'a [u8]), Answer> {
+    async fn ask_holders<'a>(
+        &mut self,
+        pins: &[&'a types::Pin],
+        sites: &Sites,
+        proof: Proof,
+    ) -> HashMap<(&'a [u8], &'a [u8]), Answer> {
         let mut wanted: BTreeMap<&'a [u8], Vec<&'a types::Pin>> = BTreeMap::new();
-        for pin in pins {
-            let asked = settle::to_ask(pin, &self.holders).filter(|peer| !self.silent.contains(*peer));
+        for pin in pins.iter().copied() {
+            let asked = settle::to_ask(pin, &self.holders, sites).filter(|peer| !self.silent.contains(*peer));
             for peer in asked.map(Vec::as_slice) {
                 let name = pin.allocations.iter().chain(&pin.leaving).find(|known| known.as_slice() == peer);
                 if let Some(name) = name {
@@ -195,7 +255,7 @@ impl Round<'_> {
         }
         let this = &*self;
         let asked = wanted.into_iter().map(|(peer, about)| async move {
-            (peer, holdings::ask(&this.repin.cluster, this.peers, peer, &about, Proof::HashedSince(0)).await, about)
+            (peer, holdings::ask(&this.repin.cluster, this.peers, peer, &about, proof).await, about)
         });
         let answers = join_all(asked).await;
         let mut known = HashMap::new();

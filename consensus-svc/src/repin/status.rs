@@ -2,6 +2,7 @@
 //! status is only in the leader's memory, so a new leader starts with an empty one.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use pinfold_proto::types::repin_status_reply::Phase;
 
@@ -12,6 +13,9 @@ const MAX_LISTED: usize = 10_000;
 
 /// Maximum number of missing peers to name in a message.
 const MAX_NAMED: usize = 3;
+
+/// Time for which a peer that could not complete a copy gets none merely to spread a pin.
+const STUCK_MEMORY: Duration = Duration::from_secs(3600);
 
 /// Why a pin has too few copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +82,8 @@ pub(super) struct Status {
     pub rebalanced: u64,
     pub left_to_balance: u64,
     pub rebalanced_bytes: u64,
+    /// When each peer was last replaced as a holder, because it could not complete a copy.
+    pub stuck_at: BTreeMap<Vec<u8>, Instant>,
 }
 
 impl Status {
@@ -121,6 +127,11 @@ impl Status {
         let is_saturated =
             |(_, incoming): &(Vec<u8>, Incoming)| incoming.pins >= most.pins || incoming.bytes >= most.bytes;
         self.incoming().into_iter().filter(is_saturated).map(|(peer, _)| peer).collect()
+    }
+
+    pub fn recently_stuck(&mut self, now: Instant) -> Vec<Vec<u8>> {
+        self.stuck_at.retain(|_, at| now.saturating_duration_since(*at) < STUCK_MEMORY);
+        self.stuck_at.keys().cloned().collect()
     }
 
     /// Records that the settling loop has begun a round. Pins that are moved from now on may not be part of this round.

@@ -138,8 +138,9 @@ impl Tracker {
                 state: state.into(),
                 stuck: copy::is_stuck(row.attempts, row.reason),
                 bytes: row.bytes,
+                running_blocks: Some(attempt.map_or(0, |attempt| attempt.fetched.blocks)),
             }
         });
-        Ok(IncompleteReply { copies: copies.collect(), more })
+        Ok(IncompleteReply { copies: copies.collect(), more, node_down: !self.health.is_up() })
     }
 }

@@ -205,12 +205,13 @@ impl World {
     }
 
     fn settle(&mut self, holders: &Holders) {
+        let sites = plan::sites::Sites::default();
         let mut settles = Vec::new();
         let mut taken_back = Vec::new();
         let pins = self.pins.clone();
         for pin in pins.iter().filter(|pin| !pin.leaving.is_empty()) {
             let mut reported: BTreeMap<&Vec<u8>, Answer> = BTreeMap::new();
-            for bytes in settle::to_ask(pin, holders) {
+            for bytes in settle::to_ask(pin, holders, &sites) {
                 let peer = self.index_of(bytes);
                 let answers = self.is_working(peer) && !self.peers[peer].ipfs_is_down && !self.random.one_in(6);
                 let copy = match self.peers[peer].copies.contains(&pin.cid) {
@@ -221,7 +222,7 @@ impl World {
                 reported.insert(bytes, copy);
             }
             let copy = |peer: &[u8]| reported.get(&peer.to_vec()).copied().unwrap_or(Answer::Unknown);
-            match settle::next_change(pin, holders, copy) {
+            match settle::next_change(pin, holders, &sites, copy) {
                 Some(HolderChange::Release(settle)) => {
                     let keeps = |peer: &&Vec<u8>| !settle.drop.contains(peer);
                     let leaving = pin.leaving.iter().filter(keeps).cloned().collect();

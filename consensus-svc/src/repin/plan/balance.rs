@@ -1,4 +1,4 @@
-//! Decides which copies move for `ctl rebalance`. Contains only pure functions.
+//! Decides which copies move for `ctl rebalance`, and to restore the spread. Contains only pure functions.
 //!
 //! The *load* of a peer is the size of its pins, and its *share* is the load that it should have (see [`super::shares`]).
 //! Rebalancing reads the pinset in passes, and looks at each pin alone. A copy moves if that spreads the pin over more
@@ -14,6 +14,7 @@ use pinfold_proto::types::Pin;
 use super::shares::{PeerSpace, Score, shares};
 use super::sites::Sites;
 use super::{Holders, factors, moves};
+use crate::pinset::census::is_chosen;
 use crate::pinset::tally::{Subject, Tallies};
 
 /// Peers count as balanced if none is further from its share than this part of it.
@@ -30,7 +31,7 @@ const MAX_COARSE_SHIFT: f64 = 1.9;
 /// Which copies may move in a pass. Large pins come first, because small ones can fill the gaps that they leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Copies of badly spread pins.
+    /// Copies of badly spread pins, except on peers that a user has chosen.
     Spread,
     /// Copies of large pins that take no peer past its share.
     Large,
@@ -167,6 +168,13 @@ impl Loads {
         }
     }
 
+    /// Gives no copies to this peer.
+    pub fn exclude(&mut self, peer: &[u8]) {
+        if let Some(load) = self.peers.get_mut(peer) {
+            load.free_bytes = None;
+        }
+    }
+
     /// What a pin of the mean size weighs.
     pub fn mean_weight(&self) -> f64 {
         self.mean_bytes + PIN_BYTES
@@ -177,9 +185,11 @@ impl Loads {
     }
 
     /// Returns the command that moves copies of this pin, if any should move. Call [`Loads::record`] if it is used. A
-    /// pin moves only if all its holders are available, and any earlier move is complete.
+    /// pin moves only if all its holders are available, and no former holder is.
     pub fn plan(&self, pin: &Pin, phase: Phase, sites: &Sites, holders: &Holders) -> Option<storage::Move> {
-        if factors(pin).is_none() || !pin.leaving.is_empty() || moves::live(pin, holders) < pin.allocations.len() {
+        let is_moving = pin.leaving.iter().any(|peer| holders.state_of(peer).counts())
+            || phase != Phase::Spread && !pin.leaving.is_empty();
+        if factors(pin).is_none() || is_moving || moves::live(pin, holders) < pin.allocations.len() {
             return None;
         }
         let weight = self.weight(pin);
@@ -194,7 +204,7 @@ impl Loads {
         for (source, from) in sources {
             let crowded = sites.crowding(source, &allocations, source);
             let may_give = match phase {
-                Phase::Spread => crowded != Crowding::default(),
+                Phase::Spread => crowded != Crowding::default() && !is_chosen(pin, source),
                 Phase::Large | Phase::Exact => from.excess() >= weight / 2.0,
                 Phase::Coarse => true,
             };

@@ -16,6 +16,8 @@ pub struct Report {
     pub is_stuck: bool,
     /// How much its last attempt has fetched.
     pub bytes: u64,
+    /// Whether none of the peer's pending copies has advanced for a long time.
+    pub has_peer_stalled: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +83,16 @@ pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgeme
     Judgement { copies, shortage, has_damaged_copy }
 }
 
+/// Whether a copy that is being made does not advance. A failed move counts too, although the former holders hide it.
+pub fn has_stalled(pin: &types::Pin, judged: &Judgement, reports: &[Report]) -> bool {
+    let is_hidden = !pin.leaving.is_empty() && judged.shortage.is_none();
+    reports.iter().any(|report| match report.state {
+        State::Pending => report.has_peer_stalled,
+        State::Failed => is_hidden && pin.allocations.contains(&report.peer),
+        State::Damaged => false,
+    })
+}
+
 /// Returns the request to the allocator that replaces the holders which are stuck. `None` if there is no such holder, or
 /// if the copy is damaged and there is no complete one from which another peer could fetch the content.
 pub fn replacement(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Option<monitor::Item> {
@@ -123,6 +135,7 @@ mod tests {
 
     fn reports(list: &[(u8, State)]) -> Vec<Report> {
         let report = |(peer, state): &(u8, State)| Report {
+            has_peer_stalled: false,
             peer: vec![*peer],
             state: *state,
             is_stuck: *state == State::Damaged,

@@ -7,7 +7,9 @@
 //! - [`copies`] judges a pin by its complete copies, and decides whether a holder must be replaced.
 //! - [`settle`] decides when a former holder of a pin may delete its copy.
 //! - [`balance`] chooses pins to move from full peers to emptier ones.
-//! - [`shares`] computes how much each peer should hold, and [`sites`] whether the copies of a pin are spread well.
+//! - [`shares`] computes how much each peer should hold, and [`sites`] whether a peer would spread a pin better.
+//! - [`spread`] counts the badly spread pins.
+//! - [`progress`] tells work that advances from work that has stalled.
 //! - [`budget`] limits the rate of moves.
 
 pub mod away;
@@ -16,9 +18,11 @@ pub mod budget;
 pub mod copies;
 pub mod gate;
 pub mod moves;
+pub mod progress;
 pub mod settle;
 pub mod shares;
 pub mod sites;
+pub mod spread;
 #[cfg(test)]
 mod tests;
 pub mod versions;

@@ -1,10 +1,11 @@
 //! Decides whether a pin needs more copies, what to ask the allocator, and how to change the pin after the allocator's
 //! answer. Contains only pure functions.
 //!
-//! Moving a pin changes only its allocations. Of its options, only the replication factors matter here.
+//! A repair changes only the allocations of a pin. Of its options, only the replication factors matter here.
 
 use pinfold_common::phrases::count;
 use pinfold_common::pin::known_size;
+use pinfold_common::requests::Requests;
 use pinfold_proto::{monitor, storage, types};
 
 use super::{Holders, factors};
@@ -106,4 +107,21 @@ pub fn named(pin: &types::Pin, mut peers: Vec<Vec<u8>>, holders: &Holders) -> Re
         return Err(format!("the pin needs {}; name more peers", count(min, "copy")));
     }
     Ok(peers)
+}
+
+/// Returns the pin after `ctl pin move`. The named peers count as the choice of its oldest request, in place of the
+/// chosen peers that no longer hold it.
+pub fn with_choice(pin: &types::Pin, change: Option<storage::Move>, named: &[Vec<u8>]) -> types::Pin {
+    let mut moved = pin.clone();
+    if let Some(change) = change {
+        moved.allocations = change.allocations;
+        moved.leaving = change.leaving;
+    }
+    let mut requests = Requests::of(pin);
+    if let Some(oldest) = requests.0.first_mut() {
+        oldest.chosen_peers.retain(|peer| moved.allocations.contains(peer) && !named.contains(peer));
+        oldest.chosen_peers.extend(named.iter().cloned());
+    }
+    requests.record_in(&mut moved);
+    moved
 }

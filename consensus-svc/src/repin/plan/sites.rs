@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 use pinfold_common::spread::{Crowding, crowding};
 use pinfold_proto::types::{Disk, Pin, Site};
 
-use super::{Holders, factors};
+use crate::pinset::census::is_chosen;
+
+/// A disk counts as full when this share of it is left, but at most these bytes, unless `informer.disk.watermark` is set.
+const RESERVE_PERCENT: u64 = 15;
+const MAX_RESERVE_BYTES: u64 = 10 << 30;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sites {
@@ -42,16 +46,24 @@ impl Sites {
         self.disk(peer).map_or(u64::MAX, |disk| disk.capacity_bytes.saturating_sub(disk.used_bytes))
     }
 
+    /// The free space that a peer can use before it counts as full. Unlimited if it is unknown.
+    pub fn room_bytes(&self, peer: &[u8]) -> u64 {
+        match self.disk(peer) {
+            None => u64::MAX,
+            Some(disk) if disk.full => 0,
+            Some(disk) => {
+                let reserve = (disk.capacity_bytes / 100 * RESERVE_PERCENT).min(MAX_RESERVE_BYTES);
+                self.free_bytes(peer).saturating_sub(reserve)
+            }
+        }
+    }
+
     pub fn takes_pins(&self, peer: &[u8]) -> bool {
         self.sites.get(peer).is_some_and(|site| site.takes_pins)
     }
 
     pub fn domains(&self, peer: &[u8]) -> &[u32] {
         self.domains.get(peer).map_or(&[], Vec::as_slice)
-    }
-
-    pub fn has_same_domains(&self, other: &Sites) -> bool {
-        self.domains == other.domains
     }
 
     /// Whether it matters which peers hold a pin: some of them share a domain that others are not in.
@@ -68,14 +80,13 @@ impl Sites {
         crowding(self.domains(peer), others)
     }
 
-    /// Whether one of the pin's copies would share fewer domains with the others on another available peer.
-    pub fn is_badly_spread(&self, pin: &Pin, holders: &Holders) -> bool {
-        let could_improve = |holder: &Vec<u8>| {
-            let now = self.crowding(holder, &pin.allocations, holder);
-            let mut free =
-                holders.live().filter(|peer| !pin.allocations.contains(peer) && self.domains.contains_key(*peer));
-            now != Crowding::default() && free.any(|peer| self.crowding(peer, &pin.allocations, holder) < now)
-        };
-        factors(pin).is_some() && pin.allocations.iter().any(could_improve)
+    /// Whether the copy on `holder` would share fewer domains with the others if it were on `peer`.
+    pub fn is_better(&self, peer: &[u8], holder: &[u8], holders: &[Vec<u8>]) -> bool {
+        self.domains.contains_key(peer) && self.crowding(peer, holders, holder) < self.crowding(holder, holders, holder)
+    }
+
+    /// The holders that `peer` could replace to spread the pin better. Holders that a user has chosen stay.
+    pub fn replaceable<'a>(&self, pin: &Pin, holders: &'a [Vec<u8>], peer: &[u8]) -> impl Iterator<Item = &'a Vec<u8>> {
+        holders.iter().filter(move |holder| !is_chosen(pin, holder) && self.is_better(peer, holder, holders))
     }
 }

@@ -14,8 +14,11 @@ use super::away::{Assessment, AwayDetector, MonitorReport, Observations, PeerRep
 use super::gate::{Gate, VerdictWait, gate};
 use super::moves::{Need, need};
 use super::settle::HolderChange;
+use super::sites::Sites;
 use super::{AWAITED, Holders, PAUSED, STOP_LIFTED, gate as gates, moves, settle};
 use crate::pinset::PeerTable;
+
+mod spreading;
 
 const GRACE: Duration = Duration::from_secs(10);
 const RULES: Rules = Rules { grace: GRACE, ipfs_down_after: Duration::from_secs(60) };
@@ -350,9 +353,12 @@ fn pins_leave_a_draining_peer_that_is_away() {
     assert_eq!((nodes(&vacated.allocations), nodes(&vacated.leaving)), (vec![1, 2], vec![4]));
     assert!(moves::is_lost(&pin(1, 1, &[4], &[]), &holders));
     let left = pin(1, 3, &[1, 2], &[4]);
-    assert!(settle::to_ask(&left, &holders).eq([&peer(1), &peer(2)]));
-    assert_eq!(settle::next_change(&left, &holders, |_| Answer::Unknown), None);
-    let Some(HolderChange::Release(settle)) = settle::next_change(&left, &holders, |_| Answer::Held) else { panic!() };
+    assert!(settle::to_ask(&left, &holders, &Sites::default()).eq([&peer(1), &peer(2)]));
+    assert_eq!(settle::next_change(&left, &holders, &Sites::default(), |_| Answer::Unknown), None);
+    let Some(HolderChange::Release(settle)) = settle::next_change(&left, &holders, &Sites::default(), |_| Answer::Held)
+    else {
+        panic!()
+    };
     assert_eq!(nodes(&settle.drop), vec![4]);
 }
 
@@ -383,17 +389,15 @@ fn old_holders_are_released_only_when_enough_new_ones_have_the_content() {
     let holders = holders();
     let entry = pin(2, 3, &[1, 2, 3], &[4, 5]);
     let with = |held: &[u64], other: Answer| {
-        settle::next_change(
-            &entry,
-            &holders,
-            |peer| if held.contains(&u64::from(peer[0])) { Answer::Held } else { other },
-        )
+        settle::next_change(&entry, &holders, &Sites::default(), |peer| {
+            if held.contains(&u64::from(peer[0])) { Answer::Held } else { other }
+        })
     };
     assert_eq!(with(&[1], Answer::No), None);
     assert_eq!(with(&[1, 4, 5], Answer::Unknown), None, "old holders do not count");
     let Some(HolderChange::Release(settle)) = with(&[1, 3], Answer::Unknown) else { panic!() };
     assert_eq!((nodes(&settle.drop), settle.expected_revision), (vec![4, 5], 7));
-    assert_eq!(settle::next_change(&pin(2, 3, &[1, 2], &[]), &holders, |_| Answer::Held), None);
+    assert_eq!(settle::next_change(&pin(2, 3, &[1, 2], &[]), &holders, &Sites::default(), |_| Answer::Held), None);
 }
 
 /// A peer that returns with its copy gets the pin back if the pin has fewer copies than its maximum, or if another
@@ -405,11 +409,9 @@ fn a_returned_peer_gets_its_pins_back_if_there_is_room() {
     table.rows.get_mut(&4).unwrap().back_index = 9;
     let holders = Holders::new(&table, &BTreeSet::new());
     let with = |entry: &types::Pin, held: &[u64], other: Answer| {
-        settle::next_change(
-            entry,
-            &holders,
-            |peer| if held.contains(&u64::from(peer[0])) { Answer::Held } else { other },
-        )
+        settle::next_change(entry, &holders, &Sites::default(), |peer| {
+            if held.contains(&u64::from(peer[0])) { Answer::Held } else { other }
+        })
     };
     let roomy = pin(2, 3, &[1, 2], &[4]);
     let Some(HolderChange::TakeBack(moved)) = with(&roomy, &[1, 4], Answer::No) else { panic!() };

@@ -50,6 +50,8 @@ impl Versions {
             };
             group.merged.size_bytes = group.merged.size_bytes.saturating_add(pin.size_bytes);
             group.merged.leaving.extend(pin.leaving.iter().cloned());
+            group.merged.owner_options.extend(pin.owner_options.iter().cloned());
+            group.merged.stored &= pin.stored;
             group.pins.push(pin);
         }
         groups
