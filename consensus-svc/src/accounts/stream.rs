@@ -67,7 +67,11 @@ mod tests {
         assert!(!stream.recv().await.unwrap().unwrap().current);
 
         let ready_since = Instant::now();
-        leadership.send_replace(Leadership { leader: Leader::This { term: 1 }, caught_up: true, has_final_role: true });
+        leadership.send_replace(Leadership {
+            leader: Leader::This { term: 1 },
+            caught_up: true,
+            ..Leadership::UNKNOWN
+        });
         assert!(stream.recv().await.unwrap().unwrap().current);
         assert_eq!(ready_since.elapsed(), Duration::ZERO);
     }

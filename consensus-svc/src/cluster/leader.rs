@@ -10,7 +10,7 @@ use std::time::Duration;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, PeerId, Result};
-use pinfold_proto::consensus::ReadIndexCall;
+use pinfold_proto::consensus::{ReadIndexCall, Straggler};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{self, RequireVersion};
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::Cluster;
 use crate::pinset::votes::Votes;
 use crate::pinset::{Outcome, versions};
-use crate::raft::{ProposeError, RaftStatus};
+use crate::raft::{Following, ProposeError, RaftStatus, Straggling};
 use crate::store::Facts;
 
 /// Maximum time to wait until this peer has applied a committed log entry.
@@ -54,10 +54,12 @@ pub struct Leadership {
     /// Whether this peer has its final Raft role. A joining peer starts as a learner and becomes a voter later, unless
     /// the cluster already has `max_voters`, or a voter on the same machine.
     pub has_final_role: bool,
+    pub following: Following,
 }
 
 impl Leadership {
-    pub const UNKNOWN: Leadership = Leadership { leader: Leader::Nobody, caught_up: false, has_final_role: false };
+    pub const UNKNOWN: Leadership =
+        Leadership { leader: Leader::Nobody, caught_up: false, has_final_role: false, following: Following::Yes };
 
     pub fn is_ready(&self) -> bool {
         self.leader != Leader::Nobody && self.caught_up && self.has_final_role
@@ -80,6 +82,17 @@ impl Cluster {
             Leader::Other(peer) => peer.to_bytes(),
             Leader::Nobody => Vec::new(),
         }
+    }
+
+    /// The members that do not follow the log, if this peer leads.
+    pub fn stragglers(&self) -> Vec<Straggler> {
+        let peers = &self.state.facts().peers;
+        let stragglers = self.raft.status().borrow().stragglers.clone();
+        let straggler = |(node, why): (u64, Straggling)| {
+            let row = peers.node(node).filter(|_| !peers.is_removed(node))?;
+            Some(Straggler { peer_id: row.peer_id.clone(), lost_entries: why == Straggling::LostEntries })
+        };
+        stragglers.into_iter().filter_map(straggler).collect()
     }
 
     pub fn not_leading(&self) -> Error {
@@ -142,6 +155,7 @@ struct RaftRole {
     leader: Option<PeerId>,
     term: u64,
     has_final_role: bool,
+    following: Following,
 }
 
 impl RaftRole {
@@ -166,6 +180,7 @@ impl RaftRole {
             leader: status.leader.as_ref().map(|leader| leader.peer_id),
             term: status.term,
             has_final_role,
+            following: status.following,
         }
     }
 
@@ -185,7 +200,7 @@ pub async fn track_leader(cluster: Arc<Cluster>, leadership: watch::Sender<Leade
         let had_final_role = leadership.borrow().has_final_role;
         let role = RaftRole::new(&cluster, &status.borrow_and_update(), had_final_role);
         let leader = role.leader();
-        let has_final_role = role.has_final_role;
+        let RaftRole { has_final_role, following, .. } = role;
         let is = |condition: bool| if condition { 1.0 } else { 0.0 };
         metrics::gauge!("pinfold_consensus_has_leader").set(is(leader != Leader::Nobody));
         metrics::gauge!("pinfold_consensus_is_leader").set(is(matches!(leader, Leader::This { .. })));
@@ -195,9 +210,12 @@ pub async fn track_leader(cluster: Arc<Cluster>, leadership: watch::Sender<Leade
                 metrics::counter!("pinfold_consensus_leader_changes_total").increment(1);
             }
             let caught_up = matches!(leader, Leader::This { .. });
-            leadership.send_replace(Leadership { leader: leader.clone(), caught_up, has_final_role });
-        } else if had_final_role != has_final_role {
-            leadership.send_modify(|leadership| leadership.has_final_role = has_final_role);
+            leadership.send_replace(Leadership { leader: leader.clone(), caught_up, has_final_role, following });
+        } else if had_final_role != has_final_role || leadership.borrow().following != following {
+            leadership.send_modify(|leadership| {
+                leadership.has_final_role = has_final_role;
+                leadership.following = following;
+            });
         }
         let catch_up = async {
             if let Leader::Other(peer) = &leader {

@@ -52,6 +52,7 @@ impl Peers for Services {
             not_ready_reason: readiness.err().unwrap_or_default(),
             peerset: Some(facts.peers.to_set(&facts.cluster_id, facts.lineage)),
             election_timeout_ms: fixed_election_timeout_ms(&cluster.config.raft),
+            stragglers: cluster.stragglers(),
         }))
     }
 

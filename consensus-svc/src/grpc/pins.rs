@@ -21,6 +21,7 @@ use super::{Services, pin_many_reply};
 use crate::changes;
 use crate::cluster::{Cluster, Origin, unreadable};
 use crate::coordinator::single;
+use crate::raft::Following;
 use crate::repin::counts::Group;
 use crate::store::Chunk;
 
@@ -178,7 +179,8 @@ impl Services {
 
     /// Whether this peer may lack committed changes, because there is no leader or this peer has not caught up.
     fn is_stale(&self) -> bool {
-        !self.cluster.leadership.borrow().caught_up
+        let leadership = self.cluster.leadership.borrow();
+        !leadership.caught_up || leadership.following != Following::Yes
     }
 }
 

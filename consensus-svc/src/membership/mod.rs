@@ -32,6 +32,7 @@ use tokio::sync::watch;
 
 use crate::cluster::{Cluster, Leader};
 use crate::pinset::{JOINER_BIT, Outcome, PeerTable, Refusal, versions};
+use crate::raft::Following;
 use crate::repin::Repin;
 use crate::store::Facts;
 pub use admission::admit;
@@ -129,6 +130,14 @@ impl Membership {
             }),
             (Leader::This { .. } | Leader::Other(_), false) => {
                 Err(format!("catching up with the leader: applied index {}", cluster.state.applied_index()))
+            }
+            (Leader::Other(_), true) if leadership.following == Following::NotReached => Err(format!(
+                "the leader cannot connect to {}; if this lasts, check DNS, firewalls and the setting {}",
+                cluster.config.addresses.consensus,
+                announce_key(ServiceKind::Consensus).unwrap_or_default(),
+            )),
+            (Leader::Other(_), true) if leadership.following == Following::Stalled => {
+                Err(format!("the log does not advance beyond index {}", cluster.state.applied_index()))
             }
             (Leader::This { .. } | Leader::Other(_), true) if !facts.has_admitted(cluster.node_id) => {
                 Err("waiting for the leader to record this peer as a member".to_owned())

@@ -8,8 +8,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::config::RaftConfig;
 use super::contact::Contacts;
+use super::network::LostEntries;
+use super::progress::Progress;
 use super::state_machine::Raft;
-use super::status::{RaftStatus, Role, status_of};
+use super::status::{LEADER_TIMEOUT_FACTOR, RaftStatus, Role, status_of};
 use crate::store::State;
 
 /// Minimum time between two status updates. Every log entry changes the metrics several times, and every update wakes
@@ -27,34 +29,64 @@ pub fn spawn(
     state: &State,
     config: &RaftConfig,
     contacts: &Contacts,
+    lost_entries: LostEntries,
     status: watch::Sender<RaftStatus>,
     stopping: &CancellationToken,
 ) {
-    let quorum_timeout = 2 * config.election_timeout_max;
-    status.send_replace(status_of(&raft.metrics().borrow_watched(), state.meta().applied, contacts, quorum_timeout));
+    let mut observer = Observer {
+        raft: raft.clone(),
+        state: state.clone(),
+        contacts: contacts.clone(),
+        lost_entries,
+        quorum_timeout: 2 * config.election_timeout_max,
+        progress: Progress::default(),
+    };
+    status.send_replace(observer.status());
     let purging = purge_log(raft.clone(), config.clone(), status.subscribe(), stopping.clone());
-    let publishing = publish(raft.clone(), state.clone(), config.clone(), contacts.clone(), status, stopping.clone());
+    let publishing = publish(observer, config.clone(), status, stopping.clone());
     // Run both loops in one task. If either panics, the status channel closes, and that ends the service.
     tokio::spawn(async move { tokio::join!(publishing, purging) });
 }
 
-async fn publish(
+/// Everything from which the status follows.
+struct Observer {
     raft: Raft,
     state: State,
-    config: RaftConfig,
     contacts: Contacts,
+    lost_entries: LostEntries,
+    quorum_timeout: Duration,
+    progress: Progress,
+}
+
+impl Observer {
+    fn status(&mut self) -> RaftStatus {
+        let applied = self.state.meta().applied;
+        let mut status = status_of(&self.raft.metrics().borrow_watched(), applied, &self.contacts, self.quorum_timeout);
+        let now = Instant::now();
+        let slack = self.contacts.slack(status.leader.as_ref().map(|leader| leader.node_id));
+        // A leader that has failed is forgotten before this time is over.
+        let patience = (LEADER_TIMEOUT_FACTOR + 1) * self.quorum_timeout + slack;
+        status.following = self.progress.own(&status, self.contacts.last_append(), patience, now);
+        let has_lost_entries = |node| self.lost_entries.is_current(node, self.contacts.last(node));
+        status.stragglers = self.progress.stragglers(&status, has_lost_entries, now);
+        status
+    }
+}
+
+async fn publish(
+    mut observer: Observer,
+    config: RaftConfig,
     status: watch::Sender<RaftStatus>,
     stopping: CancellationToken,
 ) {
-    let quorum_timeout = 2 * config.election_timeout_max;
-    let mut metrics = raft.metrics();
-    let mut server = raft.server_metrics();
-    let mut applied = state.applied();
+    let mut metrics = observer.raft.metrics();
+    let mut server = observer.raft.server_metrics();
+    let mut applied = observer.state.applied();
     loop {
         applied.mark_unchanged();
-        let now = status_of(&metrics.borrow_watched(), state.meta().applied, &contacts, quorum_timeout);
+        let now = observer.status();
         let has_ended = now.role == Role::Stopped;
-        contacts.retain(|node_id| now.is_member(node_id));
+        observer.contacts.retain(|node_id| now.is_member(node_id));
         status.send_if_modified(|before| {
             let is_changed = *before != now;
             *before = now;

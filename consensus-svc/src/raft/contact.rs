@@ -18,12 +18,31 @@ struct Table {
     heard: HashMap<u64, Instant>,
     /// Each estimate with the time at which it was made.
     round_trips: HashMap<u64, (Duration, Instant)>,
+    last_append: Option<Append>,
+}
+
+/// A request with which a leader sends log entries or a heartbeat.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Append {
+    pub leader: u64,
+    /// Index of the last entry that the leader has committed.
+    pub committed: u64,
+    pub at: Instant,
 }
 
 impl Contacts {
     /// Records a message or an answer from the node.
     pub(super) fn heard(&self, node_id: u64) {
         self.0.lock().heard.insert(node_id, Instant::now());
+    }
+
+    pub(super) fn appended(&self, leader: u64, committed: u64) {
+        self.0.lock().last_append = Some(Append { leader, committed, at: Instant::now() });
+    }
+
+    /// Unlike other messages, this one proves that the leader can connect to this node.
+    pub(super) fn last_append(&self) -> Option<Append> {
+        self.0.lock().last_append
     }
 
     /// Records how long the node has taken to answer a heartbeat.

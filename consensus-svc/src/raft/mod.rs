@@ -31,6 +31,7 @@ mod gate;
 mod log_store;
 mod network;
 mod node;
+mod progress;
 mod proof;
 mod read_index;
 mod round_trip;
@@ -52,7 +53,7 @@ pub use network::Links;
 pub use node::{Node, Start};
 pub use proof::Admitter;
 pub use service::service;
-pub use status::{Follower, RaftStatus, Role};
+pub use status::{Follower, Following, RaftStatus, Role, Straggling};
 
 /// A member: its node ID, its peer ID and the address of its consensus service.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -92,6 +92,7 @@ impl Node {
         let library = Arc::new(config.library(&cluster_id)?);
         let contacts = Contacts::default();
         let transfers = Transfers::default();
+        let lost_entries = LostEntries::default();
         let removed = watch::Sender::new(false);
         let (status_sender, status) = watch::channel(RaftStatus::default());
         let network = Arc::new(Context {
@@ -102,7 +103,7 @@ impl Node {
             status: status.clone(),
             contacts: contacts.clone(),
             transfers: transfers.clone(),
-            lost_entries: LostEntries::default(),
+            lost_entries: lost_entries.clone(),
             removed: removed.clone(),
             response_timeout: config.network_timeout,
             install_timeout: config.install_snapshot_timeout,
@@ -120,7 +121,7 @@ impl Node {
             known.map_err(|error| Error::internal(format!("start raft: {error}")))?;
         }
         let stopping = CancellationToken::new();
-        background::spawn(&raft, &stores.state, &config, &contacts, status_sender, &stopping);
+        background::spawn(&raft, &stores.state, &config, &contacts, lost_entries, status_sender, &stopping);
         let elections = Elections {
             raft: raft.clone(),
             network: network.clone(),

@@ -176,6 +176,7 @@ impl Service {
             entries.push(entry);
         }
         let leader_commit = request.leader_commit.as_ref().map(log_id_from_proto);
+        self.gate.contacts.appended(vote.leader_id.node_id, leader_commit.as_ref().map_or(0, |id| id.index()));
         Ok(AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit })
     }
 

@@ -12,7 +12,27 @@ use super::types::Types;
 use crate::store;
 
 /// If a leader has sent nothing for this many quorum timeouts, the leader counts as unknown.
-const LEADER_TIMEOUT_FACTOR: u32 = 2;
+pub(super) const LEADER_TIMEOUT_FACTOR: u32 = 2;
+
+/// Whether a follower keeps up with its leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Following {
+    /// Also for the leader, and for a node without a leader.
+    #[default]
+    Yes,
+    /// No request of the leader arrives, although the leader may answer those of this node.
+    NotReached,
+    /// The leader has committed entries that this node does not apply.
+    Stalled,
+}
+
+/// Why the leader counts a follower as behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Straggling {
+    Stalled,
+    /// It lacks entries that it had confirmed.
+    LostEntries,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
@@ -60,6 +80,9 @@ pub struct RaftStatus {
     /// Whether this node leads and a majority answers. Without a majority, a leader cannot commit entries, and another
     /// node may already lead.
     pub has_quorum: bool,
+    pub following: Following,
+    /// The followers that are behind, if this node leads.
+    pub stragglers: BTreeMap<u64, Straggling>,
 }
 
 impl RaftStatus {
@@ -132,6 +155,8 @@ pub(super) fn status_of(
         has_quorum: role == Role::Leader
             && has_quorum(metrics, quorum_timeout + contacts.slack(membership.voter_ids())),
         nodes,
+        following: Following::Yes,
+        stragglers: BTreeMap::new(),
     }
 }
 
