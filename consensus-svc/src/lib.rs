@@ -41,6 +41,7 @@ pub mod state_backup;
 pub mod state_folder;
 pub mod store;
 mod successions;
+pub mod survival;
 
 use std::sync::Arc;
 use std::time::Duration;

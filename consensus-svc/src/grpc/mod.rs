@@ -11,6 +11,7 @@ mod objects;
 mod peers;
 mod pin_stream;
 mod pins;
+mod protection;
 mod repin;
 mod secret;
 mod space;
@@ -32,12 +33,14 @@ use pinfold_proto::consensus::peers_server::PeersServer;
 use pinfold_proto::consensus::pin_objects_server::PinObjectsServer;
 use pinfold_proto::consensus::pin_stream_server::PinStreamServer;
 use pinfold_proto::consensus::pins_server::PinsServer;
+use pinfold_proto::consensus::protection_server::ProtectionServer;
 use pinfold_proto::consensus::repin_forward_server::RepinForwardServer;
 use pinfold_proto::consensus::repin_server::RepinServer;
 use pinfold_proto::consensus::secret_forward_server::SecretForwardServer;
 use pinfold_proto::consensus::secret_server::SecretServer;
 use pinfold_proto::consensus::space_forward_server::SpaceForwardServer;
 use pinfold_proto::consensus::space_server::SpaceServer;
+use pinfold_proto::consensus::standing_server::StandingServer;
 use pinfold_proto::consensus::state_server::StateServer;
 use pinfold_proto::consensus::{PinManyReply, PinResult, pin_result};
 use tokio::sync::Semaphore;
@@ -94,6 +97,8 @@ impl Services {
             .add_service(with_size_limits!(RepinServer::new(self.clone())))
             .add_service(with_size_limits!(RepinForwardServer::new(self.clone())))
             .add_service(with_size_limits!(StateServer::new(self.clone())))
+            .add_service(with_size_limits!(ProtectionServer::new(self.clone())))
+            .add_service(StandingServer::new(self.clone()))
             .add_service(LogsServer::new(self.clone()))
             .add_service(with_size_limits!(SpaceServer::new(self.clone())))
             .add_service(with_size_limits!(SpaceForwardServer::new(self.clone())))
