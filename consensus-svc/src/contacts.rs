@@ -1,6 +1,7 @@
 //! Tells the local monitor when Raft last received a message from each other member. The monitor suspects a member only
 //! if neither Raft nor the monitor itself has heard from it recently. If re-pinning has stopped, the reports also
-//! contain the reason, so that the monitor raises an alert.
+//! contain the reason, so that the monitor raises an alert. They name the members that do not follow the log, so that these
+//! get new pins last.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,5 +51,6 @@ fn report_now(cluster: &Cluster, repin: &Repin) -> ContactReport {
             Some(Contact { peer_id: row.peer_id.clone(), age_ms: u64::try_from(age_ms).unwrap_or(u64::MAX) })
         })
         .collect();
-    ContactReport { contacts, repin_stopped: repin.stopped().unwrap_or_default() }
+    let stragglers = cluster.stragglers().into_iter().map(|straggler| straggler.peer_id).collect();
+    ContactReport { contacts, repin_stopped: repin.stopped().unwrap_or_default(), stragglers }
 }

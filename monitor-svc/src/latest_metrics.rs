@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use pinfold_common::PeerId;
 use pinfold_common::metric::{
     FREESPACE, MAX_NAME_BYTES, MAX_NAMES_PER_PEER, MAX_NOTE_BYTES, MAX_TTL, MAX_VALUE_BYTES, MIN_TTL, NUMPIN, PING,
-    PINQUEUE, REPOSIZE,
+    PINQUEUE, REPOSIZE, TAG_PREFIX,
 };
 use pinfold_proto::types::Metric;
 
@@ -161,7 +161,10 @@ impl LatestMetrics {
     /// kept, because alerts contain it.
     pub fn retain(&mut self, is_member: impl Fn(&PeerId) -> bool, now: Instant) {
         self.peers.retain(|peer, names| {
-            names.retain(|name, entry| name == PING || now < entry.expires + EXPIRED_RETENTION);
+            // The tags of a failed peer say which copies are worth keeping for its return.
+            let is_silent = names.get(PING).is_some_and(|ping| ping.is_expired(now));
+            let is_lasting = |name: &str| name == PING || is_silent && name.starts_with(TAG_PREFIX);
+            names.retain(|name, entry| is_lasting(name) || now < entry.expires + EXPIRED_RETENTION);
             is_member(peer) && !names.is_empty()
         });
     }

@@ -1,5 +1,5 @@
 //! The content of a ping. A ping proves that a peer is alive, even if its IPFS node is down. It also reports the state
-//! of this node and of the peer's services.
+//! of this node and of the peer's services, and the peer's troubles.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,8 @@ use pinfold_common::address::has_public_host;
 use pinfold_common::ids::{peer_from_bytes, shorten};
 use pinfold_common::metric::PING;
 use pinfold_common::tls::ServiceKind;
-use pinfold_proto::monitor::PingDetail;
+use pinfold_proto::api::Finding;
+use pinfold_proto::monitor::{PingDetail, TroubleReport};
 use pinfold_proto::types::{IpfsId, Metric};
 
 use crate::clock::Now;
@@ -18,6 +19,8 @@ const MAX_PEERNAME_BYTES: usize = 256;
 const MAX_ADDRESSES: usize = 32;
 const MAX_TEXT_BYTES: usize = 256;
 const MAX_DEGRADED: usize = 8;
+const MAX_FINDINGS: usize = 24;
+const MAX_SENTENCE_BYTES: usize = 1024;
 
 #[derive(Clone, Debug)]
 pub struct OwnPing {
@@ -50,8 +53,14 @@ impl OwnPing {
             ipfs: Some(ipfs.clone()),
             degraded: degraded.iter().map(|service| service.name().to_owned()).collect(),
             wall_clock: Some(now.wall.into()),
+            troubles: None,
         };
         OwnPing { metric, detail: truncate_detail(detail), created_at: now.instant }
+    }
+
+    pub fn with_troubles(mut self, troubles: Option<TroubleReport>) -> OwnPing {
+        self.detail.troubles = troubles;
+        self
     }
 
     /// Returns the ping with its remaining TTL and the current wall clock time, or `None` if the ping has expired.
@@ -84,7 +93,22 @@ pub fn truncate_detail(detail: PingDetail) -> PingDetail {
     let ipfs = detail.ipfs.map(truncate_ipfs);
     let mut degraded: Vec<String> = detail.degraded.iter().map(|service| shorten(service)).collect();
     degraded.truncate(MAX_DEGRADED);
-    PingDetail { peername: truncate(detail.peername, MAX_PEERNAME_BYTES), ipfs, degraded, ..detail }
+    let troubles = detail.troubles.map(truncate_troubles);
+    PingDetail { peername: truncate(detail.peername, MAX_PEERNAME_BYTES), ipfs, degraded, troubles, ..detail }
+}
+
+pub fn truncate_troubles(report: TroubleReport) -> TroubleReport {
+    let findings = report.findings.into_iter().take(MAX_FINDINGS).map(|finding| Finding {
+        severity: finding.severity,
+        kind: truncate(finding.kind, MAX_TEXT_BYTES),
+        what: truncate(finding.what, MAX_SENTENCE_BYTES),
+        why: truncate(finding.why, MAX_SENTENCE_BYTES),
+        action: truncate(finding.action, MAX_SENTENCE_BYTES),
+        command: truncate(finding.command, MAX_SENTENCE_BYTES),
+        peer_id: peer_from_bytes(&finding.peer_id).map(|peer| peer.to_bytes()).unwrap_or_default(),
+        subject: truncate(finding.subject, MAX_TEXT_BYTES),
+    });
+    TroubleReport { findings: findings.collect() }
 }
 
 pub fn truncate_ipfs(ipfs: IpfsId) -> IpfsId {

@@ -9,7 +9,9 @@ use pinfold_common::PeerId;
 use pinfold_common::peerset::View;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
-use pinfold_proto::monitor::{ConnectionTest, PingDetail, PullReply, Verdict, VerdictsReply};
+use pinfold_proto::monitor::{
+    ConnectionTest, PeerTroubles, PingDetail, PullReply, TroubleReport, Verdict, VerdictsReply,
+};
 use pinfold_proto::types::{IpfsId, Metric};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Interval, MissedTickBehavior};
@@ -21,7 +23,7 @@ use crate::error::MonitorError;
 use crate::failure_detector::OBSERVE_INTERVAL;
 use crate::latest_metrics::ReceivedMetric;
 use crate::ping::OwnPing;
-use crate::state::MonitorState;
+use crate::state::{LeaderReport, MonitorState};
 
 /// Capacity of the command queue.
 const QUEUE_SIZE: usize = 1024;
@@ -78,8 +80,10 @@ enum Command {
     Export(Reply<PullReply>),
     Contacts {
         ages: Vec<(PeerId, Duration)>,
-        repin_stopped: String,
+        report: LeaderReport,
     },
+    ReportTroubles(TroubleReport),
+    Troubles(Reply<Vec<PeerTroubles>>),
     Allocate {
         items: Vec<Item>,
         reply: Reply<Result<Vec<Outcome>, MonitorError>>,
@@ -153,14 +157,22 @@ impl StateHandle {
         self.ask(Command::Export).await
     }
 
-    /// Records how long ago each member last sent a Raft message, and why re-pinning has stopped. `repin_stopped` is
-    /// empty if re-pinning has not stopped.
+    /// Records how long ago each member last sent a Raft message, and what else consensus-svc has reported.
     pub async fn record_contacts(
         &self,
         ages: Vec<(PeerId, Duration)>,
-        repin_stopped: String,
+        report: LeaderReport,
     ) -> Result<(), MonitorError> {
-        self.send(Command::Contacts { ages, repin_stopped }).await
+        self.send(Command::Contacts { ages, report }).await
+    }
+
+    /// Replaces what this peer reports about itself.
+    pub async fn report_troubles(&self, report: TroubleReport) -> Result<(), MonitorError> {
+        self.send(Command::ReportTroubles(report)).await
+    }
+
+    pub async fn troubles(&self) -> Result<Vec<PeerTroubles>, MonitorError> {
+        self.ask(Command::Troubles).await
     }
 
     /// Chooses peers for a batch of pins.
@@ -285,7 +297,15 @@ impl StateTask {
             Command::Export(reply) => {
                 let _ = reply.send(self.state.export(now));
             }
-            Command::Contacts { ages, repin_stopped } => self.state.record_contacts(&ages, repin_stopped, now),
+            Command::Contacts { ages, report } => self.state.record_contacts(&ages, report, now),
+            Command::ReportTroubles(report) => {
+                if self.state.set_own_troubles(report, now) {
+                    self.ping();
+                }
+            }
+            Command::Troubles(reply) => {
+                let _ = reply.send(self.state.troubles(now));
+            }
             Command::Allocate { items, reply } => {
                 let _ = reply.send(self.state.allocate(&items, now));
             }

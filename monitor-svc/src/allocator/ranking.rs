@@ -31,8 +31,8 @@ const AMPLE_BYTES: f64 = (1 << 30) as f64;
 pub enum Availability {
     /// The peer is alive, and gets new pins if its metrics allow it.
     Available,
-    /// The peer is alive but unreliable: it has repeatedly disappeared and returned, or its connector or IPFS node does
-    /// not respond. It gets new pins only if no other peer is left.
+    /// The peer is alive but unreliable: it has repeatedly disappeared and returned, its connector or IPFS node does
+    /// not respond, one of its ports is closed, or it does not follow the log. It gets new pins only if no other peer is left.
     Degraded,
     /// The peer has not been heard from recently, but the leader has not declared it away yet. Its copies still count
     /// as replicas, but it gets no new pins.

@@ -4,6 +4,7 @@
 mod allocation;
 mod gossip;
 mod monitor;
+mod troubles;
 mod witness;
 
 use std::path::Path;
@@ -14,6 +15,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::monitor::allocation_server::AllocationServer;
 use pinfold_proto::monitor::gossip_server::GossipServer;
 use pinfold_proto::monitor::monitor_server::MonitorServer;
+use pinfold_proto::monitor::troubles_server::TroublesServer;
 use pinfold_proto::monitor::witness_server::WitnessServer;
 use tonic::service::Routes;
 
@@ -25,12 +27,14 @@ pub fn routes(state: &StateHandle, folder: &Path, shutdown: &Shutdown) -> Routes
     let gossip = gossip::GossipService { state: state.clone() };
     let allocation = allocation::AllocationService { state: state.clone() };
     let witness = witness::WitnessService { state: state.clone() };
+    let troubles = troubles::TroublesService { state: state.clone() };
     Routes::new(
         MonitorServer::new(monitor)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES),
     )
     .add_service(process::service(folder, Vec::new()))
+    .add_service(TroublesServer::new(troubles).max_encoding_message_size(MAX_MESSAGE_BYTES))
     .add_service(
         GossipServer::new(gossip)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)

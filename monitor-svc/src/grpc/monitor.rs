@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::allocation::allocate;
 use crate::alerts::Alert;
+use crate::state::LeaderReport;
 use crate::state_task::StateHandle;
 
 /// Maximum time between two reports about received Raft messages. consensus-svc normally sends a report every second,
@@ -49,14 +50,15 @@ impl Monitor for MonitorService {
                 ))
                 .into());
             };
-            let Some(ContactReport { contacts, repin_stopped }) = report? else {
+            let Some(ContactReport { contacts, repin_stopped, stragglers }) = report? else {
                 return Ok(Response::new(ContactsReply {}));
             };
             // Skip invalid peer IDs.
             let ages = contacts.iter().filter_map(|contact| {
                 Some((peer_from_bytes(&contact.peer_id).ok()?, Duration::from_millis(contact.age_ms)))
             });
-            self.state.record_contacts(ages.collect(), repin_stopped).await?;
+            let stragglers = stragglers.iter().filter_map(|peer| peer_from_bytes(peer).ok()).collect();
+            self.state.record_contacts(ages.collect(), LeaderReport { repin_stopped, stragglers }).await?;
         }
     }
 

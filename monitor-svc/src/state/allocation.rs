@@ -143,7 +143,8 @@ impl MonitorState {
                 };
                 let can_pin = self.last_pings.get(&info.peer_id).is_none_or(|last_ping| can_pin(&last_ping.detail));
                 let is_flapping = self.detector.flapping(&info.peer_id, now.instant).is_some();
-                if can_pin && !is_flapping { Availability::Available } else { Availability::Degraded }
+                let is_cut_off = self.is_straggler(&info.peer_id, now) || !self.closed_ports(&info.peer_id).is_empty();
+                if can_pin && !is_flapping && !is_cut_off { Availability::Available } else { Availability::Degraded }
             }
         }
     }

@@ -1,8 +1,6 @@
 //! Periodic checks of all members: missing pings, unresponsive services and IPFS nodes, invalid and expired metrics.
 //! Every check reports all current problems, and `alerts` combines repeated reports of the same problem.
 
-use std::time::Duration;
-
 use pinfold_common::PeerId;
 use pinfold_common::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
 use pinfold_common::metric::{FREESPACE, PING, REPOSIZE};
@@ -15,8 +13,6 @@ use crate::alerts::Subject;
 use crate::clock::Now;
 use crate::failure_detector::{MemberState, Verdict};
 
-/// Re-pinning counts as resumed if consensus-svc has not reported it as stopped for this time.
-const REPIN_STOPPED_TTL: Duration = Duration::from_secs(10);
 /// Services for which an alert fires if they do not respond. The subject of the alert is the name of the service.
 const SERVICES: [&str; 3] = [ServiceKind::Consensus.name(), ServiceKind::Connector.name(), ServiceKind::Gateway.name()];
 
@@ -51,9 +47,8 @@ impl MonitorState {
     /// Fires an alert on the leader while re-pinning has stopped.
     fn check_repin(&mut self, now: Now) {
         let own = self.settings.own;
-        let stopped =
-            self.repin_stopped.as_ref().filter(|(_, reported_at)| now.instant < *reported_at + REPIN_STOPPED_TTL);
-        let stopped = stopped.map(|(why, _)| {
+        let stopped = self.leader_report(now).map(|report| &report.repin_stopped).filter(|why| !why.is_empty());
+        let stopped = stopped.map(|why| {
             let what = format!("re-pinning has stopped: {why}; fix the cause or run ctl repin resume");
             (self.last_ping(&own, now), what)
         });
@@ -75,7 +70,7 @@ impl MonitorState {
         // A new member becomes suspect only if nothing arrives from it for a full timeout. After a start or a pause of
         // this monitor, the same applies to all members.
         if is_suspect || self.detector.ping_is_missed(&peer, now.instant) {
-            let name = display_name(info);
+            let name = info.display_name();
             let what = match (verdict.ping_age, is_suspect) {
                 (None, _) => format!("{name} has never been heard from"),
                 (Some(_), true) => format!(
@@ -98,7 +93,7 @@ impl MonitorState {
     fn check_details(&mut self, info: &PeerInfo, now: Now) {
         let peer = info.peer_id;
         let Some(detail) = self.last_pings.get(&peer).map(|last_ping| last_ping.detail.clone()) else { return };
-        let name = display_name(info);
+        let name = info.display_name();
         let ping = self.last_ping(&peer, now);
         let error = detail.ipfs.map(|ipfs| ipfs.error).unwrap_or_default();
         let node_down = detail.ipfs_down.then(|| (ping.clone(), format!("the IPFS node of {name} is down: {error}")));
@@ -118,7 +113,7 @@ impl MonitorState {
     /// Fires an alert while the member is flapping, even if it responds at the moment.
     fn check_flapping(&mut self, info: &PeerInfo, now: Now) {
         let peer = info.peer_id;
-        let name = display_name(info);
+        let name = info.display_name();
         let flapping = self.detector.flapping(&peer, now.instant).map(|flapping| {
             let returns = flapping.returns;
             let what = format!(
@@ -131,7 +126,7 @@ impl MonitorState {
 
     fn check_metrics(&mut self, info: &PeerInfo, now: Now) {
         let peer = info.peer_id;
-        let peername = display_name(info);
+        let peername = info.display_name();
         let full = [FREESPACE, REPOSIZE].iter().filter_map(|name| self.metrics.newest(&peer, name)).find_map(|entry| {
             let is_full = !entry.metric().valid && !entry.is_expired(now.instant);
             let what = || format!("{peername} accepts no new pins: {}", entry.metric().note);
@@ -191,9 +186,4 @@ pub(super) fn log_resolved(subjects: &[Subject]) {
 
 fn metric_subject(name: &str) -> String {
     format!("{METRIC_PREFIX}{name}")
-}
-
-/// The peer's name, or its ID if it has no name.
-fn display_name(info: &PeerInfo) -> String {
-    if info.name.is_empty() { info.peer_id.to_string() } else { info.name.clone() }
 }

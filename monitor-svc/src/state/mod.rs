@@ -1,12 +1,14 @@
 //! The monitor's whole state: the peerset, metrics, pings, times of Raft messages, reservations and alerts.
 //! `state_task` owns the state and passes in the current time, so all functions are synchronous and read no clock.
 //!
-//! This module updates the state. `allocation` and `verdicts` answer requests with it, and `checks` raises alerts.
+//! This module updates the state. `allocation` and `verdicts` answer requests with it, `checks` raises alerts, and
+//! `troubles` keeps what the peers report about themselves.
 
 mod allocation;
 mod checks;
 #[cfg(test)]
 mod tests;
+mod troubles;
 mod verdicts;
 
 use std::collections::HashMap;
@@ -18,7 +20,7 @@ use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::metric::{FREESPACE, MAX_NAMES_PER_PEER, PING, REPOSIZE};
 use pinfold_common::peerset::{PeerState, View};
 use pinfold_common::tls::ServiceKind;
-use pinfold_proto::monitor::{ConnectionTest, PeerPing, PingDetail, PullReply};
+use pinfold_proto::monitor::{ConnectionTest, PeerPing, PingDetail, PullReply, TroubleReport};
 use pinfold_proto::types::{IpfsId, Metric};
 
 use crate::alerts::Alerts;
@@ -32,6 +34,17 @@ use crate::ping::{OwnPing, truncate_detail, truncate_ipfs};
 
 /// Maximum number of metrics in one message.
 const MAX_METRICS_PER_PUSH: usize = MAX_NAMES_PER_PEER + 1;
+/// Time for which a [`LeaderReport`] is valid. consensus-svc repeats it at least once per second.
+const LEADER_REPORT_TTL: Duration = Duration::from_secs(10);
+
+/// What only the leader's consensus service knows. Empty if this peer does not lead.
+#[derive(Clone, Debug, Default)]
+pub struct LeaderReport {
+    /// Why re-pinning has stopped. Empty if it has not.
+    pub repin_stopped: String,
+    /// The members that do not follow the log.
+    pub stragglers: Vec<PeerId>,
+}
 
 /// The settings of the monitor's state.
 #[derive(Clone, Debug)]
@@ -81,6 +94,8 @@ pub struct MonitorState {
     /// The content of this peer's pings: the status of its IPFS node, and its services that do not respond.
     own_ipfs: IpfsId,
     own_degraded: Vec<ServiceKind>,
+    /// What this peer's gateway has last reported, and when.
+    own_troubles: Option<(TroubleReport, Instant)>,
     view: Arc<View>,
     metrics: LatestMetrics,
     detector: FailureDetector,
@@ -91,9 +106,8 @@ pub struct MonitorState {
     connection_tests_of: HashMap<PeerId, Vec<ConnectionTest>>,
     /// For each member, whether it can connect to the services of this peer, and when it reported the result.
     connection_tests_by: HashMap<PeerId, (Vec<ConnectionTest>, Instant)>,
-    /// Why this peer has stopped re-pinning, and when consensus-svc last reported this. `None` if re-pinning runs, or
-    /// if this peer is not the leader.
-    repin_stopped: Option<(String, Instant)>,
+    /// The last report of consensus-svc, and when it arrived.
+    leader_report: Option<(LeaderReport, Instant)>,
     leader: Option<PeerId>,
     alerts: Alerts,
     /// False while allocations wait for the first metrics of all members after a start. Later, an allocation waits for
@@ -108,6 +122,7 @@ impl MonitorState {
             next_sequence: u64::try_from(now.wall.unix_nanos() / 1000).unwrap_or(0),
             own_ipfs: IpfsId::default(),
             own_degraded: Vec::new(),
+            own_troubles: None,
             metrics: LatestMetrics::default(),
             detector: FailureDetector::new(settings.own, settings.ping_ttl, now.instant),
             reservations: Reservations::new(now.instant),
@@ -115,7 +130,7 @@ impl MonitorState {
             rejections: HashMap::new(),
             connection_tests_of: HashMap::new(),
             connection_tests_by: HashMap::new(),
-            repin_stopped: None,
+            leader_report: None,
             leader: None,
             alerts: Alerts::default(),
             view: Arc::new(View::default()),
@@ -202,6 +217,7 @@ impl MonitorState {
         let sequence = self.take_sequence();
         let Settings { peername, ping_ttl, .. } = &self.settings;
         let ping = OwnPing::new(peername, *ping_ttl, sequence, &self.own_ipfs, &self.own_degraded, now);
+        let ping = ping.with_troubles(self.own_troubles(now).cloned());
         if let Some((metric, detail)) = ping.to_send(now) {
             self.record(self.settings.own, vec![metric], Some(detail), now);
         }
@@ -339,15 +355,28 @@ impl MonitorState {
         }
     }
 
-    /// Records when each member last sent a Raft message, and why re-pinning has stopped. `repin_stopped` is empty if
-    /// re-pinning has not stopped.
-    pub fn record_contacts(&mut self, ages: &[(PeerId, Duration)], repin_stopped: String, now: Now) {
-        self.repin_stopped = (!repin_stopped.is_empty()).then_some((repin_stopped, now.instant));
+    /// Records when each member last sent a Raft message, and what else consensus-svc has reported.
+    pub fn record_contacts(&mut self, ages: &[(PeerId, Duration)], report: LeaderReport, now: Now) {
+        self.leader_report = Some((report, now.instant));
         for (peer, age) in ages {
             if let Some(received_at) = now.instant.checked_sub(*age) {
                 self.detector.record_contact(peer, received_at);
             }
         }
+    }
+
+    fn leader_report(&self, now: Now) -> Option<&LeaderReport> {
+        self.leader_report.as_ref().filter(|(_, at)| now.instant < *at + LEADER_REPORT_TTL).map(|(report, _)| report)
+    }
+
+    fn is_straggler(&self, peer: &PeerId, now: Now) -> bool {
+        self.leader_report(now).is_some_and(|report| report.stragglers.contains(peer))
+    }
+
+    /// The services of `peer` to which this peer cannot connect.
+    fn closed_ports(&self, peer: &PeerId) -> Vec<ConnectionTest> {
+        let tests = self.connection_tests_of.get(peer).into_iter().flatten();
+        tests.filter(|test| !test.error.is_empty()).cloned().collect()
     }
 
     /// The newest usable metric of each member, with its remaining TTL, ordered by peer ID.

@@ -321,7 +321,7 @@ fn an_expired_ping_raises_one_alert_until_the_member_returns() {
     assert!(fixture.firing().is_empty());
     // Raft messages still arrive, so only the monitor of this member has failed.
     fixture.advance(31);
-    fixture.state.record_contacts(&[(fixture.peers[1], Duration::from_secs(1))], String::new(), fixture.now);
+    fixture.state.record_contacts(&[(fixture.peers[1], Duration::from_secs(1))], LeaderReport::default(), fixture.now);
     fixture.state.check(fixture.now);
     assert_eq!(fixture.firing(), ["no pings arrive from p, but Raft messages do"]);
     // Later, the whole peer fails.
@@ -338,12 +338,12 @@ fn a_stop_of_repinning_is_one_alert() {
     let expected = "re-pinning has stopped: 2 of 3 members are away; fix the cause or run ctl repin resume";
     for resolved_by in ["a report", "silence"] {
         for _ in 0..3 {
-            fixture.state.record_contacts(&[], "2 of 3 members are away".to_owned(), fixture.now);
+            fixture.state.record_contacts(&[], stopped(), fixture.now);
             fixture.state.check(fixture.now);
             assert_eq!(fixture.firing(), [expected]);
         }
         match resolved_by {
-            "a report" => fixture.state.record_contacts(&[], String::new(), fixture.now),
+            "a report" => fixture.state.record_contacts(&[], LeaderReport::default(), fixture.now),
             _ => fixture.advance(11),
         }
         fixture.ping(1);
@@ -358,7 +358,7 @@ fn a_stop_of_repinning_is_one_alert() {
 #[test]
 fn an_alert_about_repinning_stays_with_the_monitor_of_the_leader() {
     let mut leader = fixture(2);
-    leader.state.record_contacts(&[], "2 of 3 members are away".to_owned(), leader.now);
+    leader.state.record_contacts(&[], stopped(), leader.now);
     leader.state.check(leader.now);
     assert_eq!(leader.firing().len(), 1);
     let settings = Settings { own: leader.peers[1], ..leader.state.settings.clone() };
@@ -699,4 +699,55 @@ fn bench_a_thousand_peers() {
     let started = Instant::now();
     fixture.state.check(fixture.now);
     println!("one check of all members: {:?}", started.elapsed());
+}
+
+fn stopped() -> LeaderReport {
+    LeaderReport { repin_stopped: "2 of 3 members are away".to_owned(), ..LeaderReport::default() }
+}
+
+#[test]
+fn a_peer_that_is_behind_or_has_a_closed_port_gets_pins_only_if_no_other_is_left() {
+    let mut fixture = fixture(3);
+    for peer in 0..3 {
+        fixture.ping(peer);
+        fixture.space(peer, if peer == 0 { 1000 } else { 1 << 40 });
+    }
+    let report = LeaderReport { stragglers: vec![fixture.peers[1]], ..LeaderReport::default() };
+    fixture.state.record_contacts(&[], report, fixture.now);
+    let closed = wire::ConnectionTest { error: "refused".to_owned(), ..wire::ConnectionTest::default() };
+    fixture.state.set_connection_tests_of(fixture.peers[2], vec![closed.clone(), wire::ConnectionTest::default()]);
+    assert_eq!(fixture.verdict(2).closed_ports, [closed]);
+
+    let outcomes = fixture.allocate(&[item(0, 1, 1), item(1, 1, 1), item(2, 3, 3)]).unwrap();
+    assert_eq!([0, 1, 2].map(|peer| fixture.count_of(&outcomes, peer)), [3, 1, 1]);
+}
+
+#[test]
+fn troubles_travel_with_the_pings_and_are_unknown_once_their_source_is_silent() {
+    let mut fixture = fixture(2);
+    let finding = pinfold_proto::api::Finding { what: "x".repeat(5000), ..Default::default() };
+    let report = wire::TroubleReport { findings: vec![finding; 100] };
+    assert!(fixture.state.set_own_troubles(report.clone(), fixture.now));
+    assert!(!fixture.state.set_own_troubles(report, fixture.now), "a repetition needs no ping");
+    let (_, detail) = fixture.state.ping(fixture.now).to_send(fixture.now).unwrap();
+    let sent = detail.troubles.clone().unwrap();
+    assert!(sent.findings.len() == 24 && sent.findings[0].what.len() <= 1024);
+
+    fixture.push(1, vec![metric(PING, 0)], Some(detail));
+    assert_eq!(fixture.state.troubles(fixture.now).len(), 2);
+    fixture.advance(TTL.max(troubles::REPORT_TTL).as_secs());
+    assert_eq!(fixture.state.troubles(fixture.now), []);
+}
+
+#[test]
+fn the_zone_of_a_failed_peer_is_remembered_until_it_returns() {
+    let mut fixture = fixture(2);
+    fixture.ping(1);
+    fixture.push(1, vec![metric("tag:group", 0)], None);
+    fixture.advance(2 * crate::latest_metrics::EXPIRED_RETENTION.as_secs());
+    fixture.state.check(fixture.now);
+    assert_eq!(fixture.verdict(1).tags.len(), 1);
+    fixture.ping(1);
+    fixture.state.check(fixture.now);
+    assert_eq!(fixture.verdict(1).tags, []);
 }

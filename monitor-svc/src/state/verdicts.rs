@@ -25,7 +25,8 @@ impl MonitorState {
     fn verdict(&self, info: &PeerInfo, now: Now) -> Option<wire::Verdict> {
         let verdict = self.detector.verdict(&info.peer_id, info.state, now.instant)?;
         let last_ping = self.last_pings.get(&info.peer_id);
-        let detail = last_ping.map(|last_ping| last_ping.detail.clone()).unwrap_or_default();
+        let unknown = wire::PingDetail::default();
+        let detail = last_ping.map_or(&unknown, |last_ping| &last_ping.detail);
         let state = match verdict.state {
             MemberState::Healthy => wire::verdict::State::Healthy,
             MemberState::Suspect => wire::verdict::State::Suspect,
@@ -40,15 +41,16 @@ impl MonitorState {
             state: state.into(),
             ping_age_ms: verdict.ping_age.map_or(u64::MAX, millis),
             contact_age_ms: verdict.contact_age.map_or(u64::MAX, millis),
-            peername: if detail.peername.is_empty() { info.name.clone() } else { detail.peername },
-            ipfs: detail.ipfs,
-            degraded: detail.degraded,
+            peername: if detail.peername.is_empty() { info.name.clone() } else { detail.peername.clone() },
+            ipfs: detail.ipfs.clone(),
+            degraded: detail.degraded.clone(),
             ipfs_down: detail.ipfs_down,
             ipfs_down_for_ms: last_ping.map_or(0, |last_ping| millis(last_ping.ipfs_down_for())),
             suspect_for_ms: millis(verdict.suspect_for),
             wall_clock: clock.map(Into::into),
             alive: verdict.is_alive,
             tags: self.tags_of(&info.peer_id),
+            closed_ports: self.closed_ports(&info.peer_id),
         })
     }
 
