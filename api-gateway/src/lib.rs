@@ -34,7 +34,7 @@ use pinfold_common::tasks::{essential, finite};
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::workers::Worker;
 use pinfold_common::{Result, server, telemetry};
-use pinfold_doctor::Doctor;
+use pinfold_doctor::{Doctor, Place};
 use pinfold_http::serve_metrics;
 use pinfold_http::{BrowserPolicy, Handler, HttpConfig};
 use tokio::net::TcpListener;
@@ -196,7 +196,7 @@ impl Apis {
             credentials: credentials.clone(),
             browsers: browsers.clone(),
         };
-        let doctor = Doctor::new(config.file.clone(), Channels::new(config.tls.clone()));
+        let doctor = Doctor::new(config.file.clone(), Channels::new(config.tls.clone()), Place::Gateway);
         let operations = Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor);
         let operations = operations.with_workers(config.content_backups.iter().map(|schedule| schedule.worker.clone()));
         let lists = Worker::in_one_step("lists", "pin");

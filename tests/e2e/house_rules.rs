@@ -306,7 +306,7 @@ fn decisions_are_pure_functions() {
         let is_listed = PURE.iter().any(|module| file.starts_with(module)) && !reads_blocks;
         if is_listed || claims_to_be_pure(&module_docs(text)) {
             let code = code_of(file, text);
-            let used = FORBIDDEN.iter().filter(|word| code.contains(**word));
+            let used = FORBIDDEN.iter().filter(|word| code.replace(".awaiting", "").contains(**word));
             violations.extend(used.map(|word| format!("{file} must be pure, but uses {word}")));
         }
     }

@@ -2,8 +2,16 @@
 
 use std::time::Duration;
 
+use pinfold_common::PeerId;
+use pinfold_common::ids::peer_from_bytes;
 use pinfold_proto::api;
 use pinfold_proto::api::finding::Severity as WireSeverity;
+use serde_json::{Value, json};
+
+/// Kind of the findings about what could not be asked.
+pub const UNKNOWN: &str = "unknown";
+/// The kinds of findings that a restart does not cause, so that waiting for their end is useless.
+const LASTING_KINDS: [&str; 3] = ["certificate", "content-backup", "lost-entries"];
 
 /// How urgent a finding is. Reports list the findings in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +53,12 @@ pub struct Finding {
     pub what: String,
     pub why: String,
     pub action: String,
+    /// The command that mends the problem, or else shows more. Only advice may lack one.
+    pub command: String,
+    /// The affected peer. `None`: the whole cluster.
+    pub peer: Option<PeerId>,
+    /// Tells findings of the same kind and peer apart.
+    pub subject: String,
 }
 
 impl Finding {
@@ -60,19 +74,64 @@ impl Finding {
         if what.ends_with("?.") {
             what.pop();
         }
-        Finding { severity, kind: kind.to_owned(), what, why: why.into(), action: action.into() }
+        Finding {
+            severity,
+            kind: kind.to_owned(),
+            what,
+            why: why.into(),
+            action: action.into(),
+            command: String::new(),
+            peer: None,
+            subject: String::new(),
+        }
+    }
+
+    pub fn with_command(self, command: impl Into<String>) -> Finding {
+        Finding { command: command.into(), ..self }
+    }
+
+    pub fn about(self, peer: PeerId) -> Finding {
+        Finding { peer: Some(peer), ..self }
+    }
+
+    pub fn with_subject(self, subject: impl Into<String>) -> Finding {
+        Finding { subject: subject.into(), ..self }
+    }
+
+    /// Stays the same while the problem lasts, although its texts and its severity may change.
+    pub fn key(&self) -> String {
+        let peer = self.peer.map(|peer| peer.to_string()).unwrap_or_default();
+        format!("{} {peer} {}", self.kind, self.subject)
+    }
+
+    pub fn may_come_from_restart(&self) -> bool {
+        !LASTING_KINDS.contains(&self.kind.as_str())
+    }
+
+    pub fn to_json(&self) -> Value {
+        json!({
+            "severity": self.severity.name(),
+            "kind": self.kind,
+            "what": self.what,
+            "why": self.why,
+            "action": self.action,
+            "command": self.command,
+            "peer": self.peer.map(|peer| peer.to_string()).unwrap_or_default(),
+            "subject": self.subject,
+        })
     }
 }
 
 impl From<Finding> for api::Finding {
     fn from(finding: Finding) -> api::Finding {
-        let Finding { severity, kind, what, why, action } = finding;
+        let Finding { severity, kind, what, why, action, command, peer, subject } = finding;
         let severity = match severity {
             Severity::Failure => WireSeverity::Failure,
             Severity::Risk => WireSeverity::Risk,
             Severity::Advice => WireSeverity::Advice,
         };
-        api::Finding { severity: severity.into(), kind, what, why, action }
+        let peer_id = peer.map(|peer| peer.to_bytes()).unwrap_or_default();
+        api::Finding { severity: severity.into(), kind, what, why, action, command, peer_id, subject }
     }
 }
 
@@ -83,16 +142,38 @@ impl From<api::Finding> for Finding {
             WireSeverity::Risk => Severity::Risk,
             WireSeverity::Advice => Severity::Advice,
         };
-        let api::Finding { kind, what, why, action, .. } = finding;
-        Finding { severity, kind, what, why, action }
+        let api::Finding { kind, what, why, action, command, peer_id, subject, .. } = finding;
+        Finding { severity, kind, what, why, action, command, peer: peer_from_bytes(&peer_id).ok(), subject }
     }
 }
 
-/// Puts the worst findings first, and removes duplicates.
-pub fn sort(findings: &mut Vec<Finding>) {
-    findings.sort_by_key(|finding| finding.severity);
+pub fn unknown(subject: &str, what: impl Into<String>) -> Finding {
+    let why = "What could not be asked may hide a problem.";
+    Finding::new(Severity::Risk, UNKNOWN, what, why, "If this lasts longer than a start, run `ctl doctor`.")
+        .with_command("ctl doctor")
+        .with_subject(subject)
+}
+
+/// Whether nobody needs to act.
+pub fn is_well<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> bool {
+    !findings.into_iter().any(|finding| finding.severity.needs_action())
+}
+
+/// The JSON of `GET /health/findings`.
+pub fn verdict_json(findings: &[Finding]) -> Value {
+    json!({"well": is_well(findings), "findings": findings.iter().map(Finding::to_json).collect::<Vec<_>>()})
+}
+
+/// Puts the worst findings first, and keeps only the first one of each problem.
+pub fn sort<T>(items: &mut Vec<T>, finding_of: impl Fn(&T) -> &Finding) {
+    items.sort_by_key(|item| finding_of(item).severity);
     let mut seen = std::collections::HashSet::new();
-    findings.retain(|finding| seen.insert(finding.what.clone()));
+    items.retain(|item| seen.insert(finding_of(item).key()));
+}
+
+/// Turns a message into a sentence. Its first word stays as it is, because it may be a name.
+pub fn sentence(message: &str) -> String {
+    if message.ends_with(['.', '?']) { message.to_owned() } else { format!("{message}.") }
 }
 
 /// A duration in words, rounded down to its largest unit: "7 minutes".
@@ -119,14 +200,14 @@ mod tests {
 
     #[test]
     fn the_worst_findings_come_first_and_only_once() {
-        let finding = |severity, what: &str| Finding::new(severity, "test", what, "", "");
+        let finding = |severity, what: &str| Finding::new(severity, "test", what, "", "").with_subject(what);
         let mut findings = vec![
             finding(Severity::Advice, "c"),
             finding(Severity::Failure, "a"),
             finding(Severity::Risk, "b"),
             finding(Severity::Failure, "a"),
         ];
-        sort(&mut findings);
+        sort(&mut findings, |finding| finding);
         let texts: Vec<&str> = findings.iter().map(|finding| finding.what.as_str()).collect();
         assert_eq!(texts, ["a", "b", "c"]);
     }

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use pinfold_common::config::{Args, FILE_NAME, File};
-use pinfold_doctor::{Doctor, Finding, Report, Severity};
+use pinfold_doctor::{Doctor, Finding, Place, Report, Severity, is_well};
 use pinfold_proto::api;
 use serde_json::json;
 
@@ -26,8 +26,7 @@ pub async fn run(global: &Global) -> Outcome {
         Encoding::Text => output::print(&text(&report))?,
         Encoding::Json => output::print_json(&json(&report))?,
     }
-    let needs_action = report.findings.iter().any(|finding| finding.severity.needs_action());
-    if needs_action { Err(Failure::Exit(1)) } else { Ok(()) }
+    if is_well(&report.findings) { Ok(()) } else { Err(Failure::Exit(1)) }
 }
 
 /// Examines the local peer, which may be running or stopped.
@@ -52,7 +51,7 @@ pub async fn examine(args: &Args) -> Outcome<Report> {
 fn doctor(args: &Args) -> pinfold_common::Result<Doctor> {
     let (file, _) = File::load_valid_part(args)?;
     let channels = local::channels(&file)?;
-    Ok(Doctor::new(file, channels))
+    Ok(Doctor::new(file, channels, Place::Ctl))
 }
 
 fn misconfigured(problem: &str, folder: &Path) -> Finding {
@@ -63,6 +62,7 @@ fn misconfigured(problem: &str, folder: &Path) -> Finding {
         "The peer does not start with this configuration.",
         format!("Correct {}. `ctl config show <key>` explains a setting.", folder.join(FILE_NAME).display()),
     )
+    .with_command("ctl config check")
 }
 
 async fn ask(client: &Client) -> Outcome<Report> {
@@ -100,16 +100,7 @@ pub fn text(report: &Report) -> String {
 }
 
 pub fn json(report: &Report) -> serde_json::Value {
-    let finding = |finding: &Finding| {
-        json!({
-            "severity": finding.severity.name(),
-            "kind": finding.kind,
-            "what": finding.what,
-            "why": finding.why,
-            "action": finding.action,
-        })
-    };
-    json!({"findings": report.findings.iter().map(finding).collect::<Vec<_>>(), "examined": report.peers})
+    json!({"findings": report.findings.iter().map(Finding::to_json).collect::<Vec<_>>(), "examined": report.peers})
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Finds problems in the settings of the peers' IPFS nodes.
+//! Finds problems in the settings of this peer's IPFS node. Contains only pure functions.
 
 use pinfold_common::content_backups::new_disk_command;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::{GcMode, NodeSettingsReply};
 
-use super::finding::{Finding, Severity, list};
+use crate::finding::{Finding, Severity, list};
 
 /// Kubo's storage limit is reported as too low if the free disk space exceeds the space left below the limit by this
 /// factor.
@@ -13,11 +13,11 @@ const MUCH_LARGER: u64 = 4;
 /// Time for which an emptied block store is reported.
 const EMPTIED_NOTICE_SECONDS: u64 = 7 * 24 * 3600;
 
-/// Checks the settings of one peer's IPFS node. `members` is the number of peers in the cluster.
-pub fn settings(name: &str, node: &NodeSettingsReply, members: u64) -> Vec<Finding> {
+/// `members` is the number of peers in the cluster, and `now` the Unix time.
+pub fn settings(name: &str, node: &NodeSettingsReply, members: u64, now: i64) -> Vec<Finding> {
     [
         absent_disk(name, node),
-        emptied_store(name, node, Timestamp::now().seconds),
+        emptied_store(name, node, now),
         remains(name, node),
         garbage_collection(name, node),
         manual_collection(name, node),
@@ -43,7 +43,7 @@ fn absent_disk(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
             "Mount the disk; the peer then continues by itself. If the disk is new, run `{}` on {name}.",
             new_disk_command(folder)
         ),
-    ))
+    ).with_command("ctl health ready"))
 }
 
 fn emptied_store(name: &str, node: &NodeSettingsReply, now: i64) -> Option<Finding> {
@@ -84,6 +84,7 @@ fn garbage_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
             "The node may remove uploaded blocks before they are pinned, so each upload must wait for its pin.",
             "Start Kubo without --enable-gc, and run `ctl ipfs gc` when you need space.",
         )
+        .with_command("ipfs daemon")
     })
 }
 
@@ -101,7 +102,7 @@ fn manual_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
              {garbage}."
         ),
         "Set ipfs.embedded.collect_automatically to true, and restart the peer. Removed content then goes after 7 days.",
-    ))
+    ).with_command("ctl config set ipfs.embedded.collect_automatically true"))
 }
 
 fn storage(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
@@ -178,7 +179,7 @@ mod tests {
     }
 
     fn kinds(node: &NodeSettingsReply) -> Vec<String> {
-        settings("a", node, 3).into_iter().map(|finding| finding.kind).collect()
+        settings("a", node, 3, 0).into_iter().map(|finding| finding.kind).collect()
     }
 
     #[test]
@@ -198,16 +199,16 @@ mod tests {
             garbage_bytes: 3 * GB,
             ..kubo()
         };
-        let found = settings("a", &manual, 3);
+        let found = settings("a", &manual, 3, 0);
         assert!(found[0].why.contains("3.0 GB") && found[0].action.contains("collect_automatically"), "{found:?}");
     }
 
     #[test]
     fn the_storage_limit_of_kubo_must_fit_the_disk() {
         let limited = |storage_max_bytes| NodeSettingsReply { storage_max_bytes, ..kubo() };
-        let found = settings("a", &limited(12 * GB), 3);
+        let found = settings("a", &limited(12 * GB), 3, 0);
         assert!(found[0].what.contains("only 2.0 GB more") && found[0].action.contains("StorageMax 90GB"), "{found:?}");
-        assert!(settings("a", &limited(500 * GB), 3)[0].why.contains("disk is full"));
+        assert!(settings("a", &limited(500 * GB), 3, 0)[0].why.contains("disk is full"));
         assert!(kinds(&NodeSettingsReply { disk_free_bytes: 0, ..limited(500 * GB) }).is_empty());
         assert!(kinds(&NodeSettingsReply { backend: "embedded".to_owned(), ..limited(500 * GB) }).is_empty());
     }

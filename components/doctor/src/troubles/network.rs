@@ -1,10 +1,10 @@
-//! Says whether a peer publishes content, and whether other IPFS nodes can reach it.
+//! Says whether a peer publishes content, and whether other IPFS nodes can reach it. Contains only pure functions.
 
 use std::net::SocketAddr;
 
 use pinfold_proto::connector::NetworkState;
 
-use super::finding::{Finding, Severity, list};
+use crate::finding::{Finding, Severity, list};
 
 pub fn findings(name: &str, network: &NetworkState) -> Vec<Finding> {
     let checks = [publicity, dht, reach, findability, backlog, browsers];
@@ -52,13 +52,16 @@ fn dht(name: &str, network: &NetworkState) -> Option<Finding> {
     if !network.public || network.dht_servers > 0 || network.private_swarm {
         return None;
     }
-    Some(Finding::new(
-        Severity::Risk,
-        "no-dht",
-        format!("{name} has not reached any server of the DHT."),
-        "It cannot announce content, so other IPFS nodes do not find it.",
-        "Allow outgoing TCP connections and DNS requests, and check ipfs.embedded.bootstrap.",
-    ))
+    Some(
+        Finding::new(
+            Severity::Risk,
+            "no-dht",
+            format!("{name} has not reached any server of the DHT."),
+            "It cannot announce content, so other IPFS nodes do not find it.",
+            "Allow outgoing TCP connections and DNS requests, and check ipfs.embedded.bootstrap.",
+        )
+        .with_command("ctl config show ipfs.embedded.bootstrap"),
+    )
 }
 
 fn findability(name: &str, network: &NetworkState) -> Option<Finding> {
@@ -66,16 +69,19 @@ fn findability(name: &str, network: &NetworkState) -> Option<Finding> {
     if !has_way_in || !is_hard_to_find(network) {
         return None;
     }
-    Some(Finding::new(
-        Severity::Risk,
-        "not-findable",
-        format!(
-            "Only {} of the {} DHT servers at which others look for {name} have its current address.",
-            network.informed_servers, network.closest_servers
-        ),
-        "Other IPFS nodes may find its records, but not the way to it.",
-        "Wait three minutes. If this stays, check that ipfs.embedded.announce_multiaddress is empty or public.",
-    ))
+    Some(
+        Finding::new(
+            Severity::Risk,
+            "not-findable",
+            format!(
+                "Only {} of the {} DHT servers at which others look for {name} have its current address.",
+                network.informed_servers, network.closest_servers
+            ),
+            "Other IPFS nodes may find its records, but not the way to it.",
+            "Wait three minutes. If this stays, check that ipfs.embedded.announce_multiaddress is empty or public.",
+        )
+        .with_command("ctl config show ipfs.embedded.announce_multiaddress"),
+    )
 }
 
 fn backlog(name: &str, network: &NetworkState) -> Option<Finding> {
@@ -88,7 +94,7 @@ fn backlog(name: &str, network: &NetworkState) -> Option<Finding> {
         format!("{name} has fallen behind with announcing: at least {} records are overdue.", network.overdue_keys),
         "A record expires after 48 hours. Other IPFS nodes then no longer find its content.",
         "After downtime, wait. Otherwise, see `ctl workers`, set ipfs.embedded.announce to roots, or make more peers public.",
-    ))
+    ).with_command("ctl workers"))
 }
 
 fn browsers(name: &str, network: &NetworkState) -> Option<Finding> {
@@ -151,7 +157,8 @@ fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
             "Unless its port is open, it cannot fetch from IPFS nodes behind NAT. Everything else works.",
         )
     };
-    Some(Finding::new(severity, "unreachable", what, why, action))
+    let finding = Finding::new(severity, "unreachable", what, why, action).with_subject("ipfs");
+    Some(finding.with_command("ctl config show ipfs.embedded.announce_multiaddress"))
 }
 
 #[cfg(test)]

@@ -1,16 +1,17 @@
-//! Finds peers without a zone, and zones whose failure would stop the cluster.
+//! Finds peers without a zone, and zones whose failure would stop the cluster. Contains only pure functions.
 
 use std::collections::BTreeMap;
 
 use pinfold_common::peerset::PeerSet;
-use pinfold_common::zone;
+use pinfold_common::{PeerId, zone};
 use pinfold_proto::monitor::VerdictsReply;
 use pinfold_proto::types::KeyValue;
 
-use super::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity};
 
 /// A member with its last known tags.
 pub struct TaggedPeer {
+    pub id: PeerId,
     pub name: String,
     pub is_voter: bool,
     /// Whether the peer stores content, and its metrics have arrived.
@@ -30,7 +31,8 @@ pub fn tagged_peers(peerset: &PeerSet, monitor: &VerdictsReply) -> Vec<TaggedPee
         let verdict = monitor.verdicts.iter().find(|verdict| verdict.peer_id == id);
         let has_disk = monitor.sites.iter().any(|site| site.peer_id == id && site.disk.is_some());
         TaggedPeer {
-            name: peer.name.clone(),
+            id: peer.peer_id,
+            name: peer.display_name(),
             is_voter: peer.voter,
             is_storing: !peer.witness && has_disk,
             tags: verdict.map(|verdict| verdict.tags.clone()).unwrap_or_default(),
@@ -42,6 +44,7 @@ pub fn tagged_peers(peerset: &PeerSet, monitor: &VerdictsReply) -> Vec<TaggedPee
 /// Reports the peers that lack a zone or a `required` tag, although other peers have one.
 pub fn missing(peers: &[TaggedPeer], zone_tag: &str, required: &[String]) -> Vec<Finding> {
     const SET_ZONE: &str = "run `ctl config set zone <room or site>`, and restart the peer";
+    const SHOW_TAGS: &str = "ctl peers ls";
     let has_zones = peers.iter().any(|peer| peer.is_storing && zone::in_tags(&peer.tags, zone_tag).is_some());
     let mut findings = Vec::new();
     for peer in peers.iter().filter(|peer| peer.is_storing) {
@@ -55,15 +58,21 @@ pub fn missing(peers: &[TaggedPeer], zone_tag: &str, required: &[String]) -> Vec
             };
             let what = format!("{name} gets no pins, because it lacks the tag `{tag}`.");
             let why = "The cluster spreads copies by this tag, and leaves out the peers that do not have it.";
-            findings.push(Finding::new(Severity::Failure, "zone", what, why, action));
+            findings.push(
+                Finding::new(Severity::Failure, "zone", what, why, action).with_command(SHOW_TAGS).about(peer.id),
+            );
         } else if has_zones && zone::in_tags(&peer.tags, zone_tag).is_none() {
-            findings.push(Finding::new(
-                Severity::Risk,
-                "zone",
-                format!("{name} has no zone, but other peers have one."),
-                "The peers without a zone count as a further zone, so all copies of a pin may end up in one place.",
-                format!("On {name}, {SET_ZONE}."),
-            ));
+            findings.push(
+                Finding::new(
+                    Severity::Risk,
+                    "zone",
+                    format!("{name} has no zone, but other peers have one."),
+                    "The peers without a zone count as a further zone, so all copies of a pin may end up in one place.",
+                    format!("On {name}, {SET_ZONE}."),
+                )
+                .with_command(SHOW_TAGS)
+                .about(peer.id),
+            );
         }
     }
     findings
@@ -94,7 +103,7 @@ mod tests {
 
     fn peer(name: &str, tag: &str, value: &str) -> TaggedPeer {
         let tags = vec![KeyValue { key: tag.to_owned(), value: value.to_owned() }];
-        TaggedPeer { name: name.to_owned(), is_voter: true, is_storing: true, tags }
+        TaggedPeer { id: PeerId::random(), name: name.to_owned(), is_voter: true, is_storing: true, tags }
     }
 
     #[test]

@@ -1,0 +1,61 @@
+//! What a peer can find out about itself alone, and as the leader about its followers. Contains only pure functions.
+//!
+//! Other peers show these findings too, so they name the peer.
+
+mod certificates;
+mod followers;
+mod ipfs;
+mod machine;
+mod network;
+mod services;
+
+use crate::facts::{Facts, OwnFacts};
+use crate::finding::{self, Finding, Severity};
+
+/// Kind of the finding that the webhook does not accept messages.
+pub const WEBHOOK: &str = "webhook";
+
+/// The worst come first.
+pub fn troubles(own: &OwnFacts) -> Vec<Finding> {
+    let name = &own.name;
+    let mut findings = services::findings(own);
+    findings.extend(machine::findings(own));
+    findings.extend(own.certificates.iter().filter_map(|found| certificates::finding(name, found, own.now.seconds)));
+    if let Ok(node) = &own.node_settings {
+        findings.extend(ipfs::settings(name, node, own.peerset.peers.len() as u64, own.now.seconds));
+        findings.extend(node.network.iter().flat_map(|state| network::findings(name, state)));
+    }
+    findings.extend(own.repeated_keys.iter().map(|repeated| {
+        Finding::new(
+            Severity::Risk,
+            "repeated-key",
+            format!("In the configuration of {name}, {repeated}."),
+            "Only the last one has an effect, so the settings in the first one are ignored.",
+            "Merge the two, run `ctl config check`, and restart that peer.",
+        )
+        .with_command("ctl config check")
+        .with_subject(repeated.to_string())
+    }));
+    findings.extend(own.webhook_problem.iter().map(|problem| {
+        Finding::new(
+            Severity::Risk,
+            WEBHOOK,
+            format!("The webhook does not accept the messages of {name}: {problem}."),
+            "Nobody is notified of problems. The messages wait on that peer.",
+            format!("Check monitor.notify_url on {name}, and run `ctl health alerts --test` there."),
+        )
+        .with_command("ctl health alerts --test")
+    }));
+
+    let mut findings: Vec<Finding> = findings.into_iter().map(|finding| finding.about(own.peer)).collect();
+    findings.extend(followers::findings(own));
+    finding::sort(&mut findings, |finding| finding);
+    findings
+}
+
+/// This peer's reported troubles that another program cannot find, because it lacks the variables and the memory of the
+/// gateway.
+pub fn known_only_to_gateway(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let reported = facts.troubles.iter().filter_map(|troubles| troubles.get(&facts.own.peer)).flatten();
+    reported.filter(|finding| [certificates::KIND, WEBHOOK].contains(&finding.kind.as_str())).cloned()
+}

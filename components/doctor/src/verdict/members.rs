@@ -1,0 +1,70 @@
+//! Finds problems with the number, the releases and the waiting removals of the members. Contains only pure functions.
+
+use std::collections::BTreeMap;
+
+use pinfold_common::peerset::{PeerInfo, PeerSet};
+use pinfold_common::phrases::count;
+use pinfold_common::wire_version;
+
+use crate::facts::Facts;
+use crate::finding::{Finding, Severity, list};
+
+/// Minor wire version from which peers report their troubles, and the leader rearranges copies and votes.
+const PROTECTION: u32 = 4;
+
+pub fn reports_troubles(peer: &PeerInfo) -> bool {
+    // A founder that has never started has no version.
+    peer.wire_version.is_empty() || wire_version::minor(&peer.wire_version) >= PROTECTION
+}
+
+pub fn is_upgraded(peerset: &PeerSet) -> bool {
+    peerset.peers.iter().all(reports_troubles)
+}
+
+pub fn missing_peers(facts: &Facts) -> Option<Finding> {
+    let missing = facts.missing_peers();
+    if missing == 0 || facts.own.peerset.peers.is_empty() {
+        return None;
+    }
+    let finding = Finding::new(
+        Severity::Risk,
+        "missing-peers",
+        format!("The cluster lacks {} for the default number of copies.", count(missing, "peer")),
+        format!("Pins that do not ask for fewer than {} are refused.", count(facts.min_copies, "copy")),
+        "Run `ctl peers invite` to add a peer, or lower `replication` with `ctl config set` on all peers.",
+    );
+    Some(finding.with_command("ctl peers invite"))
+}
+
+pub fn held_unpins(name: &str, held: u64) -> Option<Finding> {
+    let verb = if held == 1 { "waits" } else { "wait" };
+    let finding = Finding::new(
+        Severity::Risk,
+        "approval",
+        format!("{} on {name} {verb} for approval.", count(held, "unpin")),
+        "The cluster asks before it removes these copies, because their removal may be a mistake.",
+        "`ctl approve` lists them, and says how to approve them.",
+    );
+    (held > 0).then(|| finding.with_command("ctl approve"))
+}
+
+/// Reports different releases. That is only advice, because scripts wait for a cluster that is well between the steps
+/// of an upgrade.
+pub fn releases(peerset: &PeerSet) -> Option<Finding> {
+    let mut releases: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for peer in peerset.peers.iter().filter(|peer| !peer.version.is_empty()) {
+        releases.entry(&peer.version).or_default().push(peer.display_name());
+    }
+    if releases.len() < 2 {
+        return None;
+    }
+    let releases: Vec<String> =
+        releases.iter().map(|(release, names)| format!("{release} on {}", list(names))).collect();
+    let why = if is_upgraded(peerset) {
+        "These releases are compatible, but only the newest one has all bug fixes."
+    } else {
+        "Releases before 0.5.0 do not report their troubles, so run `ctl doctor` on these peers too."
+    };
+    let what = format!("The peers run different releases: {}.", releases.join(", "));
+    Some(Finding::new(Severity::Advice, "release", what, why, "Complete the upgrade.").with_command("ctl peers ls"))
+}
