@@ -23,8 +23,6 @@ pub struct Config {
     pub peername: String,
     /// The tag that holds the zones of the peers.
     pub zone_tag: String,
-    /// The default minimum of copies. 0 for a copy on every peer.
-    pub min_copies: u64,
     pub(crate) webhook: Option<Webhook>,
     /// The folder `gateway/` in the peer's folder.
     pub folder: PathBuf,
@@ -102,7 +100,6 @@ impl Config {
             tls: Tls::of_peer(file.folder(), WIRE_VERSION, &file.secret()?, identity, ServiceKind::Gateway)?,
             peername: file.peername()?,
             zone_tag: zone::tag(file)?,
-            min_copies: u64::try_from(file.int("cluster.replication_factor_min")?).unwrap_or(0),
             webhook: Webhook::of(file)?,
             folder: file.folder().join("gateway"),
             services: ServiceAddresses {

@@ -30,6 +30,7 @@ use pinfold_proto::consensus::logs_client::LogsClient;
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::pin_objects_client::PinObjectsClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
+use pinfold_proto::consensus::protection_client::ProtectionClient;
 use pinfold_proto::consensus::repin_client::RepinClient;
 use pinfold_proto::consensus::secret_client::SecretClient;
 use pinfold_proto::consensus::space_client::SpaceClient;
@@ -190,6 +191,10 @@ impl Cluster {
 
     pub fn space(&self) -> SpaceClient<Channel> {
         SpaceClient::new(self.own_consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub fn protection(&self) -> ProtectionClient<Channel> {
+        ProtectionClient::new(self.own_consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn secret(&self) -> SecretClient<Channel> {

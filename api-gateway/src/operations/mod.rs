@@ -26,6 +26,7 @@ mod restore;
 mod search;
 mod site_check;
 mod status;
+mod summary;
 mod usage;
 mod wait;
 mod watch;
@@ -67,8 +68,6 @@ pub struct Operations {
     /// The workers of this process.
     workers: Vec<Worker>,
     webhook: Option<Webhook>,
-    /// The default minimum of copies. 0 for a copy on every peer.
-    min_copies: u64,
 }
 
 impl Operations {
@@ -81,11 +80,7 @@ impl Operations {
     ) -> Operations {
         let uploads = add::AddContext::new(cluster.clone());
         let workers = vec![index.worker.clone()];
-        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers, webhook: None, min_copies: 0 }
-    }
-
-    pub fn with_min_copies(self, min_copies: u64) -> Operations {
-        Operations { min_copies, ..self }
+        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers, webhook: None }
     }
 
     pub fn with_webhook(self, webhook: Option<Webhook>) -> Operations {

@@ -31,7 +31,7 @@ use crate::Apis;
 use crate::api::Proxy;
 use crate::auth::Accounts;
 use crate::cluster::Cluster;
-use crate::config::{Config, ServiceAddresses};
+use crate::config::Config;
 use crate::index::Index;
 
 const CID: &str = "bafkqafgebs2vlb3ssrb2sxp732rutwdw7mnwbpy";
@@ -81,15 +81,19 @@ impl Gateway {
         for section in ["restapi", "pinsvcapi", "ipfsproxy"] {
             file = file.with(&format!("api.{section}.http_listen_multiaddress"), json!("/ip4/127.0.0.1/tcp/0"));
         }
+        let listening =
+            [("consensus", &services.consensus), ("monitor", &services.monitor), ("connector", &services.connector)];
+        for (name, address) in listening {
+            let address = format!("/ip4/{}", address.replace(':', "/tcp/"));
+            file = file.with(&format!("services.{name}.listen_multiaddress"), json!(address));
+        }
         let mut config = Config::from_file(&file).unwrap();
+        let peerset = pinfold_proto::types::PeerSet::from(services.peers.current().peerset.clone());
+        std::fs::create_dir(&config.folder).unwrap();
+        std::fs::write(config.folder.join("peerset.pb"), prost::Message::encode_to_vec(&peerset)).unwrap();
         change(&mut config);
-        let addresses = ServiceAddresses {
-            consensus: services.consensus.clone(),
-            monitor: services.monitor.clone(),
-            connector: services.connector.clone(),
-        };
         let cluster =
-            Cluster::with_peers(config.peername.clone(), &addresses, services.channels(), services.peers.clone());
+            Cluster::with_peers(config.peername.clone(), &config.services, services.channels(), services.peers.clone());
         let accounts = Accounts::follow(&services.channels(), &services.consensus, shutdown.clone());
         accounts.wait_until_known(Duration::from_secs(60)).await;
         let apis = Apis::new(&config, Arc::new(cluster), Index::default(), accounts, shutdown.clone()).unwrap();

@@ -27,6 +27,7 @@ const REST: Table = Table {
         POST /names/{name}/promote,
         POST /names/{name}/settings, GET /health/bandwidth",
     closed: "GET /id, GET /peers, GET /health/graph, GET /health/alerts, GET /monitor/metrics,
+        GET /health/findings, GET /health/survival,
         GET /monitor/metrics/{name}",
 };
 
@@ -56,7 +57,7 @@ const GRPC: Table = Table {
         Pins/Verify",
     closed: "Cluster/Id, Cluster/Peers, Cluster/Members, Cluster/Digest, Cluster/MetricNames, Cluster/Metrics,
         Cluster/Health, Cluster/Alerts, Cluster/TestWebhook,
-        Cluster/Summary, Cluster/Diagnose, Cluster/Graph, Cluster/Workers,
+        Cluster/Summary, Cluster/Survival, Cluster/Diagnose, Cluster/Graph, Cluster/Workers,
         Content/FindProviders, Pins/Held, Repin/Status, Repin/Unsatisfied, State/ListBackups, State/Export",
 };
 

@@ -124,6 +124,11 @@ impl cluster_server::Cluster for ClusterApi {
         Ok(Response::new(self.0.summary(&user_of(&request)?).await?))
     }
 
+    async fn survival(&self, request: Request<types::SurvivalCall>) -> Result<Response<types::SurvivalReply>, Status> {
+        let user = user_of(&request)?;
+        Ok(Response::new(self.0.survival(&user, request.into_inner()).await?))
+    }
+
     async fn usage(&self, request: Request<types::UsageCall>) -> Result<Response<types::UsageReply>, Status> {
         Ok(Response::new(self.0.usage(&user_of(&request)?).await?))
     }

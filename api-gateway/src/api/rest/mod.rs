@@ -136,6 +136,8 @@ impl Call<'_> {
             Route::Gc => self.gc().await,
             Route::Graph => self.graph().await,
             Route::Alerts => self.alerts().await,
+            Route::Findings => self.findings().await,
+            Route::Survival => self.survival().await,
             Route::Bandwidth => Ok(respond::json(&None::<()>)),
             Route::MetricNames => self.metric_names().await,
             Route::Metrics { name } => self.metrics(name).await,

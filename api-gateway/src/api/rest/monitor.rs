@@ -3,6 +3,8 @@
 use pinfold_common::Result;
 use pinfold_common::json::usage_json;
 use pinfold_common::json::{AlertJson, ConnectGraphJson, MetricJson};
+use pinfold_doctor::{survival, verdict_json};
+use pinfold_proto::types::SurvivalCall;
 
 use super::Call;
 use super::respond::{self, Answer};
@@ -27,6 +29,17 @@ impl Call<'_> {
         let alerts = self.rest.operations.alerts(&self.user).await?;
         let alerts: Vec<AlertJson> = alerts.iter().map(AlertJson::try_from).collect::<Result<_>>()?;
         Ok(respond::json(&alerts))
+    }
+
+    pub(super) async fn findings(&self) -> Result<Answer> {
+        Ok(respond::json(&verdict_json(&self.rest.operations.findings(&self.user).await?)))
+    }
+
+    pub(super) async fn survival(&self) -> Result<Answer> {
+        let lists = self.query.pairs().filter(|(name, _)| *name == "without");
+        let without = lists.flat_map(|(_, names)| names.split(',')).map(str::to_owned).collect();
+        let reply = self.rest.operations.survival(&self.user, SurvivalCall { without }).await?;
+        Ok(respond::json(&survival::to_json(&reply)))
     }
 
     pub(super) async fn graph(&self) -> Result<Answer> {

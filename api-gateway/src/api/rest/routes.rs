@@ -45,6 +45,8 @@ pub enum Route<'a> {
     Gc,
     Graph,
     Alerts,
+    Findings,
+    Survival,
     Bandwidth,
     MetricNames,
     Metrics {
@@ -190,7 +192,7 @@ const fn delete(
     Entry { method: Method::DELETE, pattern, permission, parameters, route }
 }
 
-pub static ROUTES: [Entry; 39] = [
+pub static ROUTES: [Entry; 41] = [
     get("/id", READ, &[], |_| Route::Id),
     get("/version", READ, &[], |_| Route::Version),
     get("/health", None, &[], |_| Route::Health),
@@ -215,6 +217,8 @@ pub static ROUTES: [Entry; 39] = [
     post("/ipfs/gc", ADMIN, &[LOCAL], |_| Route::Gc),
     get("/health/graph", READ, &[], |_| Route::Graph),
     get("/health/alerts", READ, &[], |_| Route::Alerts),
+    get("/health/findings", READ, &[], |_| Route::Findings),
+    get("/health/survival", READ, &[&["without"]], |_| Route::Survival),
     get("/health/bandwidth", READ, &[], |_| Route::Bandwidth),
     get("/monitor/metrics", READ, &[], |_| Route::MetricNames),
     get("/monitor/metrics/{name}", READ, &[], |name| Route::Metrics { name }),

@@ -1,10 +1,8 @@
 //! Lists the removals of copies that an operator must approve, and approves them.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use pinfold_common::channel::{call, explain_call};
 use pinfold_common::ids::peer_from_bytes;
@@ -20,10 +18,6 @@ use crate::cluster::{Cluster, PEER_DEADLINE};
 const MAX_CIDS: usize = 1000;
 /// Timeout for an approval. A peer writes a million approvals in about ten seconds.
 const APPROVE_DEADLINE: Duration = Duration::from_secs(600);
-
-/// Timeout per peer for counting the removals that wait for approval. It is short, because the health report is useful
-/// without their number.
-const COUNT_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Lists the removals that wait for approval, peer by peer. The first message of each peer contains the number of its
 /// removals, or an error if the peer does not respond.
@@ -50,25 +44,6 @@ pub fn held(cluster: &Cluster, request: &api::HeldRequest) -> Result<BoxStream<'
     let streams: Vec<_> = streams.collect();
     // Ask one peer after the other, so that the messages of each peer stay together.
     Ok(stream::iter(streams).flatten().boxed())
-}
-
-/// Returns the number of removals that wait for approval on each peer that responds, by peer ID. Peers that are known
-/// to have failed are not asked, because waiting for them would delay the result.
-pub async fn count_held(cluster: &Cluster, failed: &[Vec<u8>]) -> HashMap<Vec<u8>, u64> {
-    let mut peers = members(&cluster.view(), cluster.own, Scope::AllPeers);
-    peers.retain(|peer| !failed.contains(&peer.peer_id.to_bytes()));
-    let asked = peers.into_iter().map(|peer| {
-        let mut tracker = cluster.tracker(&peer);
-        async move {
-            let answer = async {
-                let call = tracker.held(HeldCall { only_count: true });
-                call.await.ok()?.into_inner().message().await.ok()?
-            };
-            let reply = tokio::time::timeout(COUNT_DEADLINE, answer).await.ok()??;
-            Some((peer.peer_id.to_bytes(), reply.count))
-        }
-    });
-    join_all(asked).await.into_iter().flatten().collect()
 }
 
 fn reply(peer: &PeerInfo) -> api::HeldReply {

@@ -31,7 +31,7 @@ pub use blocks::read_blocks;
 pub use copies::{Copies, Progress, copies, status_on_holders};
 pub use gc::{gc, gc_stream};
 pub use graph::graph;
-pub use held::{approve, count_held, held};
+pub use held::{approve, held};
 pub use hung_peers::HungPeers;
 pub use listing::{ListingRequest, recover_all, status_all};
 pub use log_levels::log_levels;
