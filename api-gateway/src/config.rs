@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pinfold_common::config::File;
 use pinfold_common::identity::Identity;
@@ -24,6 +25,8 @@ pub struct Config {
     /// The tag that holds the zones of the peers.
     pub zone_tag: String,
     pub(crate) webhook: Option<Webhook>,
+    /// Time for which a problem that a restart may have caused must last before the webhook gets it.
+    pub notify_after: Duration,
     /// The folder `gateway/` in the peer's folder.
     pub folder: PathBuf,
     pub services: ServiceAddresses,
@@ -101,6 +104,7 @@ impl Config {
             peername: file.peername()?,
             zone_tag: zone::tag(file)?,
             webhook: Webhook::of(file)?,
+            notify_after: file.duration("monitor.notify_after")?,
             folder: file.folder().join("gateway"),
             services: ServiceAddresses {
                 consensus: file.local(ServiceKind::Consensus)?,

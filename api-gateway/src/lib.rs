@@ -20,6 +20,7 @@ mod metric_help;
 mod notifications;
 mod operations;
 mod program;
+mod watchdog;
 mod webhook;
 
 use std::sync::Arc;
@@ -121,9 +122,14 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
         let withdrawing = content_backups::withdraw_failure(cluster.clone(), shutdown.clone());
         tasks.spawn(finite("content backups", withdrawing, shutdown.clone()));
     }
-    if let Some(webhook) = config.webhook.clone() {
-        let notifier = notifications::Notifier::new(cluster.clone(), webhook, &config.folder);
-        tasks.spawn(essential("notifications", notifier.run(shutdown.clone()), shutdown.clone()));
+    let checking = watchdog::report_troubles(apis.doctor.clone(), cluster.clone(), shutdown.clone());
+    tasks.spawn(essential("check of this peer", checking, shutdown.clone()));
+    let notifier = config.webhook.clone().map(|webhook| {
+        notifications::Notifier::new(cluster.clone(), apis.doctor.clone(), webhook, &config.folder, config.notify_after)
+    });
+    if notifier.is_some() || listeners.metrics.is_some() {
+        let judging = watchdog::follow_verdict(apis.doctor.clone(), notifier, config.notify_after, shutdown.clone());
+        tasks.spawn(essential("verdict", judging, shutdown.clone()));
     }
     let reporting = operations::report_readiness(cluster, shutdown.clone());
     tasks.spawn(finite("readiness report", reporting, shutdown.clone()));
@@ -169,6 +175,7 @@ fn connect(config: &Config, shutdown: &Shutdown) -> (Arc<Cluster>, Arc<Accounts>
 /// The public APIs, each for its own port. They share users and operations.
 struct Apis {
     operations: Operations,
+    doctor: Doctor,
     /// The worker that shares and mirrors lists of pins.
     lists: Worker,
     rest_and_grpc: RestAndGrpc,
@@ -197,7 +204,8 @@ impl Apis {
             browsers: browsers.clone(),
         };
         let doctor = Doctor::new(config.file.clone(), Channels::new(config.tls.clone()), Place::Gateway);
-        let operations = Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor);
+        let operations =
+            Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor.clone());
         let operations = operations.with_workers(config.content_backups.iter().map(|schedule| schedule.worker.clone()));
         let lists = Worker::in_one_step("lists", "pin");
         let operations = operations.with_workers([lists.clone()]).with_webhook(config.webhook.clone());
@@ -212,7 +220,7 @@ impl Apis {
         });
         let access_control = Arc::new(access_control(&credentials, &config.browsers));
         let rest_and_grpc = RestAndGrpc::new(config, operations.clone(), access_control, shutdown)?;
-        Ok(Apis { operations, lists, rest_and_grpc, pinning, proxy })
+        Ok(Apis { operations, doctor, lists, rest_and_grpc, pinning, proxy })
     }
 }
 

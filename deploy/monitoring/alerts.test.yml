@@ -19,6 +19,7 @@ tests:
       - {series: 'pinfold_consensus_repin_stopped{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_monitor_peers{peer="a", state="away"}', values: "0x1500"}
       - {series: 'pinfold_ipfs_up{peer="a"}', values: "1x1500"}
+      - {series: 'pinfold_gateway_findings{peer="a", kind="voters", severity="advice"}', values: "1x1500"}
       - {series: 'pinfold_connector_disk_full{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_monitor_allocations_too_few_total{peer="a"}', values: "7x1500"}
       - {series: 'cluster_pins_pin_error{peer="a"}', values: "0x1500"}
@@ -54,6 +55,20 @@ tests:
             exp_annotations:
               summary: "3 pins are lost: no available peer has a complete copy"
               description: "Bring back a peer that had a copy, or upload the content again. `ctl health` names the pins."
+
+  - name: a finding that all peers show raises one alert
+    interval: 1m
+    input_series:
+      - {series: 'pinfold_gateway_findings{peer="a", kind="certificate", severity="risk"}', values: "1x20"}
+      - {series: 'pinfold_gateway_findings{peer="b", kind="certificate", severity="risk"}', values: "1x20"}
+    alert_rule_test:
+      - alertname: PinfoldNeedsAttention
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: certificate}
+            exp_annotations:
+              summary: "The cluster needs attention: certificate"
+              description: "`ctl health` describes the problem, and says what to do."
 
   - name: a short outage of one service raises no alert, and a long one does
     interval: 1m

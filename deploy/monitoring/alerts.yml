@@ -2,6 +2,15 @@
 groups:
   - name: pinfold
     rules:
+      # Covers everything that `ctl health` reports. The other rules add details, and problems that only trends show.
+      - alert: PinfoldNeedsAttention
+        expr: max by (kind) (pinfold_gateway_findings{severity!="advice"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster needs attention: {{ $labels.kind }}"
+          description: "`ctl health` describes the problem, and says what to do."
+
       - alert: PinfoldNoLeader
         expr: pinfold_consensus_has_leader == 0
         for: 1m
@@ -154,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} pins have several copies in one zone or on one machine"
-          description: "`ctl rebalance --apply` spreads them."
+          description: "`ctl health` says why the cluster has not moved them apart."
 
       - alert: PinfoldContentBackupFails
         expr: max(pinfold_consensus_content_backup_failures) > 0

@@ -548,9 +548,11 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum delay before a failed pin is tried again.
     "pin_tracker.stateless.last_retry_delay", Duration, "\"6h0m0s\"", Hidden;
 
-    /// Webhook to which alerts and their ends are posted, as `{"text": "…"}`. Set it on every peer, because normally
+    /// Webhook to which problems and their ends are posted, as `{"text": "…"}`. Set it on every peer, because normally
     /// only the leader posts. It is a secret.
     "monitor.notify_url", Text, "\"\"", Hidden;
+    /// Time for which a problem must last before it is posted to the webhook, if a restart could have caused it.
+    "monitor.notify_after", Duration, "\"2m0s\"", Hidden;
     /// Interval at which all peers are checked. Problems raise alerts.
     "monitor.pubsubmon.check_interval", Duration, "\"15s\"", Shown;
     /// A peer is suspected to have failed as soon as neither its pings nor its Raft messages arrive. Use `repin.grace`
