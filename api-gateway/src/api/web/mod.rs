@@ -25,6 +25,7 @@ mod publishing;
 mod remarks;
 mod respond;
 mod routes;
+mod survival;
 mod text;
 mod usage;
 mod visitor;

@@ -11,7 +11,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Result, gateway_url};
 use pinfold_proto::Permission;
 use pinfold_proto::api::SummaryReply;
-use pinfold_proto::types::{RepinStatusCall, RepinStatusReply};
+use pinfold_proto::types::{RepinStatusCall, RepinStatusReply, SurvivalCall, SurvivalReply};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -96,6 +96,7 @@ pub struct Observed {
     summary: Arc<Shared<Result<SummaryReply>>>,
     repairs: Arc<Shared<Result<RepinStatusReply>>>,
     resources: Arc<Shared<Resources>>,
+    survival: Arc<Shared<Result<SurvivalReply>>>,
     /// URL on which the IPFS gateway of this peer listens; empty if there is none.
     gateway: Arc<Shared<String>>,
     progress: Mutex<Progress>,
@@ -126,6 +127,16 @@ impl Observed {
         Ok(Picture { now, view, summary, repairs, resources: resources.unwrap_or_default(), seconds_left })
     }
 
+    /// What the failure of each machine and zone would mean, if it is known.
+    pub async fn survival(&self, operations: &Operations, user: &User) -> Option<SurvivalReply> {
+        // All visitors share the answer.
+        user.require(Permission::Read).ok()?;
+        let operations = operations.clone();
+        let user = user.clone();
+        let ask = || async move { operations.survival(&user, SurvivalCall::default()).await };
+        self.survival.get(ask).await?.as_ref().clone().ok()
+    }
+
     /// The number of pins, if it is known.
     pub async fn pins(&self, operations: &Operations, user: &User) -> Option<u64> {
         // All visitors share the answer.
@@ -154,20 +165,18 @@ async fn resources(operations: &Operations, user: &User) -> Resources {
         let name = name.to_owned();
         async move { operations.metrics(user, name).await.unwrap_or_default() }
     };
-    let (free, used, lengths, failed, unfinished, leaving, health) = tokio::join!(
+    let (free, used, lengths, failed, unfinished, leaving) = tokio::join!(
         metrics(FREESPACE),
         metrics(REPOSIZE),
         metrics(PINQUEUE),
         pins_with(operations, user, FAILED),
         pins_with(operations, user, UNFINISHED),
-        operations.departures(user),
-        operations.health(user)
+        operations.departures(user)
     );
     let disks = free.into_iter().chain(used).map(|metric| (metric.peer.clone(), metric)).collect();
     let queues = lengths.into_iter().filter_map(|metric| Some((metric.peer, metric.value.parse().ok()?))).collect();
-    let (services, last_backup) = health.map(|health| (health.services, health.last_backup)).unwrap_or_default();
     let departures = leaving.unwrap_or_default();
-    Resources { disks, queues, departures, failed, unfinished, services, last_backup }
+    Resources { disks, queues, departures, failed, unfinished }
 }
 
 /// Counts the pins that have one of these statuses on any peer.

@@ -1,4 +1,5 @@
-//! The overview page: the state of the cluster in one sentence, key figures, the peers, and what needs attention.
+//! The overview page: the state of the cluster in one sentence, key figures, the peers, what needs attention, and what
+//! the cluster would survive.
 
 use maud::{Markup, html};
 use pinfold_common::Result;
@@ -8,17 +9,20 @@ use pinfold_proto::Permission;
 use super::controls::{Tone, bar, percent, tag};
 use super::layout::{Content, Pace, Section};
 use super::picture::{PeerRow, Picture, PinCount};
-use super::remarks::Remark;
 use super::routes::ROOT;
-use super::text::{count, number, sentence, size, time};
+use super::text::{count, number, size, time};
 use super::visitor::Visitor;
-use super::{Web, add};
+use super::{Web, add, remarks, survival};
 
 /// Percentage of used disk space at which the bar of a disk changes its colour.
 const NEARLY_FULL: u64 = 85;
 
 pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
-    let picture = web.observed.picture(&web.operations, &visitor.user).await?;
+    let (picture, survived) = tokio::join!(
+        web.observed.picture(&web.operations, &visitor.user),
+        web.observed.survival(&web.operations, &visitor.user)
+    );
+    let picture = picture?;
     let (tone, headline) = picture.headline();
     let markup = html! {
         h1.headline { span class=(tone.mark()) {} span role="status" { (headline) } }
@@ -31,11 +35,12 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
                 (peer_table(&picture.peers()))
             }
             div {
-                (remarks(&picture.remarks()))
+                (remarks::card(&picture.findings()))
                 (last_backup(&picture))
                 @if visitor.may(Permission::Pin) { (add::short_form(visitor)) }
             }
         }
+        (survival::card(survived.as_ref()))
     };
     Ok(Content { title: headline, section: Section::Overview, pace: Pace::Always, markup })
 }
@@ -158,22 +163,6 @@ fn last_backup(picture: &Picture) -> Markup {
                     p { (time(Timestamp::from_seconds(backups.last_good_seconds), picture.now)) }
                 } @else {
                     p.soft { "There is none yet." }
-                }
-            }
-        }
-    }
-}
-
-fn remarks(remarks: &[Remark]) -> Markup {
-    html! {
-        section.card aria-labelledby="attention" {
-            h2 id="attention" { "Needs your attention" }
-            @if remarks.is_empty() { p.soft { "Nothing." } }
-            @for remark in remarks {
-                p.remark {
-                    strong { (sentence(&remark.heading)) }
-                    @if !remark.text.is_empty() { " " (sentence(&remark.text)) }
-                    @if let Some((path, label)) = remark.link { " " a href={ (ROOT) (path) } { (label) } }
                 }
             }
         }

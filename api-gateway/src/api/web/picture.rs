@@ -8,14 +8,18 @@ use pinfold_common::peerset::{PeerInfo, PeerState, View};
 use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{PeerId, Result};
-use pinfold_proto::api::health_reply::Service;
+use pinfold_doctor::{Finding, Severity, is_well};
+use pinfold_proto::api::finding::Severity as WireSeverity;
 use pinfold_proto::api::{PeerHealth, SearchReply, SummaryReply};
 use pinfold_proto::types::peer_repin::State;
 use pinfold_proto::types::repin_status_reply::Phase;
-use pinfold_proto::types::{Backup, Departure, Metric, PeerRepin, RepinStatusReply};
+use pinfold_proto::types::{Departure, Metric, PeerRepin, RepinStatusReply};
 
 use super::controls::Tone;
 use super::text::{capitalized, count, duration, sentence, short};
+
+/// Maximum length of a finding that serves as the headline.
+const MAX_HEADLINE: usize = 80;
 
 /// Everything that the pages show about the whole cluster. Some parts are missing if a service has not reported them.
 pub struct Picture {
@@ -28,7 +32,7 @@ pub struct Picture {
     pub seconds_left: Option<u64>,
 }
 
-/// Details about peers, pins and services. The keys of `disks` and `queues` are peer IDs.
+/// Details about peers and pins. The keys of `disks` and `queues` are peer IDs.
 #[derive(Default)]
 pub struct Resources {
     pub disks: HashMap<Vec<u8>, Metric>,
@@ -38,8 +42,6 @@ pub struct Resources {
     pub failed: PinCount,
     /// Pins that a peer is fetching, or will fetch.
     pub unfinished: PinCount,
-    pub services: Vec<Service>,
-    pub last_backup: Option<Backup>,
 }
 
 /// The result of a search that counts only up to a limit.
@@ -107,35 +109,28 @@ impl Picture {
         self.summary.as_ref()?.as_ref().ok()
     }
 
-    /// Describes the state of the cluster in a few words. If there are several problems, names only the worst one.
+    /// The findings of the verdict, the worst first.
+    pub fn findings(&self) -> Vec<Finding> {
+        let Some(verdict) = self.summary().and_then(|summary| summary.verdict.as_ref()) else {
+            let what = "The state of the cluster is unknown.";
+            return vec![Finding::new(Severity::Risk, "unknown", what, "", "If this lasts, run `ctl doctor`.")];
+        };
+        verdict.findings.iter().cloned().map(Finding::from).collect()
+    }
+
+    /// Describes the state of the cluster in a few words: its worst problem, or else what it is doing.
     pub fn headline(&self) -> (Tone, String) {
-        let Some(summary) = self.summary().filter(|summary| summary.pins_error.is_empty()) else {
-            return (Tone::Warning, "The state of the pins is unknown".to_owned());
-        };
-        let least = if summary.at_least { "at least " } else { "" };
-        let pins_have = |pins: u64, what: &str| {
-            let verb = if pins == 1 { "has" } else { "have" };
-            capitalized(&format!("{least}{} {verb} {what}", count(pins, "pin")))
-        };
-        let silent = self.silent_peers();
-        if summary.lost > 0 {
-            (Tone::Bad, pins_have(summary.lost, "no complete copy in reach"))
-        } else if summary.damaged > 0 {
-            (Tone::Warning, pins_have(summary.damaged, "a damaged copy"))
-        } else if summary.under_replicated > summary.copying + summary.unavailable {
-            let lacking = summary.under_replicated - summary.copying - summary.unavailable;
-            (Tone::Warning, pins_have(lacking, "too few copies"))
-        } else if let [peer] = silent.as_slice() {
-            (Tone::Warning, format!("{peer} does not respond"))
-        } else if !silent.is_empty() {
-            (Tone::Warning, format!("{} do not respond", count(silent.len() as u64, "peer")))
-        } else if summary.unavailable > 0 {
-            (Tone::Warning, pins_have(summary.unavailable, "never been available"))
-        } else if let Some(failed) = self.resources.failed.text() {
-            (Tone::Warning, capitalized(&format!("{failed} could not be copied yet")))
+        if let Some(worst) = self.findings().into_iter().find(|finding| finding.severity.needs_action()) {
+            let tone = if worst.severity == Severity::Failure { Tone::Bad } else { Tone::Warning };
+            let is_short = worst.what.chars().count() <= MAX_HEADLINE;
+            let text = if is_short { worst.what.trim_end_matches('.') } else { "The cluster needs your attention" };
+            return (tone, text.to_owned());
+        }
+        if let Some(failed) = self.resources.failed.text() {
+            (Tone::Plain, capitalized(&format!("{failed} could not be copied yet")))
         } else if let Some(unfinished) = self.resources.unfinished.text() {
             (Tone::Good, format!("Copying {unfinished}"))
-        } else if summary.pins == 0 {
+        } else if self.summary().is_some_and(|summary| summary.pins == 0) {
             (Tone::Good, "Nothing is pinned yet".to_owned())
         } else if self.resources.unfinished == PinCount::Unknown {
             (Tone::Plain, "The status of the copies is not known yet".to_owned())
@@ -157,16 +152,14 @@ impl Picture {
         }
         let text = match self.summary() {
             Some(summary) if !summary.pins_error.is_empty() => return sentence(&summary.pins_error),
-            Some(_) if !self.silent_peers().is_empty() => {
-                "If a peer does not return, the cluster copies its pins to others."
-            }
+            Some(_) if self.has_silent_peers() => "If a peer does not return, the cluster copies its pins to others.",
             Some(summary) if summary.lost > 0 => "The cluster cannot repair this by itself.",
+            Some(_) if !is_well(&self.findings()) => "The overview lists what needs your attention.",
             Some(_) if self.resources.failed.text().is_some() => {
                 "The peers retry automatically. Open a pin to see why it is stuck."
             }
             Some(summary) if summary.pins == 0 => "Add files, or paste a CID. The cluster makes the copies.",
             Some(_) if self.resources.unfinished == PinCount::Unknown => COLLECTING,
-            Some(_) if !self.remarks().is_empty() => "A few things need your attention.",
             Some(_) => "No action is needed.",
             None => COLLECTING,
         };
@@ -210,13 +203,16 @@ impl Picture {
         peer.map_or_else(|| "a former peer".to_owned(), name_of)
     }
 
-    /// Names of the peers that do not respond.
-    fn silent_peers(&self) -> Vec<String> {
-        let peers = self.view.peerset.peers.iter();
-        let is_silent = |peer: &&PeerInfo| {
-            self.health(&peer.peer_id).is_some_and(|health| matches!(health.state.as_str(), "suspect" | "away"))
-        };
-        peers.filter(is_silent).map(name_of).collect()
+    fn has_silent_peers(&self) -> bool {
+        let mut peers = self.summary().into_iter().flat_map(|summary| &summary.peers);
+        peers.any(|health| matches!(health.state.as_str(), "suspect" | "away"))
+    }
+
+    /// The kind of the worst failure of a peer.
+    fn failure_of(&self, peer: &[u8]) -> Option<&str> {
+        let mut findings = self.summary()?.verdict.as_ref()?.findings.iter();
+        let worst = findings.find(|finding| finding.peer_id == peer && finding.severity() == WireSeverity::Failure)?;
+        Some(&worst.kind)
     }
 
     fn health(&self, peer: &PeerId) -> Option<&PeerHealth> {
@@ -257,11 +253,16 @@ impl Picture {
         let is_full = self.summary().is_some_and(|summary| {
             summary.firing.iter().any(|alert| alert.subject == FULL && alert.peer_id == health.peer_id)
         });
+        let failure = self.failure_of(&health.peer_id);
         let (tone, text) = match health.state.as_str() {
             "suspect" => (Tone::Bad, "no answer"),
             "away" => (Tone::Bad, "away"),
             _ if health.ipfs_down => (Tone::Bad, "IPFS node down"),
             _ if !health.degraded.is_empty() => return (Tone::Bad, format!("{} down", health.degraded.join(", "))),
+            _ if matches!(failure, Some("behind" | "lost-entries")) => (Tone::Bad, "behind"),
+            _ if matches!(failure, Some("not-ready" | "no-leader" | "secret")) => (Tone::Bad, "not ready"),
+            _ if failure == Some("unreachable") => (Tone::Bad, "unreachable"),
+            _ if failure.is_some() => (Tone::Bad, "needs attention"),
             _ if info.state == PeerState::Draining => (Tone::Warning, "draining"),
             _ if is_full => (Tone::Warning, "disk full"),
             "healthy" => (Tone::Good, "ready"),
@@ -278,16 +279,16 @@ impl Picture {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use pinfold_common::identity::Identity;
     use pinfold_common::peerset::PeerSet;
-    use pinfold_proto::api::FoundPin;
+    use pinfold_proto::api::{FoundPin, Verdict};
     use pinfold_proto::types::ServiceAddresses;
 
     use super::*;
 
     /// A cluster of three healthy peers: berlin, oslo and quito.
-    pub fn picture(summary: SummaryReply) -> Picture {
+    fn picture(summary: SummaryReply) -> Picture {
         let peers = ["berlin", "oslo", "quito"].map(|name| PeerInfo {
             peer_id: Identity::generate().peer_id,
             node_id: 1,
@@ -307,7 +308,7 @@ pub mod tests {
             state: "healthy".to_owned(),
             ..PeerHealth::default()
         });
-        let complete = SummaryReply { peers: health.collect(), ..summary };
+        let complete = SummaryReply { peers: health.collect(), verdict: Some(Verdict::default()), ..summary };
         let peerset = PeerSet { peers: peers.to_vec(), ..PeerSet::default() };
         Picture {
             now: Timestamp::from_seconds(1_000_000),
@@ -319,24 +320,36 @@ pub mod tests {
         }
     }
 
-    fn set_state(picture: &mut Picture, peer: usize, state: &str) {
-        if let Some(Ok(summary)) = &mut picture.summary {
-            state.clone_into(&mut summary.peers[peer].state);
+    fn add_finding(picture: &mut Picture, finding: Finding) {
+        if let Some(Ok(SummaryReply { verdict: Some(verdict), .. })) = &mut picture.summary {
+            verdict.findings.insert(0, finding.into());
         }
     }
 
     #[test]
-    fn the_headline_names_the_worst_problem() {
-        let with = |pins, under_replicated, lost| {
-            picture(SummaryReply { pins, under_replicated, lost, ..SummaryReply::default() })
-        };
+    fn the_headline_and_the_state_of_a_peer_follow_the_verdict() {
+        let mut picture = picture(SummaryReply { pins: 5, ..SummaryReply::default() });
+        let finding = |severity, kind, what: &str| Finding::new(severity, kind, what, "", "");
+        add_finding(&mut picture, finding(Severity::Advice, "voters", "Two voters."));
+        assert_eq!((picture.headline().0, picture.lead().as_str()), (Tone::Good, "No action is needed."));
+        add_finding(&mut picture, finding(Severity::Risk, "certificate", &"long ".repeat(20)));
+        assert_eq!(picture.headline(), (Tone::Warning, "The cluster needs your attention".to_owned()));
+        assert_eq!(picture.lead(), "The overview lists what needs your attention.");
+        let oslo = picture.view.peerset.peers[1].peer_id;
+        add_finding(&mut picture, finding(Severity::Failure, "behind", "oslo does not follow the log.").about(oslo));
+        assert_eq!(picture.headline(), (Tone::Bad, "oslo does not follow the log".to_owned()));
+        let states: Vec<String> = picture.peers().into_iter().map(|peer| peer.state).collect();
+        assert_eq!(states, ["ready", "behind", "ready"]);
+        assert_eq!(Picture { summary: None, ..picture }.headline().1, "The state of the cluster is unknown");
+    }
+
+    #[test]
+    fn the_headline_of_a_cluster_that_is_well_says_what_it_does() {
+        let with = |pins| picture(SummaryReply { pins, ..SummaryReply::default() });
         let of = |picture: &Picture| picture.headline().1;
-        assert_eq!(of(&with(0, 0, 0)), "Nothing is pinned yet");
-        assert_eq!(with(5, 0, 0).headline(), (Tone::Good, "All copies are complete".to_owned()));
-        assert_eq!(of(&with(5000, 1204, 0)), "1,204 pins have too few copies");
-        assert_eq!(with(5000, 1204, 1).headline().0, Tone::Bad);
-        assert_eq!(of(&with(5000, 1204, 2)), "2 pins have no complete copy in reach");
-        let mut busy = with(5, 0, 0);
+        assert_eq!(of(&with(0)), "Nothing is pinned yet");
+        assert_eq!(with(5).headline(), (Tone::Good, "All copies are complete".to_owned()));
+        let mut busy = with(5);
         let resources = |failed| Resources { failed, unfinished: PinCount::Exactly(3), ..Resources::default() };
         busy.resources = Arc::new(resources(PinCount::Unknown));
         assert_eq!(of(&busy), "Copying 3 pins");
@@ -345,11 +358,6 @@ pub mod tests {
         assert_eq!(busy.lead(), "This peer is still collecting the status of all pins.");
         busy.resources = Arc::new(resources(PinCount::AtLeast(1000)));
         assert_eq!(of(&busy), "At least 1,000 pins could not be copied yet");
-        set_state(&mut busy, 1, "suspect");
-        assert_eq!(of(&busy), "oslo does not respond");
-        set_state(&mut busy, 2, "away");
-        assert_eq!(of(&busy), "2 peers do not respond");
-        assert_eq!(of(&Picture { summary: None, ..busy }), "The state of the pins is unknown");
     }
 
     /// If the index lags behind, pins that it lists as queued may already be complete.

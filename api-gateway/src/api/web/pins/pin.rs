@@ -1,5 +1,6 @@
 //! The page of a single pin: where its copies are, why some are missing, and what to do about it.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use maud::{Markup, html};
@@ -36,13 +37,16 @@ const ASKING_DEADLINE: Duration = Duration::from_secs(2);
 
 pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let cid = parse_cid(text)?;
-    let (entry, peers, announcements, gateway) = tokio::join!(
+    let (entry, peers, announcements, zones, gateway) = tokio::join!(
         web.operations.get(&visitor.user, &cid, Consistency::Local),
         peers(web, visitor, &cid),
         web.operations.announcements(&visitor.user, &cid),
+        web.operations.zones(&visitor.user),
         web.observed.gateway(&web.operations, visitor)
     );
     let entry = entry?.pin;
+    // Tenants do not learn the zones.
+    let zones = zones.unwrap_or_default();
     let mut peers = peers?;
     peers.sort_by(|one, other| one.peername.cmp(&other.peername));
     let mut pinned_as = None;
@@ -70,7 +74,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
             Some(pin) => {
                 (situation(&wanted(Some(pin), &peers)))
                 div.columns {
-                    (copies_card(&peers, &options, now))
+                    (copies_card(&peers, &zones, &options, now))
                     (details(web, visitor, &cid, pin, &peers, previous.as_deref(), now))
                 }
             }
@@ -85,7 +89,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
                 @if let Some(removal) = &removal {
                     div.actions { span { (history(removal, now)) "." } (restore_button(visitor, &cid, removal)) }
                 }
-                @if !peers.is_empty() { (copies_card(&peers, &options, now)) }
+                @if !peers.is_empty() { (copies_card(&peers, &zones, &options, now)) }
                 @if visitor.may(Permission::Pin) {
                     div.actions {
                         (button(visitor, &format!("{ROOT}pins"), "Pin it", "primary", &[("cid", &cid.to_string())]))
@@ -195,7 +199,12 @@ fn situation(peers: &[&PeerStatus]) -> Markup {
     }
 }
 
-fn copies_card(peers: &[PeerStatus], options: &types::PinOptions, now: Timestamp) -> Markup {
+fn copies_card(
+    peers: &[PeerStatus],
+    zones: &HashMap<Vec<u8>, String>,
+    options: &types::PinOptions,
+    now: Timestamp,
+) -> Markup {
     let wanted = copies(options.replication_factor_min, options.replication_factor_max);
     html! {
         section.card aria-labelledby="copies" {
@@ -203,12 +212,12 @@ fn copies_card(peers: &[PeerStatus], options: &types::PinOptions, now: Timestamp
                 "Copies"
                 @if options.replication_factor_max != 0 { " " small { (wanted) " wanted" } }
             }
-            ul.copies { @for peer in peers { (copy(peer, now)) } }
+            ul.copies { @for peer in peers { (copy(peer, zones.get(&peer.peer), now)) } }
         }
     }
 }
 
-fn copy(peer: &PeerStatus, now: Timestamp) -> Markup {
+fn copy(peer: &PeerStatus, zone: Option<&String>, now: Timestamp) -> Markup {
     let status = status_of(peer);
     let (tone, text) = label(status);
     let id = peer_from_bytes(&peer.peer).map(|peer| peer.to_string()).unwrap_or_default();
@@ -216,6 +225,7 @@ fn copy(peer: &PeerStatus, now: Timestamp) -> Markup {
     html! {
         li id={ "copy-" (id) } {
             strong title=(id) { @if peer.peername.is_empty() { (short(&id)) } @else { (peer.peername) } }
+            @if let Some(zone) = zone { " " span.soft { "in " (zone) } }
             " " (tag(tone, text))
             small { (time(peer.timestamp.map(Timestamp::from).unwrap_or_default(), now)) }
             @if is_complete {
