@@ -50,7 +50,7 @@ mod watch;
 mod workers;
 
 use crate::cli::Global;
-use crate::client::{self, Client, Outcome};
+use crate::client::{self, Client, Failure, Outcome};
 
 use crate::commands::config::Config;
 use crate::commands::debug::Debug;
@@ -212,7 +212,13 @@ async fn dispatch(cli: Cli) -> Outcome {
             }
         }
         Command::Health(page) => match page.command {
-            None => health::summary::run(&Client::connect(&global).await?, encoding).await,
+            None if page.without.is_empty() => {
+                health::summary::run(&Client::connect(&global).await?, encoding, page.check).await
+            }
+            None => health::without::run(&Client::connect(&global).await?, encoding, page.without).await,
+            Some(_) if page.check || !page.without.is_empty() => {
+                Err(Failure::local("parsing arguments", "--check and --without cannot be used with a subcommand"))
+            }
             Some(Health::Ready) => health::ready::run(&global).await,
             Some(Health::Metrics { name }) => {
                 health::metrics::run(&Client::connect(&global).await?, encoding, name).await

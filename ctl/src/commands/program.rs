@@ -271,7 +271,7 @@ pub enum Command {
     /// Maintain the IPFS nodes of the cluster
     #[command(subcommand)]
     Ipfs(Ipfs),
-    /// Show cluster health: replication, peers and alerts
+    /// Say whether the cluster is well, and which failures it would survive
     Health(HealthPage),
     /// List the maintenance that runs in the background, and pause or throttle it.
     ///

@@ -6,11 +6,18 @@ pub mod metrics;
 pub mod ready;
 pub mod summary;
 mod verdict;
+pub mod without;
 
 use crate::commands::health::graph::HealthGraph;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct HealthPage {
+    /// Exit with 1 if something needs attention
+    #[arg(long)]
+    pub check: bool,
+    /// Say what would happen if these peers, machines or zones stopped now, and exit with 1 unless that is safe
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "check")]
+    pub without: Vec<String>,
     /// If no subcommand is given, `ctl health` prints a summary.
     #[command(subcommand)]
     pub command: Option<Health>,

@@ -6,20 +6,39 @@ use pinfold_common::content_backups::is_overdue;
 use pinfold_common::ids;
 use pinfold_common::json::AlertJson;
 use pinfold_common::time::Timestamp;
-use pinfold_proto::api::{PeerHealth, SummaryReply, SummaryRequest};
-use pinfold_proto::types::{ContentBackups, FailedBackup};
+use pinfold_doctor::{Finding, is_well, survival};
+use pinfold_proto::api::{DiagnoseRequest, PeerHealth, SummaryReply, SummaryRequest};
+use pinfold_proto::types::{ContentBackups, FailedBackup, SurvivalCall, SurvivalReply};
 
 use super::verdict;
 use crate::cli::Encoding;
-use crate::client::{Client, Outcome};
+use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
-pub async fn run(client: &Client, encoding: Encoding) -> Outcome {
-    let summary = client.cluster().summary(SummaryRequest {}).await?.into_inner();
+/// With `check`, exits with 1 if something needs attention.
+pub async fn run(client: &Client, encoding: Encoding, check: bool) -> Outcome {
+    let (mut one, mut other) = (client.cluster(), client.cluster());
+    let (summary, survival) = tokio::join!(one.summary(SummaryRequest {}), other.survival(SurvivalCall::default()));
+    let summary = summary?.into_inner();
+    // A peer of 0.4.0 cannot predict. If a service is down, the findings say so.
+    let survival = survival.ok().map(tonic::Response::into_inner);
+    let findings = findings(client, &summary).await?;
     match encoding {
-        Encoding::Text => output::print(&format!("{}\n{}", verdict::text(&summary), text(&summary)?)),
-        Encoding::Json => output::print_json(&json(&summary)?),
+        Encoding::Text => {
+            output::print(&format!("{}\n{}", verdict::text(&findings, survival.as_ref()), text(&summary)?))?;
+        }
+        Encoding::Json => output::print_json(&json(&summary, &findings, survival.as_ref())?)?,
     }
+    if check && !is_well(&findings) { Err(Failure::Exit(1)) } else { Ok(()) }
+}
+
+/// A peer of 0.4.0 has no verdict, so its doctor stands in.
+async fn findings(client: &Client, summary: &SummaryReply) -> Outcome<Vec<Finding>> {
+    let findings = match &summary.verdict {
+        Some(verdict) => verdict.findings.clone(),
+        None => client.cluster().diagnose(DiagnoseRequest {}).await?.into_inner().findings,
+    };
+    Ok(findings.into_iter().map(Finding::from).collect())
 }
 
 fn text(summary: &SummaryReply) -> Outcome<String> {
@@ -120,7 +139,7 @@ fn problems(peer: &PeerHealth) -> Vec<String> {
     problems
 }
 
-fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
+fn json(summary: &SummaryReply, findings: &[Finding], survival: Option<&SurvivalReply>) -> Outcome<serde_json::Value> {
     let peers: Vec<serde_json::Value> = summary
         .peers
         .iter()
@@ -141,7 +160,9 @@ fn json(summary: &SummaryReply) -> Outcome<serde_json::Value> {
     let lost_cids: Vec<String> = lost_cids.collect::<Outcome<_>>()?;
     let firing: Vec<AlertJson> = summary.firing.iter().map(AlertJson::try_from).collect::<Result<_, _>>()?;
     Ok(serde_json::json!({
-        "well": verdict::concerns(summary).is_empty(),
+        "well": is_well(findings),
+        "findings": findings.iter().map(Finding::to_json).collect::<Vec<_>>(),
+        "survival": survival.map(survival::to_json),
         "pins": summary.pins,
         "under_replicated": summary.under_replicated,
         "over_replicated": summary.over_replicated,

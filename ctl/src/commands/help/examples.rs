@@ -26,7 +26,7 @@ const EXAMPLES: &[&str] = &[
     "ctl doctor",
     "ctl export <cid> --output photos.car",
     "ctl get <cid> --output photos",
-    "ctl health",
+    "ctl health --without second,third",
     "ctl health alerts --test",
     "ctl health graph --file cluster.dot",
     "ctl health metrics freespace",
