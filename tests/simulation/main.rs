@@ -24,17 +24,34 @@ const HISTORIES: u64 = 1000;
 // guarantees: H9.2, H9.3, H9.4, H9.7, H9.8, H9.11
 #[test]
 fn any_history_of_failures_is_repaired() {
-    if let Some(seed) = number("PINFOLD_SIMULATION_SEED") {
-        world::run(seed, world::Verbosity::Verbose);
-        return;
+    if let Some((totals, histories)) = run_histories(world::Layout::Flat, HISTORIES) {
+        totals.check(histories);
     }
-    let histories = number("PINFOLD_SIMULATIONS").unwrap_or(HISTORIES);
+}
+
+/// The prediction for the outage of a zone or a machine must never be too good, and must be exact once the cluster has
+/// settled. When all machines are back, the replicas must be spread as well as possible, without any command.
+// guarantees: H12, H13
+#[test]
+fn predictions_hold_and_the_spread_returns_after_any_history() {
+    let Some((totals, histories)) = run_histories(world::Layout::Places, HISTORIES / 2) else { return };
+    let events = [totals.spread, totals.joins, totals.damaged, totals.safe_outages, totals.unsafe_outages];
+    assert!(events.iter().all(|count| *count >= histories / 4), "{totals:?}");
+}
+
+/// Returns the events and the number of the histories, unless only one is to be printed.
+fn run_histories(layout: world::Layout, default: u64) -> Option<(world::Totals, u64)> {
+    if let Some(seed) = number("PINFOLD_SIMULATION_SEED") {
+        world::run(seed, layout, world::Verbosity::Verbose);
+        return None;
+    }
+    let histories = number("PINFOLD_SIMULATIONS").unwrap_or(default);
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let totals = std::thread::scope(|scope| {
         let run = |thread: u64| {
             let mut totals = world::Totals::default();
             for seed in (thread..histories).step_by(threads as usize) {
-                match catch_unwind(AssertUnwindSafe(|| world::run(seed, world::Verbosity::Quiet))) {
+                match catch_unwind(AssertUnwindSafe(|| world::run(seed, layout, world::Verbosity::Quiet))) {
                     Ok(one) => totals.add(&one),
                     Err(panic) => {
                         eprintln!("repeat with PINFOLD_SIMULATION_SEED={seed}");
@@ -52,7 +69,7 @@ fn any_history_of_failures_is_repaired() {
         totals
     });
     println!("{histories} histories: {totals:?}");
-    totals.check(histories);
+    Some((totals, histories))
 }
 
 fn number(name: &str) -> Option<u64> {

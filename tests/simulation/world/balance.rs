@@ -1,9 +1,10 @@
-//! Simulates `ctl rebalance`. The leader moves pins only while all pins have enough replicas.
+//! Simulates `ctl rebalance`, and the moves that restore the spread. The leader moves pins only while all pins have enough replicas.
 
+use consensus_svc::pinset::census::is_chosen;
 use consensus_svc::pinset::tally::{Sign, Subject, Tallies};
-use consensus_svc::repin::plan::balance::Loads;
+use consensus_svc::repin::plan::balance::{Loads, Phase};
 use consensus_svc::repin::plan::sites::Sites;
-use consensus_svc::repin::plan::{Holders, REBALANCE};
+use consensus_svc::repin::plan::{Holders, REBALANCE, spread};
 use monitor_svc::allocator::Availability;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
@@ -27,19 +28,17 @@ impl World {
     }
 
     /// All disks have the same size, and so have all pins.
-    fn sites(&self, leader: usize) -> Sites {
+    pub(super) fn sites(&self, leader: usize) -> Sites {
         let site = |peer: usize| types::Site {
             peer_id: self.peers[peer].bytes.clone(),
             takes_pins: self.availability(leader, peer) == Availability::Available && !self.peers[peer].is_full,
-            ..types::Site::default()
+            domains: self.peers[peer].domains.clone(),
+            disk: None,
         };
         (0..self.peers.len()).filter(|peer| self.is_member(*peer)).map(site).collect()
     }
 
     pub(super) fn balance(&mut self, leader: usize, holders: &Holders) {
-        if !self.is_rebalancing() {
-            return;
-        }
         let pins: Vec<types::Pin> = self.pins.iter().map(|pin| pin.as_ref().clone()).collect();
         let mut tallies = Tallies::default();
         pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
@@ -61,5 +60,32 @@ impl World {
         let outcome = self.commit(Kind::Reallocate(storage::Reallocate { moves }));
         assert_eq!(checks::written(&outcome), count, "{outcome:?}");
         self.totals.rebalanced += count;
+    }
+
+    pub(super) fn restore_spread(&mut self, leader: usize, holders: &Holders) {
+        if !self.has_places() {
+            return;
+        }
+        let sites = self.sites(leader);
+        if spread::count(&self.census(|_| true), &sites, holders).spreadable == 0 {
+            return;
+        }
+        let mut tallies = Tallies::default();
+        self.pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
+        let loads = Loads::new(&holders.live().cloned().collect::<Vec<_>>(), &sites, &tallies);
+        let mut moves = Vec::new();
+        for pin in self.pins.iter().filter(|pin| pin.stored) {
+            if let Some(step) = loads.plan(pin, Phase::Spread, &sites, holders) {
+                self.check_balance(leader, pin, &step);
+                let mut gone = pin.allocations.iter().filter(|peer| !step.allocations.contains(peer));
+                assert!(!gone.any(|peer| is_chosen(pin, peer)), "a chosen peer lost its replica: {step:?}");
+                moves.push(step);
+            }
+        }
+        moves.truncate(BATCH);
+        if !moves.is_empty() {
+            self.totals.spread += moves.len() as u64;
+            self.commit(Kind::Reallocate(storage::Reallocate { moves }));
+        }
     }
 }

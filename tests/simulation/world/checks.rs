@@ -152,7 +152,7 @@ impl World {
         match kind {
             Kind::PeerAway(away) => {
                 self.totals.aways += 1;
-                let peer = (away.node_id - 1) as usize;
+                let peer = self.index_of_node(away.node_id);
                 self.log_event(|| format!("peer {peer} is away"));
                 assert!(!self.is_working(peer), "peer {peer} is healthy, but was declared away");
                 let silent = self.now - self.peers[peer].down_since;
@@ -164,7 +164,7 @@ impl World {
             }
             Kind::PeerBack(back) => {
                 self.totals.returns += 1;
-                let peer = (back.node_id - 1) as usize;
+                let peer = self.index_of_node(back.node_id);
                 self.log_event(|| format!("peer {peer} has returned"));
                 assert_eq!(self.state(peer), State::Away);
             }
@@ -258,7 +258,9 @@ impl World {
         let gone = pin.allocations.iter().filter(|peer| !step.allocations.contains(peer));
         let new = step.allocations.iter().filter(|peer| !pin.allocations.contains(peer));
         assert_eq!(step.allocations.len(), pin.allocations.len(), "{step:?}");
-        assert!(gone.map(count).min() > new.clone().map(count).max(), "moved to a peer with more pins: {step:?}");
+        let evens_out = gone.map(count).min() > new.clone().map(count).max();
+        assert!(evens_out || self.has_places(), "moved to a peer with more pins: {step:?}");
+        assert!(self.zones_of(&step.allocations) >= self.zones_of(&pin.allocations), "spread worse: {step:?}");
         new.for_each(|target| self.check_new_holder(leader, target));
         self.check_leaving(pin, step);
         self.check_copies(pin, &moved(pin, step));
@@ -339,6 +341,9 @@ impl World {
             if self.peers.iter().filter(is_surplus).any(|peer| peer.copies.contains(&pin.cid)) {
                 return Some(format!("there are surplus replicas: {pin:?}"));
             }
+        }
+        if let Some(pin) = self.pins.iter().find(|pin| self.is_badly_spread(pin)) {
+            return Some(format!("replicas share a zone or a machine: {pin:?}"));
         }
         let is_unpinned = |cid: &Vec<u8>| !self.requested.contains_key(cid);
         let left_over = self.peers.iter().find(|peer| peer.copies.iter().any(is_unpinned));

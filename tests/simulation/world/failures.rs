@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    fn kill(&mut self, peer: usize) {
+    pub(super) fn kill(&mut self, peer: usize) {
         if self.peers[peer].is_up {
             self.log_event(|| format!("peer {peer} dies"));
             if self.peers[peer].frozen_until <= self.now {
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    fn revive(&mut self, peer: usize) {
+    pub(super) fn revive(&mut self, peer: usize) {
         if self.is_member(peer) && !self.peers[peer].is_up {
             self.log_event(|| format!("peer {peer} is back"));
             let (now, members) = (self.instant(), self.members());
@@ -95,7 +95,7 @@ impl World {
         }
     }
 
-    fn members(&self) -> Vec<PeerId> {
+    pub(super) fn members(&self) -> Vec<PeerId> {
         (0..self.peers.len()).filter(|peer| self.is_member(*peer)).map(|peer| self.peers[peer].id).collect()
     }
 

@@ -28,7 +28,8 @@ impl World {
         let assessment = self.detect_away(leader);
         self.make_random_request(leader.peer);
         let holders = Holders::new(&self.view.peers, &assessment.ipfs_down);
-        self.settle(&holders);
+        self.mark_stored();
+        self.settle(leader.peer, &holders);
         self.repair(leader, &assessment);
         self.finish_removal(&holders);
         if self.random.one_in(2)
@@ -46,7 +47,7 @@ impl World {
         }
         let (now, second) = (self.instant(), self.now);
         for (node, heard) in &leader.contacts {
-            let id = self.peers[(*node - 1) as usize].id;
+            let id = self.peers[self.index_of_node(*node)].id;
             let heard = self.start + Duration::from_secs(*heard);
             self.peers[leader.peer].detector.record_contact(&id, heard);
         }
@@ -88,7 +89,7 @@ impl World {
     fn testimony(&self, peer: usize) -> MonitorReport {
         let (now, this) = (self.instant(), &self.peers[peer]);
         let word = |row: &types::Peer| {
-            let other = &self.peers[(row.node_id - 1) as usize];
+            let other = &self.peers[self.index_of_node(row.node_id)];
             let mut word = observers::observation(&this.detector, &other.id, row.state(), now)?;
             // As in monitor-svc, the downtime of an IPFS node is the time between the first and the last ping that
             // reported the node as down.
@@ -147,8 +148,10 @@ impl World {
                 self.count_moves(&outcome);
             }
         }
-        if is_idle {
+        if is_idle && self.is_rebalancing() {
             self.balance(leader.peer, &holders);
+        } else if is_idle {
+            self.restore_spread(leader.peer, &holders);
         }
     }
 
@@ -170,7 +173,7 @@ impl World {
                 availability: self.availability(at, peer),
                 readings: vec![reading(&self.peers[peer])],
                 disk: None,
-                domains: Vec::new(),
+                domains: self.peers[peer].domains.clone(),
             })
             .collect();
         let mut ranking = Ranking::new(&["freespace".to_owned()], 1, &members, &self.reservations);
@@ -204,8 +207,8 @@ impl World {
         }
     }
 
-    fn settle(&mut self, holders: &Holders) {
-        let sites = plan::sites::Sites::default();
+    fn settle(&mut self, leader: usize, holders: &Holders) {
+        let sites = self.sites(leader);
         let mut settles = Vec::new();
         let mut taken_back = Vec::new();
         let pins = self.pins.clone();

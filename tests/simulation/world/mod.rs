@@ -9,6 +9,7 @@ mod checks;
 mod cluster;
 mod failures;
 mod leader;
+mod places;
 mod totals;
 mod users;
 
@@ -34,6 +35,8 @@ pub use totals::Totals;
 const ITEMS: u64 = 8;
 /// Maximum time in seconds until the cluster reaches the requested state, after all failures have ended.
 const CONVERGES_WITHIN: u64 = 90;
+/// The same with zones and machines. No replica moves to a peer while that counts as unstable, which takes minutes.
+const SPREADS_WITHIN: u64 = 1000;
 /// The wall-clock time at which the simulation starts, as a Unix timestamp.
 const EPOCH: i64 = 1_790_000_000;
 
@@ -67,6 +70,8 @@ struct Peer {
     id: PeerId,
     bytes: Vec<u8>,
     node: u64,
+    /// Its zone and its machine. Empty in histories without them.
+    domains: Vec<String>,
     is_removed: bool,
     is_up: bool,
     down_since: u64,
@@ -137,7 +142,14 @@ pub struct World {
     pub totals: Totals,
 }
 
-pub fn run(seed: u64, verbosity: Verbosity) -> Totals {
+/// Whether the peers of a history have zones and machines.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    Flat,
+    Places,
+}
+
+pub fn run(seed: u64, layout: Layout, verbosity: Verbosity) -> Totals {
     let mut random = Random::new(seed);
     let setup = Setup {
         peers: 3 + 2 * random.below(3),
@@ -148,18 +160,50 @@ pub fn run(seed: u64, verbosity: Verbosity) -> Totals {
         is_without_users: false,
     };
     let mut world = World::new(random, verbosity, setup);
+    if layout == Layout::Places {
+        world.assign_places();
+    }
     let steps_with_failures = 30 + world.random.below(40);
     for _ in 0..steps_with_failures {
         world.inject_random_failure();
+        world.inject_random_event_of_places();
         world.step();
     }
     world.heal();
-    let until = world.now + CONVERGES_WITHIN;
+    let patience = if layout == Layout::Places { SPREADS_WITHIN } else { CONVERGES_WITHIN };
+    let until = world.now + patience;
     while let Some(missing) = world.difference_from_request() {
-        assert!(world.now < until, "{CONVERGES_WITHIN} s after healing: {missing}");
+        assert!(world.now < until, "{patience} s after healing: {missing}");
         world.step();
     }
+    if layout == Layout::Places {
+        world.check_settled_places();
+    }
     world.totals
+}
+
+impl Peer {
+    fn new(id: PeerId, node: u64, detector: FailureDetector) -> Peer {
+        Peer {
+            id,
+            bytes: id.to_bytes(),
+            node,
+            domains: Vec::new(),
+            is_removed: false,
+            is_up: true,
+            down_since: 0,
+            frozen_until: 0,
+            gossip_lost_until: 0,
+            ipfs_is_down: false,
+            ipfs_was_ever_down: false,
+            is_full: false,
+            detector,
+            heard_ipfs_down: BTreeMap::new(),
+            copies: BTreeSet::new(),
+            fetching: BTreeMap::new(),
+            followed: 0,
+        }
+    }
 }
 
 impl World {
@@ -169,24 +213,7 @@ impl World {
         let peer = |(node, id): (u64, &PeerId)| {
             let mut detector = FailureDetector::new(*id, Duration::from_secs(setup.ping_ttl), start);
             detector.set_members(ids.iter().copied(), start);
-            Peer {
-                id: *id,
-                bytes: id.to_bytes(),
-                node,
-                is_removed: false,
-                is_up: true,
-                down_since: 0,
-                frozen_until: 0,
-                gossip_lost_until: 0,
-                ipfs_is_down: false,
-                ipfs_was_ever_down: false,
-                is_full: false,
-                detector,
-                heard_ipfs_down: BTreeMap::new(),
-                copies: BTreeSet::new(),
-                fetching: BTreeMap::new(),
-                followed: 0,
-            }
+            Peer::new(*id, node, detector)
         };
         let mut world = World {
             random,
@@ -276,6 +303,10 @@ impl World {
         self.peers.iter().position(|peer| peer.bytes == bytes).expect("a peer of the simulation")
     }
 
+    fn index_of_node(&self, node: u64) -> usize {
+        self.peers.iter().position(|peer| peer.node == node).expect("a node of the simulation")
+    }
+
     fn is_working(&self, peer: usize) -> bool {
         self.is_member(peer) && self.peers[peer].is_up && self.peers[peer].frozen_until <= self.now
     }
@@ -333,7 +364,10 @@ impl World {
             self.pins = Arc::new(pins);
         }
         self.record_requests(command, &outcome);
-        self.check_entries(&dirty.pins);
+        // This command changes no revision.
+        if !matches!(command.command, Some(Kind::MarkStored(_))) {
+            self.check_entries(&dirty.pins);
+        }
         outcome
     }
 

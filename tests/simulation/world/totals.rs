@@ -55,4 +55,11 @@ totals! {
     even: 10,
     /// Number of rebalancing runs after which the pins were not distributed evenly.
     uneven: 1,
+    /// The following events happen only in histories with zones and machines.
+    spread: 0,
+    joins: 0,
+    damaged: 0,
+    /// Predictions that an outage makes pins unreadable or stops changes, and that it does not.
+    unsafe_outages: 0,
+    safe_outages: 0,
 }
