@@ -36,6 +36,7 @@ mod peers;
 mod pinning;
 mod pinning_service;
 mod promises;
+mod protection;
 mod proxy;
 mod reading;
 mod rebalance;

@@ -10,19 +10,20 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::protection::wait_until_protected;
 use crate::space::EMBEDDED;
 
 const SECRET_PATH: &str = "hooks/s3cr3t-of-the-chat";
 
 #[derive(Default)]
-struct Receiver {
+pub struct Receiver {
     is_down: AtomicBool,
     refused: Mutex<Vec<String>>,
     accepted: Mutex<Vec<String>>,
 }
 
 impl Receiver {
-    async fn start() -> (Arc<Receiver>, String) {
+    pub async fn start() -> (Arc<Receiver>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/{SECRET_PATH}", listener.local_addr().unwrap());
         let receiver = Arc::new(Receiver::default());
@@ -57,17 +58,18 @@ impl Receiver {
         self.accepted.lock().unwrap().iter().filter(|text| text.starts_with(start) && text.contains(part)).count()
     }
 
-    async fn wait_for(&self, start: &str, part: &str) {
+    pub async fn wait_for(&self, start: &str, part: &str) {
         eventually(&format!("{start} {part}"), || async { (progress(self.count(start, part)) > 0).then_some(()) })
             .await;
     }
 }
 
-async fn cluster_with(peers: u16, url: &str) -> TestCluster {
+async fn cluster_with(peers: u16, url: &str, delay: &str) -> TestCluster {
     let settings = vec![
         ("cluster.monitor_ping_interval", json!("1s")),
         ("monitor.pubsubmon.check_interval", json!("500ms")),
         ("monitor.notify_url", json!(url)),
+        ("monitor.notify_after", json!(delay)),
     ];
     TestCluster::start_with(peers, EMBEDDED, settings).await
 }
@@ -75,7 +77,7 @@ async fn cluster_with(peers: u16, url: &str) -> TestCluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_failure_of_the_leader_and_its_end_are_posted_although_the_webhook_was_down() {
     let (receiver, url) = Receiver::start().await;
-    let cluster = cluster_with(3, &url).await;
+    let cluster = cluster_with(3, &url, "4s").await;
     cluster.ctl_prints(1, &["health", "alerts", "--test"]).await;
     assert_eq!(receiver.count("Test", "alerts will arrive"), 1);
 
@@ -84,9 +86,11 @@ async fn the_failure_of_the_leader_and_its_end_are_posted_although_the_webhook_w
     assert!(code == 2 && refusal.contains("503") && !refusal.contains(SECRET_PATH), "{refusal}");
     let leader = cluster.leader(&[0, 1, 2]).await;
     cluster.peer(leader).kill().await;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
     let about = format!("peer{leader}");
-    let was_tried = || receiver.refused.lock().unwrap().iter().any(|text| text.contains(&about));
+    let was_tried = || receiver.refused.lock().unwrap().iter().any(|text| text.starts_with("Alert"));
     eventually("a refused alert", || async { was_tried().then_some(()) }).await;
+    crate::doctor::reports(&cluster.peer(cluster.leader(&others).await).folder, "webhook", "503").await;
     receiver.is_down.store(false, Ordering::SeqCst);
     receiver.wait_for("Alert", &about).await;
 
@@ -98,7 +102,7 @@ async fn the_failure_of_the_leader_and_its_end_are_posted_although_the_webhook_w
 #[tokio::test(flavor = "multi_thread")]
 async fn another_peer_posts_that_the_gateway_of_the_leader_is_down() {
     let (receiver, url) = Receiver::start().await;
-    let cluster = cluster_with(3, &url).await;
+    let cluster = cluster_with(3, &url, "4s").await;
     let leader = cluster.leader(&[0, 1, 2]).await;
     cluster.peer(leader).service(ServiceKind::Gateway).unwrap().stop().await;
     receiver.wait_for("Alert", "api-gateway").await;
@@ -107,10 +111,31 @@ async fn another_peer_posts_that_the_gateway_of_the_leader_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_without_a_leader_posts_that_itself() {
     let (receiver, url) = Receiver::start().await;
-    let cluster = cluster_with(3, &url).await;
+    let cluster = cluster_with(3, &url, "4s").await;
     cluster.peer(1).kill().await;
     cluster.peer(2).kill().await;
     receiver.wait_for("Alert", "peer0 has no leader").await;
     cluster.peer(1).resume().await;
     receiver.wait_for("Resolved", "peer0 has no leader").await;
+}
+
+// guarantees: H11
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_of_each_peer_notifies_nobody() {
+    let (receiver, url) = Receiver::start().await;
+    let cluster = cluster_with(3, &url, "30s").await;
+    crate::space::upload(&cluster, "replication-min=1&replication-max=1", "single", b"one copy").await;
+    for at in 0..3 {
+        cluster.peer(at).stop().await;
+        cluster.wait_for_alert((at + 1) % 3, at).await;
+        cluster.peer(at).resume().await;
+        wait_until_protected(&cluster, at).await;
+    }
+
+    // Messages keep their order, so one about the restarts would come before this one.
+    cluster.ctl_prints(0, &["repin", "pause"]).await;
+    receiver.wait_for("Alert", "Repairs are paused").await;
+    let messages = receiver.accepted.lock().unwrap().clone();
+    let is_expected = |text: &String| ["paused", "disk", "open files"].iter().any(|part| text.contains(part));
+    assert!(messages.iter().all(is_expected), "{messages:?}");
 }

@@ -57,7 +57,7 @@ async fn with_stopped_connector(cluster: &TestCluster, peer: usize, change: impl
 }
 
 /// The content of a file, as `ctl cat` prints it.
-async fn cat(cluster: &TestCluster, at: usize, cid: &str) -> Option<Vec<u8>> {
+pub async fn cat(cluster: &TestCluster, at: usize, cid: &str) -> Option<Vec<u8>> {
     let mut command = tokio::process::Command::new(TestCluster::ctl());
     let output = command.args(["--host", &cluster.peer(at).api, "cat", cid]).output().await.unwrap();
     output.status.success().then_some(output.stdout)

@@ -57,7 +57,7 @@ async fn a_peer_that_joins_without_its_zone_is_reported() {
     })
     .await;
     let health = cluster.ctl_prints(0, &["health"]).await;
-    assert!(health.starts_with("Needs attention:") && health.contains("1 peer without a zone"), "{health}");
+    assert!(health.starts_with("Needs attention:") && health.contains("new gets no pins"), "{health}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
