@@ -17,8 +17,8 @@ use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::{Code, Error, Result, zone};
 use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
-use pinfold_proto::consensus::ReadinessCall;
 use pinfold_proto::consensus::standing_client::StandingClient;
+use pinfold_proto::consensus::{ReadinessCall, ReadinessReply};
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::types::outage::Scope;
 use pinfold_proto::types::peer::State;
@@ -50,8 +50,18 @@ pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) ->
     if peers.members().next().is_none() {
         return Err(Error::unavailable("this peer does not know the members of its cluster yet"));
     }
-    let (members, answers) = ask_members(cluster, peers, is_ready, census.index).await?;
+    let (mut members, answers) = ask_members(cluster, peers, is_ready, census.index).await?;
+    if !is_ready && members.iter().any(|member| member.placed.follows) {
+        return Err(Error::unavailable("this peer is behind the others, so it may not know all pins; ask another one"));
+    }
     let stopped = selection::select(&members, &request.without)?;
+    let placed = members.iter().map(|member| member.placed.clone()).collect();
+    for at in &stopped {
+        let member = &mut members[*at];
+        if peers.member(&member.placed.peer_id).is_some_and(|row| row.state() != State::Away) {
+            member.assume_serving();
+        }
+    }
     let incomplete = incomplete_pins(cluster, answers).await?;
 
     let chosen = stopped.clone();
@@ -74,7 +84,7 @@ pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) ->
     let members = situation.members();
     Ok(SurvivalReply {
         at_most: members.iter().any(|member| member.placed.serves && !member.has_confirmed),
-        peers: members.iter().map(|member| member.placed.clone()).collect(),
+        peers: placed,
         outages,
     })
 }
@@ -98,9 +108,9 @@ async fn ask_members(
     let ask = async |row: &Peer| {
         let is_own = row.node_id == cluster.node_id;
         if row.state() == State::Away && !is_own {
-            return (false, None);
+            return (ReadinessReply::default(), None);
         }
-        let follows = async { if is_own { is_ready } else { follows_log(cluster, row).await } };
+        let follows = async { if is_own { standing(cluster, is_ready) } else { ask_standing(cluster, row).await } };
         let copies = async {
             if row.witness { None } else { holdings::incomplete(cluster, peers, &row.peer_id, index).await.ok() }
         };
@@ -114,9 +124,11 @@ async fn ask_members(
     let sites: Sites = monitored.sites.into_iter().collect();
     let zone_tag = zone::tag_or_default(&cluster.config.repin.failure_domain);
 
+    let stragglers: Vec<Vec<u8>> = answers.iter().flat_map(|(standing, _)| standing.stragglers.clone()).collect();
     let mut members = Vec::new();
     let mut lists = Vec::new();
-    for (row, (follows, copies)) in peers.members().zip(answers) {
+    for (row, (standing, copies)) in peers.members().zip(answers) {
+        let follows = standing.ready && !stragglers.contains(&row.peer_id);
         let verdict = monitored.verdicts.iter().find(|verdict| verdict.peer_id == row.peer_id);
         let copies = copies.filter(|copies| !copies.node_down && !verdict.is_some_and(|verdict| verdict.ipfs_down));
         let placed = Placed {
@@ -142,16 +154,20 @@ async fn ask_members(
     Ok((members, lists))
 }
 
-async fn follows_log(cluster: &Cluster, row: &Peer) -> bool {
+/// What this peer answers when another one assesses the cluster.
+pub fn standing(cluster: &Cluster, is_ready: bool) -> ReadinessReply {
+    let stragglers = cluster.stragglers().into_iter().map(|straggler| straggler.peer_id).collect();
+    ReadinessReply { ready: is_ready, stragglers }
+}
+
+async fn ask_standing(cluster: &Cluster, row: &Peer) -> ReadinessReply {
     let Ok(channel) = peer_from_bytes(&row.peer_id).and_then(|peer| cluster.consensus_channel(&peer)) else {
-        return false;
+        return ReadinessReply::default();
     };
     let mut client = StandingClient::new(channel);
-    match call("ask a member whether it is ready", ANSWER_DEADLINE, client.readiness(ReadinessCall {})).await {
-        Ok(reply) => reply.ready,
-        // A peer of an older release can only show that it runs.
-        Err(error) => error.code == Code::Incompatible,
-    }
+    let asked = call("ask a member whether it is ready", ANSWER_DEADLINE, client.readiness(ReadinessCall {})).await;
+    // A peer of an older release can only show that it runs.
+    asked.unwrap_or_else(|error| ReadinessReply { ready: error.code == Code::Incompatible, stragglers: Vec::new() })
 }
 
 async fn incomplete_pins(cluster: &Cluster, lists: Vec<(Vec<u8>, IncompleteReply)>) -> Result<Vec<IncompletePin>> {

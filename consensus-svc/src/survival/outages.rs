@@ -25,6 +25,13 @@ pub struct Member {
     pub room_bytes: Option<u64>,
 }
 
+impl Member {
+    /// A peer that has not answered may only be slow. Stopping it then costs its copies, which are not lost yet.
+    pub fn assume_serving(&mut self) {
+        self.placed.serves |= !self.placed.witness;
+    }
+}
+
 /// A pin, with the peers that have reported their copies as incomplete.
 pub struct IncompletePin {
     pub pin: Pin,

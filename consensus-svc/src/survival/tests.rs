@@ -136,3 +136,17 @@ fn an_unknown_name_is_refused_with_the_known_ones() {
         assert!(error.message.ends_with("which has a, attic, b, c, cellar, one, three, two"), "{error}");
     }
 }
+
+#[test]
+fn stopping_a_peer_that_is_only_slow_costs_its_only_copies() {
+    let mut members = two_rooms();
+    members[2].placed.serves = false;
+    members[2].has_confirmed = false;
+    let cost = |members: Vec<Member>| {
+        let outage = situation(members, &[pin("c"), pin("ac")], &[]).outage(Scope::Chosen, "", &[2]);
+        (outage.unreadable_pins, outage.other_unreadable_pins)
+    };
+    assert_eq!(cost(members.clone()), (0, 1));
+    members[2].assume_serving();
+    assert_eq!(cost(members), (1, 0));
+}
