@@ -169,6 +169,9 @@ impl Draft {
 
     pub fn to_put(&self) -> storage::Put {
         let mut pin = self.pin.clone();
+        if let Some(existing) = &self.existing {
+            holders::forget_choices_without_effect(&mut pin, existing);
+        }
         let mut predecessor = self.predecessor.clone();
         // These pins no longer count the replaced object, but `apply` subtracts it.
         for changed in std::iter::once(&mut pin).chain(&mut predecessor) {

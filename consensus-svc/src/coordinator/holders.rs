@@ -6,6 +6,8 @@ use std::collections::HashSet;
 use pinfold_common::requests::Requests;
 use pinfold_proto::types::Pin;
 
+use crate::pinset::census::is_chosen;
+
 /// Returns the peers among `candidates` that some request needs. A request needs its chosen peers, and then the first
 /// candidates, which are the oldest holders.
 pub fn needed(requests: &Requests, candidates: &[Vec<u8>]) -> Vec<Vec<u8>> {
@@ -17,6 +19,19 @@ pub fn needed(requests: &Requests, candidates: &[Vec<u8>]) -> Vec<Vec<u8>> {
         needed.extend(candidates.iter().filter(is_chosen).chain(others).take(copies));
     }
     candidates.iter().filter(|peer| needed.remove(peer)).cloned().collect()
+}
+
+/// A peer that is named for an existing pin gets no copy if the pin has enough. If it still counted as chosen, a copy that
+/// a repair places there later would never move to restore the spread.
+pub fn forget_choices_without_effect(pin: &mut Pin, existing: &Pin) {
+    let has_effect = |peer: &Vec<u8>| pin.allocations.contains(peer) || is_chosen(existing, peer);
+    let [request] = pin.owner_options.as_slice() else { return };
+    if pin.allocations.is_empty() || request.chosen_peers.iter().all(has_effect) {
+        return;
+    }
+    let mut requests = Requests::of(pin);
+    requests.0.iter_mut().for_each(|request| request.chosen_peers.retain(has_effect));
+    requests.record_in(pin);
 }
 
 /// Raises the maximum number of copies if users have chosen different peers.
@@ -33,5 +48,22 @@ pub fn derive(pin: &mut Pin, requests: &Requests) {
     if requests.0.len() > 1 {
         make_room(pin, needed(requests, &pin.allocations).len());
         requests.record_in(pin);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_proto::types::OwnerOptions;
+
+    use super::*;
+
+    #[test]
+    fn a_named_peer_that_gets_no_copy_does_not_count_as_chosen() {
+        let existing = Pin { allocations: vec![vec![1], vec![3]], ..Pin::default() };
+        let mut pin = existing.clone();
+        let request = OwnerOptions { chosen_peers: vec![vec![1], vec![2]], ..OwnerOptions::default() };
+        Requests(vec![request]).record_in(&mut pin);
+        forget_choices_without_effect(&mut pin, &existing);
+        assert!(is_chosen(&pin, &[1]) && !is_chosen(&pin, &[2]));
     }
 }

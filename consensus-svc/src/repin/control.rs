@@ -223,7 +223,7 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
         check_target(peer, &pin, &facts.peers, &holders, &sites)?;
     }
 
-    let allocations = moves::named(&pin, request.peers.clone(), &holders).map_err(Error::rejected)?;
+    let allocations = moves::named(&pin, request.peers.clone(), &holders, &sites).map_err(Error::rejected)?;
     let change = moves::to(&pin, allocations, &holders);
     let changed = if repin.restores_spread() {
         // The pin records the choice, because its copies would otherwise move back to restore the spread.

@@ -8,6 +8,7 @@ use pinfold_common::pin::known_size;
 use pinfold_common::requests::Requests;
 use pinfold_proto::{monitor, storage, types};
 
+use super::sites::Sites;
 use super::{Holders, factors};
 
 /// What a pin needs.
@@ -86,8 +87,14 @@ pub fn new_copies(pin: &types::Pin, change: &storage::Move, mean_bytes: u64) -> 
     change.allocations.iter().filter(|peer| !pin.allocations.contains(peer)).map(|peer| (peer.clone(), bytes)).collect()
 }
 
-/// Returns the holders after `ctl pin move`. If fewer peers are named than the pin needs, some present holders stay.
-pub fn named(pin: &types::Pin, mut peers: Vec<Vec<u8>>, holders: &Holders) -> Result<Vec<Vec<u8>>, String> {
+/// Returns the holders after `ctl pin move`. If fewer peers are named than the pin needs, the present holders that
+/// spread it best stay.
+pub fn named(
+    pin: &types::Pin,
+    mut peers: Vec<Vec<u8>>,
+    holders: &Holders,
+    sites: &Sites,
+) -> Result<Vec<Vec<u8>>, String> {
     let Some((min, max)) = factors(pin) else {
         return Err(
             "the pin is on all peers; first choose a number of copies with `ctl pin set --replication`".to_owned()
@@ -96,13 +103,16 @@ pub fn named(pin: &types::Pin, mut peers: Vec<Vec<u8>>, holders: &Holders) -> Re
     if peers.len() > max {
         return Err(format!("{} peers are named, but the pin has at most {}", peers.len(), count(max, "copy")));
     }
-    let staying: Vec<Vec<u8>> = pin
+    let mut staying: Vec<Vec<u8>> = pin
         .allocations
         .iter()
         .filter(|peer| !peers.contains(peer) && holders.state_of(peer).counts())
         .cloned()
         .collect();
-    peers.extend(staying.into_iter().take(min.saturating_sub(peers.len())));
+    while peers.len() < min && !staying.is_empty() {
+        staying.sort_by_cached_key(|peer| sites.crowding(peer, &peers, peer));
+        peers.push(staying.remove(0));
+    }
     if peers.len() < min {
         return Err(format!("the pin needs {}; name more peers", count(min, "copy")));
     }

@@ -126,3 +126,9 @@ fn a_move_by_hand_is_recorded_as_a_choice() {
     assert_eq!((nodes(&after.allocations), nodes(&after.leaving)), (vec![2, 1], vec![3]));
     assert_eq!(nodes(&after.owner_options[0].chosen_peers), [2]);
 }
+
+#[test]
+fn a_move_to_one_peer_keeps_the_copy_in_the_other_room() {
+    let holders = moves::named(&stored(&[1, 3], &[]), vec![peer(2)], &holders_in(&PRESENT), &sites(0)).unwrap();
+    assert_eq!(nodes(&holders), [2, 3]);
+}
