@@ -25,6 +25,9 @@ impl NeededBlocks {
         if !is_absent && !matches!(error.code, Code::Unavailable | Code::OutcomeUnknown) {
             return error;
         }
+        // The cause may name peers and their addresses, which visitors must not learn.
+        tracing::debug!(%root, %error, "cannot read a block for a visitor");
+        let error = if is_absent { error } else { Error::new(error.code, "a source does not answer") };
         if block != Some(root) {
             let message = format!("a part of {root} is out of reach: {error}");
             return if is_absent { Error::unavailable(message) } else { Error::new(error.code, message) };
