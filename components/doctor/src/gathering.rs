@@ -152,7 +152,11 @@ impl Doctor {
     async fn troubles(&self) -> Result<BTreeMap<PeerId, Vec<Finding>>> {
         let channel = self.own_channel(ServiceKind::Monitor)?;
         let mut client = TroublesClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let reply = call("read the reports of the peers", OWN_DEADLINE, client.reports(ReportsCall {})).await?;
+        let reply = match call("read the reports of the peers", OWN_DEADLINE, client.reports(ReportsCall {})).await {
+            // `ctl doctor` examines a peer of an older release.
+            Err(error) if error.code == pinfold_common::Code::Incompatible => return Ok(BTreeMap::new()),
+            reply => reply?,
+        };
         let decode = |troubles: PeerTroubles| {
             let findings = troubles.report.unwrap_or_default().findings.into_iter().map(Finding::from).collect();
             Ok((peer_from_bytes(&troubles.peer_id)?, findings))

@@ -186,7 +186,10 @@ fn judge_members(facts: &Facts, verdict: &mut Verdict) {
                 }
                 verdict.add(source, reported.iter().cloned());
             }
-            Ok(None) if members::reports_troubles(info) => {
+            Ok(None)
+                if members::reports_troubles(info)
+                    && own.peerset.get(&own.peer).is_none_or(members::reports_troubles) =>
+            {
                 let what = format!("{} has not reported how it is.", info.display_name());
                 verdict.add_unknown(source, unknown("report", what).about(info.peer_id));
             }
