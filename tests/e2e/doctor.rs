@@ -46,7 +46,10 @@ async fn findings(folder: &Path) -> Vec<(String, String)> {
     assert_eq!(code, i32::from(needs_action), "{out}");
     let text = |finding: &Value, field: &str| finding[field].as_str().unwrap().to_owned();
     assert!(findings.iter().all(|finding| !text(finding, "why").is_empty() && !text(finding, "action").is_empty()));
-    findings.iter().map(|finding| (text(finding, "kind"), text(finding, "what"))).collect()
+    findings
+        .iter()
+        .map(|finding| (text(finding, "kind"), format!("{} {}", text(finding, "what"), text(finding, "why"))))
+        .collect()
 }
 
 /// Waits until `ctl doctor` reports a problem of this kind that contains `part`.
