@@ -30,6 +30,8 @@ pub struct Draft {
     holders: Vec<Vec<u8>>,
     /// Members that have received the blocks of an upload.
     pub receivers: Vec<Vec<u8>>,
+    /// Whether named peers are recorded only if they get a copy. For a tenant, that would reveal the requests of others.
+    pub forgets_choices: bool,
     /// The allocations if the allocator finds too few peers.
     pub fallback: Option<Vec<Vec<u8>>>,
     /// Whether the pin is allocated to peers that cannot take it.
@@ -61,6 +63,7 @@ impl Draft {
             ending: None,
             holders,
             receivers: Vec::new(),
+            forgets_choices: false,
             fallback: None,
             keeps_absent_holders: false,
         }
@@ -169,7 +172,7 @@ impl Draft {
 
     pub fn to_put(&self) -> storage::Put {
         let mut pin = self.pin.clone();
-        if let Some(existing) = &self.existing {
+        if let Some(existing) = self.existing.as_ref().filter(|_| self.forgets_choices) {
             holders::forget_choices_without_effect(&mut pin, existing);
         }
         let mut predecessor = self.predecessor.clone();

@@ -191,6 +191,7 @@ pub fn pin(
 
     let mut draft = Draft::new(pin, existing, context.peers);
     draft.object = object;
+    draft.forgets_choices = !owners::is_tenant(request.requester.as_ref());
     draft.receivers = receivers(request, context.peers)?;
     choose_peers(&mut draft, request, &requests, context.peers);
     if requests.0.len() > 1 {
