@@ -35,6 +35,8 @@ pub async fn wait_until_protected(cluster: &TestCluster, at: usize) -> Value {
         let health: Value = serde_json::from_str(&out).ok()?;
         let findings = health["findings"].as_array()?.iter();
         let left = findings.filter(|finding| !IGNORED.iter().any(|kind| finding["kind"] == *kind));
+        // Tests restart their peers more often than operators do.
+        let left = left.filter(|finding| finding["subject"] != "flapping");
         let left = progress(left.map(|finding| finding["what"].to_string()).collect::<Vec<_>>());
         let mut peers = health["survival"]["peers"].as_array()?.iter();
         let do_all_work = peers.all(|peer| peer["follows"] == true && peer["serves"] == true);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pinfold_test_support::scope::seed;
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::stored::{self, AS_PIECES, Damage};
@@ -125,20 +125,24 @@ impl History {
     /// Waits for full protection, and deletes the blocks of former holders, which no prediction counts on.
     async fn settle(&mut self) {
         self.restart_all().await;
+        wait_until_protected(&self.cluster, 0).await;
         eventually("the end of all moves", || async {
-            wait_until_protected(&self.cluster, 0).await;
             self.cluster.run_ctl(0, &["ipfs", "gc"]).await;
-            let mut is_exact = true;
+            let mut differences = Vec::new();
             for (piece, cid) in (0..).zip(&self.files) {
                 let pin = self.cluster.rest(0).get(&format!("/allocations/{cid}")).await.json();
-                is_exact &= (0..PLACES.len()).map(|at| self.cluster.peer(at)).all(|peer| {
+                for at in 0..PLACES.len() {
+                    let peer = self.cluster.peer(at);
                     let is_holder = pin["allocations"].as_array().unwrap().contains(&peer.peer_id.to_string().into());
-                    is_holder == stored::has_all(peer, &[piece])
-                });
+                    if is_holder != stored::has_all(peer, &[piece]) {
+                        differences.push(format!("piece {piece} on peer{at}, which is a holder: {is_holder}"));
+                    }
+                }
             }
-            is_exact.then_some(())
+            progress(differences).is_empty()
         })
         .await;
+        wait_until_protected(&self.cluster, 0).await;
     }
 }
 
