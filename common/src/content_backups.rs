@@ -33,12 +33,7 @@ pub fn target_id(target: &str) -> Vec<u8> {
 
 /// The command which says that a place is empty because its disk is new.
 pub fn new_disk_command(place: &str) -> String {
-    let name = place_name(place);
-    if name.chars().all(|character| character.is_alphanumeric() || "/:._-".contains(character)) {
-        format!("ctl new-disk {name}")
-    } else {
-        format!("ctl new-disk '{}'", name.replace('\'', "'\\''"))
-    }
+    format!("ctl new-disk {}", crate::phrases::shell_word(&place_name(place)))
 }
 
 #[cfg(test)]
