@@ -1,7 +1,9 @@
 //! `member.json`, which records a peer's cluster and node ID outside the `raft/` folder. If `raft/` is lost, this file
-//! keeps the peer from creating a new, empty cluster. `removed.json` marks a peer that was removed from its cluster.
+//! keeps the peer from creating a new, empty cluster. `removed.json` marks a peer that was removed from its cluster, and
+//! `joining.json` says how a peer becomes a member.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +13,10 @@ use crate::{Error, Result};
 
 pub const MEMBER_FILE: &str = "member.json";
 pub const REMOVED_FILE: &str = "removed.json";
+pub const JOINING_FILE: &str = "joining.json";
+/// While this file exists in the peer's folder, the connector has not compared its pins with the cluster that the peer has
+/// rejoined.
+pub const REJOINED_FILE: &str = "rejoined";
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Content of `member.json`.
@@ -27,9 +33,44 @@ pub struct Member {
     /// created the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hex")]
     pub introduction: Vec<u8>,
+    /// The address that this peer announces for the services that have none in the configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guessed_address: Option<IpAddr>,
 }
 
-/// Content of `removed.json`. While the file exists, the peer refuses to start. `consensus-svc state clean` deletes it.
+/// Content of `joining.json`. It is deleted when the peer has become a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlannedJoin {
+    /// Multiaddresses of members, each with its peer ID.
+    pub members: Vec<String>,
+    /// The node whose place this peer takes; 0: none.
+    pub replaces: u64,
+    /// Whether pins that have no copy on another peer may be given up.
+    pub force: bool,
+    /// This peer's own node, which has lost log entries and must make way for a new one; 0: none.
+    pub renews: u64,
+    /// Whether this peer has been a member before, so that it may hold content of users.
+    pub returns: bool,
+    /// An operator has told this peer to create a cluster instead.
+    pub founds: bool,
+}
+
+impl PlannedJoin {
+    pub fn load(folder: &Path) -> Result<Option<PlannedJoin>> {
+        load(folder, JOINING_FILE)
+    }
+
+    pub fn save(&self, folder: &Path) -> Result<()> {
+        save(folder, JOINING_FILE, self)
+    }
+
+    pub fn remove(folder: &Path) -> Result<()> {
+        remove(folder, JOINING_FILE)
+    }
+}
+
+/// Content of `removed.json`. While the file exists, the peer refuses to start. `ctl rejoin` deletes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedMarker {
     #[serde(with = "hex")]
@@ -61,14 +102,19 @@ impl RemovedMarker {
 
 /// Deletes `member.json` and `removed.json`, so that the peer can join or create a cluster at its next start.
 pub fn forget(folder: &Path) -> Result<()> {
-    for name in [MEMBER_FILE, REMOVED_FILE] {
-        match std::fs::remove_file(folder.join(name)) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(Error::internal(format!("remove {}: {error}", folder.join(name).display()))),
+    remove(folder, MEMBER_FILE)?;
+    remove(folder, REMOVED_FILE)
+}
+
+/// Deletes a file in the peer's folder, if it exists.
+pub fn remove(folder: &Path, name: &str) -> Result<()> {
+    let path = folder.join(name);
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Error::internal(format!("remove {}: {error}", path.display())))
         }
+        Ok(()) | Err(_) => Ok(()),
     }
-    Ok(())
 }
 
 fn load<T: for<'de> Deserialize<'de>>(folder: &Path, name: &str) -> Result<Option<T>> {
@@ -118,8 +164,13 @@ mod tests {
     fn saved_files_are_loaded_and_damaged_ones_are_refused() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Member::load(folder.path()).unwrap(), None);
-        let member =
-            Member { cluster_id: vec![1, 2, 255], node_id: u64::MAX, starts: 3, introduction: vec![7; 100_000] };
+        let member = Member {
+            cluster_id: vec![1, 2, 255],
+            node_id: u64::MAX,
+            starts: 3,
+            introduction: vec![7; 100_000],
+            guessed_address: "10.0.0.1".parse().ok(),
+        };
         member.save(folder.path()).unwrap();
         assert_eq!(Member::load(folder.path()).unwrap(), Some(member));
         let marker = RemovedMarker { cluster_id: vec![1], node_id: 7, reason: "the leader said so".into() };

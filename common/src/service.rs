@@ -17,12 +17,11 @@ use crate::tasks::essential;
 use crate::telemetry::Telemetry;
 use crate::telemetry::logs::{self, LogOptions};
 use crate::tls::{ClusterSecret, ServiceKind};
-use crate::{Code, Error, Result, files, line, runtime, server, systemd, telemetry};
+use crate::{Code, Error, Result, files, line, owner, runtime, server, systemd, telemetry};
 
 /// Exit code of a service that refuses its configuration or its data. Restarting it does not help.
 pub const EXIT_REFUSED: u8 = 78;
-/// Exit code of consensus-svc if its peer was removed from the cluster. To join again, run `state clean` and start with
-/// `--bootstrap`.
+/// Exit code of consensus-svc if its peer was removed from the cluster. `ctl rejoin` brings it back.
 pub const EXIT_REMOVED: u8 = 77;
 /// Exit code of consensus-svc if its peer was configured to leave the cluster on shutdown, but could not. The peer is
 /// still a member and keeps its data.
@@ -127,8 +126,13 @@ fn start<E: Fatal>(
     telemetry: impl FnOnce(&File) -> Result<Telemetry>,
     work: impl FnOnce(File) -> Result<(), E>,
 ) -> Result<(), E> {
+    // This must happen before any thread starts.
+    let acting = owner::act_as_owner_of(&args.folder()?);
     let file = File::load(args)?;
     let _telemetry = telemetry::init(service, &telemetry(&file)?)?;
+    if let Err(error) = acting {
+        tracing::warn!("{}", owner::warning(file.folder(), &error));
+    }
     raise_file_limit();
     if let Some(warning) = file.warning().filter(|_| !is_supervised()) {
         tracing::warn!("{warning}");
@@ -220,6 +224,11 @@ async fn reload(service: ServiceKind, running: File, mut hangups: Hangups) {
         let loading = tokio::task::spawn_blocking(move || {
             let new = file.reload()?;
             logs::reload(&new.telemetry(service)?.log)?;
+            if service == ServiceKind::Gateway
+                && let Err(error) = config::in_effect::record_reload(&new)
+            {
+                tracing::warn!(%error, "cannot record the settings that are in effect");
+            }
             Ok::<_, Error>(file.changes_for_restart(&new))
         });
         match loading.await.unwrap_or_else(|error| Err(Error::internal(error.to_string()))) {

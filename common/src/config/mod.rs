@@ -5,6 +5,7 @@
 
 mod certificates;
 mod check;
+pub mod in_effect;
 mod ipfs_gateway;
 pub mod keys;
 mod load;
@@ -17,7 +18,7 @@ mod values;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use multiaddr::{Multiaddr, Protocol};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::member::Member;
 use crate::rotating_file::Limits;
 use crate::secret::{SecretFiles, Version};
 use crate::telemetry::Telemetry;
@@ -33,7 +35,7 @@ use crate::telemetry::levels::directives;
 use crate::telemetry::logs::LogOptions;
 use crate::telemetry::output::{Format, LogFile};
 use crate::tls::{ClusterSecret, ServiceKind};
-use crate::{Error, Result, address, time};
+use crate::{Error, Result, address, installation, interfaces, time};
 use keys::Key;
 
 pub use certificates::PortCertificate;
@@ -49,6 +51,8 @@ pub use write::{Overrides, update, write_new};
 /// Keys whose new values take effect without a restart (see `service`).
 const RELOADED: [&str; 3] = ["logging.level", "logging.max_file_bytes", "logging.keep"];
 const SECRET: &str = "cluster.secret";
+/// The first peer that `ctl up` creates in the current folder.
+pub const PEER_OF_UP: &str = ".pinfold/peer0";
 
 /// Whether a running peer applies a new value of this key at SIGHUP.
 pub fn is_reloaded(path: &str) -> bool {
@@ -80,6 +84,17 @@ impl Args {
         std::env::home_dir()
             .map(|home| home.join(".ipfs-cluster"))
             .ok_or_else(|| Error::invalid("cannot determine the home directory; set the peer's folder with --config"))
+    }
+
+    /// The folder of the installed peer, if the caller has named no folder, has no peer of its own, and may read that one.
+    pub fn installed(&self) -> Option<PathBuf> {
+        let has_own = self.folder().is_ok_and(|own| own.join(FILE_NAME).exists()) || Path::new(PEER_OF_UP).exists();
+        if self.folder.is_some() || has_own { None } else { installation::find() }
+    }
+
+    /// For commands that work on an existing peer.
+    pub fn or_installed(self) -> Args {
+        Args { folder: self.installed().or(self.folder), ..self }
     }
 
     fn level(&self) -> Option<String> {
@@ -137,8 +152,10 @@ impl File {
         // Read this version before service.json. The cluster writes a new secret to service.json first, so if it does
         // that right now, `changes_for_restart` will find another version.
         let secrets_version = SecretFiles::new(&folder).version();
+        let installed = installation::variables(&folder).into_iter().map(|(name, value)| (name.into(), value.into()));
+        let installed = installed.filter(|(name, _)| std::env::var_os(name).is_none());
         let load::LoadedConfig { tree, variables, ignored, repeated, problems } =
-            load::read(&folder, std::env::vars_os())?;
+            load::read(&folder, installed.chain(std::env::vars_os()))?;
         let file = File {
             folder,
             tree,
@@ -392,7 +409,7 @@ impl File {
 
     /// Returns the address at which other peers reach a service, as `host:port`. This is the announced address, or the
     /// listen address if none is announced. A wildcard host is replaced with the host of the announced consensus
-    /// address, or with [`default_route_address`].
+    /// address, or with a guess.
     pub fn announce(&self, service: ServiceKind) -> Result<String> {
         if let Some(announced) = self.announced(service)? {
             return Ok(announced);
@@ -401,8 +418,19 @@ impl File {
         let Some(port) = wildcard_port(&listening) else { return Ok(listening) };
         match self.announced(ServiceKind::Consensus)?.as_deref().and_then(|address| address.rsplit_once(':')) {
             Some((host, _)) => Ok(format!("{host}:{port}")),
-            None => Ok(SocketAddr::new(default_route_address(), port).to_string()),
+            None => {
+                let earlier = Member::load(&self.folder).ok().flatten().and_then(|member| member.guessed_address);
+                Ok(SocketAddr::new(interfaces::guess(earlier), port).to_string())
+            }
         }
+    }
+
+    /// Returns the wildcard address on which a service listens, if the host that it announces is a guess.
+    pub fn guessed(&self, service: ServiceKind) -> Result<Option<SocketAddr>> {
+        if self.announced(service)?.is_some() || self.announced(ServiceKind::Consensus)?.is_some() {
+            return Ok(None);
+        }
+        Ok(self.listen_host_port(service)?.parse().ok().filter(|address: &SocketAddr| address.ip().is_unspecified()))
     }
 
     /// Returns the address at which other services of the same peer reach a service, as `host:port`. If the service
@@ -554,21 +582,6 @@ fn wildcard_port(host_port: &str) -> Option<u16> {
     address.ip().is_unspecified().then_some(address.port())
 }
 
-/// Guesses the address at which other machines reach this machine: the source address of the default route, or the
-/// address of the first network interface. Without a network, returns the loopback address.
-fn default_route_address() -> IpAddr {
-    // Connecting a UDP socket selects a route but sends no packet.
-    let documentation_net = ("192.0.2.1", 9);
-    let routed = UdpSocket::bind("0.0.0.0:0")
-        .and_then(|socket| socket.connect(documentation_net).and_then(|()| socket.local_addr()));
-    if let Ok(address) = routed {
-        return address.ip();
-    }
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let usable = interfaces.iter().filter(|interface| !interface.is_loopback() && !interface.is_link_local());
-    usable.map(if_addrs::Interface::ip).min_by_key(IpAddr::is_ipv6).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -596,7 +609,7 @@ mod tests {
         ]);
         assert_eq!(all(|service| original.announce(service)), ["a.example:7001", "a.example:9098", "a.example:9099"]);
         assert_eq!(all(|service| original.local(service)), ["127.0.0.1:7000", "127.0.0.1:9098", "127.0.0.1:9099"]);
-        let outward = default_route_address();
+        let outward = interfaces::guess(None);
         for file in [file(&[]), File::defaults()] {
             let expected = [9096, 9098, 9099].map(|port| SocketAddr::new(outward, port).to_string());
             assert_eq!(all(|service| file.announce(service)), expected);

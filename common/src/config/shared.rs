@@ -39,6 +39,13 @@ pub fn is_for_all_peers(path: &str) -> bool {
 }
 
 impl File {
+    /// The default number of copies, such as `2` or `2 to 3`. -1 stands for all peers.
+    pub fn replication_text(&self) -> crate::Result<String> {
+        let min = self.int("cluster.replication_factor_min")?;
+        let max = self.int("cluster.replication_factor_max")?;
+        Ok(if min == max { min.to_string() } else { format!("{min} to {max}") })
+    }
+
     /// Returns the shared settings that differ from the defaults that `ctl init` writes, with their values as JSON.
     pub fn shared_settings(&self) -> Vec<KeyValue> {
         let changed = shared_keys().filter_map(|key| {

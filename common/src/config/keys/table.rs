@@ -153,6 +153,9 @@ pub const KEYS: &[Key] = keys! {
     /// Members of the cluster that this peer joins at its first start, each ending in `/p2p/<peer ID>`. `ctl daemon
     /// --bootstrap` overrides them.
     "cluster.bootstrap", Multiaddrs, "[]", Hidden;
+    /// Addresses of the other peers' consensus services. A peer without state and invitation joins their cluster. It creates
+    /// one only when all have answered that they have none, or after `ctl init --found`.
+    "cluster.other_peers", Multiaddrs, "[]", Hidden;
     /// The identity is in `identity.json`. This key is used only if that file does not exist.
     "cluster.id", Text, "\"\"", Ignored;
     /// The identity is in `identity.json`. This key is used only if that file does not exist.
