@@ -1,6 +1,8 @@
 //! gRPC clients for other services. [`Channels`] caches one mTLS connection per service, and [`call`] sends a request
 //! with a deadline.
 
+mod probe;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
@@ -22,6 +24,7 @@ use crate::tls::{ServiceKind, Tls, peer_of_certificate, server_name};
 use crate::{Code, Error, PeerId, Result, line};
 
 pub use crate::trace::traced;
+pub use probe::Closed;
 
 /// Maximum size of a gRPC message between services.
 pub const MAX_MESSAGE_BYTES: usize = 8 * 1024 * 1024;
@@ -118,15 +121,7 @@ impl Channels {
     /// Tests whether a service is reachable: connects, verifies its certificate and disconnects.
     pub async fn test_connection(&self, service: ServiceKind, peer: &PeerId, host_port: &str) -> Result<()> {
         let target = self.target(service, peer, host_port);
-        let mut stream = target.connect_at(host_port, &self.tls).await?;
-        // Wait until the server has closed the connection too. Otherwise, the server logs an error.
-        let closing = async {
-            stream.shutdown().await?;
-            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-        };
-        if tokio::time::timeout(CLOSE_DEADLINE, closing).await.is_err() {
-            tracing::debug!(%peer, host_port, "the server did not close the connection in time");
-        }
+        close(target.connect_at(host_port, &self.tls).await?).await;
         Ok(())
     }
 
@@ -157,6 +152,17 @@ impl Channels {
     }
 }
 
+/// Waits until the server has closed the connection too. Otherwise, the server logs an error.
+async fn close(mut stream: TlsStream<TcpStream>) {
+    let closing = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    if tokio::time::timeout(CLOSE_DEADLINE, closing).await.is_err() {
+        tracing::debug!("a server did not close a connection in time");
+    }
+}
+
 /// The service that a channel connects to.
 struct Target {
     service: ServiceKind,
@@ -178,13 +184,19 @@ impl Target {
             ServiceKind::Consensus => self.redirects.lock().get(&self.peer).cloned(),
             ServiceKind::Monitor | ServiceKind::Connector | ServiceKind::Gateway | ServiceKind::Ctl => None,
         };
-        if let Some(address) = redirect.filter(|address| *address != self.host_port)
-            && let Ok(stream) = self.connect_at(&address, tls).await
+        let redirect = redirect.filter(|address| *address != self.host_port);
+        if let Some(address) = &redirect
+            && let Ok(stream) = self.connect_at(address, tls).await
         {
             return Ok(stream);
         }
         let error = match self.connect_at(&self.host_port, tls).await {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => {
+                if let Some(outdated) = redirect {
+                    self.redirects.lock().retain(|peer, address| *peer != self.peer || *address != outdated);
+                }
+                return Ok(stream);
+            }
             Err(error) => error,
         };
         for hint in self.hints.iter().filter(|hint| **hint != self.host_port) {
@@ -212,9 +224,13 @@ impl Target {
     }
 
     async fn connect_and_verify(&self, host_port: &str, tls: &Tls) -> Result<TlsStream<TcpStream>> {
+        let tcp = TcpStream::connect(host_port).await.map_err(|error| self.explain(&error))?;
+        self.verify(tcp, host_port, tls).await
+    }
+
+    async fn verify(&self, tcp: TcpStream, host_port: &str, tls: &Tls) -> Result<TlsStream<TcpStream>> {
         let name = server_name(self.service, &self.peer)?;
         let connected = async {
-            let tcp = TcpStream::connect(host_port).await?;
             line::tune(&tcp)?;
             TlsConnector::from(tls.client()).connect(name, tcp).await
         };

@@ -256,6 +256,15 @@ pub(crate) fn dns_name(service: ServiceKind, peer: &PeerId) -> String {
     format!("{}.{}.{DOMAIN}", service.name(), peer_id_base36(peer))
 }
 
+/// A second name in every certificate of a service, for clients that do not know which peer is at an address.
+pub(crate) fn dns_name_of_any_peer(service: ServiceKind) -> String {
+    format!("{}.{DOMAIN}", service.name())
+}
+
+pub(crate) fn server_name_of_any_peer(service: ServiceKind) -> Result<ServerName<'static>> {
+    ServerName::try_from(dns_name_of_any_peer(service)).map_err(|error| tls_error("build a server name", error))
+}
+
 pub(crate) fn server_name(service: ServiceKind, peer: &PeerId) -> Result<ServerName<'static>> {
     ServerName::try_from(dns_name(service, peer)).map_err(|error| tls_error("build the server name of a peer", error))
 }

@@ -68,7 +68,9 @@ impl Authority {
         let mut params = without_expiry();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, service.name());
-        params.subject_alt_names = vec![SanType::DnsName(name.as_str().try_into().map_err(failed)?)];
+        for alternative in [name.clone(), super::dns_name_of_any_peer(service)] {
+            params.subject_alt_names.push(SanType::DnsName(alternative.try_into().map_err(failed)?));
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
@@ -143,7 +145,8 @@ mod tests {
             let (_, parsed) = X509Certificate::from_der(&certificate).unwrap();
             let name = dns_name(ServiceKind::Connector, &identity.peer_id);
             let names = parsed.subject_alternative_name().unwrap().unwrap();
-            assert_eq!(names.value.general_names.len(), 1);
+            assert_eq!(names.value.general_names.len(), 2);
+            assert!(format!("{:?}", names.value.general_names[1]).contains("ipfs-connector.pinfold.internal"));
             assert!(name.split('.').all(|label| label.len() <= 63), "{name}");
             assert!(format!("{:?}", names.value.general_names[0]).contains(&name));
         }
