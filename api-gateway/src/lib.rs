@@ -27,14 +27,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::channel::Channels;
-use pinfold_common::config::File;
+use pinfold_common::config::{File, in_effect};
 use pinfold_common::files::lock_folder;
 use pinfold_common::optional_port::{IPFS_PROXY, OptionalPort, PINNING_API};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::workers::Worker;
-use pinfold_common::{Result, server, telemetry};
+use pinfold_common::{Result, admin_socket, server, telemetry};
 use pinfold_doctor::{Doctor, Place};
 use pinfold_http::serve_metrics;
 use pinfold_http::{BrowserPolicy, Handler, HttpConfig};
@@ -93,6 +93,11 @@ async fn bind_optional(file: &File, key: &'static str, port: &HttpConfig) -> Res
 pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Result<()> {
     telemetry::describe(metric_help::TEXTS);
     let _lock = lock_folder(&config.folder)?;
+    if let Err(error) = in_effect::record_start(&config.file) {
+        tracing::warn!(%error, "cannot record the settings that are in effect");
+    }
+    let socket = admin_socket::bind(config.file.folder())
+        .inspect_err(|error| tracing::warn!(%error, "cannot open admin.sock, so local administrators must log in"));
     let (cluster, accounts) = connect(&config, &shutdown);
     let index = Index::default();
     let apis = Apis::new(&config, cluster.clone(), index.clone(), accounts.clone(), shutdown.clone())?;
@@ -147,6 +152,16 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
         let stop = shutdown.clone();
         let serving = async move { pinfold_http::serve(&port.http, listeners.proxy, proxy, stop).await };
         tasks.spawn(essential("IPFS proxy", serving, shutdown.clone()));
+    }
+    if let Ok(socket) = socket {
+        let (port, api, stop) = (config.rest.clone(), apis.rest_and_grpc.clone(), shutdown.clone());
+        let path = admin_socket::path(config.file.folder());
+        let serving = async move {
+            pinfold_http::serve_local(&port, socket, api, stop).await;
+            // A socket that stays behind does no harm.
+            let _ = std::fs::remove_file(path);
+        };
+        tasks.spawn(essential("local server", serving, shutdown.clone()));
     }
     let stop = shutdown.clone();
     let serving = async move { pinfold_http::serve(&config.rest, listeners.public, apis.rest_and_grpc, stop).await };

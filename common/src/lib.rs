@@ -4,6 +4,7 @@
 //! Code that only one service needs belongs in that service.
 
 pub mod acme;
+pub mod admin_socket;
 pub mod alert;
 pub mod audience;
 pub mod channel;

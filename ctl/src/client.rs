@@ -14,10 +14,12 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::admin_socket::LocalPeer;
 use crate::cli::Global;
 use crate::tls::{self, Connector, Trust};
 
 const DEFAULT_PORT: u16 = 9094;
+const LOCAL_HOST: &str = "127.0.0.1";
 /// Maximum time to connect to one address.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// If a request receives no data for this time, the client sends an HTTP/2 ping.
@@ -153,6 +155,11 @@ impl Client {
     }
 
     async fn connect_as(global: Arc<Global>, credentials: Credentials) -> Outcome<Client> {
+        let (certain, possible): (Vec<_>, Vec<_>) =
+            LocalPeer::candidates(&global).into_iter().partition(|peer| peer.is_certain);
+        if let Some(channel) = Client::connect_locally(&global, certain).await? {
+            return Ok(Client { host: LOCAL_HOST.to_owned(), channel, credentials, global });
+        }
         let mut problems = Vec::new();
         for host in &global.host {
             match Client::connect_to(&global, host).await {
@@ -161,24 +168,28 @@ impl Client {
                 Err(failure) => return Err(failure),
             }
         }
+        if let Some(channel) = Client::connect_locally(&global, possible).await? {
+            return Ok(Client { host: LOCAL_HOST.to_owned(), channel, credentials, global });
+        }
         match problems.len() {
             0 => Err(Failure::local("reading --host", "no address")),
             _ => Err(Failure::Network(problems.join("\n"))),
         }
     }
 
+    async fn connect_locally(global: &Global, peers: Vec<LocalPeer>) -> Outcome<Option<Channel>> {
+        for peer in peers {
+            if let Some(channel) = peer.connect(endpoint(global, LOCAL_HOST)?).await {
+                return Ok(Some(channel));
+            }
+        }
+        Ok(None)
+    }
+
     async fn connect_to(global: &Global, host: &str) -> Outcome<(String, Channel)> {
         let (authority, has_https) = authority(host)?;
         let invalid = |error: &dyn std::fmt::Display| Failure::local("reading --host", error);
-        let mut endpoint = Endpoint::from_shared(format!("http://{authority}"))
-            .map_err(|error| invalid(&error))?
-            .connect_timeout(CONNECT_DEADLINE)
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_DEADLINE)
-            .tcp_nodelay(true);
-        if global.timeout > 0 {
-            endpoint = endpoint.timeout(Duration::from_secs(global.timeout));
-        }
+        let endpoint = endpoint(global, &authority)?;
         let connected = if global.uses_tls() || has_https {
             let trust = match &global.ca_cert {
                 Some(path) => Trust::File(path),
@@ -238,6 +249,16 @@ impl Client {
     }
 }
 
+fn endpoint(global: &Global, authority: &str) -> Outcome<Endpoint> {
+    let endpoint = Endpoint::from_shared(format!("http://{authority}"))
+        .map_err(|error| Failure::local("reading --host", error))?
+        .connect_timeout(CONNECT_DEADLINE)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_DEADLINE)
+        .tcp_nodelay(true);
+    Ok(if global.timeout > 0 { endpoint.timeout(Duration::from_secs(global.timeout)) } else { endpoint })
+}
+
 /// Converts a value of `--host` to `host:port`, and says whether it asks for TLS. The path of a URL is ignored, so that
 /// the address of the web page works too.
 fn authority(host: &str) -> Outcome<(String, bool)> {
@@ -247,7 +268,9 @@ fn authority(host: &str) -> Outcome<(String, bool)> {
     }
     match server.socket {
         Socket::Tcp(authority) => Ok((authority, server.uses_tls)),
-        Socket::Unix(_) => Err(Failure::local("reading --host", "the API has no Unix socket")),
+        Socket::Unix(_) => {
+            Err(Failure::local("reading --host", "to use the socket of a local peer, name its folder with --config"))
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! The command line of Pinfold. Commands contact running peers only through the public gRPC API, except for `doctor`,
-//! `debug` and `health ready`, which can use the certificate of the local peer. The module `local` starts peers on this
+//! `debug`, `health ready`, `peers connect` and `rejoin`, which can use the certificate of the local peer. The module `local` starts peers on this
 //! machine, also for tests.
 
+mod admin_socket;
 pub mod cli;
 pub mod client;
 pub mod commands;

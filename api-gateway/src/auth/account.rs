@@ -68,6 +68,8 @@ pub enum AccountOrigin {
     Configuration(String),
     /// A user of the cluster, with the hash of the password.
     Cluster(String),
+    /// A user of the operating system.
+    Machine,
 }
 
 /// Leaves out the secrets.
@@ -80,7 +82,7 @@ impl fmt::Debug for Account {
 impl AccountOrigin {
     pub fn password_hash(&self) -> Option<&str> {
         match self {
-            AccountOrigin::Configuration(_) => None,
+            AccountOrigin::Configuration(_) | AccountOrigin::Machine => None,
             AccountOrigin::Cluster(hash) => Some(hash),
         }
     }
@@ -90,7 +92,7 @@ impl Account {
     pub fn new(name: String, rights: Rights, origin: AccountOrigin) -> Account {
         let known = match &origin {
             AccountOrigin::Configuration(password) => Some(hmac::sign(&REMEMBERED, password.as_bytes())),
-            AccountOrigin::Cluster(_) => None,
+            AccountOrigin::Cluster(_) | AccountOrigin::Machine => None,
         };
         Account { name, rights, is_suspended: false, origin, remembered: Mutex::new(known) }
     }
@@ -108,8 +110,9 @@ impl Account {
     /// Returns an HMAC of the account and its current password.
     pub fn fingerprint(&self, key: &hmac::Key) -> String {
         let (kind, secret) = match &self.origin {
-            AccountOrigin::Configuration(password) => ("configuration", password),
-            AccountOrigin::Cluster(hash) => ("cluster", hash),
+            AccountOrigin::Configuration(password) => ("configuration", password.as_str()),
+            AccountOrigin::Cluster(hash) => ("cluster", hash.as_str()),
+            AccountOrigin::Machine => ("machine", ""),
         };
         let mut context = hmac::Context::with_key(key);
         for part in [kind, &self.name, secret] {

@@ -91,6 +91,15 @@ impl Credentials {
         Ok(User::Named(Arc::new(Login { account, proof, rights, is_current })))
     }
 
+    /// While there are no users, pins have no owner, so a local administrator has no name either.
+    pub fn local_administrator(&self, name: String) -> User {
+        if !self.has_users() {
+            return User::Anyone;
+        }
+        let account = Arc::new(Account::new(name, Rights::ADMIN, AccountOrigin::Machine));
+        User::Named(Arc::new(Login { account, proof: Proof::Socket, rights: Rights::ADMIN, is_current: true }))
+    }
+
     /// Whether there are any users. Also true while this gateway does not know the cluster's users yet.
     pub fn has_users(&self) -> bool {
         self.configured.is_some() || self.accounts.current().is_none_or(|directory| directory.has_users())
@@ -179,6 +188,7 @@ impl Credentials {
                 (format!("{:032x}", rand::random::<u128>()), Timestamp::now().seconds + MAX_SESSION_SECONDS)
             }
             Proof::Session { id, end } => (id.clone(), *end),
+            Proof::Socket => return Err(Error::new(Code::PermissionDenied, "only users with a password get a token")),
             Proof::ApiToken(_) => {
                 return Err(Error::new(Code::PermissionDenied, "an API token cannot be exchanged for another token"));
             }

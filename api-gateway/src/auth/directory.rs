@@ -81,7 +81,7 @@ impl Directory {
     /// Whether the credentials of a login are still valid, and allow as much as before.
     pub fn still_allows(&self, login: &Login) -> bool {
         let is_same = match &login.account.origin {
-            AccountOrigin::Configuration(_) => true,
+            AccountOrigin::Configuration(_) | AccountOrigin::Machine => true,
             AccountOrigin::Cluster(_) => {
                 self.user(&login.account.name).is_some_and(|account| Arc::ptr_eq(account, &login.account))
             }
@@ -89,7 +89,7 @@ impl Directory {
         let is_proven = match &login.proof {
             Proof::ApiToken(id) => self.tokens.contains_key(id),
             Proof::Session { id, end } => !self.has_ended(&login.account.name, id, *end),
-            Proof::Password => true,
+            Proof::Password | Proof::Socket => true,
         };
         is_same && is_proven
     }
@@ -100,7 +100,7 @@ impl Directory {
         match &login.proof {
             Proof::ApiToken(id) => self.token(id, now).is_none(),
             Proof::Session { end, .. } => *end <= now,
-            Proof::Password => false,
+            Proof::Password | Proof::Socket => false,
         }
     }
 }

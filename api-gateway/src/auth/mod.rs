@@ -2,7 +2,8 @@
 //!
 //! A request has a password or a token in its `Authorization` header ([`header`]). Users and tokens are part of the
 //! cluster's state; consensus-svc streams them to each gateway ([`follower`]), which checks requests without asking
-//! other services ([`credentials`]). Users in `basic_auth_credentials` are administrators of this peer only.
+//! other services ([`credentials`]). Users in `basic_auth_credentials` are administrators of this peer only, like
+//! the [`local`] users who reach the socket in its folder.
 
 mod account;
 mod attempts;
@@ -11,6 +12,7 @@ mod directory;
 mod failure_log;
 mod follower;
 mod header;
+mod local;
 mod passwords;
 mod sessions;
 #[cfg(test)]
@@ -56,6 +58,9 @@ impl AccessControl {
     pub async fn admit(&self, request: &Request<()>, access: Access) -> Result<User, Refusal> {
         if access == Access::Open {
             return Ok(User::Nobody);
+        }
+        if let Some(name) = local::administrator(request) {
+            return Ok(self.credentials.local_administrator(name));
         }
         let user = self.credentials.check(request.headers(), client(request)).await.map_err(Refusal::Denied)?;
         self.browsers.check(request, user.credential()).map_err(Refusal::Browser)?;

@@ -56,6 +56,8 @@ pub(super) enum Proof {
     },
     /// An API token with this ID.
     ApiToken(String),
+    /// The kernel has named the user at the socket in the peer's folder.
+    Socket,
 }
 
 /// An API token as clients send it: `pinfold_<id>_<secret>`.
@@ -184,7 +186,7 @@ impl User {
             Proof::Session { id, end } => {
                 Some(types::EndedSession { user: login.account.name.clone(), id: id.clone(), end_seconds: *end })
             }
-            Proof::Password | Proof::ApiToken(_) => None,
+            Proof::Password | Proof::ApiToken(_) | Proof::Socket => None,
         }
     }
 
@@ -232,7 +234,7 @@ impl User {
             User::Anyone | User::Nobody => Credential::None,
             User::Named(login) => match login.proof {
                 Proof::Password => Credential::Password,
-                Proof::Session { .. } | Proof::ApiToken(_) => Credential::Token,
+                Proof::Session { .. } | Proof::ApiToken(_) | Proof::Socket => Credential::Token,
             },
         }
     }

@@ -71,6 +71,8 @@ pub struct Cluster {
     pub peername: String,
     /// The tag that holds the zones of the peers.
     pub zone_tag: String,
+    /// Where consensus-svc listens, if the address that it announces is a guess.
+    pub guessed: Option<std::net::SocketAddr>,
     pub peers: PeersHandle,
     channels: Channels,
     /// The connections for [`Streams`].
@@ -124,6 +126,7 @@ impl Cluster {
             PeersHandle::follow(channels.clone(), own, config.services.consensus.clone(), file, shutdown.clone());
         let mut cluster = Cluster::with_peers(config.peername.clone(), &config.services, channels, peers);
         cluster.zone_tag.clone_from(&config.zone_tag);
+        cluster.guessed = config.file.guessed(ServiceKind::Consensus).ok().flatten();
         let streaming = cluster.pin_stream.clone().keep_open(cluster.own_consensus.clone(), shutdown.clone());
         tokio::spawn(finite("stream for pins", streaming, shutdown));
         cluster
@@ -144,6 +147,7 @@ impl Cluster {
             own,
             peername,
             zone_tag: pinfold_common::zone::DEFAULT_TAG.to_owned(),
+            guessed: None,
             transfers: Transfers::new(channels.clone(), peers.clone(), Some(services.connector.clone())),
             peers,
             services: services.clone(),

@@ -20,4 +20,6 @@ pub use config::HttpConfig;
 pub use connections::ConnectionLimits;
 pub use cors::Cors;
 pub use metrics::serve_metrics;
-pub use server::{ClientAddress, CloseConnection, Handler, bind, check_files, is_grpc, is_grpc_web, serve};
+pub use server::{
+    ClientAddress, CloseConnection, Handler, LocalUser, bind, check_files, is_grpc, is_grpc_web, serve, serve_local,
+};

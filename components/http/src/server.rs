@@ -1,6 +1,7 @@
 //! Accepts connections of public clients and passes their requests to a [`Handler`]. Supports HTTP/1 and HTTP/2 on the
 //! same port, with or without TLS.
 
+mod local;
 mod plain_http;
 
 use std::convert::Infallible;
@@ -40,6 +41,8 @@ use super::certificate::acceptor;
 use super::client_stream::{ClientStream, TE_TRAILERS};
 use super::connections::{Connection, Connections, Purpose, Refused};
 use super::request_body::RequestBody;
+
+pub use local::{LocalUser, serve_local};
 
 /// Pause after a failed `accept`, which usually means that no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -98,15 +101,7 @@ pub async fn serve<H: Handler>(
     let open_log = |file| AccessLog::open(config.section, file, shutdown.clone());
     let (log, log_writer) = config.log_file.as_ref().map(open_log).transpose()?.unzip();
 
-    let limits = Limits {
-        header_bytes: config.header_bytes,
-        read_header: config.read_header_timeout,
-        idle: config.idle_timeout,
-        read: config.read_timeout,
-        write: config.write_timeout,
-        stall: config.stall_timeout,
-    };
-    let port = Port { handler, limits, log, connections: Connections::new(config.connections) };
+    let port = Port { handler, limits: Limits::of(config), log, connections: Connections::new(config.connections) };
 
     let mut accepting = Vec::new();
     for listener in listeners {
@@ -137,6 +132,19 @@ struct Limits {
     read: Duration,
     write: Duration,
     stall: Duration,
+}
+
+impl Limits {
+    fn of(config: &HttpConfig) -> Limits {
+        Limits {
+            header_bytes: config.header_bytes,
+            read_header: config.read_header_timeout,
+            idle: config.idle_timeout,
+            read: config.read_timeout,
+            write: config.write_timeout,
+            stall: config.stall_timeout,
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -293,6 +301,11 @@ async fn accept_all<H: Handler>(listener: TcpListener, tls: Option<TlsAcceptor>,
     }
 
     drop(listener);
+    drain(tasks, &closing).await;
+}
+
+/// Waits for running requests, and triggers `closing` if they take too long.
+async fn drain(tasks: TaskTracker, closing: &Shutdown) {
     tasks.close();
     if timeout(DRAIN_DEADLINE, tasks.wait()).await.is_err() {
         tracing::info!(connections = tasks.len(), "closed connections with unfinished requests");
