@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipfs_node::EmbeddedNode;
 use parking_lot::Mutex;
 use pinfold_common::content_backups::{new_disk_command, place_name};
-use pinfold_common::files::{PRIVATE, write_atomically};
+use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -93,6 +93,15 @@ impl DataFolder {
         if place_name(place) != self.path || !self.is_absent() {
             return Ok(false);
         }
+        let writable = create_private_folder(Path::new(&self.path))
+            .and_then(|()| Ok(rustix::fs::access(&self.path, rustix::fs::Access::WRITE_OK)?));
+        writable.map_err(|error| {
+            let command = new_disk_command(&self.path);
+            Error::rejected(format!(
+                "the peer cannot write to {} ({error}); run `{command}` as root on its machine",
+                self.path
+            ))
+        })?;
         self.change(|record| record.used.retain(|used| used.path != self.path))?;
         tracing::warn!(folder = self.path, "an operator has confirmed a new disk; beginning a new block store");
         Ok(true)

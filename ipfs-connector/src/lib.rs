@@ -301,6 +301,7 @@ async fn run_with(
         own,
         is_witness: config.tracker.is_witness,
         consensus: config.consensus,
+        peer_folder: config.folder.clone(),
         caught_up,
     };
     let rate_watch = follow::repair_rate(peers.subscribe(), repair_rate, shutdown.clone());

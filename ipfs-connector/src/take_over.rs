@@ -14,14 +14,10 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, PeerId, Result, files};
 use pinfold_proto::types;
 
-use crate::error::ConnectorError;
+use crate::tracker::adoption::{BATCH_PINS, inherit};
 use crate::tracker::plan::item::{Assignment, PinsetEntry};
-use crate::tracker::plan::operation;
-use crate::tracker::store::{Change, ChangeOrigin, RowUpdate, Store};
+use crate::tracker::store::Store;
 use crate::{Config, FOLDER};
-
-/// Number of pins written at once.
-const BATCH_PINS: usize = 1000;
 
 /// Marks the pins in the file `export` that are allocated to this peer, and returns their number.
 pub async fn run(config: &Config, export: &Path, defaults: Factors) -> Result<u64> {
@@ -56,12 +52,4 @@ async fn fill(store: &Store, own: &PeerId, export: &Path, defaults: Factors) -> 
         }
     }
     Ok(taken + inherit(store, batch).await?)
-}
-
-async fn inherit(store: &Store, entries: Vec<PinsetEntry>) -> Result<u64, ConnectorError> {
-    let cids: Vec<Vec<u8>> = entries.iter().map(|entry| entry.cid.clone()).collect();
-    store.follow(entries.into_iter().map(Change::Put).collect(), None, ChangeOrigin::Comparison).await?;
-    let items = store.get(&cids).await?;
-    let updates = items.values().map(|item| RowUpdate::new(item, operation::inherit(item))).collect();
-    Ok(store.update(updates).await?.into_iter().filter(|done| *done).count() as u64)
 }

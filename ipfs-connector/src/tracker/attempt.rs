@@ -139,8 +139,12 @@ fn has_former_holders(item: &Item) -> bool {
     types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| !pin.leaving.is_empty())
 }
 
-/// Starts to pin the CID. If the node has the pin already, but its copy is damaged, starts a repair instead.
+/// Starts to pin the CID. If the node has the pin already, but its copy is damaged or has never been hashed by this peer,
+/// starts a repair instead.
 async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, NodeError> {
+    if item.ownership == Ownership::Inherited {
+        return Ok(worker.repairs.start(cid, item.mode));
+    }
     if item.mode == PinMode::Direct || item.is_damaged() {
         let state = worker.node.pin_state(&cid).await?;
         // Nodes refuse to change a recursive pin to a direct one, so the recursive pin must be removed first.

@@ -19,7 +19,7 @@ use super::{listing, update_rows};
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::IpfsNode;
-use crate::tracker::plan::item::Item;
+use crate::tracker::plan::item::{Item, Ownership};
 use crate::tracker::plan::operation::{self, Outcome};
 use crate::tracker::plan::reconcile::{Finding, compare_with_list};
 use crate::tracker::store::{RowUpdate, Store, now_ms};
@@ -128,6 +128,9 @@ impl Check {
                 match compare_with_list(&item, listing.covers(&item.cid, item.mode), &recent_ms, rebuilt_index) {
                     Finding::Consistent => {}
                     Finding::Missing => missing.push(item),
+                    // The queue hashes the copies on an adopted disk.
+                    Finding::AlreadyPinned(_)
+                        if item.ownership == Ownership::Inherited && self.node.embedded().is_some() => {}
                     Finding::AlreadyPinned(owner) => {
                         found.adopted += 1;
                         updates.push(self.update(&item, Outcome::AlreadyPinned(owner)));

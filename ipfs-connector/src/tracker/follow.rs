@@ -5,6 +5,7 @@
 //! tracker's table with it. Pins that are no longer in the pinset stay on the IPFS node until the comparison ends. The
 //! mass-unpin guard then decides whether an operator must approve their removal.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use futures::StreamExt as _;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::member::{self, REJOINED_FILE};
 use pinfold_common::peerset::View;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::status::TrackerStatus;
@@ -19,13 +21,15 @@ use pinfold_common::tls::ServiceKind;
 use pinfold_common::trace::Cause;
 use pinfold_common::{Error, PeerId};
 use pinfold_proto::consensus::follow_reply::Message;
+use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
-use pinfold_proto::consensus::{Changes, Cursor, FollowCall, FollowReply, Page, change};
+use pinfold_proto::consensus::{Changes, Cursor, FollowCall, FollowReply, Page, StatusCall, change};
 use pinfold_proto::types;
 use tokio::sync::watch;
 
 use crate::error::Result;
 use crate::node::IpfsNode;
+use crate::tracker::adoption;
 use crate::tracker::causes::Causes;
 use crate::tracker::plan::item::{HoldReason, PinsetEntry};
 use crate::tracker::plan::reconcile::{Anomalies, GuardDecision, mass_unpin_guard};
@@ -41,6 +45,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Maximum number of messages from consensus-svc that are written in one transaction.
 const MESSAGES_AT_ONCE: usize = 32;
+/// Interval at which a peer with content from before its join asks whether it has the whole pinset.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after each transaction, so that there are at most a hundred transactions per second.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -55,6 +61,7 @@ pub struct Follower {
     pub is_witness: bool,
     /// Address (host:port) of this peer's consensus-svc.
     pub consensus: String,
+    pub peer_folder: PathBuf,
     /// Whether the tracker's table contains every committed change. If not, nothing is unpinned.
     pub caught_up: watch::Sender<bool>,
 }
@@ -64,6 +71,7 @@ struct Comparison {
     cursor: Cursor,
     lineage_changed: bool,
     tracker_rebuilt: bool,
+    has_rejoined: bool,
     /// Number of pins on this peer before the comparison.
     pinned: u64,
     /// Last CID of the previous page.
@@ -97,8 +105,18 @@ impl Follower {
     /// message.
     async fn session(&self, answered: &mut bool) -> Result<()> {
         let channel = self.channels.to(ServiceKind::Consensus, &self.own, &self.consensus);
+        let has_rejoined = self.peer_folder.join(REJOINED_FILE).exists();
+        let cursor = self.store.cursor().filter(|_| !has_rejoined);
+        let has_adopted = cursor.is_none() && adoption::adopt(&self.store, self.node.as_ref()).await? > 0;
+        if has_rejoined || has_adopted {
+            // Until then, the pinset is only a part of what the cluster knows.
+            let mut peers = PeersClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+            while !call("read the status", OPEN_DEADLINE, peers.status(StatusCall {})).await?.ready {
+                tokio::time::sleep(READY_POLL_INTERVAL).await;
+            }
+        }
         let mut client = PinsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let request = FollowCall { cursor: self.store.cursor() };
+        let request = FollowCall { cursor };
         let stream = call("follow the pinset", OPEN_DEADLINE, client.follow(request)).await?;
         let mut messages = stream.ready_chunks(MESSAGES_AT_ONCE);
         let mut comparison: Option<Comparison> = None;
@@ -134,7 +152,8 @@ impl Follower {
                     }
                     Message::Compare(compare) => {
                         self.write_batch(&mut batch).await?;
-                        comparison = Some(self.begin_comparison(compare.cursor.unwrap_or_default()).await?);
+                        comparison =
+                            Some(self.begin_comparison(compare.cursor.unwrap_or_default(), has_rejoined).await?);
                     }
                     Message::Page(page) => {
                         self.write_batch(&mut batch).await?;
@@ -186,7 +205,7 @@ impl Follower {
         Ok(())
     }
 
-    async fn begin_comparison(&self, cursor: Cursor) -> Result<Comparison> {
+    async fn begin_comparison(&self, cursor: Cursor, has_rejoined: bool) -> Result<Comparison> {
         self.set_caught_up(false);
         let known = self.store.cursor();
         let lineage_changed = known
@@ -204,6 +223,7 @@ impl Follower {
             cursor,
             lineage_changed,
             tracker_rebuilt: known.is_none(),
+            has_rejoined,
             pinned: self.store.counts().of(TrackerStatus::Pinned),
             after: Vec::new(),
             is_empty: true,
@@ -239,6 +259,7 @@ impl Follower {
             lineage_changed: comparison.lineage_changed,
             pinset_empty: comparison.is_empty,
             tracker_rebuilt: comparison.tracker_rebuilt,
+            has_rejoined: comparison.has_rejoined,
         };
         let hold = match mass_unpin_guard(unpins, comparison.pinned, anomalies) {
             GuardDecision::Release => None,
@@ -253,6 +274,9 @@ impl Follower {
             }
         };
         self.store.end_comparison(comparison.cursor, hold).await?;
+        if comparison.has_rejoined {
+            member::remove(&self.peer_folder, REJOINED_FILE)?;
+        }
         self.queue.resume(PauseReason::PinsetReplaced).await;
         Ok(())
     }

@@ -89,10 +89,13 @@ async fn look_up(worker: &Worker, item: Item, rebuilt_index: u64, cancel: &Cance
             None => return LookedUp { item, outcome: None, latency: None },
         }
     };
+    let is_embedded = worker.node.embedded().is_some();
     let owner_if_pinned = match item.ownership {
         Ownership::Foreign | Ownership::Adopted | Ownership::Widened => item.ownership,
         Ownership::Inherited => Ownership::Claimed,
         Ownership::Unknown | Ownership::Claimed if item.revision <= rebuilt_index => Ownership::Adopted,
+        // Nobody else can pin on an embedded node.
+        Ownership::Unknown | Ownership::Claimed if is_embedded => Ownership::Claimed,
         Ownership::Unknown | Ownership::Claimed => Ownership::Foreign,
     };
     let outcome = match (state, item.mode) {
@@ -100,6 +103,10 @@ async fn look_up(worker: &Worker, item: Item, rebuilt_index: u64, cancel: &Cance
         // Somebody else has pinned this CID directly. The pin becomes recursive for as long as the cluster needs it.
         (Ok(PinState::Direct), PinMode::Recursive) if owner_if_pinned == Ownership::Foreign => {
             Some(Outcome::Claim(Ownership::Widened))
+        }
+        // The attempt hashes the copy on an adopted disk.
+        (Ok(state), mode) if is_embedded && item.ownership == Ownership::Inherited && state.is(mode) => {
+            Some(Outcome::Claim(Ownership::Inherited))
         }
         // The pin exists, but its blocks must be repaired.
         (Ok(PinState::Recursive | PinState::Direct), _) if item.is_damaged() => Some(Outcome::Claim(owner_if_pinned)),

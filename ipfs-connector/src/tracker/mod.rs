@@ -2,6 +2,7 @@
 //! peer has pinned. `follow` writes the desired state to the table in `store`. `scheduler` decides when these
 //! operations start, and the task in `queue` carries them out.
 
+pub mod adoption;
 mod attempt;
 pub mod causes;
 pub mod check;

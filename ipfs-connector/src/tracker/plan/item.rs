@@ -43,8 +43,8 @@ pub enum Ownership {
     /// The owner is unknown, because the folder `tracker/` was lost or the IPFS node was replaced. The CID is unpinned
     /// only with an operator's approval.
     Adopted,
-    /// IPFS Cluster created the pin before the migration to Pinfold. The ownership becomes `Claimed` when the node has
-    /// confirmed the pin.
+    /// An earlier peer created the pin: IPFS Cluster before a migration, or the peer whose data disk this one has adopted.
+    /// The ownership becomes `Claimed` when the node has confirmed the pin.
     Inherited,
     /// Somebody else had pinned the CID directly, and this peer has made the pin recursive. Unpinning makes it direct
     /// again.

@@ -97,7 +97,7 @@ pub fn apply_removal(existing: &Item, index: u64, rules: &Rules) -> Item {
     item
 }
 
-/// Marks a new item as pinned by IPFS Cluster on this peer's node. No operation is scheduled for it before the first
+/// Marks a new item as pinned by an earlier peer on this node. No operation is scheduled for it before the first
 /// comparison with the pinset.
 pub fn inherit(item: &Item) -> Item {
     let mut inherited = Item { ownership: Ownership::Inherited, ..item.clone() };
@@ -187,14 +187,14 @@ fn unpin_if_claimed(item: &mut Item, settled: TrackerStatus, rules: &Rules) {
         Ownership::Adopted => {
             hold_unpin(item, settled, "it is unknown whether Pinfold made this pin", rules);
         }
-        // IPFS Cluster created this pin, but according to the migrated pinset, this peer does not need it. Keep the
+        // An earlier peer created this pin, but according to the pinset, this peer does not need it. Keep the
         // copy until an operator decides. It may be the only one, because the pinset may be outdated, or the other
         // peers may not have fetched the content yet.
         Ownership::Inherited if rules.comparing || item.hold.is_some() => {
             hold_unpin(
                 item,
                 settled,
-                "IPFS Cluster pinned this CID here, but the cluster does not assign it to this peer",
+                "an earlier peer pinned this CID here, but the cluster does not assign it to this peer",
                 rules,
             );
         }
@@ -279,7 +279,12 @@ pub fn apply_outcome(before: &Item, outcome: Outcome, rules: &Rules, jitter: f64
             item.ownership = ownership;
             return item;
         }
-        Outcome::Pinned => finish_work(&mut item, TrackerStatus::Pinned),
+        Outcome::Pinned => {
+            if item.ownership == Ownership::Inherited {
+                item.ownership = Ownership::Claimed;
+            }
+            finish_work(&mut item, TrackerStatus::Pinned);
+        }
         Outcome::AlreadyPinned(ownership) => {
             item.ownership = ownership;
             finish_work(&mut item, TrackerStatus::Pinned);

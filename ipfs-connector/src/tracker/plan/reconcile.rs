@@ -20,12 +20,16 @@ pub struct Anomalies {
     pub lineage_changed: bool,
     pub pinset_empty: bool,
     pub tracker_rebuilt: bool,
+    /// The peer has been outside of the cluster, so its copy of a pin may be the only one.
+    pub has_rejoined: bool,
 }
 
 impl Anomalies {
     /// Describes one anomaly, for the log and for the status of pins; `None` if nothing is suspicious.
     pub fn describe(&self) -> Option<&'static str> {
-        if self.lineage_changed {
+        if self.has_rejoined {
+            Some("this peer has rejoined")
+        } else if self.lineage_changed {
             Some("the pinset was imported or restored")
         } else if self.pinset_empty {
             Some("the pinset is empty")
@@ -50,7 +54,7 @@ pub enum GuardDecision {
 pub fn mass_unpin_guard(unpins: u64, pinned: u64, anomalies: Anomalies) -> GuardDecision {
     let Some(why) = anomalies.describe() else { return GuardDecision::Release };
     let too_many = unpins > GUARD_ITEMS || unpins.saturating_mul(100) > pinned.saturating_mul(GUARD_PERCENT);
-    if unpins == 0 || !too_many {
+    if unpins == 0 || !(too_many || anomalies.has_rejoined) {
         return GuardDecision::Release;
     }
     GuardDecision::Hold(format!(
