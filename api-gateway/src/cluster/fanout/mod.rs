@@ -1,6 +1,7 @@
 //! Sends requests to several peers in parallel, each with its own timeout, and merges the replies. If a peer does not
 //! respond, the result contains an error entry for this peer.
 
+mod approval;
 mod blocks;
 mod copies;
 mod gc;
