@@ -13,6 +13,7 @@
 mod balancing;
 pub mod control;
 pub mod counts;
+mod inheriting;
 mod monitors;
 mod moving;
 pub mod plan;
@@ -30,6 +31,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use pinfold_common::byte_rate::ByteDebt;
 use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::phrases::count;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::storage;
@@ -100,6 +102,23 @@ impl Repin {
         }
     }
 
+    /// Why pins cannot leave their peers, if waiting does not help.
+    pub fn obstacle(&self) -> Option<String> {
+        let status = self.status.lock();
+        if matches!(status.gate, Some(Gate::Paused | Gate::Stopped(_) | Gate::Incomplete(_))) {
+            return Some(status.phase().1);
+        }
+        if let Some(first) = status.unsatisfied.listed.values().next() {
+            return Some(format!(
+                "no other peer can take {} ({})",
+                count(status.unsatisfied.total, "pin"),
+                first.reason
+            ));
+        }
+        let lost = self.latest_lost();
+        (lost > 0).then(|| format!("no available peer has a copy of {}", count(lost, "pin")))
+    }
+
     fn assessment(&self) -> Arc<Assessment> {
         self.assessment.borrow().clone()
     }
@@ -107,7 +126,8 @@ impl Repin {
     /// Returns for each member whether its copies count and whether it can get pins. Only the leader knows which IPFS
     /// nodes are down.
     pub fn holders(&self, peers: &PeerTable) -> Holders {
-        Holders::new(peers, &self.assessment().ipfs_down)
+        let replaced = plan::heirs::replaced(peers, &self.cluster.state.facts().settings);
+        Holders::new(peers, &self.assessment().ipfs_down).awaiting(replaced)
     }
 
     fn latest_lost(&self) -> u64 {

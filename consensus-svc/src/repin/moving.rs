@@ -10,14 +10,14 @@ use pinfold_proto::monitor::result::Result as Chosen;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{monitor, storage, types};
 
-use super::Repin;
 use super::balancing::{Balancer, Progress};
 use super::plan::budget::{Allowance, Budget, MAX_BATCH};
 use super::plan::gate::{self, Gate, VerdictWait};
 use super::plan::moves::{self, Need};
-use super::plan::{Holders, PINS_PER_SECOND, factors};
+use super::plan::{Holders, PINS_PER_SECOND, factors, heirs};
 use super::scan::Scan;
 use super::status::{Status, Unsatisfied, UnsatisfiedPins};
+use super::{Repin, inheriting};
 use crate::allocation::shortage;
 use crate::pinset::PeerTable;
 use crate::store::Facts;
@@ -100,6 +100,14 @@ impl Mover {
             return IDLE_PAUSE;
         }
         let facts = repin.cluster.state.facts();
+        // This comes first. Otherwise, the pins of a replaced peer would be copied to other peers than its heir.
+        if let Some(inheritance) = heirs::due(&facts.peers, &facts.settings).pop() {
+            self.scan = None;
+            return match inheriting::settle(repin, self.term, inheritance).await {
+                Ok(()) => Duration::ZERO,
+                Err(error) => log_failure("cannot hand over the pins of a replaced peer", &error),
+            };
+        }
         let gate = self.gate(repin, &facts);
         let holders = repin.holders(&facts.peers);
         if self.scan.as_ref().is_none_or(|scan| scan.is_outdated(&holders, facts.lineage)) {

@@ -5,6 +5,7 @@
 //! - [`gate`] decides whether any pin may move now.
 //! - [`moves`] decides whether a pin needs more copies, and creates the command that moves it.
 //! - [`copies`] judges a pin by its complete copies, and decides whether a holder must be replaced.
+//! - [`heirs`] gives the pins of a replaced peer to the one that has taken its place.
 //! - [`settle`] decides when a former holder of a pin may delete its copy.
 //! - [`balance`] chooses pins to move from full peers to emptier ones.
 //! - [`shares`] computes how much each peer should hold, and [`sites`] whether a peer would spread a pin better.
@@ -17,6 +18,7 @@ pub mod balance;
 pub mod budget;
 pub mod copies;
 pub mod gate;
+pub mod heirs;
 pub mod moves;
 pub mod progress;
 pub mod settle;
@@ -120,6 +122,14 @@ impl Holders {
             (row.peer_id.clone(), Member { state, back_index: row.back_index })
         };
         Holders { members: peers.storing().map(member).collect() }
+    }
+
+    /// Treats these peers as away if they are no members.
+    pub fn awaiting(mut self, peers: Vec<Vec<u8>>) -> Holders {
+        for peer in peers {
+            self.members.entry(peer).or_insert(Member { state: HolderState::Away, back_index: 0 });
+        }
+        self
     }
 
     pub fn state_of(&self, peer: &[u8]) -> HolderState {
