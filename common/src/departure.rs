@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::size::number_text;
 
+/// Why a removal waits while nothing hinders it.
+pub const COPYING: &str = "some pins of the peer have no confirmed copy on another peer yet";
+
 /// JSON format in the REST API and in `ctl --enc json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DepartureJson {
@@ -51,7 +54,8 @@ pub fn text(departure: &types::Departure) -> String {
     if items > 0 {
         let [left, allocated, leaving] = [items, departure.allocated, departure.leaving].map(number_text);
         text.push_str(&format!(", pins left: {left} ({allocated} to be moved, {leaving} waiting for new copies)"));
-    } else if !departure.waits_for.is_empty() {
+    }
+    if !departure.waits_for.is_empty() && (items == 0 || departure.waits_for != COPYING) {
         text.push_str(&format!(", but {}", departure.waits_for));
     }
     text

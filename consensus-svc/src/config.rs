@@ -2,6 +2,7 @@
 //! `cluster`. Every error message names the invalid key.
 
 use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,10 +76,17 @@ pub struct Config {
     pub wire_version: String,
     pub addresses: types::ServiceAddresses,
     pub multiaddresses: Vec<String>,
+    /// The services whose announced host is a guess, each with the wildcard address on which it listens.
+    pub guessed: Vec<(ServiceKind, SocketAddr)>,
+    /// Tells this process from a clone of it. Never 0.
+    pub instance: u64,
     pub own_monitor: String,
+    pub own_connector: String,
     /// The members through which this peer joins a cluster, in the order in which they are tried: those of
     /// `--bootstrap`, or else those of `cluster.bootstrap`. Empty: this peer does not join a cluster.
     pub bootstrap: Vec<KnownPeer>,
+    /// `cluster.other_peers`, as host:port.
+    pub other_peers: Vec<String>,
     /// The peers that create a cluster together, including this one. Empty: this peer creates a cluster alone.
     pub init_peerset: Vec<PeerId>,
     /// Addresses from `cluster.peer_addresses` and the `peerstore` file. They may be out of date.
@@ -159,7 +167,16 @@ impl Config {
             .map_err(|error| error.context("cluster.peer_addresses"))?;
         known_peers.extend(read_peerstore(&peerstore));
         known_peers.retain(|peer| peer.peer_id != own);
+        let mut guessed = Vec::new();
+        for service in [ServiceKind::Consensus, ServiceKind::Monitor, ServiceKind::Connector, ServiceKind::Gateway] {
+            guessed.extend(file.guessed(service)?.map(|listening| (service, listening)));
+        }
+        let other_peers = file.multiaddrs("cluster.other_peers")?.iter().map(host_port).collect::<Result<_>>();
         Ok(Config {
+            guessed,
+            instance: rand::random::<u64>().max(1),
+            own_connector: file.local(ServiceKind::Connector)?,
+            other_peers: other_peers.map_err(|error| error.context("cluster.other_peers"))?,
             raft_folder,
             peerstore,
             backups_rotate,
@@ -194,6 +211,36 @@ impl Config {
             folder,
             identity,
         })
+    }
+
+    /// The address that this peer announces for consensus-svc, if it is a guess.
+    pub fn guessed_ip(&self) -> Option<IpAddr> {
+        let is_guessed = self.guessed.iter().any(|(service, _)| *service == ServiceKind::Consensus);
+        self.addresses.consensus.parse::<SocketAddr>().ok().filter(|_| is_guessed).map(|address| address.ip())
+    }
+
+    /// Whether the services with guessed addresses accept connections at this one.
+    pub fn can_announce(&self, ip: IpAddr) -> bool {
+        !ip.is_loopback() && self.guessed.iter().all(|(_, listening)| ip.is_ipv4() || listening.is_ipv6())
+    }
+
+    /// This configuration with another guess.
+    pub fn at(&self, ip: Option<IpAddr>) -> Config {
+        let mut config = self.clone();
+        let Some(ip) = ip else { return config };
+        for (service, listening) in &self.guessed {
+            let announced = match service {
+                ServiceKind::Consensus => &mut config.addresses.consensus,
+                ServiceKind::Monitor => &mut config.addresses.monitor,
+                ServiceKind::Connector => &mut config.addresses.connector,
+                ServiceKind::Gateway | ServiceKind::Ctl => &mut config.addresses.gateway,
+            };
+            *announced = SocketAddr::new(ip, listening.port()).to_string();
+        }
+        if let Ok(announced) = multiaddr_of(&config.addresses.consensus) {
+            config.multiaddresses = vec![format!("{announced}/p2p/{}", config.identity.peer_id)];
+        }
+        config
     }
 
     /// Returns all known addresses of each peer. They are tried if a peer does not answer at its regular address.
@@ -337,7 +384,7 @@ fn init_peerset(file: &File, own: PeerId) -> Result<Vec<PeerId>> {
     Ok(peers)
 }
 
-fn known_peers(texts: &[String]) -> Result<Vec<KnownPeer>> {
+pub fn known_peers(texts: &[String]) -> Result<Vec<KnownPeer>> {
     texts.iter().map(|text| known_peer(text)).collect()
 }
 

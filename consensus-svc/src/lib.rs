@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use pinfold_common::audience::{MemberStatus, Members};
 use pinfold_common::channel::Channels;
-use pinfold_common::member::{Member, RemovedMarker};
+use pinfold_common::member::{Member, PlannedJoin, RemovedMarker};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::tls::{ServiceKind, Tls};
@@ -66,7 +66,7 @@ use crate::config::Config;
 use crate::coordinator::Coordinator;
 use crate::error::{Error, Result};
 use crate::log_levels::LogLevels;
-use crate::membership::{Membership, SecretRotation};
+use crate::membership::{Expulsion, Joined, Membership, Relocation, SecretRotation, Way};
 use crate::raft::{Links, Node};
 use crate::repin::Repin;
 use crate::startup::StartPlan;
@@ -81,14 +81,14 @@ const END_DEADLINE: Duration = Duration::from_secs(7);
 
 /// Runs this service until `shutdown`, the removal of this peer, or an error. All files are closed on return, except
 /// after a disk error.
-pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Result<()> {
+pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -> Result<()> {
     telemetry::describe(metric_help::TEXTS);
     let (mut folder, mut stores, mut plan) = open(&config).await?;
     let tls =
         Tls::of_peer(&config.folder, &config.wire_version, &config.secret, &config.identity, ServiceKind::Consensus)?;
-    let channels = Channels::with_hints(tls.clone(), config.hints());
     let ports = Ports::new(listeners)?;
     loop {
+        let channels = Channels::with_hints(tls.clone(), config.hints());
         let member = match plan {
             StartPlan::Restart(member) => member,
             StartPlan::Found(member) => {
@@ -102,17 +102,32 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
                 (folder, stores, plan) = open(&config).await?;
                 continue;
             }
-            StartPlan::Join(targets) => {
-                let joined = join(&config, &targets, &ports, tls.clone(), &channels, &shutdown).await;
-                let Some(member) = joined? else {
+            StartPlan::Join(way) => {
+                let Some(Joined::As(member)) = join(&config, &way, &ports, tls.clone(), &channels, &shutdown).await?
+                else {
                     stores.close().await;
                     return Ok(());
                 };
                 member.save(&config.folder).map_err(Error::disk)?;
                 member
             }
+            StartPlan::Renew(old, way) => match join(&config, &way, &ports, tls.clone(), &channels, &shutdown).await? {
+                Some(Joined::As(new)) => {
+                    plan = StartPlan::SetAside(new);
+                    continue;
+                }
+                Some(Joined::Removed(reason)) => {
+                    stores.close().await;
+                    drop(folder);
+                    return Err(state_folder::removed(&set_aside(&config, &old, &reason)?, &config.folder));
+                }
+                None => {
+                    stores.close().await;
+                    return Ok(());
+                }
+            },
         };
-        let member = match startup::count_start(&config, member, &stores).await {
+        let member = match prepare_start(&mut config, member, &stores, &channels).await {
             Ok(member) => member,
             Err(error) => {
                 stores.close().await;
@@ -130,7 +145,23 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
             }
             Ended::Removed(reason) => {
                 drop(folder);
-                return Err(state_folder::removed(&set_aside(&config, &member, &reason)?));
+                return Err(state_folder::removed(&set_aside(&config, &member, &reason)?, &config.folder));
+            }
+            Ended::Clone(original) => return Err(Error::Refused(membership::clone_text(&config, &original))),
+            Ended::Moved(Relocation { ip, found }) => {
+                tracing::warn!(before = config.addresses.consensus, %ip, "this peer announces another address from now on");
+                Member { guessed_address: Some(ip), ..member }.save(&config.folder).map_err(Error::disk)?;
+                config.known_peers.splice(0..0, found);
+                drop(folder);
+                (folder, stores, plan) = open(&config).await?;
+            }
+            Ended::LostEntries(planned) => {
+                tracing::warn!(
+                    "this peer has lost log entries, as after restoring a snapshot; it joins again as a new node"
+                );
+                planned.save(&config.folder).map_err(Error::disk)?;
+                drop(folder);
+                (folder, stores, plan) = open(&config).await?;
             }
             // Requests were accepted until Raft stopped, so only this check is final.
             Ended::Joined(_) if !membership::is_empty(&stores.state) => {
@@ -141,6 +172,19 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
             Ended::Joined(next) => plan = StartPlan::SetAside(next),
         }
     }
+}
+
+/// Chooses the address to announce, and fails if this peer must not vote.
+async fn prepare_start(config: &mut Config, member: Member, stores: &Stores, channels: &Channels) -> Result<Member> {
+    let peers = &stores.state.facts().peers;
+    let chosen = membership::choose_address(config, &member, peers);
+    *config = config.at(chosen);
+    if let Some(original) = membership::find_original(config, channels, peers, member.node_id).await {
+        return Err(Error::Refused(membership::clone_text(config, &original)));
+    }
+    // A machine that starts before its network returns to the earlier address.
+    let guessed_address = chosen.or(member.guessed_address);
+    startup::count_start(config, Member { guessed_address, ..member }, stores).await
 }
 
 /// Locks the state folder, opens the stores and decides how to start.
@@ -212,12 +256,12 @@ fn set_aside(config: &Config, member: &Member, reason: &str) -> Result<RemovedMa
 /// Asks cluster members to admit this peer, and answers status requests meanwhile. Returns `None` on shutdown.
 async fn join(
     config: &Config,
-    targets: &[config::KnownPeer],
+    way: &Way,
     ports: &Ports,
     tls: Arc<Tls>,
     channels: &Channels,
     shutdown: &Shutdown,
-) -> Result<Option<Member>> {
+) -> Result<Option<Joined>> {
     let until_joined = shutdown.child();
     let (reason, why) = watch::channel("asking to join a cluster".to_owned());
     // The channel holds one invitation. If a second member invites this peer at the same time, that member gets an
@@ -226,6 +270,8 @@ async fn join(
     let peer_id = config.identity.peer_id.to_bytes();
     let joining = grpc::Joining {
         peer_id,
+        instance: config.instance,
+        is_returning: way.planned.returns,
         raft_folder: config.raft_folder.clone(),
         invitations,
         reason: why,
@@ -233,11 +279,11 @@ async fn join(
     };
     let routes = grpc::joining_routes(joining);
     let tasks = serve(ports.listen()?, tls, Arc::new(NoMembers), routes, &until_joined);
-    let joined = membership::join(config, channels, targets, &reason, &mut invited, &until_joined).await;
+    let joined = membership::join(config, channels, way, &reason, &mut invited, &until_joined).await;
     until_joined.trigger();
     finish(tasks).await;
     match joined {
-        Some(member) => Ok(Some(member)),
+        Some(joined) => Ok(Some(joined)),
         None => Ok(until_joined.outcome().map(|()| None)?),
     }
 }
@@ -297,6 +343,11 @@ enum Ended {
     Removed(String),
     /// Another cluster has admitted this peer, whose own cluster was empty.
     Joined(Member),
+    /// The original of this peer runs at this address.
+    Clone(String),
+    Moved(Relocation),
+    /// This node must make way for a new one.
+    LostEntries(PlannedJoin),
 }
 
 async fn serve_member(
@@ -394,10 +445,13 @@ async fn serve_member(
     let ended = tokio::select! {
         ended = stopped(&membership, &cluster, shutdown) => Ok(ended),
         member = membership.joined_other_cluster() => Ok(Ended::Joined(member)),
-        reason = removal(membership.clone(), &cluster, end.clone()) => Ok(match shutdown.is_triggered() {
-            true => Ended::Left,
-            false => Ended::Removed(reason),
+        expulsion = expulsion(membership.clone(), &cluster, end.clone()) => Ok(match expulsion {
+            Expulsion::Removed(_) if shutdown.is_triggered() => Ended::Left,
+            Expulsion::Removed(reason) => Ended::Removed(reason),
+            Expulsion::Clone(original) => Ended::Clone(original),
         }),
+        relocation = membership::follow_address(&membership) => Ok(Ended::Moved(relocation)),
+        planned = membership::renewal_is_due(&cluster) => Ok(Ended::LostEntries(planned)),
         error = failed => Err(error),
         error = end.failed() => Err(error),
     };
@@ -429,7 +483,7 @@ async fn stopped(membership: &Membership, cluster: &Cluster, shutdown: &Shutdown
     shutdown.triggered().await;
     match cluster.config.leave_on_shutdown {
         Some(timeout) if was_ready => match membership::leave(membership, timeout).await {
-            // Wait forever. The task `removal` ends the service when it notices that this peer has left the cluster.
+            // Wait forever. The task `expulsion` ends the service when it notices that this peer has left the cluster.
             Ok(()) => std::future::pending().await,
             Err(error) => {
                 tracing::error!(%error, "cannot leave the cluster; this peer stops, but it stays a member and keeps its data");
@@ -440,9 +494,8 @@ async fn stopped(membership: &Membership, cluster: &Cluster, shutdown: &Shutdown
     }
 }
 
-/// Waits until this peer has been removed and Raft no longer needs its vote. Returns how this peer learned of the
-/// removal.
-async fn removal(membership: Arc<Membership>, cluster: &Cluster, end: Shutdown) -> String {
+/// Waits until this peer has been removed and Raft no longer needs its vote, or until it turns out to be a clone.
+async fn expulsion(membership: Arc<Membership>, cluster: &Cluster, end: Shutdown) -> Expulsion {
     let mut removed = cluster.raft.removed();
     let by_raft = async {
         if removed.wait_for(|removed| *removed).await.is_err() {
@@ -452,18 +505,21 @@ async fn removal(membership: Arc<Membership>, cluster: &Cluster, end: Shutdown) 
     };
     let by_member = async {
         match membership::announce(membership, end).await {
-            Some(reason) => reason,
+            Some(expulsion) => expulsion,
             None => std::future::pending().await,
         }
     };
     let reason = tokio::select! {
         reason = membership::removed(cluster) => reason,
-        reason = by_member => reason,
+        expulsion = by_member => match expulsion {
+            Expulsion::Removed(reason) => reason,
+            Expulsion::Clone(_) => return expulsion,
+        },
         reason = by_raft => reason,
     };
     tracing::warn!(reason, "this peer was removed from its cluster");
     membership::wait_until_out_of_raft(cluster).await;
-    reason
+    Expulsion::Removed(reason)
 }
 
 /// Waits until all tasks have ended, or the deadline has passed.

@@ -39,6 +39,19 @@ pub enum StateCommand {
     Restore(RestoreArgs),
 }
 
+impl StateCommand {
+    /// The option `--force`, if the command replaces the state.
+    pub fn force(&mut self) -> Option<&mut bool> {
+        match self {
+            StateCommand::Export(_) => None,
+            StateCommand::Import(ImportArgs { force, .. })
+            | StateCommand::Clean(CleanArgs { force })
+            | StateCommand::Recover(RecoverArgs { force, .. })
+            | StateCommand::Restore(RestoreArgs { force, .. }) => Some(force),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, Args)]
 pub struct ExportArgs {
     /// Write to this file instead of standard output. The file appears only when the export is complete

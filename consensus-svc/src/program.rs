@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use pinfold_common::config::Args;
 use pinfold_common::identity::Identity;
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::{VERSION, service};
+use pinfold_common::{VERSION, installation, service};
 
 use crate::config::Config;
 use crate::error::Error;
@@ -40,14 +40,20 @@ enum Offline {
 pub fn main() -> ExitCode {
     let Cli { command, args, bootstrap } = Cli::parse();
     match command {
-        Some(Offline::State(command)) => service::command(ServiceKind::Consensus, &args, |file| {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|error| Error::Io(format!("start the runtime: {error}")))?;
-            runtime.block_on(offline::run(&file, command))
-        }),
-        Some(Offline::User(command)) => {
-            service::command(ServiceKind::Consensus, &args, |file| offline::run_user_command(&file, command))
+        Some(Offline::State(mut command)) => {
+            service::command(ServiceKind::Consensus, &args.clone().or_installed(), |file| {
+                if let Some((force, found)) = command.force().zip(args.installed()) {
+                    installation::announce_found(&found)?;
+                    *force = false;
+                }
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                let runtime = runtime.map_err(|error| Error::Io(format!("start the runtime: {error}")))?;
+                runtime.block_on(offline::run(&file, command))
+            })
         }
+        Some(Offline::User(command)) => service::command(ServiceKind::Consensus, &args.or_installed(), |file| {
+            offline::run_user_command(&file, command)
+        }),
         None => run_service(&args, bootstrap),
     }
 }

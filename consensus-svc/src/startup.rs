@@ -1,11 +1,12 @@
 //! Decides what a peer does when it starts: continue as a member, create a cluster or join one. A peer refuses to start
 //! with the data of another peer, or with an older copy of its own data.
 
-use pinfold_common::member::{Member, RemovedMarker};
+use pinfold_common::installation::{rejoin_advice, with_config};
+use pinfold_common::member::{Member, PlannedJoin, RemovedMarker};
 
-use crate::config::{Config, KnownPeer};
+use crate::config::{Config, known_peers};
 use crate::error::{Error, Result};
-use crate::membership::{founder, is_empty};
+use crate::membership::{Way, founder, is_empty};
 use crate::state_folder::Found;
 use crate::store::Stores;
 
@@ -19,13 +20,15 @@ pub enum StartPlan {
     SetAside(Member),
     /// Create a cluster, alone or with the peers of `init_peerset`.
     Found(Member),
-    /// Join a cluster through one of these members.
-    Join(Vec<KnownPeer>),
+    Join(Way),
+    /// This member has lost log entries. Join as a new node, and only then move the data aside.
+    Renew(Member, Way),
 }
 
 /// Decides how to start. This depends on the state folder, the stores and the configuration.
 pub fn plan(config: &Config, found: Found, stores: &Stores) -> Result<StartPlan> {
     let facts = stores.state.facts();
+    let planned = PlannedJoin::load(&config.folder)?;
     match found {
         Found::Member(member) => {
             if !facts.cluster_id.is_empty() && facts.cluster_id != member.cluster_id {
@@ -50,6 +53,9 @@ pub fn plan(config: &Config, found: Found, stores: &Stores) -> Result<StartPlan>
                     config.identity.peer_id
                 )));
             }
+            if let Some(planned) = planned.filter(|planned| planned.renews == member.node_id) {
+                return Ok(StartPlan::Renew(member, way(config, Some(planned))?));
+            }
             if !config.bootstrap.is_empty() {
                 tracing::info!(
                     cluster = hex::encode(&member.cluster_id),
@@ -63,18 +69,38 @@ pub fn plan(config: &Config, found: Found, stores: &Stores) -> Result<StartPlan>
         {
             Err(Error::Refused(format!(
                 "{} has data of {}, but member.json, the record of this peer's membership, is missing; restore that \
-                 file, or clean the state (consensus-svc state clean) and join again",
+                 file, or {}",
                 config.raft_folder.display(),
                 if facts.cluster_id.is_empty() {
                     "a cluster".to_owned()
                 } else {
                     format!("cluster {}", hex::encode(&facts.cluster_id))
-                }
+                },
+                rejoin_advice(&config.folder)
             )))
         }
-        Found::Nothing if !config.bootstrap.is_empty() => Ok(StartPlan::Join(config.bootstrap.clone())),
-        Found::Nothing => Ok(StartPlan::Found(founder(config))),
+        Found::Nothing => {
+            let way = way(config, planned.map(|planned| PlannedJoin { renews: 0, ..planned }))?;
+            let needs_no_answers = config.other_peers.is_empty() || !config.init_peerset.is_empty();
+            if way.planned.founds || way.may_found && needs_no_answers {
+                return Ok(StartPlan::Found(founder(config)));
+            }
+            Ok(StartPlan::Join(way))
+        }
     }
+}
+
+/// A peer that has an invitation never creates a cluster, even if the invitation names only itself.
+fn way(config: &Config, planned: Option<PlannedJoin>) -> Result<Way> {
+    let may_found = planned.is_none() && config.bootstrap.is_empty();
+    let planned = planned.unwrap_or_default();
+    let mut targets = Vec::new();
+    for target in known_peers(&planned.members)?.into_iter().chain(config.bootstrap.iter().cloned()) {
+        if target.peer_id != config.identity.peer_id && !targets.contains(&target) {
+            targets.push(target);
+        }
+    }
+    Ok(Way { targets, planned, may_found })
 }
 
 /// Counts the starts of this peer in both the log and `member.json`. If the log has the lower number, it is an older
@@ -85,21 +111,21 @@ pub async fn count_start(config: &Config, member: Member, stores: &Stores) -> Re
     if let Some(node) = stores.log.node().filter(|node| has_data && *node != member.node_id) {
         return Err(Error::Refused(format!(
             "the data in {} belongs to node {node}, but member.json says that this is node {}: the folders of two \
-             peers were mixed up; put each back where it belongs. If the data of this peer is lost, join it again: run \
-             ctl peers rm on another peer, then consensus-svc state clean here, and start this peer with --bootstrap",
+             peers were mixed up; put each back where it belongs. If the data of this peer is lost, {}",
             config.raft_folder.display(),
-            member.node_id
+            member.node_id,
+            rejoin_advice(&config.folder)
         )));
     }
     let counted = stores.log.starts();
     if counted < member.starts {
         return Err(Error::Refused(format!(
             "{} is an older copy: this node was started {} times, but the copy knows only {counted} starts; it must \
-             not vote. If the cluster is running, join this peer again: remove it (ctl peers rm), clean its state \
-             (consensus-svc state clean) and start it with --bootstrap. To restore an old state on purpose, stop all \
-             peers and run consensus-svc state recover",
+             not vote. If the cluster is running, {}. To restore an old state on purpose, stop all peers and run `{}`",
             config.raft_folder.display(),
-            member.starts
+            member.starts,
+            rejoin_advice(&config.folder),
+            with_config("consensus-svc state recover", &config.folder)
         )));
     }
     let starts = counted + 1;
@@ -107,6 +133,7 @@ pub async fn count_start(config: &Config, member: Member, stores: &Stores) -> Re
     stores.log.save_starts(starts, member.node_id).await?;
     let member = Member { starts, ..member };
     member.save(&config.folder).map_err(Error::disk)?;
+    PlannedJoin::remove(&config.folder).map_err(Error::disk)?;
     Ok(member)
 }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::Code;
 use pinfold_common::files::{PRIVATE, create_private_folder, sync_folder, write_atomically};
+use pinfold_common::installation::rejoin_advice;
 use pinfold_common::member::{MEMBER_FILE, Member, RemovedMarker};
 
 pub use replacement::{Replacement, finish as finish_replacement};
@@ -53,7 +54,7 @@ impl StateFolder {
     /// Checks whether this peer may start. `folder` is the peer's folder, which contains `raft/`.
     pub fn examine(&self, folder: &Path) -> Result<Found> {
         if let Some(marker) = RemovedMarker::load(folder).map_err(small_file_error)? {
-            return Err(removed(&marker));
+            return Err(removed(&marker, folder));
         }
         let has_log = self.raft.join(LOG_FILE).exists();
         match Member::load(folder).map_err(small_file_error)? {
@@ -62,10 +63,11 @@ impl StateFolder {
             Some(member) if has_log => Ok(Found::Member(member)),
             Some(member) => Err(Error::Refused(format!(
                 "this peer is node {} of cluster {}, but its data in {} is missing; a peer that lost its log must not \
-                 vote: remove it from the cluster, run consensus-svc state clean, and let it join again",
+                 vote: {}",
                 member.node_id,
                 hex::encode(&member.cluster_id),
-                self.raft.display()
+                self.raft.display(),
+                rejoin_advice(folder)
             ))),
         }
     }
@@ -89,12 +91,13 @@ fn small_file_error(error: pinfold_common::Error) -> Error {
 }
 
 /// Returns the error that a removed peer reports when it learns of its removal, and at every later start.
-pub fn removed(marker: &RemovedMarker) -> Error {
+pub fn removed(marker: &RemovedMarker, folder: &Path) -> Error {
     Error::Removed(format!(
         "this peer was removed from cluster {} ({}); its state is kept in raft.old.0; to let it join \
-         again as a new member, run consensus-svc state clean and start it with --bootstrap",
+         again as a new member, {}",
         hex::encode(&marker.cluster_id),
-        marker.reason
+        marker.reason,
+        rejoin_advice(folder)
     ))
 }
 

@@ -288,7 +288,7 @@ async fn a_joiner_that_announces_the_address_of_a_member_is_refused() {
     let taken = taken.split_once("/p2p/").unwrap().0;
     joiner.set("services.consensus.announce_multiaddress", taken.into());
     joiner.start(&[peers[0].multiaddress()]).await;
-    reports_not_ready(&joiner, &[&peers[1].identity.peer_id.to_string(), "ctl peers rm"]).await;
+    reports_not_ready(&joiner, &[&peers[1].identity.peer_id.to_string(), "ctl peers invite --replace"]).await;
     assert_eq!(peerset(&peers[0]).await.peers.len(), 2);
 }
 

@@ -13,9 +13,11 @@ use pinfold_proto::consensus::membership_server::{Membership, MembershipServer};
 use pinfold_proto::consensus::peers_server::{Peers, PeersServer};
 use pinfold_proto::consensus::status_reply::Role;
 use pinfold_proto::consensus::{
-    AddPeerCall, AddPeerReply, ChangeAccountsCall, ChangeAccountsReply, DeparturesCall, DeparturesReply, DigestCall,
-    DigestReply, DrainPeerCall, DrainPeerReply, InviteCall, InviteReply, JoinCall, JoinReply, RemovePeerCall,
-    RemovePeerReply, StatusCall, StatusReply, WatchAccountsCall, WatchAccountsReply, WatchCall, WatchReply,
+    AddPeerCall, AddPeerReply, ChangeAccountsCall, ChangeAccountsReply, CheckPortsCall, CheckPortsReply,
+    DeparturesCall, DeparturesReply, DigestCall, DigestReply, DrainPeerCall, DrainPeerReply, IdentifyCall,
+    IdentifyReply, IntroduceCall, IntroduceReply, InviteCall, InviteReply, JoinCall, JoinReply, OnlyCopiesCall,
+    OnlyCopiesReply, RemovePeerCall, RemovePeerReply, StatusCall, StatusReply, VetCall, VetReply, WatchAccountsCall,
+    WatchAccountsReply, WatchCall, WatchReply,
 };
 use pinfold_proto::types;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -32,6 +34,9 @@ const WATCH_QUEUE: usize = 2;
 /// A peer that is trying to join a cluster.
 pub struct Joining {
     pub peer_id: Vec<u8>,
+    pub instance: u64,
+    /// Whether this peer has been a member before.
+    pub is_returning: bool,
     pub raft_folder: PathBuf,
     /// Sends invitations to [`crate::membership::join`].
     pub invitations: mpsc::Sender<Invitation>,
@@ -64,6 +69,30 @@ impl Membership for Joining {
             Err(_) if is_accepted => Err(self.not_yet()),
             Err(_) => Err(Error::unavailable("this peer is already handling an invitation from another member").into()),
         }
+    }
+
+    async fn identify(&self, _request: Request<IdentifyCall>) -> Result<Response<IdentifyReply>, Status> {
+        Ok(Response::new(IdentifyReply {
+            instance: self.instance,
+            cluster_id: Vec::new(),
+            has_state: self.is_returning,
+        }))
+    }
+
+    async fn check_ports(&self, _request: Request<CheckPortsCall>) -> Result<Response<CheckPortsReply>, Status> {
+        Err(self.not_yet())
+    }
+
+    async fn vet(&self, _request: Request<VetCall>) -> Result<Response<VetReply>, Status> {
+        Err(self.not_yet())
+    }
+
+    async fn only_copies(&self, _request: Request<OnlyCopiesCall>) -> Result<Response<OnlyCopiesReply>, Status> {
+        Err(self.not_yet())
+    }
+
+    async fn introduce(&self, _request: Request<IntroduceCall>) -> Result<Response<IntroduceReply>, Status> {
+        Err(self.not_yet())
     }
 }
 
@@ -120,7 +149,8 @@ impl Peers for Joining {
     }
 }
 
-/// Reports that there are no users, so that the gateway answers requests about this peer without credentials.
+/// Reports that there are no users, so that the gateway answers requests about this peer without credentials. A peer
+/// that returns has content, so its users count as unknown.
 #[tonic::async_trait]
 impl Accounts for Joining {
     type WatchStream = ReceiverStream<Result<WatchAccountsReply, Status>>;
@@ -128,8 +158,9 @@ impl Accounts for Joining {
     async fn watch(&self, _: Request<WatchAccountsCall>) -> Result<Response<Self::WatchStream>, Status> {
         let (replies, stream) = mpsc::channel(WATCH_QUEUE);
         let shutdown = self.shutdown.clone();
+        let reply =
+            WatchAccountsReply { accounts: (!self.is_returning).then(types::Accounts::default), current: false };
         tokio::spawn(async move {
-            let reply = WatchAccountsReply { accounts: Some(types::Accounts::default()), current: false };
             if replies.send(Ok(reply)).await.is_ok() {
                 shutdown.race(replies.closed()).await;
             }

@@ -34,6 +34,7 @@ use pinfold_proto::consensus::pin_objects_server::PinObjectsServer;
 use pinfold_proto::consensus::pin_stream_server::PinStreamServer;
 use pinfold_proto::consensus::pins_server::PinsServer;
 use pinfold_proto::consensus::protection_server::ProtectionServer;
+use pinfold_proto::consensus::rendezvous_server::RendezvousServer;
 use pinfold_proto::consensus::repin_forward_server::RepinForwardServer;
 use pinfold_proto::consensus::repin_server::RepinServer;
 use pinfold_proto::consensus::secret_forward_server::SecretForwardServer;
@@ -99,6 +100,7 @@ impl Services {
             .add_service(with_size_limits!(StateServer::new(self.clone())))
             .add_service(with_size_limits!(ProtectionServer::new(self.clone())))
             .add_service(StandingServer::new(self.clone()))
+            .add_service(RendezvousServer::new(self.clone()))
             .add_service(LogsServer::new(self.clone()))
             .add_service(with_size_limits!(SpaceServer::new(self.clone())))
             .add_service(with_size_limits!(SpaceForwardServer::new(self.clone())))

@@ -11,11 +11,11 @@ use pinfold_proto::{storage, types};
 
 use super::checks::responding;
 use super::secret_change::SecretChange;
-use super::{Membership, as_recordable, has_same_description, propose};
+use super::{Membership, as_recordable, clones, has_same_description, propose, rendezvous, replacement};
 use crate::cluster::{Cluster, Origin, Route};
-use crate::config::MAX_NAME_BYTES;
+use crate::config::{KnownPeer, MAX_NAME_BYTES};
 use crate::pinset::{PeerTable, versions};
-use crate::raft::{Admitter, NodeAndPeer};
+use crate::raft::Admitter;
 use crate::store::Facts;
 
 /// Maximum number of multiaddresses that a peer may announce.
@@ -34,6 +34,10 @@ pub async fn admit(membership: &Membership, request: JoinCall, caller: PeerId) -
     if request.node_id == 0 && membership.is_joining_other_cluster() {
         return Err(membership.joining_other_cluster());
     }
+    if let Some(original_address) = original_of(cluster, &facts.peers, &request, &caller).await {
+        tracing::warn!(peer = %caller, original_address, "a clone of a running member has asked for its place");
+        return Ok(JoinReply { original_address, ..JoinReply::default() });
+    }
     connect_to_new_address(cluster, &facts.peers, &request, &caller);
     match cluster.route(Origin::Own).await? {
         Route::Local { term } => admit_here(membership, request, caller, term).await,
@@ -45,6 +49,14 @@ pub async fn admit(membership: &Membership, request: JoinCall, caller: PeerId) -
     }
 }
 
+/// The address of the caller's node, if another process runs there.
+async fn original_of(cluster: &Cluster, peers: &PeerTable, request: &JoinCall, caller: &PeerId) -> Option<String> {
+    let is_other_member = |row: &&types::Peer| row.peer_id == caller.to_bytes() && *caller != cluster.own;
+    let row = peers.node(request.node_id).filter(is_other_member).filter(|_| request.instance != 0)?;
+    let address = row.addresses.as_ref()?.consensus.clone();
+    clones::has_other_instance(&cluster.channels, caller, &address, request.instance).await.then_some(address)
+}
+
 /// Makes Raft use a member's new address immediately. The new address enters the peerset only when a majority has
 /// committed it, and without this member there may be no majority.
 fn connect_to_new_address(cluster: &Cluster, peers: &PeerTable, request: &JoinCall, caller: &PeerId) {
@@ -52,8 +64,11 @@ fn connect_to_new_address(cluster: &Cluster, peers: &PeerTable, request: &JoinCa
     let is_own = |row: &&types::Peer| row.peer_id == caller.to_bytes();
     let Some(row) = peers.node(request.node_id).filter(is_own) else { return };
     if row.addresses.as_ref().is_none_or(|known| known.consensus != addresses.consensus) {
-        let address = addresses.consensus.clone();
-        cluster.raft.redirect(&NodeAndPeer { node_id: row.node_id, peer_id: *caller, address });
+        rendezvous::redirect(
+            cluster,
+            row.node_id,
+            &KnownPeer { peer_id: *caller, host_port: addresses.consensus.clone() },
+        );
     }
 }
 
@@ -163,9 +178,15 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
                 "join: no new peer is admitted while the cluster secret is being changed; see ctl secret rotate",
             ));
         }
-        refuse_taken_address(&facts.peers, &request)?;
+        let old = replacement::predecessor(&facts, &request, &joiner)?;
+        refuse_taken_address(&facts.peers, &request, old)?;
+        if let Some(old) = old {
+            replacement::make_way(membership, old, &request, &joiner, term).await?;
+        }
     }
-    if request.node_id == 0
+    if let Some(row) = existing.filter(|row| request.node_id == 0 && row.node_id == request.renews) {
+        replacement::make_way(membership, row, &request, &joiner, term).await?;
+    } else if request.node_id == 0
         && let Some(row) = existing
         && has_had_data(cluster, row)
     {
@@ -178,6 +199,7 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
         // A peer that lost its log must not vote under its old node ID, because it could contradict its earlier votes.
         // It becomes a new node.
         tracing::warn!(peer = %joiner, node = row.node_id, "the peer joins without its data: removing its old node");
+        replacement::record_heir(cluster, term, row.node_id, &joiner).await?;
         let remove =
             storage::Remove { peer_id: row.peer_id.clone(), node_id: row.node_id, ..storage::Remove::default() };
         match propose(cluster, term, Kind::Remove(remove)).await {
@@ -220,20 +242,21 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
         peerset: Some(facts.peers.to_set(&facts.cluster_id, facts.lineage)),
         proof: own.admit(&facts.cluster_id, row.node_id, &row.peer_id)?,
         term,
+        original_address: String::new(),
     })
 }
 
 /// Refuses a peer that announces the address of a member. If that member is still running, it would receive the
-/// requests for the new peer. If the new peer is its replacement, the old member must be removed first.
-fn refuse_taken_address(peers: &PeerTable, request: &JoinCall) -> Result<()> {
+/// requests for the new peer. `replaced` is about to be removed.
+fn refuse_taken_address(peers: &PeerTable, request: &JoinCall, replaced: Option<&types::Peer>) -> Result<()> {
     let Some(address) = request.addresses.as_ref().map(|addresses| &addresses.consensus) else { return Ok(()) };
     let is_there = |row: &&types::Peer| row.addresses.as_ref().is_some_and(|own| own.consensus == *address);
-    match peers.members().find(is_there) {
+    match peers.members().filter(|row| replaced.is_none_or(|old| old.node_id != row.node_id)).find(is_there) {
         None => Ok(()),
         Some(row) => Err(Error::rejected(format!(
             "join: {address} is the address of member {}; announce another one \
-             (services.consensus.announce_multiaddress), or, if that peer no longer exists, \
-             remove it first: ctl peers rm {0}",
+             (services.consensus.announce_multiaddress), or, if that peer no longer exists, take its place with the \
+             invitation of `ctl peers invite --replace {0}`",
             peer_from_bytes(&row.peer_id)?
         ))),
     }

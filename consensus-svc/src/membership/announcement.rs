@@ -8,22 +8,28 @@ use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
-use pinfold_proto::consensus::JoinCall;
+use pinfold_proto::consensus::{JoinCall, JoinReply};
 use pinfold_proto::types;
 use tonic::transport::Channel;
 
 use super::joining::{ask_leader, join_call};
 use super::{Membership, admission, as_recordable, has_same_description};
 use crate::cluster::{Cluster, Leader};
-use crate::pinset::versions::{self, PROTECTION};
-use crate::store::Facts;
 
 /// Pause between attempts to update this peer's row. It starts at the lower value and doubles up to the upper one.
 const ANNOUNCE_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
-/// Keeps this peer's name, addresses and version in the peerset up to date, until `shutdown`. If this peer was removed
-/// while it was stopped, returns the reason for the removal.
-pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option<String> {
+/// Why this process cannot go on as a member.
+pub enum Expulsion {
+    /// The peer was removed, for this reason.
+    Removed(String),
+    /// Another process with the same identity runs at this address.
+    Clone(String),
+}
+
+/// Keeps this peer's name, addresses and version in the peerset up to date, until `shutdown` or until a member refuses
+/// this process for good.
+pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option<Expulsion> {
     let cluster = &membership.cluster;
     let rejection = &membership.rejection;
     let work = async {
@@ -31,14 +37,21 @@ pub async fn announce(membership: Arc<Membership>, shutdown: Shutdown) -> Option
         loop {
             if is_announced(cluster) {
                 rejection.send_replace(None);
-                machine_is_due(cluster).await;
+                backoff.reset();
+                until_outdated(cluster).await;
+                // An election usually ends within this time.
+                tokio::time::sleep(backoff.pause()).await;
+                if is_announced(cluster) {
+                    continue;
+                }
             }
             match announce_once(&membership).await {
-                Ok(()) => {
+                Ok(reply) if !reply.original_address.is_empty() => return Expulsion::Clone(reply.original_address),
+                Ok(_) => {
                     backoff.reset();
                     rejection.send_replace(None);
                 }
-                Err(error) if error.code == Code::Removed => return error.message,
+                Err(error) if error.code == Code::Removed => return Expulsion::Removed(error.message),
                 Err(error) => {
                     tracing::debug!(%error, "cannot announce this peer's addresses");
                     let needs_operator = matches!(error.code, Code::Incompatible | Code::Unauthenticated);
@@ -58,30 +71,32 @@ fn is_announced(cluster: &Cluster) -> bool {
     cluster.leadership.borrow().caught_up && has_same_description(row, &as_recordable(own, &facts.peers))
 }
 
-/// Waits until this peer's row lacks its machine, although all members now know that field.
-async fn machine_is_due(cluster: &Cluster) {
-    let is_due = |facts: &Arc<Facts>| {
-        let own = facts.peers.node(cluster.node_id).filter(|_| !facts.peers.is_removed(cluster.node_id));
-        own.is_some_and(|row| row.machine != cluster.config.machine) && versions::all_have(&facts.peers, PROTECTION)
-    };
-    if cluster.state.watch_facts().wait_for(is_due).await.is_err() {
-        std::future::pending().await
+/// Waits until this peer's row differs from what it announces, or until the leader no longer reaches it.
+async fn until_outdated(cluster: &Cluster) {
+    let mut facts = cluster.state.watch_facts();
+    let mut leadership = cluster.leadership.clone();
+    while is_announced(cluster) {
+        let changed = tokio::select! {
+            changed = facts.changed() => changed,
+            changed = leadership.changed() => changed,
+        };
+        if changed.is_err() {
+            std::future::pending().await
+        }
     }
 }
 
-async fn announce_once(membership: &Membership) -> Result<()> {
+async fn announce_once(membership: &Membership) -> Result<JoinReply> {
     let cluster = &membership.cluster;
     let leadership = cluster.leadership.borrow().clone();
     let request = join_call(&cluster.config, cluster.raft.cluster_id().to_vec(), cluster.node_id);
     match leadership.leader {
         // Wait, because this peer's row may be in a log entry that this peer has not applied yet.
-        Leader::Other(_) if !leadership.caught_up => Ok(()),
-        Leader::This { .. } => admission::admit(membership, request, cluster.own).await.map(drop),
+        Leader::Other(_) if !leadership.caught_up => Ok(JoinReply::default()),
+        Leader::This { .. } => admission::admit(membership, request, cluster.own).await,
         Leader::Other(leader) => {
             let channel = cluster.consensus_channel(&leader)?;
-            ask_leader(&cluster.channels, channel, &request, "announce this peer's addresses to the leader")
-                .await
-                .map(drop)
+            ask_leader(&cluster.channels, channel, &request, "announce this peer's addresses to the leader").await
         }
         Leader::Nobody => ask_members(cluster, request).await,
     }
@@ -89,7 +104,7 @@ async fn announce_once(membership: &Membership) -> Result<()> {
 
 /// Asks other members whether this peer was removed, because that may be why it has no leader. If this peer does not
 /// know the members yet, it asks the peers in `init_peerset` and `--bootstrap`.
-async fn ask_members(cluster: &Cluster, request: JoinCall) -> Result<()> {
+async fn ask_members(cluster: &Cluster, request: JoinCall) -> Result<JoinReply> {
     let mut last_error = Error::unavailable("no other member is known");
     let founders =
         cluster.config.known_peers.iter().filter(|known| cluster.config.init_peerset.contains(&known.peer_id));
@@ -108,7 +123,7 @@ async fn ask_members(cluster: &Cluster, request: JoinCall) -> Result<()> {
     for (peer, channel) in targets {
         let what = format!("ask {peer} whether this peer is a member");
         match ask_leader(&cluster.channels, channel, &request, &what).await {
-            Ok(_) => return Ok(()),
+            Ok(reply) => return Ok(reply),
             Err(error) if error.code == Code::Removed => return Err(error),
             // An error about an incompatible version or secret takes precedence over later errors, because an operator
             // has to fix its cause.

@@ -71,6 +71,22 @@ pub async fn check_quorum_without(cluster: &Cluster, node_id: u64) -> Result<()>
     )))
 }
 
+/// Fails unless the other running voters can commit the removal of a node that takes no part in it.
+pub async fn check_others_are_majority(cluster: &Cluster, node_id: u64) -> Result<()> {
+    let mut others = cluster.raft.status().borrow().voters.clone();
+    let voters = others.len();
+    let majority = voters / 2 + 1;
+    if !others.remove(&node_id) {
+        return Ok(());
+    }
+    match responding(cluster, &others, majority).await {
+        running if running >= majority => Ok(()),
+        running => Err(Error::rejected(format!(
+            "without it, only {running} of {voters} voters are running, which is no majority"
+        ))),
+    }
+}
+
 /// Fails if the peer has the only copy of a pin. This is checked when re-pinning is disabled, because the removal would
 /// then lose the pin.
 pub async fn check_no_only_copy(cluster: &Cluster, peer: &PeerId, peers: &PeerTable) -> Result<()> {

@@ -1,12 +1,14 @@
-//! Joins an existing cluster, with `--bootstrap` or at the invitation of a member.
+//! Joins an existing cluster, with an invitation, with `--bootstrap`, or at the request of a member.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::member::Member;
+use pinfold_common::installation::rejoin_advice;
+use pinfold_common::member::{Member, PlannedJoin};
 use pinfold_common::phrases::count;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tls::ServiceKind;
@@ -19,7 +21,8 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
-use super::Membership;
+use super::other_peers::{self, Survey};
+use super::{Membership, addresses, founder, old_disk, ports};
 use crate::config::{Config, KnownPeer};
 use crate::store::State;
 
@@ -30,31 +33,81 @@ const JOIN_DEADLINE: Duration = Duration::from_secs(20);
 const MAX_REDIRECTS: usize = 3;
 /// Pause after all `--bootstrap` addresses have been tried. It starts at the lower value and doubles up to the upper
 /// one.
-const JOIN_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+const JOIN_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
 /// An invitation: the member that sent it, and the channel that returns this peer's new node ID.
 pub type Invitation = (KnownPeer, oneshot::Sender<u64>);
 
-/// Asks the `targets` in turn to admit this peer, until one of them does. Also accepts invitations of members. Returns
-/// `None` on `shutdown`. `reason` says why this peer has not joined yet.
+/// How a peer gets into a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Way {
+    /// Members to ask in turn. If there are none, the peer asks `cluster.other_peers`.
+    pub targets: Vec<KnownPeer>,
+    pub planned: PlannedJoin,
+    /// Whether the peer creates a cluster if none of `cluster.other_peers` has one.
+    pub may_found: bool,
+}
+
+pub enum Joined {
+    /// A member of an existing cluster, or the founder of a new one.
+    As(Member),
+    /// The peer wanted to renew its node, but has been removed.
+    Removed(String),
+}
+
+/// A join that has failed.
+struct Failure {
+    error: Error,
+    /// If not, the error says little, because an invitation has addresses in networks that this machine is not in.
+    has_reached_member: bool,
+}
+
+/// Asks members in turn to admit this peer, until one of them does. Also accepts invitations of members. Returns `None`
+/// on `shutdown`. `reason` says why this peer has not joined yet.
 pub async fn join(
     config: &Config,
     channels: &Channels,
-    targets: &[KnownPeer],
+    way: &Way,
     reason: &watch::Sender<String>,
     invitations: &mut mpsc::Receiver<Invitation>,
     shutdown: &Shutdown,
-) -> Option<Member> {
+) -> Option<Joined> {
     let mut backoff = JOIN_PAUSES;
+    let mut logged: HashMap<String, String> = HashMap::new();
+    let mut has_reached_member = false;
     loop {
-        for target in targets {
-            match shutdown.race(join_at(config, channels, target)).await? {
-                Ok(member) => return Some(member),
-                Err(error) => {
-                    log_failure(target, &error);
-                    reason.send_replace(format!("joining through {}: {error}", target.host_port));
+        let is_told_to_found = PlannedJoin::load(&config.folder).is_ok_and(|now| now.is_some_and(|now| now.founds));
+        if is_told_to_found && way.planned.renews == 0 {
+            return Some(Joined::As(founder(config)));
+        }
+        let targets = match way.targets.as_slice() {
+            [] => match shutdown.race(other_peers::survey(config, channels)).await? {
+                Survey::Members(members) => members,
+                Survey::NoState if way.may_found => return Some(Joined::As(founder(config))),
+                Survey::NoState => {
+                    wait_because(reason, format!("no other member is known; {}", rejoin_advice(&config.folder)))
                 }
+                Survey::Incomplete(why) => wait_because(reason, why),
+            },
+            targets => targets.to_vec(),
+        };
+        let had_reached_member = std::mem::take(&mut has_reached_member);
+        for (position, target) in targets.iter().enumerate() {
+            let failure = match shutdown.race(join_at(config, channels, target, &way.planned)).await? {
+                Ok(member) => return Some(Joined::As(member)),
+                Err(Failure { error, .. }) if error.code == Code::Removed && way.planned.renews != 0 => {
+                    return Some(Joined::Removed(error.message));
+                }
+                Err(failure) => failure,
+            };
+            let text = format!("joining through {}: {}", target.host_port, failure.error);
+            if logged.insert(target.host_port.clone(), text.clone()).as_ref() != Some(&text) {
+                log_failure(target, &failure.error);
             }
+            if failure.has_reached_member || (position == 0 && !had_reached_member) {
+                reason.send_replace(text);
+            }
+            has_reached_member |= failure.has_reached_member;
         }
         let invited = tokio::select! {
             () = shutdown.triggered() => return None,
@@ -62,18 +115,27 @@ pub async fn join(
             invitation = invitations.recv() => invitation,
         };
         let Some((inviter, answer)) = invited else { continue };
-        match shutdown.race(join_at(config, channels, &inviter)).await? {
+        match shutdown.race(join_at(config, channels, &inviter, &way.planned)).await? {
             Ok(member) => {
                 // Ignore the error: this peer has joined, even if the inviting member no longer waits for the answer.
                 let _ = answer.send(member.node_id);
-                return Some(member);
+                return Some(Joined::As(member));
             }
-            Err(error) => {
+            Err(Failure { error, .. }) => {
                 tracing::warn!(peer = %inviter.peer_id, %error, "cannot accept an invitation to a cluster");
                 reason.send_replace(format!("joining through {}: {error}", inviter.host_port));
             }
         }
     }
+}
+
+/// Records why there is no member to ask.
+fn wait_because(reason: &watch::Sender<String>, why: String) -> Vec<KnownPeer> {
+    if *reason.borrow() != why {
+        tracing::warn!("{why}");
+        reason.send_replace(why);
+    }
+    Vec::new()
 }
 
 /// Whether this peer's cluster has no pins and has never had a second member. Only then may the peer give up its
@@ -96,7 +158,7 @@ pub async fn join_other_cluster(membership: &Membership, target: &KnownPeer) -> 
         true => Ok(()),
         false => Err(Error::rejected(format!(
             "peer {} is a member of cluster {} with {} and {}: to join another cluster, remove it from this \
-             one, clean its state (consensus-svc state clean) and start it with --bootstrap",
+             one, and run `ctl rejoin` there with an invitation",
             cluster.own,
             hex::encode(&cluster.state.facts().cluster_id),
             count(cluster.state.facts().peers.members().count(), "peer"),
@@ -118,7 +180,8 @@ pub async fn join_other_cluster(membership: &Membership, target: &KnownPeer) -> 
     if !is_leading {
         return Err(loading());
     }
-    let member = join_at(&cluster.config, &cluster.channels, target).await?;
+    let joined = join_at(&cluster.config, &cluster.channels, target, &PlannedJoin::default()).await;
+    let member = joined.map_err(|failure| failure.error)?;
     check()?;
     let node_id = member.node_id;
     membership.next.send_replace(Some(member));
@@ -159,10 +222,32 @@ fn log_failure(target: &KnownPeer, error: &Error) {
     tracing::warn!(peer = %target.peer_id, address = %target.host_port, %error, "cannot join a cluster");
 }
 
-async fn join_at(config: &Config, channels: &Channels, target: &KnownPeer) -> Result<Member> {
+async fn join_at(
+    config: &Config,
+    channels: &Channels,
+    target: &KnownPeer,
+    planned: &PlannedJoin,
+) -> Result<Member, Failure> {
+    let config = &config.at(addresses::towards(config, &target.host_port).await);
+    let checked = ports::ask_member(config, channels, target).await;
+    let checked = checked.map_err(|error| Failure { error, has_reached_member: false })?;
+    let refused = |error| Failure { error, has_reached_member: true };
+    if let Some(reply) = checked {
+        ports::require_open(channels, target, reply).await.map_err(refused)?;
+    }
+
+    let needs_old_disk = planned.replaces != 0 && !planned.force && !config.own_row().witness;
+    let has_old_disk =
+        needs_old_disk && old_disk::is_here(config, channels, target, planned.replaces).await.map_err(refused)?;
+
     let channel = channels.to(ServiceKind::Consensus, &target.peer_id, &target.host_port);
-    let request = join_call(config, Vec::new(), 0);
-    let reply = ask_leader(channels, channel, &request, "join a cluster").await?;
+    let request = JoinCall {
+        replaces: planned.replaces,
+        may_give_up_copies: planned.force || has_old_disk,
+        renews: planned.renews,
+        ..join_call(config, Vec::new(), 0)
+    };
+    let reply = ask_leader(channels, channel, &request, "join a cluster").await.map_err(refused)?;
     let cluster = hex::encode(&reply.cluster_id);
     tracing::info!(by = %target.peer_id, cluster, node = reply.node_id, "joined a cluster");
     let peerset = reply.peerset.unwrap_or_default();
@@ -177,6 +262,7 @@ async fn join_at(config: &Config, channels: &Channels, target: &KnownPeer) -> Re
         cluster_id: reply.cluster_id,
         node_id: reply.node_id,
         introduction: introduction.encode_to_vec(),
+        guessed_address: config.guessed_ip(),
         ..Member::default()
     })
 }
@@ -220,5 +306,7 @@ pub fn join_call(config: &Config, cluster_id: Vec<u8>, node_id: u64) -> JoinCall
         machine: row.machine,
         cluster_id,
         node_id,
+        instance: config.instance,
+        ..JoinCall::default()
     }
 }

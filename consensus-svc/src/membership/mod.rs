@@ -3,16 +3,24 @@
 //! A request changes only the replicated peerset. The leader then adapts Raft's configuration to the peerset, step by
 //! step (`supervise`). If the leader fails, the next leader continues.
 
+mod addresses;
 mod admission;
 mod announcement;
 mod checks;
+mod clones;
 mod departure;
 mod founding;
 mod invite;
 mod joining;
+mod old_disk;
+mod other_peers;
 mod pending_members;
 mod pinned_everywhere;
+mod ports;
 mod removals;
+mod rendezvous;
+mod renewal;
+mod replacement;
 mod secret_change;
 mod secret_rotation;
 mod supervise;
@@ -35,14 +43,20 @@ use crate::pinset::{JOINER_BIT, Outcome, PeerTable, Refusal, versions};
 use crate::raft::Following;
 use crate::repin::Repin;
 use crate::store::Facts;
+pub use addresses::{Relocation, choose_address, follow_address};
 pub use admission::admit;
-pub use announcement::announce;
+pub use announcement::{Expulsion, announce};
+pub use clones::{clone_text, find_original};
 pub use departure::{departures, drain, leave, remove};
 pub use founding::{CLUSTER_ID_BYTES, check_role, found, founder, founder_node_id, founders, introduction};
 pub use invite::invite;
-pub use joining::{Invitation, is_empty, join, join_other_cluster, join_when_possible};
+pub use joining::{Invitation, Joined, Way, is_empty, join, join_other_cluster, join_when_possible};
+pub use old_disk::only_copies;
 pub use pending_members::resolve_pending_members;
+pub use ports::check_ports;
 pub use removals::finish_removals;
+pub use rendezvous::{connect, introduce};
+pub use renewal::{renewal_is_due, vet};
 pub use secret_change::SecretChange;
 pub use secret_rotation::SecretRotation;
 pub use supervise::supervise;
@@ -70,6 +84,8 @@ pub struct Membership {
     /// Set when another cluster has admitted this peer. The service then restarts as a member of that cluster, if its own
     /// one is still empty.
     next: watch::Sender<Option<Member>>,
+    /// Set when this peer has found that others reach it at another of its addresses.
+    relocation: watch::Sender<Option<Relocation>>,
 }
 
 impl Membership {
@@ -84,6 +100,7 @@ impl Membership {
             second_voter_until: Mutex::default(),
             joining: tokio::sync::Mutex::default(),
             next: watch::Sender::new(None),
+            relocation: watch::Sender::new(None),
         }
     }
 

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pinfold_common::departure::COPYING;
 use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::phrases::shell_word;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types;
@@ -104,7 +106,12 @@ impl Removal {
         if cluster.config.repin.is_disabled {
             check_no_only_copy(cluster, &peer_from_bytes(&row.peer_id)?, peers).await?;
         } else if !cluster.state.holds_nothing(&row.peer_id).await.map_err(unreadable)? {
-            return Err(Error::unavailable("some pins of the peer have no confirmed copy on another peer yet"));
+            let Some(obstacle) = membership.repin.obstacle() else { return Err(Error::unavailable(COPYING)) };
+            return Err(Error::unavailable(format!(
+                "{obstacle}. If the machine is gone, a new one can take its place without room elsewhere: `ctl peers \
+                 invite --replace {}`",
+                shell_word(&peers.name(&row.peer_id))
+            )));
         }
         self.everywhere.advance(membership, peers, row).await
     }

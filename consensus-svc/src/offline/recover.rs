@@ -33,11 +33,7 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &RecoverArgs)
     if let Some(old) = old {
         eprintln!("the old state is in {}", old.display());
     }
-    let address = config.multiaddresses.first().map(String::as_str).unwrap_or_default();
-    eprintln!(
-        "next: start this peer; on every other peer, run consensus-svc state clean and start it with \
-         --bootstrap {address}"
-    );
+    eprintln!("next: start this peer, run `ctl peers invite` here, and `ctl rejoin <invitation>` on every other peer");
     Ok(())
 }
 

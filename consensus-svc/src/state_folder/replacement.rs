@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use pinfold_common::files::{PRIVATE, read_small, sync_folder, write_atomically};
-use pinfold_common::member::{self, Member};
+use pinfold_common::member::{self, Member, PlannedJoin};
 
 use super::{lock_folder, set_aside, sibling};
 use crate::error::{Error, Result};
@@ -103,6 +103,7 @@ fn replace(raft: &Path, new: &Path, folder: &Path, keep: u64) -> Result<Option<P
     let old = set_aside(raft, folder, keep)?;
     member::forget(folder)?;
     member.save(folder).map_err(Error::disk)?;
+    PlannedJoin::remove(folder).map_err(Error::disk)?;
     fs::rename(new, raft).map_err(failed)?;
     raft.parent().map_or(Ok(()), sync_folder).map_err(failed)?;
     remove_ready(raft)?;

@@ -43,9 +43,7 @@ const PAGE: usize = 500;
 
 /// `is_ready` says whether this peer is ready.
 pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) -> Result<SurvivalReply> {
-    let census = timeout(CENSUS_DEADLINE, cluster.state.census()).await;
-    let census = census.map_err(|_| Error::unavailable("this peer is still counting its pins; try again"))?;
-    let census = census.map_err(unreadable)?;
+    let census = census(cluster).await?;
     let peers = &cluster.state.facts().peers;
     if peers.members().next().is_none() {
         return Err(Error::unavailable("this peer does not know the members of its cluster yet"));
@@ -87,6 +85,25 @@ pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) ->
         peers: placed,
         outages,
     })
+}
+
+/// What is lost if a member that does not answer never returns.
+pub async fn only_copies(cluster: &Cluster, peer_id: &[u8]) -> Result<Outage> {
+    let census = census(cluster).await?;
+    let (mut members, answers) = ask_members(cluster, &cluster.state.facts().peers, true, census.index).await?;
+    let incomplete = incomplete_pins(cluster, answers).await?;
+    let position = members.iter().position(|member| member.placed.peer_id == peer_id);
+    let position = position.ok_or_else(|| Error::unavailable("the members have changed; try again"))?;
+    members[position].assume_serving();
+    let computing = tokio::task::spawn_blocking(move || {
+        Situation::new(members, &without(census, &incomplete), &incomplete).outage(Scope::Chosen, "", &[position])
+    });
+    computing.await.map_err(|error| Error::internal(format!("count the only copies: {error}")))
+}
+
+async fn census(cluster: &Cluster) -> Result<Arc<Census>> {
+    let census = timeout(CENSUS_DEADLINE, cluster.state.census()).await;
+    census.map_err(|_| Error::unavailable("this peer is still counting its pins; try again"))?.map_err(unreadable)
 }
 
 /// A pin that has changed since the census stays in it, which can only make the result worse.

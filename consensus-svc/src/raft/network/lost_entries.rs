@@ -43,7 +43,11 @@ impl LostEntries {
         let now = Instant::now();
         let gap = gaps.entry(node).or_insert_with(|| {
             let peer = status.nodes.get(&node).map(|member| tracing::field::display(member.peer_id));
-            tracing::error!(peer, missing, "{why}: its folder may be an older copy. `ctl health` says what to do");
+            tracing::error!(
+                peer,
+                missing,
+                "{why}: its folder may be an older copy. It joins again if the others are a majority"
+            );
             Gap { logged: now, seen: now }
         });
         gap.seen = now;

@@ -1,0 +1,43 @@
+//! Finds out whether a replacement has the disk of the peer that it replaces, by looking for that peer's only copies. A
+//! block store alone proves nothing, because a start without the disk creates an empty one.
+
+use std::time::Duration;
+
+use pinfold_common::Result;
+use pinfold_common::channel::{Channels, call};
+use pinfold_common::tls::ServiceKind;
+use pinfold_proto::connector::ProvidesCall;
+use pinfold_proto::connector::holdings_client::HoldingsClient;
+use pinfold_proto::consensus::OnlyCopiesCall;
+use pinfold_proto::consensus::membership_client::MembershipClient;
+
+use crate::cluster::Cluster;
+use crate::config::{Config, KnownPeer};
+use crate::survival;
+
+const ASK_DEADLINE: Duration = Duration::from_secs(15);
+
+/// The part of the member.
+pub async fn only_copies(cluster: &Cluster, node_id: u64) -> Result<Vec<Vec<u8>>> {
+    let facts = cluster.state.facts();
+    match facts.peers.storing().find(|row| row.node_id == node_id) {
+        Some(row) => Ok(survival::only_copies(cluster, &row.peer_id).await?.unreadable_cids),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Whether this peer's IPFS node has content that only the node `replaces` holds in the cluster.
+pub async fn is_here(config: &Config, channels: &Channels, member: &KnownPeer, replaces: u64) -> Result<bool> {
+    let mut membership = MembershipClient::new(channels.to(ServiceKind::Consensus, &member.peer_id, &member.host_port));
+    let asking = membership.only_copies(OnlyCopiesCall { node_id: replaces });
+    let cids = call("ask for the only copies of the replaced peer", ASK_DEADLINE, asking).await?.cids;
+
+    let mut own = HoldingsClient::new(channels.to(ServiceKind::Connector, &channels.own(), &config.own_connector));
+    for cid in cids {
+        if call("look for the old content on this peer", ASK_DEADLINE, own.provides(ProvidesCall { cid })).await?.found
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
