@@ -108,7 +108,7 @@ pub fn truncate_troubles(report: TroubleReport) -> TroubleReport {
         peer_id: peer_from_bytes(&finding.peer_id).map(|peer| peer.to_bytes()).unwrap_or_default(),
         subject: truncate(finding.subject, MAX_TEXT_BYTES),
     });
-    TroubleReport { findings: findings.collect() }
+    TroubleReport { findings: findings.collect(), default_copies: truncate(report.default_copies, MAX_TEXT_BYTES) }
 }
 
 pub fn truncate_ipfs(ipfs: IpfsId) -> IpfsId {

@@ -60,7 +60,7 @@ enum Command {
     Push {
         from: PeerId,
         metrics: Vec<Metric>,
-        ping: Option<PingDetail>,
+        ping: Option<Box<PingDetail>>,
         reply: Reply<Result<Vec<ConnectionTest>, MonitorError>>,
     },
     Import {
@@ -134,7 +134,7 @@ impl StateHandle {
         metrics: Vec<Metric>,
         ping: Option<PingDetail>,
     ) -> Result<Vec<ConnectionTest>, MonitorError> {
-        self.ask(|reply| Command::Push { from, metrics, ping, reply }).await?
+        self.ask(|reply| Command::Push { from, metrics, ping: ping.map(Box::new), reply }).await?
     }
 
     /// Records whether this peer can connect to the services of `peer`.
@@ -288,7 +288,7 @@ impl StateTask {
                 let _ = reply.send(outcome);
             }
             Command::Push { from, metrics, ping, reply } => {
-                let pushed = self.state.push(from, metrics, ping, now);
+                let pushed = self.state.push(from, metrics, ping.map(|ping| *ping), now);
                 let _ = reply.send(pushed.map(|()| self.state.connection_tests_of(&from)));
             }
             Command::Import { from, reply } => self.state.import(from, reply, now),

@@ -24,6 +24,8 @@ use crate::finding::Finding;
 pub struct OwnFacts {
     pub peer: PeerId,
     pub name: String,
+    /// The peer's folder, which commands need.
+    pub folder: PathBuf,
     /// When the monitor answered.
     pub now: Timestamp,
     /// The last known members.
@@ -66,6 +68,8 @@ pub struct Facts {
     pub alerts: Result<Vec<Alert>>,
     /// What the peers have last reported about themselves.
     pub troubles: Result<BTreeMap<PeerId, Vec<Finding>>>,
+    /// The default number of copies that each peer has reported.
+    pub default_copies: BTreeMap<PeerId, String>,
     /// The leader's answer. `None` if there is no leader.
     pub repairs: Option<Result<RepinStatusReply>>,
     /// The number of unpins that wait for approval. Peers that are known to have failed are not asked.

@@ -26,7 +26,7 @@ use pinfold_proto::consensus::{ListBackupsCall, ReplicationCall, StatusCall};
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::monitor::troubles_client::TroublesClient;
 use pinfold_proto::monitor::verdict::State;
-use pinfold_proto::monitor::{AlertsCall, PeerTroubles, ReportsCall, VerdictsCall};
+use pinfold_proto::monitor::{AlertsCall, PeerTroubles, ReportsCall, TroubleReport, VerdictsCall};
 use pinfold_proto::process::DescribeCall;
 use pinfold_proto::process::process_client::ProcessClient;
 use pinfold_proto::types::{RepinStatusCall, RepinStatusReply};
@@ -85,6 +85,7 @@ impl Doctor {
         Ok(OwnFacts {
             peer,
             name: self.file.peername()?,
+            folder: self.file.folder().to_owned(),
             now,
             peerset: peerset.unwrap_or_default(),
             services: SERVICES.into_iter().zip(described).collect(),
@@ -118,9 +119,15 @@ impl Doctor {
             call("count copies", COUNT_DEADLINE, pins.replication(ReplicationCall { list: true })),
         );
         let (own, repairs, held_unpins) = with_others?;
-        let (alerts, troubles) =
-            tokio::join!(call("list alerts", OWN_DEADLINE, monitor.alerts(AlertsCall {})), self.troubles());
+        let (alerts, reports) =
+            tokio::join!(call("list alerts", OWN_DEADLINE, monitor.alerts(AlertsCall {})), self.reports());
+        let copies_of = |(peer, report): (&PeerId, &TroubleReport)| (*peer, report.default_copies.clone());
+        let default_copies = reports.iter().flatten().map(copies_of).collect();
+        let findings_of =
+            |(peer, report): (PeerId, TroubleReport)| (peer, report.findings.into_iter().map(Finding::from).collect());
+        let troubles = reports.map(|reports| reports.into_iter().map(findings_of).collect());
         Ok(Facts {
+            default_copies,
             own,
             copies,
             alerts: alerts.map(|reply| reply.alerts),
@@ -149,7 +156,7 @@ impl Doctor {
         Ok(matches!(timeout(OTHER_DEADLINE, connecting).await, Ok(Ok(_))))
     }
 
-    async fn troubles(&self) -> Result<BTreeMap<PeerId, Vec<Finding>>> {
+    async fn reports(&self) -> Result<BTreeMap<PeerId, TroubleReport>> {
         let channel = self.own_channel(ServiceKind::Monitor)?;
         let mut client = TroublesClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let reply = match call("read the reports of the peers", OWN_DEADLINE, client.reports(ReportsCall {})).await {
@@ -157,10 +164,7 @@ impl Doctor {
             Err(error) if error.code == pinfold_common::Code::Incompatible => return Ok(BTreeMap::new()),
             reply => reply?,
         };
-        let decode = |troubles: PeerTroubles| {
-            let findings = troubles.report.unwrap_or_default().findings.into_iter().map(Finding::from).collect();
-            Ok((peer_from_bytes(&troubles.peer_id)?, findings))
-        };
+        let decode = |peer: PeerTroubles| Ok((peer_from_bytes(&peer.peer_id)?, peer.report.unwrap_or_default()));
         reply.peers.into_iter().map(decode).collect()
     }
 

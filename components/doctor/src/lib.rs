@@ -75,7 +75,8 @@ impl Doctor {
     /// Gives this peer's troubles to its monitor, which sends them to all peers.
     pub async fn report(&self, troubles: Vec<Finding>) -> Result<()> {
         let mut monitor = TroublesClient::new(self.own_channel(ServiceKind::Monitor)?);
-        let report = TroubleReport { findings: troubles.into_iter().map(Into::into).collect() };
+        let findings = troubles.into_iter().map(Into::into).collect();
+        let report = TroubleReport { findings, default_copies: self.file.replication_text()? };
         call("report the troubles of this peer", REPORT_DEADLINE, monitor.report(report)).await.map(drop)
     }
 

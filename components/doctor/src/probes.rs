@@ -1,8 +1,10 @@
 //! Finds the problems that only calling all peers on the spot reveals. Contains only pure functions.
 
+use std::path::Path;
 use std::time::Duration;
 
 use pinfold_common::config::{announce_key, listen_key_name};
+use pinfold_common::installation::{rejoin_advice, while_stopped};
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 
@@ -62,7 +64,7 @@ impl AskedPeer {
 pub fn findings(own: &OwnFacts, peers: &[AskedPeer]) -> Vec<Finding> {
     let election_timeout =
         Duration::from_millis(own.status.as_ref().map_or(0, |status| status.election_timeout_ms.into()));
-    let mut findings = connections(peers);
+    let mut findings = connections(peers, &own.folder);
     findings.extend(clocks::findings(&peers.iter().map(clock).collect::<Vec<_>>()));
     findings.extend(raft_timing(peers, election_timeout));
     findings
@@ -75,18 +77,22 @@ fn clock(peer: &AskedPeer) -> Clock {
 }
 
 /// Explains why services of other peers do not answer.
-pub fn connections(peers: &[AskedPeer]) -> Vec<Finding> {
+pub fn connections(peers: &[AskedPeer], folder: &Path) -> Vec<Finding> {
     let others: Vec<&AskedPeer> = peers.iter().filter(|peer| !peer.is_own).collect();
-    let mut findings: Vec<Finding> = secrets(&others).into_iter().collect();
+    let mut findings: Vec<Finding> = secrets(&others, folder).into_iter().collect();
     let voters = || peers.iter().filter(|peer| peer.is_voter);
     let running = voters().filter(|peer| peer.is_own || peer.consensus().is_some()).count();
     // Removing a peer is a change like any other, so it needs a majority.
     let lacks_majority = voters().count() > 0 && 2 * running <= voters().count();
     let if_gone = if lacks_majority {
-        "the remaining peers have no majority, so `ctl peers rm` cannot work: stop this peer, and run \
-         `consensus-svc state recover`"
+        format!(
+            "If its address has changed, run `ctl peers connect <host>` here, with each new address. Only if it is gone for \
+             good: the remaining peers have no majority, so `ctl peers rm` cannot work; continue without the others by `{}`",
+            while_stopped("consensus-svc state recover", folder)
+        )
     } else {
-        "run `ctl peers rm`"
+        "If it is gone for good, run `ctl peers invite --replace <peer>` for a new machine, or else `ctl peers rm`"
+            .to_owned()
     };
     for peer in others {
         let name = &peer.name;
@@ -112,9 +118,9 @@ pub fn connections(peers: &[AskedPeer]) -> Vec<Finding> {
                     "removed",
                     format!("{name} refuses this peer: {error}."),
                     "A removed peer gets no pins, and cannot read the pinset.",
-                    "To use this peer again, run `consensus-svc state clean` and let it join as a new peer.",
+                    format!("To use this peer again, {}.", rejoin_advice(folder)),
                 )
-                .with_command("consensus-svc state clean"),
+                .with_command("ctl peers invite"),
             );
         } else if peer.failed_with(Code::UnknownMember).is_some() {
             findings.push(
@@ -123,12 +129,15 @@ pub fn connections(peers: &[AskedPeer]) -> Vec<Finding> {
                     "unknown-peer",
                     format!("This peer is not a member of the cluster of {name}."),
                     "This peer gets no pins from that cluster.",
-                    "To add this peer, start it with the option --bootstrap that `ctl daemon` prints on a member.",
+                    format!(
+                        "If this peer is waiting to join, its status says why. Otherwise, {}.",
+                        rejoin_advice(folder)
+                    ),
                 )
                 .with_command("ctl peers invite"),
             );
         } else {
-            findings.extend(unreachable(peer, if_gone));
+            findings.extend(unreachable(peer, &if_gone));
         }
     }
     findings
@@ -136,7 +145,7 @@ pub fn connections(peers: &[AskedPeer]) -> Vec<Finding> {
 
 /// Reports peers with a different cluster secret. If no other peer has the same secret as this peer, the finding tells
 /// the operator to change it on this peer.
-fn secrets(others: &[&AskedPeer]) -> Option<Finding> {
+fn secrets(others: &[&AskedPeer], folder: &Path) -> Option<Finding> {
     let (different, same): (Vec<&AskedPeer>, Vec<&AskedPeer>) =
         others.iter().partition(|peer| peer.failed_with(Code::Unauthenticated).is_some());
     let mut names: Vec<String> = different.iter().map(|peer| peer.name.clone()).collect();
@@ -149,18 +158,14 @@ fn secrets(others: &[&AskedPeer]) -> Option<Finding> {
     let (what, action) = match is_accepted {
         false => (
             format!("This peer has a different cluster secret than {}.", list(&names)),
-            "Copy `cluster.secret` from the service.json of a working peer to that of this peer, and restart it."
-                .to_owned(),
+            format!("To take over the secret of the cluster, {}.", rejoin_advice(folder)),
         ),
         true => (
             format!("{} {} a different cluster secret.", list(&names), if names.len() == 1 { "has" } else { "have" }),
-            format!(
-                "On {}, replace `cluster.secret` in service.json with that of this peer. Then restart Pinfold there.",
-                list(&names)
-            ),
+            format!("Run `ctl peers invite` here, and `ctl rejoin` with that invitation on {}.", list(&names)),
         ),
     };
-    Some(Finding::new(Severity::Failure, "secret", what, why, action).with_command("ctl config show cluster.secret"))
+    Some(Finding::new(Severity::Failure, "secret", what, why, action).with_command("ctl peers invite"))
 }
 
 /// `if_gone` says what to do if the peer will not return.
@@ -177,7 +182,7 @@ fn unreachable(peer: &AskedPeer, if_gone: &str) -> Option<Finding> {
             "The copies on that peer are not available, and the cluster tolerates fewer failures.",
             format!(
                 "Check that {name} runs, that its address is correct (`ctl peers ls`), and that firewalls allow TCP ports {}. \
-                 If it is gone for good, {if_gone}.",
+                 {if_gone}.",
                 list(&ports)
             ),
         ).with_command("ctl peers ls").about(peer.peer_id));

@@ -104,9 +104,9 @@ fn unreachable_peers_and_single_services_are_told_apart() {
     };
     let mut other = peer("b", 0);
     other.services.push(refused(ServiceKind::Monitor));
-    let found = probes::connections(&[peer("own", 0), other.clone()]);
+    let found = probes::connections(&[peer("own", 0), other.clone()], "peer".as_ref());
     assert!(found[0].what.starts_with("monitor-svc of b does not respond"), "{found:?}");
     other.services.remove(0);
-    let found = probes::connections(&[peer("own", 0), other]);
+    let found = probes::connections(&[peer("own", 0), other], "peer".as_ref());
     assert!(found[0].what.starts_with("b does not respond") && found[0].action.contains("9098"), "{found:?}");
 }

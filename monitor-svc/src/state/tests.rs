@@ -726,7 +726,7 @@ fn a_peer_that_is_behind_or_has_a_closed_port_gets_pins_only_if_no_other_is_left
 fn troubles_travel_with_the_pings_and_are_unknown_once_their_source_is_silent() {
     let mut fixture = fixture(2);
     let finding = pinfold_proto::api::Finding { what: "x".repeat(5000), ..Default::default() };
-    let report = wire::TroubleReport { findings: vec![finding; 100] };
+    let report = wire::TroubleReport { findings: vec![finding; 100], ..wire::TroubleReport::default() };
     assert!(fixture.state.set_own_troubles(report.clone(), fixture.now));
     assert!(!fixture.state.set_own_troubles(report, fixture.now), "a repetition needs no ping");
     let (_, detail) = fixture.state.ping(fixture.now).to_send(fixture.now).unwrap();

@@ -26,17 +26,26 @@ fn behind(own: &OwnFacts, straggler: &Straggler) -> Option<Finding> {
     let peer = peer_from_bytes(&straggler.peer_id).ok()?;
     let name = own.name_of(&peer);
     if straggler.lost_entries {
-        let address = own.peerset.get(&own.peer).and_then(|leader| leader.multiaddresses.first())?;
-        let command = format!("consensus-svc state clean && ctl daemon --bootstrap {address}");
+        let voters = own.peerset.peers.iter().filter(|info| info.voter);
+        let is_one_of_two = voters.clone().count() == 2 && voters.clone().any(|info| info.peer_id == peer);
+        let action = if is_one_of_two {
+            format!("The cluster has only two voters, so restart the leader, {}. {name} then catches up.", own.name)
+        } else {
+            format!(
+                "It joins again by itself when the other voters are a majority. Start those that are down, and keep {} \
+                 running. If this stays, run `ctl rejoin <invitation>` on {name}.",
+                own.name
+            )
+        };
         let finding = Finding::new(
             Severity::Failure,
             "lost-entries",
             format!("{name} has lost log entries that it had confirmed, and cannot catch up."),
             "Its folder is probably an older copy, such as a restored snapshot. It misses all changes, and its vote is of \
              no use.",
-            format!("Stop {name}, and run `{command}` there. It joins again, and keeps its content."),
+            action,
         );
-        return Some(finding.with_command(command).about(peer));
+        return Some(finding.with_command("ctl peers ls").about(peer));
     }
     // A peer that has failed has an alert.
     let has_failed = |verdict: &Verdict| !verdict.alive || !verdict.degraded.is_empty();

@@ -2,6 +2,7 @@
 
 use pinfold_common::channel::DIFFERENT_SECRET;
 use pinfold_common::config::announce_key;
+use pinfold_common::installation::{rejoin_advice, start_command};
 use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Code, Error};
 
@@ -15,18 +16,19 @@ pub fn findings(own: &OwnFacts) -> Vec<Finding> {
             "removed",
             format!("This peer was removed from its cluster: {}.", marker.reason),
             "A removed peer does not start.",
-            "To use this peer again, run `consensus-svc state clean`, and let it join a cluster as a new peer.",
+            format!("To use this peer again, {}.", rejoin_advice(&own.folder)),
         );
-        return vec![finding.with_command("consensus-svc state clean")];
+        return vec![finding.with_command("ctl peers invite")];
     }
     if own.is_stopped() {
         let why = match &own.last_log_line {
             Some(line) => format!("The last line in the log of consensus-svc is: {line}"),
             None => "The log of consensus-svc says why the peer stopped.".to_owned(),
         };
-        let action = "Start the peer with `ctl daemon` or `systemctl start pinfold`, and run this command again.";
+        let command = start_command(&own.folder);
+        let action = format!("Start the peer with `{command}`, and run this command again.");
         let finding = Finding::new(Severity::Failure, "stopped", "This peer is not running.", why, action);
-        return vec![finding.with_command("ctl daemon")];
+        return vec![finding.with_command(command)];
     }
 
     let silent = own.services.iter().filter_map(|(service, answer)| Some((*service, answer.as_ref().err()?)));
@@ -62,8 +64,7 @@ fn consensus(own: &OwnFacts) -> Option<Finding> {
     let why = "Until the peer is ready, it cannot change the pinset, and its copy of the pinset may be outdated.";
     let not_ready = format!("{name} is not ready: {reason}.");
     let finding = if reason.contains(DIFFERENT_SECRET) {
-        let action =
-            format!("Copy `cluster.secret` from the service.json of a working peer to {name}, and restart it.");
+        let action = format!("If {name} has missed a change of the secret, {}.", rejoin_advice(&own.folder));
         Finding::new(Severity::Failure, "secret", not_ready, why, action)
     } else if let Some(cause) = reason.strip_prefix("no leader: ") {
         Finding::new(
@@ -71,7 +72,10 @@ fn consensus(own: &OwnFacts) -> Option<Finding> {
             "no-leader",
             format!("{name} has no leader: {cause}."),
             "It can change nothing, and its copy of the pinset may be outdated.",
-            format!("Start the other peers, and run `ctl doctor` on {name} to check that it can reach them."),
+            format!(
+                "Start the other peers. If their addresses have changed, run `ctl peers connect <host>` on {name}, with \
+                 each new address. `ctl doctor` on {name} shows which peers it reaches."
+            ),
         )
     } else {
         let action = format!("If this lasts longer than a start, run `ctl doctor` on {name}.");

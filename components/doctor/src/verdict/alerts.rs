@@ -53,7 +53,10 @@ fn explain(own: &OwnFacts, peer: PeerId, subject: &str, alert: &str) -> Finding 
             KIND,
             format!("{name} does not respond."),
             "Either the peer or the network between the peers has failed. Its copies and its vote are not available.",
-            format!("Start {name}, or run `ctl doctor` there. If it is gone for good, run `ctl peers rm {peer}`."),
+            format!(
+                "Start {name}, or run `ctl doctor` there. If it is gone for good, run `ctl peers invite --replace {peer}` \
+                 for a new machine, or else `ctl peers rm {peer}`."
+            ),
         )
         .with_command("ctl doctor"),
         IPFS => finding(

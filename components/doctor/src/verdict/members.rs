@@ -36,6 +36,26 @@ pub fn missing_peers(facts: &Facts) -> Option<Finding> {
     Some(finding.with_command("ctl peers invite"))
 }
 
+pub fn default_copies(facts: &Facts) -> Option<Finding> {
+    let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (peer, copies) in facts.default_copies.iter().filter(|(_, copies)| !copies.is_empty()) {
+        values.entry(if copies == "-1" { "all peers" } else { copies }).or_default().push(facts.own.name_of(peer));
+    }
+    if values.len() < 2 {
+        return None;
+    }
+    values.values_mut().for_each(|names| names.sort());
+    let values: Vec<String> = values.iter().map(|(copies, names)| format!("{copies} on {}", list(names))).collect();
+    let finding = Finding::new(
+        Severity::Risk,
+        "default-copies",
+        format!("The peers disagree about the default number of copies: {}.", values.join("; ")),
+        "The value of the leader applies to new pins, and any peer can become the leader.",
+        "Run `ctl config set replication <N>` on the peers that differ, and restart them.",
+    );
+    Some(finding.with_command("ctl config get --effective replication"))
+}
+
 pub fn held_unpins(name: &str, held: u64) -> Option<Finding> {
     let verb = if held == 1 { "waits" } else { "wait" };
     let finding = Finding::new(

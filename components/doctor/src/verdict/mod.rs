@@ -209,6 +209,7 @@ fn judge_members(facts: &Facts, verdict: &mut Verdict) {
         }
     }
     verdict.add(Source::Asking, members::missing_peers(facts));
+    verdict.add(Source::Monitor, members::default_copies(facts));
     verdict.add(Source::Asking, members::releases(&own.peerset));
     verdict.add(Source::Asking, voters::finding(&own.peerset));
 }

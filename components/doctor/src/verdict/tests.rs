@@ -57,6 +57,7 @@ fn well() -> Facts {
     let own = OwnFacts {
         peer: ids[0],
         name: "berlin".to_owned(),
+        folder: "/var/lib/pinfold".into(),
         now: Timestamp::from_seconds(NOW),
         peerset: PeerSet { peers: peers.into(), ..PeerSet::default() },
         services: crate::SERVICES.map(|service| (service, Ok(DescribeReply::default()))).into(),
@@ -80,6 +81,7 @@ fn well() -> Facts {
         troubles: Ok(ids.iter().map(|id| (*id, Vec::new())).collect()),
         repairs: Some(Ok(RepinStatusReply { phase: Phase::Idle.into(), ..RepinStatusReply::default() })),
         held_unpins: ids.iter().map(|id| (*id, Ok(0))).collect(),
+        default_copies: ids.iter().map(|id| (*id, "2".to_owned())).collect(),
         min_copies: 2,
         zone_tag: "group".to_owned(),
         required_tags: Vec::new(),
@@ -326,7 +328,7 @@ fn a_peer_that_does_not_follow_or_has_a_closed_port_is_reported_by_the_others() 
         let oslo = facts.oslo();
         facts.reported().insert(oslo, vec![Finding::new(Failure, "not-ready", "", "", "").about(oslo)]);
     });
-    assert_eq!(restored.command, "consensus-svc state clean && ctl daemon --bootstrap /dns4/berlin/tcp/9096");
+    assert!(restored.action.starts_with("It joins again by itself"), "{restored:?}");
     let test = ConnectionTest {
         service: "ipfs-connector".to_owned(),
         address: "oslo:9099".to_owned(),
@@ -423,6 +425,9 @@ fn zones_clocks_approvals_and_the_number_of_peers_are_checked() {
     expect(&[("clock", Risk)], |facts| facts.monitored(1).wall_clock = Some(Timestamp::from_seconds(NOW + 60).into()));
     expect(&[("approval", Risk)], |facts| drop(facts.held_unpins.insert(facts.oslo(), Ok(2))));
     expect(&[("missing-peers", Risk)], |facts| facts.min_copies = 4);
+    let differing =
+        expect(&[("default-copies", Risk)], |facts| drop(facts.default_copies.insert(facts.oslo(), "-1".to_owned())));
+    assert!(differing.what.ends_with("2 on berlin and quito; all peers on oslo."), "{differing:?}");
 }
 
 #[test]
