@@ -28,13 +28,14 @@ pub struct Invitation {
     pub members: Vec<Multiaddr>,
     /// Settings that must be equal on all peers.
     pub settings: Vec<KeyValue>,
+    pub replacement: Option<types::Replacement>,
 }
 
 impl TryFrom<types::Invitation> for Invitation {
     type Error = Error;
 
     fn try_from(message: types::Invitation) -> Result<Invitation> {
-        let types::Invitation { secret, members, settings } = message;
+        let types::Invitation { secret, members, settings, replacement } = message;
         let invalid = |what: &str| Error::invalid(format!("invitation: {what}"));
         let parse = |bytes: Vec<u8>| {
             let member = Multiaddr::try_from(bytes).map_err(|_| invalid("a member has no valid address"))?;
@@ -47,7 +48,7 @@ impl TryFrom<types::Invitation> for Invitation {
             return Err(invalid("names no member of the cluster"));
         }
         let secret = ClusterSecret::from_bytes(&secret).map_err(|error| error.context("invitation"))?;
-        Ok(Invitation { secret, members, settings })
+        Ok(Invitation { secret, members, settings, replacement })
     }
 }
 
@@ -58,6 +59,7 @@ impl fmt::Display for Invitation {
             secret: self.secret.as_bytes().to_vec(),
             members: self.members.iter().map(Multiaddr::to_vec).collect(),
             settings: self.settings.clone(),
+            replacement: self.replacement.clone(),
         };
         let mut bytes = message.encode_to_vec();
         bytes.extend(checksum(&bytes));
@@ -101,7 +103,8 @@ mod tests {
 
     fn invitation() -> Invitation {
         let settings = vec![KeyValue { key: "cluster.replication_factor_min".to_owned(), value: "2".to_owned() }];
-        Invitation { secret: ClusterSecret::generate(), members: vec![MEMBER.parse().unwrap()], settings }
+        let replacement = Some(types::Replacement { node_id: 7, ..types::Replacement::default() });
+        Invitation { secret: ClusterSecret::generate(), members: vec![MEMBER.parse().unwrap()], settings, replacement }
     }
 
     #[test]
@@ -127,7 +130,7 @@ mod tests {
         let message = |secret: usize, members: &[&str]| types::Invitation {
             secret: vec![1; secret],
             members: members.iter().map(|text| text.parse::<Multiaddr>().unwrap().to_vec()).collect(),
-            settings: Vec::new(),
+            ..types::Invitation::default()
         };
         assert!(Invitation::try_from(message(32, &[MEMBER])).is_ok());
         for wrong in [message(0, &[MEMBER]), message(32, &[]), message(32, &["/ip4/10.0.0.1/tcp/9096"])] {

@@ -150,7 +150,7 @@ impl Cluster {
     async fn invite(&self) -> Result<Invitation, SoakError> {
         let reply = self
             .ask("invite a peer", |client| async move {
-                Ok(client.cluster().invite(api::InviteRequest {}).await?.into_inner())
+                Ok(client.cluster().invite(api::InviteRequest::default()).await?.into_inner())
             })
             .await?;
         let mut invitation = reply.invitation.unwrap_or_default();

@@ -1,10 +1,13 @@
 //! Creates invitations, which contain everything that a new peer needs to join the cluster.
 
+use std::net::SocketAddr;
+
 use multiaddr::Multiaddr;
 use pinfold_common::address::{is_loopback, multiaddr_of};
+use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState};
 use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Error, PeerId, Result};
+use pinfold_common::{Code, Error, PeerId, Result, interfaces, wire_version};
 use pinfold_proto::{api, types};
 
 use super::audit;
@@ -13,17 +16,52 @@ use crate::auth::User;
 
 /// Maximum number of members in an invitation. A new peer needs only one of them.
 const MAX_MEMBERS: usize = 4;
+/// Maximum number of addresses of a cluster's only member.
+const MAX_OWN_ADDRESSES: usize = 8;
+/// Minor wire version from which a leader can replace a member.
+const REPLACEMENTS: u32 = 4;
 
 impl Operations {
     /// Returns an invitation. Only an administrator who has logged in gets the cluster secret.
-    pub fn invite(&self, user: &User) -> Result<api::InviteReply> {
+    pub async fn invite(&self, user: &User, request: api::InviteRequest) -> Result<api::InviteReply> {
         user.require(Permission::Admin)?;
-        let invited = self.invitation(user);
-        audit::record(user, "invite peers", &audit::WHOLE, &invited);
+        if request.replace.is_empty() {
+            let invited = self.invitation(user, None);
+            audit::record(user, "invite peers", &audit::WHOLE, &invited);
+            return invited;
+        }
+        let replacement = self.replacement(user, &request).await;
+        let invited = replacement.and_then(|replacement| self.invitation(user, Some(replacement)));
+        audit::record(user, "invite a replacement", &audit::peer_name(&request.replace), &invited);
         invited
     }
 
-    fn invitation(&self, user: &User) -> Result<api::InviteReply> {
+    async fn replacement(&self, user: &User, request: &api::InviteRequest) -> Result<types::Replacement> {
+        let peer = peer_from_bytes(&request.replace)?;
+        let view = self.cluster.view();
+        let old = view.peerset.get(&peer).ok_or_else(|| Error::not_found(format!("peer {peer} is not a member")))?;
+        if peer == self.cluster.own {
+            return Err(Error::rejected("this peer is running; ask another one, and stop this one before the join"));
+        }
+        let is_older = |info: &&PeerInfo| {
+            info.peer_id != peer
+                && !info.wire_version.is_empty()
+                && wire_version::minor(&info.wire_version) < REPLACEMENTS
+        };
+        if let Some(older) = view.peerset.peers.iter().find(is_older) {
+            let why = format!("a replacement needs a newer release on {}; upgrade it first", older.display_name());
+            return Err(Error::new(Code::Incompatible, why));
+        }
+        Ok(types::Replacement {
+            node_id: old.node_id,
+            peername: old.name.clone(),
+            zone: self.zones(user).await?.remove(&request.replace).unwrap_or_default(),
+            witness: old.witness,
+            force: request.force,
+        })
+    }
+
+    fn invitation(&self, user: &User, replacement: Option<types::Replacement>) -> Result<api::InviteReply> {
         let secrets = self.cluster.secrets();
         if secrets.accepted.len() > 1 {
             return Err(Error::unavailable(
@@ -31,7 +69,13 @@ impl Operations {
                  rotate` shows the progress",
             ));
         }
-        let members = members(&self.cluster.view().peerset, &self.cluster.own);
+        let mut peerset = self.cluster.view().peerset.clone();
+        let is_alone = peerset.peers.len() == 1;
+        peerset.peers.retain(|info| replacement.as_ref().is_none_or(|old| old.node_id != info.node_id));
+        let mut members = members(&peerset, &self.cluster.own);
+        if let Some(listening) = self.cluster.guessed.filter(|_| is_alone) {
+            add_other_interfaces(&mut members, listening, self.cluster.own);
+        }
         if members.is_empty() {
             return Err(Error::unavailable("this peer is not a member of a cluster yet"));
         }
@@ -40,9 +84,19 @@ impl Operations {
             User::Named(_) => secrets.used.as_bytes().to_vec(),
         };
         let members = members.iter().map(Multiaddr::to_vec).collect();
-        let invitation = types::Invitation { secret, members, settings: self.shared_settings.to_vec() };
+        let invitation = types::Invitation { secret, members, settings: self.shared_settings.to_vec(), replacement };
         Ok(api::InviteReply { invitation: Some(invitation), secret_fingerprint: secrets.used.fingerprint() })
     }
+}
+
+/// A peer that is alone cannot know in which of its networks the others will be.
+fn add_other_interfaces(members: &mut Vec<Multiaddr>, listening: SocketAddr, own: PeerId) {
+    for ip in interfaces::addresses().into_iter().filter(|ip| ip.is_ipv4() || listening.is_ipv6()) {
+        let address = multiaddr_of(&SocketAddr::new(ip, listening.port()).to_string()).ok();
+        let full = address.and_then(|address| address.with_p2p(own).ok());
+        members.extend(full.filter(|full| !members.contains(full)));
+    }
+    members.truncate(MAX_OWN_ADDRESSES);
 }
 
 /// The addresses through which a new peer can join: this peer's own, then those of other healthy members. Loopback

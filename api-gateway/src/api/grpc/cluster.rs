@@ -77,7 +77,8 @@ impl cluster_server::Cluster for ClusterApi {
     }
 
     async fn invite(&self, request: Request<api::InviteRequest>) -> Result<Response<api::InviteReply>, Status> {
-        Ok(Response::new(self.0.invite(&user_of(&request)?)?))
+        let user = user_of(&request)?;
+        Ok(Response::new(self.0.invite(&user, request.into_inner()).await?))
     }
 
     async fn rotate_secret(&self, request: Request<RotateSecretCall>) -> Result<Response<RotateSecretReply>, Status> {

@@ -49,7 +49,8 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
 
 /// Shows the command with which a new machine joins the cluster. The command contains the cluster secret.
 pub async fn invite(web: &Web, visitor: &Visitor) -> Result<Content> {
-    let invitation = web.operations.invite(&visitor.user)?.invitation.unwrap_or_default();
+    let invitation = web.operations.invite(&visitor.user, pinfold_proto::api::InviteRequest::default()).await?;
+    let invitation = invitation.invitation.unwrap_or_default();
     let is_secret = !invitation.secret.is_empty();
     let command = match is_secret {
         true => {

@@ -15,7 +15,7 @@ use crate::commands::config;
 use crate::output;
 
 pub async fn run(global: &Global, client: &Client) -> Outcome {
-    let reply = client.cluster().invite(InviteRequest {}).await?.into_inner();
+    let reply = client.cluster().invite(InviteRequest::default()).await?.into_inner();
     let mut invitation = reply.invitation.unwrap_or_default();
     if invitation.secret.is_empty() {
         invitation.secret = own_secret(global, &reply.secret_fingerprint)?.as_bytes().to_vec();
