@@ -50,8 +50,8 @@ pub struct Global {
     /// credentials
     #[arg(long, global = true, conflicts_with = "ca_cert")]
     pub no_check_certificate: bool,
-    /// Configuration folder of the peer on this machine. Used by commands such as `init`, `daemon` and `doctor`
-    /// [default: ~/.ipfs-cluster]
+    /// Configuration folder of the peer on this machine, whose owner and root need no login. If the default has no peer,
+    /// commands that neither create nor start one use the installed peer in /var/lib/pinfold [default: ~/.ipfs-cluster]
     #[arg(short = 'c', long = "config", env = "IPFS_CLUSTER_PATH", value_name = "FOLDER", global = true)]
     pub config: Option<PathBuf>,
 }

@@ -30,9 +30,14 @@ pub fn check(folder: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Whether an embedded node has used this folder.
+fn has_store(folder: &Path) -> bool {
+    STORE_FOLDERS.iter().all(|name| folder.join(name).is_dir())
+}
+
 fn has_other_files(folder: &Path) -> Result<bool> {
     match std::fs::read_dir(folder) {
-        Ok(mut entries) => Ok(entries.next().is_some() && !STORE_FOLDERS.iter().all(|name| folder.join(name).is_dir())),
+        Ok(mut entries) => Ok(entries.next().is_some() && !has_store(folder)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(Error::invalid(format!("{}: {error}", folder.display()))),
     }

@@ -13,7 +13,10 @@ pub fn main() -> ExitCode {
         Some(original::Program::Service) => original::run_service(&arguments),
         Some(original::Program::Ctl) => block_on(original::run_ctl(&arguments)),
         None => match Cli::parse_arguments(arguments) {
-            Ok(cli) => block_on(commands::run(cli)),
+            Ok(cli) => {
+                commands::prepare_process(&cli);
+                block_on(commands::run(cli))
+            }
             Err(error) => {
                 let _ = error.print();
                 ExitCode::from(if error.use_stderr() { 1 } else { 0 })

@@ -39,8 +39,8 @@ pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
     let shutdown = Shutdown::new();
     let watching = shutdown.on_signals().and_then(|()| Hangups::new(&shutdown));
     let hangups = watching.map_err(|error| Failure::local("watching signals", error))?;
-    let args = config::args(global);
-    let folder = config::folder(global)?;
+    let args = config::own_args(global);
+    let folder = config::own_folder(global)?;
     let configured = File::load(&args).and_then(|file| file.telemetry(ServiceKind::Ctl));
     // Ignore an invalid configuration here. `Peer::start` reports the problem.
     let log = configured.map(|configured| configured.log).unwrap_or_default();

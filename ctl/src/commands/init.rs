@@ -4,18 +4,19 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use pinfold_common::address;
-use pinfold_common::config::{Args, FILE_NAME, File, Overrides, keys::KEYS, shared_setting, write_new};
+use pinfold_common::config::{Args, FILE_NAME, File, Overrides, keys::KEYS, write_new};
 use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::files::create_private_folder;
 use pinfold_common::identity::{IDENTITY_FILE, Identity};
 use pinfold_common::invitation::INVITATION_VARIABLE;
 use pinfold_common::invitation::Invitation;
+use pinfold_common::member::PlannedJoin;
 use pinfold_common::size::parse_size;
 use pinfold_common::tls::ClusterSecret;
-use pinfold_common::zone;
+use pinfold_common::{owner, zone};
 use serde_json::{Value, json};
 
-use super::config;
+use super::{config, invited};
 use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::local::LocalError;
@@ -41,10 +42,14 @@ pub struct Init {
     /// Overwrite service.json without asking; an existing identity.json is always kept
     #[arg(short, long)]
     pub force: bool,
-    /// Do nothing if the folder already has a configuration. Otherwise, create one without the settings from
+    /// Keep an existing configuration; a peer without state still uses the invitation. Otherwise, create one without the settings from
     /// `CLUSTER_…` variables (except the secret), because the peer reads these variables at every start
     #[arg(long, conflicts_with = "force")]
     pub if_missing: bool,
+    /// Let a peer without state create a new cluster, although it has an invitation or waits for `cluster.other_peers`.
+    /// An existing configuration is kept
+    #[arg(long, conflicts_with = "force")]
+    pub found: bool,
     /// Multiaddresses of the other peers that create the cluster together with this one, ending in /p2p/<peer ID> and
     /// separated by commas
     #[arg(long, value_delimiter = ',')]
@@ -82,6 +87,9 @@ pub struct Machine {
     /// Contact nobody outside of the cluster: use no libp2p, and no routers
     #[arg(long, conflicts_with = "network")]
     pub offline: bool,
+    /// Vote, but store no content. With a witness on a small third machine, a cluster of two survives the loss of either
+    #[arg(long)]
+    pub witness: bool,
     /// Offset added to all ports
     #[arg(long, default_value_t = 0)]
     pub port_offset: u16,
@@ -108,14 +116,32 @@ pub struct NewPeer<'a> {
 }
 
 pub fn run(global: &Global, arguments: Init) -> Outcome {
-    let folder = config::folder(global)?;
+    let folder = config::own_folder(global)?;
     if arguments.consensus != "raft" {
         return Err(Failure::local("reading --consensus", "only raft is supported"));
     }
+    owner::as_owner_of(&folder, || {
+        let failed = |error: pinfold_common::Error| Failure::local("initialising", error);
+        let invitation = arguments.join.as_deref().filter(|text| !text.is_empty());
+        if !folder.join(FILE_NAME).exists() || !(arguments.if_missing || arguments.found) {
+            write_configuration(global, &folder, &arguments)?;
+        } else if invitation.is_some() && !invited::is_member(&folder) {
+            invited::plan_join(&folder, &read_invitation(invitation)?).map_err(failed)?;
+        }
+        if !arguments.found {
+            return Ok(());
+        }
+        if invited::is_member(&folder) {
+            return Err(Failure::local("creating a cluster", "this peer is a member of one already"));
+        }
+        PlannedJoin { founds: true, ..PlannedJoin::default() }.save(&folder).map_err(failed)?;
+        output::note("this peer will create a new cluster");
+        Ok(())
+    })
+}
+
+fn write_configuration(global: &Global, folder: &Path, arguments: &Init) -> Outcome {
     let exists = folder.join(FILE_NAME).exists();
-    if exists && arguments.if_missing {
-        return Ok(());
-    }
     if exists {
         let question = "The configuration file will be overwritten. Continue? [y/n]:";
         let answer = confirm(Confirm::of(arguments.force), question, &mut std::io::stdin().lock());
@@ -134,9 +160,9 @@ pub fn run(global: &Global, arguments: Init) -> Outcome {
     if is_invited && arguments.replication.is_some() {
         output::note("--replication is ignored, because a joining peer takes the number of copies from its cluster");
     }
-    create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &arguments.peers, settings })?;
+    create(folder, NewPeer { origin, machine: &arguments.machine, founders: &arguments.peers, settings })?;
 
-    let file = File::load(&config::args(global));
+    let file = File::load(&config::own_args(global));
     let uses_kubo = file.is_ok_and(|file| file.string("ipfs.backend").is_ok_and(|backend| backend == "kubo"));
     if uses_kubo && !is_invited && !output::is_original() {
         output::note("This peer needs Kubo. For the recommended peer, use `ctl init --ipfs embedded --replication 2`.");
@@ -182,7 +208,12 @@ pub fn read_invitation(text: Option<&str>) -> Outcome<Invitation> {
 /// Creates the folder of a new peer. Keeps an existing identity.
 pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     let founders = new.founders;
-    let keys = keys(new)?;
+    let invitation = match &new.origin {
+        Origin::Invitation(invitation) => Some(invitation.clone()),
+        Origin::Secret(_) => None,
+    };
+    let machine = with_role(new.machine, invitation.as_ref());
+    let keys = keys(NewPeer { machine: &machine, ..new })?;
     create_private_folder(folder).map_err(|error| Failure::local(format!("creating {}", folder.display()), error))?;
     let failed = |error: pinfold_common::Error| Failure::local("initialising", error);
     // Create the identity first. After an interruption, `ctl init --if-missing` continues only if there is no
@@ -195,6 +226,10 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     }
     write_new(folder, keys).map_err(failed)?;
     output::note(format_args!("configuration written to {}.", folder.join(FILE_NAME).display()));
+    PlannedJoin::remove(folder).map_err(failed)?;
+    if let Some(invitation) = invitation.filter(|_| !invited::is_member(folder)) {
+        invited::plan_join(folder, &invitation).map_err(failed)?;
+    }
     // This fails if the configuration refers to a remote source that is not available yet.
     let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() });
     let peerstore = file.as_ref().unwrap_or(&File::defaults()).string("cluster.peerstore_file").map_err(failed)?;
@@ -207,6 +242,22 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
         Err(error) => output::note(format_args!("cannot determine yet how other peers reach this one: {error}")),
     }
     Ok(())
+}
+
+/// Adds what follows from being a witness, or from taking the place of another peer. Given options take precedence.
+fn with_role(machine: &Machine, invitation: Option<&Invitation>) -> Machine {
+    let mut machine = machine.clone();
+    if let Some(old) = invitation.and_then(|invitation| invitation.replacement.as_ref()) {
+        output::note(format_args!("this peer takes the place of {}", output::one_line(&old.peername)));
+        machine.set.insert(0, format!("cluster.peername={}", json!(old.peername)));
+        machine.zone = machine.zone.or_else(|| (!old.zone.is_empty()).then(|| old.zone.clone()));
+        machine.witness |= old.witness;
+    }
+    if machine.witness {
+        machine.set.push("cluster.witness=true".to_owned());
+        machine.offline |= machine.network.is_none();
+    }
+    machine
 }
 
 /// The default listen addresses. Internal services listen on all interfaces, so that peers on other machines can
@@ -229,7 +280,7 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
     let mut keys = listen_addresses(&ports);
     match origin {
         Origin::Secret(secret) => keys.push(("cluster.secret", json!(secret.to_hex()))),
-        Origin::Invitation(invitation) => keys.extend(invited(&invitation)),
+        Origin::Invitation(invitation) => keys.extend(invited::settings(&invitation)),
     }
     match machine.ipfs.as_str() {
         "kubo" | "embedded" => keys.push(("ipfs.backend", json!(machine.ipfs))),
@@ -323,25 +374,6 @@ fn network_defaults(machine: &Machine, given: &Overrides, usual_port: u16) -> Ou
         && value("ipfs.embedded.listen_multiaddress").is_none();
     let port = if listens { network::free_port(usual_port) } else { usual_port };
     Ok(vec![default.setting(), network::listen(port, Exposure::AllInterfaces)])
-}
-
-/// The secret and the members of the cluster, and the settings that must be the same on all peers.
-fn invited(invitation: &Invitation) -> Overrides {
-    let mut keys =
-        vec![("cluster.secret", json!(invitation.secret.to_hex())), ("cluster.bootstrap", json!(invitation.members))];
-    for setting in &invitation.settings {
-        match shared_setting(setting) {
-            Some((key, value)) => {
-                output::note(format_args!("{key} is {value}, as in the rest of the cluster"));
-                keys.push((key, value));
-            }
-            None => output::note(format_args!(
-                "ignored the cluster's setting {}, because this release does not know it",
-                setting.key
-            )),
-        }
-    }
-    keys
 }
 
 /// Parses the value of a flag `--set`.

@@ -5,9 +5,10 @@ use std::process::Command;
 
 use pinfold_common::config::{Args, FILE_NAME, File};
 use pinfold_common::invitation::INVITATION_VARIABLE;
+use pinfold_common::owner::as_owner_of;
 
-use super::config;
 use super::init::{self, NewPeer, Origin};
+use super::{config, invited};
 use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::commands::init::Machine;
@@ -18,25 +19,16 @@ pub struct Join {
     /// Invitation from `ctl peers invite` [default: read the invitation from standard input]
     #[arg(env = INVITATION_VARIABLE, hide_env_values = true)]
     pub invitation: Option<String>,
-    /// Vote, but store no content. With a witness on a small third machine, a cluster of two survives the loss of either
-    #[arg(long)]
-    pub witness: bool,
     #[command(flatten)]
     pub machine: Machine,
 }
 
-pub fn run(global: &Global, mut arguments: Join) -> Outcome {
-    if arguments.witness {
-        arguments.machine.set.push("cluster.witness=true".to_owned());
-        if arguments.machine.network.is_none() {
-            arguments.machine.offline = true;
-        }
-    }
+pub fn run(global: &Global, arguments: Join) -> Outcome {
     let failed = |error: pinfold_common::Error| Failure::local("joining the cluster", error);
     let invitation = init::read_invitation(arguments.invitation.as_deref())?;
-    let folder = config::folder(global)?;
+    let folder = config::own_folder(global)?;
     let path = folder.join(FILE_NAME);
-    let members: Vec<String> = invitation.members.iter().map(ToString::to_string).collect();
+    let members = invited::members(&invitation);
     if path.exists() {
         let file = File::load(&Args { folder: Some(folder.clone()), ..Args::default() }).map_err(failed)?;
         if file.secret().map_err(failed)? != invitation.secret {
@@ -44,12 +36,12 @@ pub fn run(global: &Global, mut arguments: Join) -> Outcome {
                 "joining the cluster",
                 format_args!(
                     "{} exists and has another cluster secret. If this peer has joined already, start it with `ctl \
-                     daemon`. To join another cluster, choose another folder with --config",
+                     daemon`. If it has missed a change of the secret, use `ctl rejoin`. For a second peer, choose another folder with --config",
                     path.display()
                 ),
             ));
         }
-        if arguments.witness && !file.bool("cluster.witness").map_err(failed)? {
+        if arguments.machine.witness && !file.bool("cluster.witness").map_err(failed)? {
             return Err(Failure::local(
                 "joining the cluster",
                 format_args!(
@@ -63,10 +55,15 @@ pub fn run(global: &Global, mut arguments: Join) -> Outcome {
         if zone.is_some() || data.is_some() || capacity.is_some() {
             output::note("--zone, --data and --capacity apply only to a new peer; use `ctl config set` for this one");
         }
+        if !invited::is_member(&folder) {
+            as_owner_of(&folder, || invited::plan_join(&folder, &invitation)).map_err(failed)?;
+        }
     } else {
         let origin = Origin::Invitation(invitation);
         let settings = init::environment();
-        init::create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &[], settings })?;
+        as_owner_of(&folder, || {
+            init::create(&folder, NewPeer { origin, machine: &arguments.machine, founders: &[], settings })
+        })?;
     }
 
     // Replace this process, because other users of the machine can see its arguments, which contain the cluster secret.

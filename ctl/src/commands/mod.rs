@@ -19,6 +19,7 @@ mod id;
 mod import;
 mod init;
 mod install;
+mod invited;
 mod ipfs;
 mod join;
 mod log;
@@ -34,6 +35,7 @@ mod program;
 mod publish;
 mod rebalance;
 mod recover;
+mod rejoin;
 mod repin;
 mod secret;
 mod share;
@@ -67,6 +69,13 @@ use crate::output::Stdout;
 use crate::output::{self, Style};
 
 pub use program::{Cli, Command};
+
+/// Changes the user or the environment of this process, if the command needs that. No other thread may run yet.
+pub fn prepare_process(cli: &Cli) {
+    if let Command::Backup(command) = &cli.command {
+        backup::installed::prepare(&cli.global, command);
+    }
+}
 
 /// Runs one command, prints its failure if there is one, and returns the exit code.
 pub async fn run(cli: Cli) -> u8 {
@@ -106,10 +115,13 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Daemon(arguments) => daemon::run(&global, arguments).await,
         Command::Init(arguments) => init::run(&global, arguments),
         Command::Config(Config::Show { keys }) => config::show::run(&global, &keys),
-        Command::Config(Config::Get { key }) => config::set::get(&global, &key),
-        Command::Config(Config::Set { key, value }) => config::set::set(&global, &key, &value).await,
+        Command::Config(Config::Get { key, effective }) => config::get::run(&global, &key, effective),
+        Command::Config(Config::Set { key, value, more }) => {
+            config::set::run(&global, [vec![key, value], more].concat()).await
+        }
         Command::Config(Config::Check) => config::check::run(&global).await,
         Command::Join(arguments) => join::run(&global, arguments),
+        Command::Rejoin(arguments) => rejoin::run(&global, arguments).await,
         Command::Doctor => doctor::run(&global).await,
         Command::Debug(Debug::Bundle(arguments)) => debug::bundle(&global, arguments).await,
         Command::Install(command) => install::run(command),
@@ -118,7 +130,10 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Id => id::run(&Client::connect(&global).await?, encoding).await,
         Command::Version => version::run(&Client::connect(&global).await?, encoding).await,
         Command::Peers(Peers::Ls) => peers::ls::run(&Client::connect(&global).await?, encoding).await,
-        Command::Peers(Peers::Invite) => peers::invite::run(&global, &Client::connect(&global).await?).await,
+        Command::Peers(Peers::Invite(arguments)) => {
+            peers::invite::run(&global, &Client::connect(&global).await?, arguments).await
+        }
+        Command::Peers(Peers::Connect { hosts }) => peers::connect::run(&global, hosts).await,
         Command::Peers(Peers::Digest) => peers::digest::run(&Client::connect(&global).await?, encoding).await,
         Command::Peers(Peers::Add { peer, address }) => {
             peers::add::run(&Client::connect(&global).await?, encoding, &peer, address).await
@@ -186,7 +201,7 @@ async fn dispatch(cli: Cli) -> Outcome {
             ipfs::scrub::run(&Client::connect(&global).await?, encoding, arguments).await
         }
         Command::Ipfs(Ipfs::Peering) => ipfs::peering::run(&Client::connect(&global).await?).await,
-        Command::NewDisk(arguments) => new_disk::run(&Client::connect(&global).await?, encoding, arguments).await,
+        Command::NewDisk(arguments) => new_disk::run(&global, &Client::connect(&global).await?, arguments).await,
         Command::Workers(arguments) => workers::run(&Client::connect(&global).await?, encoding, arguments).await,
         Command::Log(Log::Level(arguments)) => log::level(&Client::connect(&global).await?, encoding, arguments).await,
         Command::State(State::Export(arguments)) => state::export(&Client::connect(&global).await?, arguments).await,

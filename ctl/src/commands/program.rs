@@ -38,6 +38,7 @@ use super::pin::PinArguments;
 use super::publish::Publish;
 use super::rebalance::Rebalance;
 use super::recover::Recover;
+use super::rejoin::Rejoin;
 use super::repin::Repin;
 use super::secret::Secret;
 use super::share::Share;
@@ -172,6 +173,11 @@ pub enum Command {
     /// To get an invitation, run `ctl peers invite` on an existing peer. If the new peer will run under systemd or in a
     /// container, use `ctl init --join` instead, or set PINFOLD_INVITATION.
     Join(Join),
+    /// Make this peer a member again: after its removal, a missed change of the secret, or a recovery of the cluster.
+    ///
+    /// The peer sets its old state aside and keeps its content. Pins that the cluster does not assign to it wait for
+    /// `ctl approve`. An installed peer is stopped and started; stop any other one first.
+    Rejoin(Rejoin),
     /// Find problems with a peer and its cluster, and explain how to solve them.
     ///
     /// By default, examines the local peer, even if it is stopped. With --host, examines the running peer at that

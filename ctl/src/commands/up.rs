@@ -103,14 +103,14 @@ pub fn stop_on_signals(shutdown: &Shutdown) -> std::io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut hangup = signal(SignalKind::hangup())?;
+    let mut hangup = if is_hangup_ignored() { None } else { Some(signal(SignalKind::hangup())?) };
     let shutdown = shutdown.clone();
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
-                _ = hangup.recv() => {}
+                Some(_) = async { hangup.as_mut()?.recv().await } => {}
             }
             if shutdown.is_triggered() {
                 crate::local::service::kill_all();
@@ -120,6 +120,14 @@ pub fn stop_on_signals(shutdown: &Shutdown) -> std::io::Result<()> {
         }
     });
     Ok(())
+}
+
+/// Whether this program was started by `nohup`.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // The lowest bit stands for signal 1, which is SIGHUP.
+    ignored.is_some_and(|mask| mask & 1 != 0)
 }
 
 fn progress() -> ProgressBar {

@@ -2,6 +2,7 @@
 
 mod batch;
 mod files;
+pub mod installed;
 mod names;
 mod objects;
 mod pinset;

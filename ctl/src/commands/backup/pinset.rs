@@ -45,12 +45,12 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
 
 /// Runs `consensus-svc state restore`, because only that program may open a peer's store.
 pub fn restore(global: &Global, arguments: &BackupRestore) -> Outcome {
-    let folder = config::folder(global)?;
+    let (folder, force) = config::folder_to_replace(global, arguments.force)?;
     let program =
         Programs::find().path("consensus-svc").map_err(|error| Failure::local("finding consensus-svc", error))?;
     let mut command = std::process::Command::new(program);
     command.arg("--config").arg(folder).args(["state", "restore"]).arg(&arguments.backup);
-    if arguments.force {
+    if force {
         command.arg("--force");
     }
     let status = command.stdin(Stdio::inherit()).status();

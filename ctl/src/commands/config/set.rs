@@ -1,75 +1,75 @@
-//! The commands `ctl config get` and `ctl config set`.
+//! The command `ctl config set`.
 
 use std::io::Read as _;
 use std::path::Path;
 
-use pinfold_common::config::keys::{Key, Kind, SECTION_ALIASES, Use, environment_name};
-use pinfold_common::config::{self, FILE_NAME, File, Origin, Overrides, closest_name, displayed_value, from_text};
+use pinfold_common::config::keys::{Key, Kind, environment_name};
+use pinfold_common::config::{self, FILE_NAME, File, Origin, Overrides, from_text};
 use pinfold_common::{Error, zone};
 use serde_json::{Value, json};
 
-use super::{PEER_OF_UP, args, check, folder};
+use super::{DATA_FOLDER, FACTORS, REPLICATION, ZONE, check, folder, key_named, load, warnings};
 use crate::cli::{Encoding, Global};
 use crate::client::{Failure, Outcome};
 use crate::local::Programs;
 use crate::{data_folder, output};
 
-/// Stands for the tag that holds the zone of the peer.
-const ZONE: &str = "zone";
-/// Stands for both [`FACTORS`], which often cannot be changed one after the other.
-const REPLICATION: &str = "replication";
-const FACTORS: [&str; 2] = ["cluster.replication_factor_min", "cluster.replication_factor_max"];
-const DATA_FOLDER: &str = "ipfs.embedded.folder";
 /// Maximum length of a value on standard input.
 const MAX_VALUE_BYTES: u64 = 64 * 1024;
 
-pub fn get(global: &Global, name: &str) -> Outcome {
-    let failed = |error: Error| Failure::local(format!("reading {name}"), error);
-    let (file, problems) = load(global).map_err(failed)?;
-    let value = if name == ZONE {
-        json!(zone::configured(&file).map_err(failed)?.unwrap_or_default())
-    } else if name == REPLICATION {
-        let [min, max] = FACTORS.map(|key| file.int(key).map_err(failed));
-        let (min, max) = (min?, max?);
-        if min == max { json!(min) } else { json!(format!("{min} to {max}")) }
-    } else {
-        let key = key_named(name).map_err(failed)?;
-        if let Some(problem) = problems.into_iter().find(|problem| problem.message.contains(key.path)) {
-            return Err(failed(problem));
-        }
-        displayed_value(&file, key).map_err(failed)?
-    };
-    match (global.encoding(), &value) {
-        (Encoding::Json, _) => output::print_json(&value),
-        (Encoding::Text, Value::String(text)) => output::print(&format!("{text}\n")),
-        (Encoding::Text, _) => output::print(&format!("{value}\n")),
+/// `words` are keys, each followed by its value.
+pub async fn run(global: &Global, words: Vec<String>) -> Outcome {
+    let (pairs, rest) = words.as_chunks::<2>();
+    let names = pairs.iter().map(|[name, _]| name.as_str()).collect::<Vec<_>>().join(", ");
+    let failed = |error: Error| Failure::local(format!("setting {names}"), error);
+    if let [name] = rest {
+        return Err(Failure::local(format!("setting {name}"), "the value is missing"));
     }
-}
-
-pub async fn set(global: &Global, name: &str, text: &str) -> Outcome {
-    let failed = |error: Error| Failure::local(format!("setting {name}"), error);
+    if pairs.iter().filter(|[_, text]| text == "-").count() > 1 {
+        return Err(failed(Error::invalid("only one value can come from standard input")));
+    }
     let folder = folder(global)?;
-    let text = if text == "-" { read_value().map_err(failed)? } else { text.to_owned() };
+    let input = pairs.iter().any(|[_, text]| text == "-").then(read_value).transpose().map_err(failed)?;
     // `load` explains a missing folder.
     let _lock = folder.exists().then(|| lock(&folder)).transpose().map_err(failed)?;
-    let (file, _) = load(global).map_err(failed)?;
-    let changes = changes(&file, name, &text).map_err(failed)?;
-    if !changes.is_empty() {
-        check_with_services(&folder, &changes).await.map_err(failed)?;
-        config::update(&folder, changes.clone()).map_err(failed)?;
+    let (mut file, _) = load(global).map_err(failed)?;
+    let mut all = Overrides::new();
+    for [name, text] in pairs {
+        let failed = |error: Error| Failure::local(format!("setting {name}"), error);
+        let text = input.as_ref().filter(|_| text == "-").unwrap_or(text);
+        for (key, value) in changes(&file, name, text).map_err(failed)? {
+            file = file.try_with(key, value.clone()).map_err(failed)?;
+            all.retain(|(earlier, _)| *earlier != key);
+            all.push((key, value));
+        }
+    }
+    if !all.is_empty() {
+        check_with_services(&folder, &all).await.map_err(failed)?;
+        config::update(&folder, all.clone()).map_err(failed)?;
     }
 
-    let keys: Vec<&str> = changes.iter().map(|(key, _)| *key).collect();
+    let keys: Vec<&str> = all.iter().map(|(key, _)| *key).collect();
     let needs_restart = keys.iter().any(|key| !config::is_reloaded(key));
+    let named = pairs.iter().filter_map(|[name, _]| key_named(name).ok()).map(|key| key.path);
+    let unchanged = named.filter(|key| !keys.contains(key));
+    let warnings = warnings::about(&file, &keys.iter().copied().chain(unchanged).collect::<Vec<_>>());
     if global.encoding() == Encoding::Json {
-        return output::print_json(&json!({"changed": keys, "restart": needs_restart}));
+        let mut result = json!({"changed": keys, "restart": needs_restart});
+        if !warnings.is_empty() {
+            result["warnings"] = json!(warnings);
+        }
+        return output::print_json(&result);
     }
-    let effect = match (keys.is_empty(), needs_restart) {
-        (true, _) => "has this value already.",
-        (false, true) => "is saved. Restart the peer to apply it.",
-        (false, false) => "is saved. No restart is needed: send SIGHUP to the peer to apply it.",
+    let effect = match (keys.is_empty(), needs_restart, pairs.len()) {
+        (true, _, 1) => "has this value already.",
+        (true, _, _) => "have these values already.",
+        (false, true, 1) => "is saved. Restart the peer to apply it.",
+        (false, true, _) => "are saved. Restart the peer to apply them.",
+        (false, false, 1) => "is saved. No restart is needed: send SIGHUP to the peer to apply it.",
+        (false, false, _) => "are saved. No restart is needed: send SIGHUP to the peer to apply them.",
     };
-    output::print(&format!("{name} {effect}\n"))?;
+    output::print(&format!("{names} {effect}\n"))?;
+    warnings.iter().for_each(|warning| output::note(format_args!("Warning: {warning}")));
     if keys.iter().any(|key| config::is_for_all_peers(key)) {
         output::note("Set the same value on every peer.");
     }
@@ -77,17 +77,6 @@ pub async fn set(global: &Global, name: &str, text: &str) -> Outcome {
         output::note("This moves no content. Stop the peer, and move the old folder there before you start it.");
     }
     Ok(())
-}
-
-fn load(global: &Global) -> Result<(File, Vec<Error>), Error> {
-    let args = args(global);
-    if global.config.is_none() && !args.folder()?.join(FILE_NAME).exists() && Path::new(PEER_OF_UP).exists() {
-        return Err(Error::invalid(format!(
-            "`ctl up` writes the settings of its peers at each start. Change them with `CLUSTER_…` variables, and \
-             read them with `ctl --config {PEER_OF_UP} config get`"
-        )));
-    }
-    File::load_valid_part(&args)
 }
 
 /// Keeps another `ctl config set` from overwriting this change.
@@ -122,23 +111,6 @@ fn changes(file: &File, name: &str, text: &str) -> Result<Overrides, Error> {
     Ok(changes)
 }
 
-/// Returns the key with this name. For an old name, returns the current key.
-fn key_named(name: &str) -> Result<&'static Key, Error> {
-    let renamed = SECTION_ALIASES.iter().find_map(|(old, new)| Some(format!("{new}{}", name.strip_prefix(old)?)));
-    let Some(key) = Key::find(renamed.as_deref().unwrap_or(name)) else {
-        return Err(Error::invalid(match closest_name(name) {
-            Some(known) if known == name => format!("this is a section; `ctl config show {name}` lists its keys"),
-            Some(known) => format!("no such key; did you mean {known}?"),
-            None => "no such key; `ctl config show` lists all keys".to_owned(),
-        }));
-    };
-    match key.usage {
-        Use::Alias(current) => key_named(current),
-        Use::Ignored => Err(Error::invalid(format!("this key has no effect. {}", key.description()))),
-        Use::Shown | Use::Hidden => Ok(key),
-    }
-}
-
 fn read_value() -> Result<String, Error> {
     let mut text = String::new();
     let mut input = pinfold_common::text::Reader::new(std::io::stdin().lock().take(MAX_VALUE_BYTES + 1));
@@ -161,14 +133,18 @@ fn parse(key: &Key, text: &str) -> Result<Value, Error> {
 
 /// Fails if a new value in service.json would have no effect, or would cut the peer off.
 fn check_changeable(file: &File, key: &str) -> Result<(), Error> {
-    if let Origin::Variable(variable) = file.origin(key) {
+    if let Origin::Variable(variable) = file.origin(key)
+        && std::env::var_os(variable).is_some()
+    {
         return Err(Error::invalid(format!("the variable {variable} overrides {FILE_NAME}; change or unset it")));
     }
     if key != "source" && !file.string("source")?.is_empty() {
         return Err(Error::invalid("this peer reads its configuration from the URL in `source`; change it there"));
     }
     if key == "cluster.secret" && file.secret().is_ok() {
-        return Err(Error::invalid("the other peers would refuse this one; use `ctl secret rotate`"));
+        return Err(Error::invalid(
+            "the other peers would refuse this one; use `ctl secret rotate`, or `ctl rejoin` after a missed change",
+        ));
     }
     Ok(())
 }

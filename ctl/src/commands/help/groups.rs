@@ -13,7 +13,7 @@ const DAILY: [&str; 7] = ["add", "get", "ls", "pin", "status", "publish", "healt
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Content", &["cat", "diff", "export", "import", "watch"]),
     ("Names and lists", &["name", "share", "mirror"]),
-    ("Set-up", &["up", "init", "join", "daemon", "install", "config", "migrate"]),
+    ("Set-up", &["up", "init", "join", "rejoin", "daemon", "install", "config", "migrate"]),
     ("Peers and access", &["peers", "id", "version", "user", "token", "secret"]),
     ("Space and copies", &["usage", "rebalance", "repin", "approve", "ipfs", "workers"]),
     ("Backups", &["backup", "state"]),
@@ -22,7 +22,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
 ];
 
 const OPTIONS: &str = "  -l, --host <HOST>        Peer to contact [default: the one on this machine]
-  -c, --config <FOLDER>    Folder of the local peer [default: ~/.ipfs-cluster]
+  -c, --config <FOLDER>    Folder of the peer, if not the installed one [default: ~/.ipfs-cluster]
       --enc <FORMAT>       Output format: table, text, json or jsonl; in most commands also -o
   -t, --timeout <TIMEOUT>  Request timeout, such as 2m
       --token <TOKEN>      API token; or use --basic-auth <USER:PASSWORD>

@@ -45,7 +45,7 @@ const PINSET: &str = "pinset.jsonl";
 const SYSTEMD_FOLDER: &str = "/var/lib/pinfold";
 
 pub async fn run(global: &Global, arguments: &Migrate) -> Outcome {
-    let folder = config::folder(global)?;
+    let folder = config::own_folder(global)?;
     let folder = std::path::absolute(&folder).map_err(|error| Failure::local("reading --config", error))?;
     if arguments.undo {
         return back::run(&folder, global, arguments);

@@ -4,19 +4,40 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use pinfold_common::address::{host_port, is_loopback};
-use pinfold_common::config::{Args, FILE_NAME, File};
+use pinfold_common::config::{Args, FILE_NAME, File, PEER_OF_UP};
 use pinfold_common::invitation::Invitation;
 use pinfold_common::tls::ClusterSecret;
 use pinfold_proto::api::{IdRequest, InviteRequest, SummaryRequest};
+use pinfold_proto::types::{Replacement, SurvivalCall};
 
 use crate::cli::{Encoding, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::config;
 use crate::output;
+use crate::peer_names::PeerArg;
 
-pub async fn run(global: &Global, client: &Client) -> Outcome {
-    let reply = client.cluster().invite(InviteRequest::default()).await?.into_inner();
+#[derive(Clone, Debug, clap::Args)]
+pub struct Invite {
+    /// Let the new machine take over the name, the zone and the pins of this peer, which is gone for good. Such an
+    /// invitation works once
+    #[arg(long, value_name = "PEER")]
+    pub replace: Option<PeerArg>,
+    /// Replace the peer even if it has the only copy of a pin, and its data disk is lost too
+    #[arg(long, requires = "replace")]
+    pub force: bool,
+}
+
+pub async fn run(global: &Global, client: &Client, arguments: Invite) -> Outcome {
+    let replace = PeerArg::bytes(arguments.replace.as_ref(), client).await?;
+    let reply =
+        client.cluster().invite(InviteRequest { replace: replace.clone(), force: arguments.force }).await?.into_inner();
     let mut invitation = reply.invitation.unwrap_or_default();
+    if !replace.is_empty() && invitation.replacement.is_none() {
+        return Err(Failure::local(
+            "inviting a replacement",
+            "the contacted peer runs an older release; upgrade it first",
+        ));
+    }
     if invitation.secret.is_empty() {
         invitation.secret = own_secret(global, &reply.secret_fingerprint)?.as_bytes().to_vec();
     }
@@ -42,11 +63,15 @@ pub async fn run(global: &Global, client: &Client) -> Outcome {
          The command contains the cluster secret. Treat it like a password.",
         addresses.join(" or ")
     ));
+    if let Some(replacement) = &invitation.replacement {
+        explain_replacement(client, &replace, replacement).await;
+    }
+    let has_zone = invitation.replacement.as_ref().is_some_and(|old| !old.zone.is_empty());
     let summary =
         client.cluster().summary(SummaryRequest {}).await.map(tonic::Response::into_inner).unwrap_or_default();
     let zones: BTreeSet<String> =
         summary.peers.into_iter().map(|peer| peer.zone).filter(|zone| !zone.is_empty()).collect();
-    if !zones.is_empty() {
+    if !zones.is_empty() && !has_zone {
         let zones = Vec::from_iter(zones).join(", ");
         output::note(format_args!("Add --zone with the room or site of the new machine. Zones so far: {zones}."));
     }
@@ -59,11 +84,35 @@ pub async fn run(global: &Global, client: &Client) -> Outcome {
     Ok(())
 }
 
+/// Says ahead what the leader will check at the join.
+async fn explain_replacement(client: &Client, peer_id: &[u8], old: &Replacement) {
+    let name = output::one_line(&old.peername);
+    output::note(format_args!(
+        "The new peer takes the place of {name}, at the old address or another one. If the data disk has survived, name \
+         its folder with --data."
+    ));
+    let Ok(survival) = client.cluster().survival(SurvivalCall::default()).await.map(tonic::Response::into_inner) else {
+        return;
+    };
+    if survival.peers.iter().any(|peer| peer.peer_id == peer_id && (peer.follows || peer.serves)) {
+        output::note(format_args!("Warning: {name} is running. The new peer can join only after you have stopped it."));
+    }
+    let outage = survival.outages.iter().find(|outage| outage.peers == [peer_id]);
+    let unreadable = outage.map_or(0, |outage| outage.unreadable_pins + outage.other_unreadable_pins);
+    if unreadable > 0 {
+        let then = if old.force { "They will be reported as lost" } else { "The join then needs --force here" };
+        output::note(format_args!(
+            "Warning: the other working peers have no copy of {}. {then}, unless the new peer has the old data disk.",
+            output::count(unreadable, "pin")
+        ));
+    }
+}
+
 /// Reads the cluster secret from the configuration of the local peer. While the cluster has no users, the API does not
 /// reveal the secret, because any program on the machine could request it.
 fn own_secret(global: &Global, fingerprint: &str) -> Outcome<ClusterSecret> {
     let secret_in = |args: &Args| File::load(args).and_then(|file| file.secret());
-    let of_up = secret_in(&Args { folder: Some(Path::new(config::PEER_OF_UP).to_owned()), ..Args::default() });
+    let of_up = secret_in(&Args { folder: Some(Path::new(PEER_OF_UP).to_owned()), ..Args::default() });
     if let Some(secret) = of_up.ok().filter(|secret| global.config.is_none() && secret.fingerprint() == fingerprint) {
         return Ok(secret);
     }

@@ -1,6 +1,7 @@
 //! The commands `ctl peers …`.
 
 pub mod add;
+pub mod connect;
 pub mod digest;
 pub mod drain;
 pub mod invite;
@@ -23,7 +24,15 @@ pub enum Peers {
     ///
     /// The printed command contains the cluster secret. Treat it like a password: anyone who has it can join the
     /// cluster, until you change the secret with `ctl secret rotate`.
-    Invite,
+    Invite(invite::Invite),
+    /// Tell the peer on this machine where the others are, after their addresses have changed.
+    ///
+    /// This needs no leader. Run it on one peer, with the new addresses of all others.
+    Connect {
+        /// Host name or IP address of another peer, with the port of its consensus service if that has changed too
+        #[arg(required = true, value_name = "HOST")]
+        hosts: Vec<String>,
+    },
     /// Add a running peer to the cluster. The peer must not have any pins yet
     Add {
         /// ID of the peer

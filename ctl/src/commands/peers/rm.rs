@@ -37,12 +37,16 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
     let label = Members::for_results(client).await.label(peer);
     let mut shown = None;
     let mut last_reply = Instant::now();
+    let mut last_error = String::new();
     loop {
         let departure = match client.cluster().remove_peer(request.clone()).await {
             Ok(reply) => reply.into_inner().departure.unwrap_or_default(),
             Err(status) => match Failure::from(status) {
                 Failure::Api(error) if error.code == Code::Unavailable && last_reply.elapsed() < RETRY_TIMEOUT => {
-                    output::note(format_args!("{}; retrying", error.message));
+                    if error.message != last_error {
+                        output::note(format_args!("{}; retrying", error.message));
+                        last_error = error.message;
+                    }
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
                 }

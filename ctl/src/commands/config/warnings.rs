@@ -1,0 +1,58 @@
+//! Warns of values that are valid, but have no effect, or keep this peer from working in its cluster.
+
+use std::net::{SocketAddr, UdpSocket};
+
+use pinfold_common::address::{host_port, is_loopback};
+use pinfold_common::config::{FILE_NAME, File, Origin, in_effect};
+use pinfold_common::identity::Identity;
+use pinfold_common::installation::{VARIABLES_FILE, is_installed};
+use pinfold_common::peerset::{PeerSet, load_peerset};
+use pinfold_common::phrases::count;
+
+use super::FACTORS;
+
+/// `file` is the configuration with the new values of `keys`.
+pub fn about(file: &File, keys: &[&str]) -> Vec<String> {
+    let peerset = load_peerset(&file.folder().join("gateway").join("peerset.pb")).ok().flatten().unwrap_or_default();
+    let started = in_effect::load(file.folder());
+    let mut warnings = Vec::new();
+    for key in keys {
+        let earlier = started.get(*key).and_then(in_effect::Setting::variable);
+        match (file.origin(key), earlier) {
+            (Origin::Variable(variable), _) => warnings.push(format!(
+                "{variable} in {VARIABLES_FILE} overrides {FILE_NAME}. The new value has no effect until you remove that line."
+            )),
+            (Origin::Default | Origin::File, Some(variable)) if !is_installed(file.folder()) => warnings.push(format!(
+                "The peer was started with the variable {variable}, which overrides {FILE_NAME}. Restart it without that."
+            )),
+            (Origin::Default | Origin::File, _) => {}
+        }
+        warnings.extend(unworkable(file, key, &peerset));
+    }
+    warnings
+}
+
+fn unworkable(file: &File, key: &str, peerset: &PeerSet) -> Option<String> {
+    let own = Identity::load(file.folder()).ok()?.peer_id;
+    let first_address = || host_port(file.multiaddrs(key).ok()?.first()?).ok();
+    if key == FACTORS[0] {
+        let storing = peerset.storing().count();
+        let is_too_high = storing > 0 && usize::try_from(file.int(key).ok()?).ok()? > storing;
+        is_too_high.then(|| format!("Only {} can store content, so new pins will be refused.", count(storing, "peer")))
+    } else if key == "cluster.witness" {
+        let has_changed = peerset.get(&own)?.witness != file.bool(key).ok()?;
+        has_changed.then(|| "A member cannot change this role, so the peer will refuse to start.".to_owned())
+    } else if key.ends_with("listen_multiaddress") {
+        let ip = first_address()?.parse::<SocketAddr>().ok()?.ip();
+        let is_foreign =
+            UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable);
+        is_foreign.then(|| format!("This machine does not have the address {ip}, so the peer cannot listen there."))
+    } else if key.ends_with(".announce_multiaddress") && !key.starts_with("ipfs.") {
+        let has_remote_member =
+            peerset.peers.iter().any(|peer| peer.peer_id != own && !is_loopback(&peer.addresses.consensus));
+        (has_remote_member && is_loopback(&first_address()?))
+            .then(|| "The other peers cannot reach a loopback address.".to_owned())
+    } else {
+        None
+    }
+}
