@@ -18,3 +18,9 @@ pinfold_folders: []
 
 # The peer through which new peers join: a host of the inventory
 pinfold_first_host: "{{ groups['pinfold'] | first }}"
+
+# The hosts that the first one asks before it founds a cluster
+pinfold_other_hosts: "{{ groups['pinfold'] | reject('equalto', pinfold_first_host) | list }}"
+
+# Lets a first host without state found a cluster, whatever the other hosts have
+pinfold_found: false

@@ -54,6 +54,28 @@
   changed_when: false
   check_mode: false
 
+- name: Look for the state of the first peer
+  ansible.builtin.stat:
+    path: /var/lib/pinfold/member.json
+  register: pinfold_own_state
+  when: inventory_hostname == pinfold_first_host
+
+# The other peers cannot answer yet in a new cluster, because their hosts come later in the play.
+- name: Decide whether the first peer founds a cluster
+  when: inventory_hostname == pinfold_first_host and not pinfold_own_state.stat.exists
+  block:
+    - name: Look for the state of the other peers
+      ansible.builtin.stat:
+        path: /var/lib/pinfold/member.json
+      delegate_to: "{{ item }}"
+      loop: "{{ [] if pinfold_found | bool else pinfold_other_hosts }}"
+      register: pinfold_other_states
+
+    - name: Let the first peer found a cluster
+      ansible.builtin.command: /usr/local/bin/ctl --config /var/lib/pinfold init --found
+      when: pinfold_other_states.results | default([]) | selectattr('stat.exists') | list | length == 0
+      changed_when: true
+
 - name: Write the settings
   ansible.builtin.copy:
     dest: /etc/default/pinfold
@@ -61,6 +83,10 @@
     content: |
       # Written by Ansible.
       PINFOLD_BOOTSTRAP=/dns4/{{ hostvars[pinfold_first_host].ansible_host | default(pinfold_first_host) }}/tcp/9096/p2p/{{ pinfold_first_peer.stdout }}
+      {% if inventory_hostname == pinfold_first_host and pinfold_other_hosts %}
+      CLUSTER_OTHERPEERS={% for host in pinfold_other_hosts %}/dns4/{{ hostvars[host].ansible_host | default(host) }}/tcp/9096{{ '' if loop.last else ',' }}{% endfor %}
+
+      {% endif %}
       {% for name, value in pinfold_environment | combine(pinfold_host_environment) | dictsort %}
       {{ name }}={{ value }}
       {% endfor %}
