@@ -24,6 +24,7 @@ mod importing;
 mod inputs;
 mod joining;
 mod kubo;
+mod lifecycle;
 mod logs;
 mod main_job;
 mod metrics;

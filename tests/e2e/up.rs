@@ -122,3 +122,21 @@ async fn an_offline_cluster_with_kubo_knows_no_public_router() {
     let file = eventually("the configuration", || async { File::load(&arguments).ok() }).await;
     assert_eq!(file.strings("ipfs.routers").unwrap(), [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn under_nohup_the_cluster_survives_its_terminal() {
+    let folder = tempfile::tempdir().unwrap();
+    let plain = up(folder.path(), free_offset());
+    let mut command = Command::new("nohup");
+    command.arg(plain.as_std().get_program()).args(plain.as_std().get_args());
+    let mut running = ProcessTree::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    read_startup_output(&mut running).await;
+    kill_process(Pid::from_raw(running.id().unwrap().try_into().unwrap()).unwrap(), Signal::HUP).unwrap();
+
+    let pinned =
+        crate::daemon::ctl(&folder.path().join("peer0"), &["pin", "add", "--wait", "bafkqaaa"], &[]).output().await;
+    assert!(pinned.unwrap().status.success());
+    // As a second signal, this would kill the peers, and end with exit code 1.
+    interrupt(&running);
+    assert!(tokio::time::timeout(TIMEOUT, running.wait()).await.unwrap().unwrap().success());
+}

@@ -9,8 +9,7 @@ use pinfold_proto::api::SummaryRequest;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
-use pinfold_tests::content::identity_cid;
-use pinfold_tests::process::{self, ProcessTree};
+use pinfold_tests::process::ProcessTree;
 use serde_json::{Value, json};
 
 use crate::joining::join;
@@ -106,43 +105,24 @@ async fn a_missing_peer_is_shown_everywhere_until_one_has_joined() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_from_an_old_snapshot_is_shown_everywhere_until_it_has_joined_again() {
+async fn a_stopped_peer_is_shown_everywhere_until_it_runs_again() {
     let watched = Watched::start(3, Vec::new()).await;
-    let cluster = &watched.cluster;
-    let restored = cluster.peer(2);
-    let snapshot = restored.folder.with_file_name("snapshot");
-    restored.stop().await;
-    process::run(std::process::Command::new("cp").arg("-a").arg(&restored.folder).arg(&snapshot));
-    // The leader learns how far the peer has got.
-    cluster.leader(&[0, 1]).await;
-    restored.resume().await;
-    super::wait_until_protected(cluster, 2).await;
-    let cid = identity_cid("after the snapshot").to_string();
-    cluster.ctl_prints(0, &["pin", "add", "--wait", "--replication", "-1", &cid]).await;
+    let stopped = watched.cluster.peer(2);
+    super::wait_until_protected(&watched.cluster, 0).await;
+    stopped.stop().await;
+    let (what, command) = watched.see("alert").await;
+    assert_eq!((what.as_str(), command.as_str()), ("peer2 does not respond.", "ctl doctor"));
 
-    restored.stop().await;
-    std::fs::remove_dir_all(&restored.folder).unwrap();
-    std::fs::rename(&snapshot, &restored.folder).unwrap();
-    restored.resume().await;
-    let (what, command) = watched.see("lost-entries").await;
-    assert!(what.starts_with("peer2 "), "{what}");
-    assert!(cluster.rest(0).get("/ui/peers").await.text().contains(">behind<"));
-    let (code, prediction, _) = cluster.run_ctl(0, &["health", "--without", "peer1"]).await;
-    assert!(code == 1 && prediction.contains("changes would stop"), "{prediction}");
-
-    restored.stop().await;
-    let _running = run_on(&restored.folder, &command);
-    watched.see_end("lost-entries", &what).await;
-    eventually("the pin on that peer", || async {
-        cluster.run_ctl(2, &["pin", "ls"]).await.1.contains(&cid).then_some(())
-    })
-    .await;
+    let report = crate::daemon::ctl(&stopped.folder, &["--enc", "json", "doctor"], &[]).output().await.unwrap();
+    let report: Value = serde_json::from_slice(&report.stdout).unwrap();
+    let _running = run_on(&stopped.folder, report["findings"][0]["command"].as_str().unwrap());
+    watched.see_end("alert", &what).await;
 }
 
-/// Runs a command line as the operator of this peer would, who confirms its question.
+/// Runs a command line as the operator of this peer would.
 fn run_on(folder: &Path, command: &str) -> ProcessTree {
     let programs = TestCluster::ctl().parent().unwrap().to_owned();
     let mut shell = tokio::process::Command::new("/bin/sh");
-    shell.args(["-c", &format!("echo y | {command}")]).env("IPFS_CLUSTER_PATH", folder).env("PATH", programs);
+    shell.args(["-c", command]).current_dir(folder).env("PATH", programs);
     ProcessTree::spawn(shell.stdin(std::process::Stdio::null()))
 }

@@ -1,0 +1,100 @@
+//! A new machine takes the place of a dead one.
+
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::stored;
+
+use super::{
+    Machine, copy_folder, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_pinned, wait_until_ready,
+};
+use crate::content::cat;
+use crate::daemon::stop;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_waits_for_silence_and_for_consent_to_lose_an_only_copy_and_works_once() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let shared = upload_to(&cluster, &[1, 2], 1).await;
+    let only = upload_to(&cluster, &[2], 2).await;
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    let new = Machine::init(&["--join", &invitation]).await;
+    let running = new.start();
+    wait_for_text(&new.folder, &["health", "ready"], "that peer is running").await;
+    cluster.peer(2).kill().await;
+    wait_for_text(&new.folder, &["health", "ready"], &format!("the only copy of 1 pin, such as {only}")).await;
+    stop(running).await;
+
+    cluster.leader(&[0, 1]).await;
+    let forced = invite(&cluster, &["--replace", "peer2", "--force"]).await;
+    ctl_prints(&new.folder, &["init", "--if-missing", "--join", &forced]).await;
+    let _running = new.start();
+    wait_until_pinned(&cluster, &shared, &new.id()).await;
+    let members = ctl_prints(first, &["peers", "ls"]).await;
+    assert!(members.contains(&format!("{} | peer2", new.id())), "{members}");
+    assert!(!members.contains(&format!("{} |", cluster.peer(2).peer_id)), "{members}");
+    wait_for_text(first, &["health"], &format!("lost: see `ctl pin explain {only}`")).await;
+
+    let late = Machine::init(&["--join", &forced]).await;
+    let _waiting = late.start();
+    wait_for_text(&late.folder, &["health", "ready"], "this invitation is used up").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_adopted_disk_keeps_the_only_copy_and_its_unknown_pins_wait_for_approval() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let only = upload_to(&cluster, &[2], 1).await;
+    let removed = upload_to(&cluster, &[2], 2).await;
+    let damaged = upload_to(&cluster, &[1, 2], 3).await;
+    cluster.peer(2).stop().await;
+    assert!(stored::damage(cluster.peer(2), 3, stored::Damage::FlipBit));
+    cluster.leader(&[0, 1]).await;
+    ctl_prints(first, &["pin", "rm", "--no-status", &removed]).await;
+
+    let disk = Machine::new();
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    let new = Machine::init(&["--join", &invitation, "--data", disk.folder.to_str().unwrap()]).await;
+    // The disk is not mounted yet, and the store that the first start creates is not taken for it.
+    for _ in 0..2 {
+        ctl_prints(&new.folder, &["init", "--if-missing", "--join", &invitation]).await;
+        let running = new.start();
+        wait_for_text(&new.folder, &["health", "ready"], "the only copy of 1 pin").await;
+        stop(running).await;
+    }
+    std::fs::remove_dir_all(&disk.folder).unwrap();
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk.folder);
+    let _running = new.start();
+    wait_until_ready(&new.folder).await;
+    wait_until_pinned(&cluster, &only, &new.id()).await;
+    wait_until_pinned(&cluster, &damaged, &new.id()).await;
+    assert_eq!(cat(&cluster, 0, &only).await, Some(stored::file(&[1])));
+    let held = ctl_prints(first, &["approve"]).await;
+    assert!(held.contains(&removed) && !held.contains(&only), "{held}");
+
+    ctl_prints(first, &["approve", "--all"]).await;
+    ctl_prints(first, &["pin", "rm", "--purge", "--wait", &only]).await;
+    eventually("the end of the purged content", || async {
+        progress(cat(&cluster, 0, &only).await.is_none()).then_some(())
+    })
+    .await;
+    cluster.peer(1).kill().await;
+    assert_eq!(cat(&cluster, 0, &damaged).await, Some(stored::file(&[3])), "hashing has found the damage");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_says_why_it_waits_and_names_the_way_out() {
+    let cluster = start(3).await;
+    upload_to(&cluster, &[0, 1, 2], 1).await;
+    let mut removal = crate::daemon::ctl(&cluster.peer(0).folder, &["peers", "rm", "peer2"], &[]);
+    let mut removal = removal.stderr(std::process::Stdio::piped()).spawn().unwrap();
+    let mut lines = tokio::io::AsyncBufReadExt::lines(tokio::io::BufReader::new(removal.stderr.take().unwrap()));
+    let reading = async {
+        while let Some(line) = lines.next_line().await.unwrap() {
+            if line.contains("no other peer can take 1 pin") {
+                return line;
+            }
+        }
+        panic!("the removal has ended");
+    };
+    let line = tokio::time::timeout(pinfold_tests::cluster::TIMEOUT, reading).await.unwrap();
+    assert!(line.contains("`ctl peers invite --replace peer2`"), "{line}");
+}
