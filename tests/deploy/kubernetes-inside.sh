@@ -107,6 +107,14 @@ eventually is_ready 1
 [ "$(id_of 1)" = "$id" ]
 has_peers 3
 
+# The first pod founds no second cluster when it has lost its volumes.
+stop_pod 0
+rm -rf /pods/pinfold-0/{data,ipfs}/*
+start_pod 0
+eventually is_ready 0
+has_peers 3
+in_container pinfold-0 pinfold ctl pin ls | grep "$cid"
+
 # With more replicas, new peers join. The last peer must be removed before the number of replicas is reduced again.
 create_pod 3
 start_pod 3

@@ -2,7 +2,7 @@
 # the client. Each machine with a peer has its own systemd and network namespace, and an address from 10.0.0.1 to
 # 10.0.0.3.
 #
-# The first word after ```sh in the guide says where a block runs: all, first, others or client. In a block,
+# The first word after ```sh in the guide says where a block runs: all, first, others, third or client. In a block,
 # <invitation> stands for the last printed invitation, <peer ID> for the ID of the third peer, and <zone> for room-b on
 # the third machine and room-a on the others.
 #
@@ -87,17 +87,23 @@ build_package() {
   rm -r "$work/programs"
 }
 
-# Runs all blocks of the guide $1 in their order. $2 is the answer to every question for a password.
-run_guide() {
-  local guide=$1 number block name where peer_id last_invitation=
-  # Splits the guide into files with one block each: 01.all, 02.all, 03.first and so on.
-  mkdir "$work/blocks" "$work/client"
-  for _ in $(seq 50); do echo "${2:-}"; done > "$work/answers"
-  mkfifo "$work/keyboard"
+# Splits the text $1 into files with one block each: 01.all, 02.all, 03.first and so on. $2 is the answer to every question.
+read_blocks() {
+  rm -rf "$work/blocks"
+  mkdir "$work/blocks"
+  for _ in $(seq 50); do echo "$2"; done > "$work/answers"
   awk -v folder="$work/blocks" '
     /^```/ && file { close(file); file = ""; next }
     /^```sh / { file = sprintf("%s/%02d.%s", folder, ++count, $2); next }
-    file { print > file }' "$guide"
+    file { print > file }' "$1"
+}
+
+# Starts the machines, and runs all blocks of the guide $1 in their order. $2 is the answer to every question for a password.
+run_guide() {
+  local guide=$1 number name
+  mkdir "$work/client"
+  mkfifo "$work/keyboard"
+  read_blocks "$guide" "${2:-}"
   [ "$(ls "$work/blocks" | wc -l)" -ge 5 ] || fail "$guide has fewer commands than expected"
 
   ip link set lo up
@@ -106,7 +112,11 @@ run_guide() {
   ip link set machines up
   for number in 1 2 3; do start_machine "${machines[number - 1]}" "10.0.0.$number"; done
   for name in "${machines[@]}" client; do prepare "$name"; done
+  run_blocks
+}
 
+run_blocks() {
+  local block name where peer_id last_invitation=
   for block in "$work/blocks"/*; do
     sed -i "s/<invitation>/$last_invitation/" "$block"
     if grep -q '<peer ID>' "$block"; then
@@ -117,8 +127,8 @@ run_guide() {
     case "${block##*.}" in
       all) where=(first second third) ;;
       others) where=(second third) ;;
-      first | client) where=("${block##*.}") ;;
-      *) fail "$guide: a block has the unknown place ${block##*.}" ;;
+      first | third | client) where=("${block##*.}") ;;
+      *) fail "a block has the unknown place ${block##*.}" ;;
     esac
     for name in "${where[@]}"; do
       say "$(basename "$block") on the $name machine"

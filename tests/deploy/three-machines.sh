@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/guides/three-machines.md, and checks the cluster that they create.
+# Runs the commands of docs/guides/three-machines.md, checks the cluster that they create, and lets it go through
+# the events of the runbook.
 # guarantees: A1
 # shellcheck source=lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -64,4 +65,7 @@ reached=$(for port in 9096 9098 9099; do
   timeout 2 bash -c "exec 3<>/dev/tcp/10.0.0.1/$port && echo $port" 2>/dev/null &
 done)
 [ -z "$reached" ] || fail "strangers reach these ports: $reached"
+# shellcheck source=events.sh
+source tests/deploy/events.sh
+go_through_events
 say "ok"
