@@ -15,7 +15,7 @@ pub const MEMBER_FILE: &str = "member.json";
 pub const REMOVED_FILE: &str = "removed.json";
 pub const JOINING_FILE: &str = "joining.json";
 /// While this file exists in the peer's folder, the connector has not compared its pins with the cluster that the peer has
-/// rejoined.
+/// joined or rejoined by invitation.
 pub const REJOINED_FILE: &str = "rejoined";
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
@@ -63,6 +63,14 @@ impl PlannedJoin {
 
     pub fn save(&self, folder: &Path) -> Result<()> {
         save(folder, JOINING_FILE, self)
+    }
+
+    /// For a join by invitation. The content that the peer brings along is then adopted, and not unpinned.
+    pub fn save_and_keep_content(&self, folder: &Path) -> Result<()> {
+        let marker = folder.join(REJOINED_FILE);
+        write_atomically(&marker, b"", PRIVATE)
+            .map_err(|error| Error::internal(format!("write {}: {error}", marker.display())))?;
+        self.save(folder)
     }
 
     pub fn remove(folder: &Path) -> Result<()> {

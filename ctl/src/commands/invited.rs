@@ -60,5 +60,5 @@ pub fn plan_join(folder: &Path, invitation: &Invitation) -> Result<()> {
             installation::with_config("ctl rejoin", folder)
         ));
     }
-    planned.save(folder)
+    planned.save_and_keep_content(folder)
 }

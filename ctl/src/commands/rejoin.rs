@@ -8,11 +8,10 @@ use pinfold_common::address::{host_port, peer_of};
 use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::config::{self as settings, Args, File, Origin};
 use pinfold_common::confirmation::{Answer, Confirm, confirm};
-use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::identity::Identity;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::invitation::{INVITATION_VARIABLE, Invitation};
-use pinfold_common::member::{self, PlannedJoin, REJOINED_FILE};
+use pinfold_common::member::{self, PlannedJoin};
 use pinfold_common::secret::SECRETS_FILE;
 use pinfold_common::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, PeerId, Result, installation, owner};
@@ -73,7 +72,7 @@ pub async fn run(global: &Global, arguments: Rejoin) -> Outcome {
     }
     // The plan comes first, so that the peer never lacks both a state and a cluster to join.
     let planned = PlannedJoin { members: invited::members(&invitation), returns: true, ..PlannedJoin::default() };
-    owner::as_owner_of(&folder, || plan(&folder, &planned)).map_err(failed)?;
+    owner::as_owner_of(&folder, || planned.save_and_keep_content(&folder)).map_err(failed)?;
     clean_state(&folder).map_err(failed)?;
     owner::as_owner_of(&folder, || take_over(&folder, &invitation)).map_err(failed)?;
 
@@ -152,13 +151,6 @@ async fn ask_member(channels: &Channels, peer: &PeerId, address: &str) -> Result
 fn clean_state(folder: &Path) -> Result<()> {
     let program = Programs::find().path("consensus-svc").map_err(|error| Error::internal(error.to_string()))?;
     execute(Command::new(program).args(["state", "clean", "--force", "--config"]).arg(folder))
-}
-
-fn plan(folder: &Path, planned: &PlannedJoin) -> Result<()> {
-    planned.save(folder)?;
-    let marker = folder.join(REJOINED_FILE);
-    write_atomically(&marker, b"", PRIVATE)
-        .map_err(|error| Error::internal(format!("write {}: {error}", marker.display())))
 }
 
 fn take_over(folder: &Path, invitation: &Invitation) -> Result<()> {

@@ -13,17 +13,15 @@ use crate::node::IpfsNode;
 /// Number of pins written at once.
 pub const BATCH_PINS: usize = 1000;
 
-/// Gives each pin of an embedded node a row, so that a comparison with the pinset sees it. Returns the number of pins.
-pub async fn adopt(store: &Store, node: &dyn IpfsNode) -> Result<u64> {
+/// Gives each pin of an embedded node a row, so that a comparison with the pinset sees it.
+pub async fn adopt(store: &Store, node: &dyn IpfsNode) -> Result<()> {
     if node.embedded().is_none() {
-        return Ok(0);
+        return Ok(());
     }
-    let mut count = 0;
     for mode in [PinMode::Recursive, PinMode::Direct] {
         let mut batches = node.pin_ls(mode).chunks(BATCH_PINS);
         while let Some(batch) = batches.next().await {
             let cids: Vec<Vec<u8>> = batch.into_iter().map(|pin| Ok(pin?.0.to_bytes())).collect::<Result<_>>()?;
-            count += cids.len() as u64;
             let rows = store.get(&cids).await?;
             let is_unclaimed = |row: &Item| row.ownership == Ownership::Unknown && row.pending.is_none();
             let entry = |cid| PinsetEntry {
@@ -38,7 +36,7 @@ pub async fn adopt(store: &Store, node: &dyn IpfsNode) -> Result<u64> {
             inherit(store, unknown.map(entry).collect()).await?;
         }
     }
-    Ok(count)
+    Ok(())
 }
 
 /// Records that these pins exist on the node, and belong to the cluster. Returns their number.

@@ -107,8 +107,8 @@ impl Follower {
         let channel = self.channels.to(ServiceKind::Consensus, &self.own, &self.consensus);
         let has_rejoined = self.peer_folder.join(REJOINED_FILE).exists();
         let cursor = self.store.cursor().filter(|_| !has_rejoined);
-        let has_adopted = cursor.is_none() && adoption::adopt(&self.store, self.node.as_ref()).await? > 0;
-        if has_rejoined || has_adopted {
+        if has_rejoined {
+            adoption::adopt(&self.store, self.node.as_ref()).await?;
             // Until then, the pinset is only a part of what the cluster knows.
             let mut peers = PeersClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
             while !call("read the status", OPEN_DEADLINE, peers.status(StatusCall {})).await?.ready {
