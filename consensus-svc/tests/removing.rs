@@ -326,7 +326,7 @@ async fn a_removed_peer_starts_only_after_its_state_is_cleaned() {
         peers[goes].start(addresses).await;
         let refused = peers[goes].ended().await.unwrap_err();
         assert!(matches!(refused, Ended::Removed(_)), "{refused}");
-        assert!(refused.to_string().contains("state clean"), "{refused}");
+        assert!(refused.to_string().contains("ctl rejoin"), "{refused}");
     }
     pinfold_common::member::forget(peers[goes].path()).unwrap();
     peers[goes].start(&bootstrap).await;

@@ -73,7 +73,7 @@ async fn a_peer_removed_by_ctl_stops_and_disappears_from_all_lists() {
     removed.await.expect("the removed peer stops").unwrap();
     assert!(cluster.peer(2).folder.join("raft.old.0/log.db").exists());
     let why = cluster.peer(2).not_ready().await.unwrap_err().to_string();
-    assert!(why.contains("state clean"), "{why}");
+    assert!(why.contains("ctl rejoin"), "{why}");
     // `ctl up` must stop the remaining services of the removed peer.
     let all_stopped = eventually("all services of the removed peer are stopped", || async {
         cluster.peer(2).services().all(|service| service.state() == State::Stopped).then_some(())

@@ -207,7 +207,7 @@ async fn a_single_survivor_recovers_all_acknowledged_pins() {
     let [first, second, survivor] = &mut peers[..] else { panic!() };
     assert!(ok(survivor, &["state", "recover"], "n\n").contains("as a new cluster, with 1,200 pins"));
     let output = ok(survivor, &["state", "recover", "--force"], "");
-    assert!(output.contains("recovered 1,200 pins") && output.contains(&survivor.multiaddress()), "{output}");
+    assert!(output.contains("recovered 1,200 pins") && output.contains("ctl rejoin"), "{output}");
     survivor.start(&[]).await;
     survivor.ready().await;
     let status = survivor.status().await.unwrap();
@@ -321,7 +321,7 @@ async fn an_older_copy_of_the_state_folder_is_refused() {
     peer.start(&[]).await;
     let refused = peer.ended().await.unwrap_err();
     assert_eq!(format!("{:?}", refused.exit_code()), format!("{:?}", std::process::ExitCode::from(78)));
-    for word in ["older copy", "ctl peers rm", "state clean", "--bootstrap", "state recover"] {
+    for word in ["older copy", "ctl rejoin", "state recover"] {
         assert!(refused.to_string().contains(word), "{word}: {refused}");
     }
     std::fs::remove_dir_all(&raft).unwrap();
