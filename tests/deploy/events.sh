@@ -1,6 +1,8 @@
+# shellcheck shell=bash
 # Causes the events of docs/guides/failures.md in the cluster of three-machines.sh, and runs their commands as printed.
 # After each one, all content must be readable, and the cluster well. `make chaos` goes through all of them.
 runbook=docs/guides/failures.md
+: "${work:?comes from machines.sh}" "${machines:?comes from machines.sh}"
 
 # Runs the blocks under the heading $1. $2 is the answer to every question.
 follow() {
@@ -10,9 +12,12 @@ follow() {
   run_blocks
 }
 
+has_text() {
+  { on "$1" "${@:3}" 2>&1 || true; } | grep -F -- "$2" > /dev/null
+}
+
 # sees MACHINE TEXT COMMAND …
 sees() {
-  has_text() { { on "$1" "${@:3}" 2>&1 || true; } | grep -F -- "$2" > /dev/null; }
   eventually has_text "$@" || { on "$1" "${@:3}" || true; fail "$1 does not say: $2"; }
 }
 
@@ -21,12 +26,13 @@ checksums() {
   for cid in $(on "$1" ctl pin ls | cut -d ' ' -f 1); do on "$1" ctl cat "$cid" | sha256sum; done
 }
 
+is_well() {
+  on "$1" ctl --enc json health | jq -e '.under_replicated == 0 and ([.survival.peers[] | .follows and .serves] | all)
+    and ([.findings[] | select(.severity != "advice" and (.kind | IN("disk", "open-files") | not))] == [])'
+}
+
 check_cluster() {
   local name
-  is_well() {
-    on "$1" ctl --enc json health | jq -e '.under_replicated == 0 and ([.survival.peers[] | .follows and .serves] | all)
-      and ([.findings[] | select(.severity != "advice" and (.kind | IN("disk", "open-files") | not))] == [])'
-  }
   for name in "${machines[@]}"; do
     eventually is_well "$name" || { on "$name" ctl health || true; fail "the cluster does not become well on $name"; }
     [ "$(checksums "$name")" = "$content" ] || fail "content is missing on $name"
@@ -94,6 +100,10 @@ clone() {
   follow "A machine is lost"
 }
 
+approve() {
+  on first ctl approve --all && on first ctl --enc json health | jq -e '[.findings[].kind] | index("approval") | not'
+}
+
 months_away() {
   on third systemctl stop pinfold
   on first timeout 300 ctl peers rm third
@@ -101,7 +111,6 @@ months_away() {
   on third systemctl start --no-block pinfold
   sees third "ctl rejoin --config /var/lib/pinfold" ctl doctor
   follow "A peer returns"
-  approve() { on first ctl approve --all && on first ctl --enc json health | jq -e '[.findings[].kind] | index("approval") | not'; }
   eventually on third test ! -e /var/lib/pinfold/rejoined
   eventually approve
 }
