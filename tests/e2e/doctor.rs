@@ -121,7 +121,7 @@ async fn a_wrong_address_and_a_slow_link_are_explained() {
 
     let nobody = Ports::free().unwrap().gateway;
     reconfigure(far, announced[1], json!(format!("/ip4/127.0.0.1/tcp/{nobody}"))).await;
-    reports(&far.folder, "service", "ipfs-connector of this peer does not respond").await;
+    reports(&far.folder, "service", "ipfs-connector of peer1 does not respond").await;
     reports(&near.folder, "unreachable", "ipfs-connector of peer1 does not respond").await;
 
     // This must be the last part of the test, because the slow link would delay all further changes.
@@ -204,7 +204,7 @@ async fn unsuitable_settings_of_kubo_are_found() {
     reports(folder, "ipfs-storage", "Kubo on peer0 may use only").await;
     reports(folder, "ipfs-connections", "Kubo on peer0 keeps at most 1 connection").await;
     drop(daemon);
-    reports(folder, "ipfs", "The IPFS node of this peer does not work").await;
+    reports(folder, "ipfs", "The IPFS node of peer0 does not work").await;
 }
 
 /// Unpacks the bundle with `tar`. Returns the names and contents of all files.

@@ -24,11 +24,13 @@ const EXAMPLES: [&str; 13] = [
     "ctl approve",
     "ctl pin explain bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy",
 ];
-/// Commands that this test does not run. They need other programs, or a peer that has failed, stopped or moved its
-/// pins.
-const LEFT_OUT: [&str; 7] = [
+/// Commands that this test does not run. They need other programs, zones, or a peer that has failed, stopped or moved
+/// its pins.
+const LEFT_OUT: [&str; 9] = [
     "consensus-svc state export > /dev/null",
     "ctl doctor",
+    "ctl health",
+    "ctl health --without second,third",
     "ctl peers rm 12D3KooWQfwS…URW4",
     "ctl rebalance --dry-run",
     "ctl repin status",

@@ -97,9 +97,9 @@ async fn a_cluster_is_not_well_while_it_refuses_plain_pins_or_repairs_are_paused
     let says = async |text: &str| {
         eventually(text, || async { cluster.ctl_prints(0, &["health"]).await.contains(text).then_some(()) }).await;
     };
-    says("1 peer missing for the default number of copies").await;
+    says("lacks 1 peer for the default number of copies").await;
     let _second = crate::joining::join(&cluster, &[]).await;
     says("All is well.").await;
     cluster.ctl_prints(0, &["repin", "pause"]).await;
-    says("repairs are paused").await;
+    says("Repairs are paused.").await;
 }
