@@ -1,13 +1,15 @@
 //! The command line of Pinfold. Commands contact running peers only through the public gRPC API, except for `doctor`,
-//! `debug`, `health ready`, `peers connect` and `rejoin`, which can use the certificate of the local peer. The module `local` starts peers on this
-//! machine, also for tests.
+//! `debug`, `health ready`, `peers connect` and `rejoin`, which can use the certificate of the local peer. The module
+//! `local` starts peers on this machine, also for tests.
 
-mod admin_socket;
 pub mod cli;
 pub mod client;
 pub mod commands;
+mod connection;
 pub mod content;
+mod credentials;
 mod data_folder;
+mod failure;
 pub mod local;
 mod named;
 pub mod output;

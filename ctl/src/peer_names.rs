@@ -63,7 +63,7 @@ pub async fn in_failure(global: &Global, failure: Failure) -> Failure {
     if is_for_people
         && has_id
         && !asks_for_password
-        && let Ok(client) = Client::connect(global).await
+        && let Ok(client) = global.connect().await
     {
         let members = Members::for_messages(&client).await;
         for (id, _) in &members.0 {

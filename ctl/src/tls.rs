@@ -1,7 +1,7 @@
 //! TLS connections to the API of a peer. tonic's own TLS support rejects most self-signed certificates.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,12 +23,13 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(5);
 const HTTPS_PORT: u16 = 443;
 
 /// Which certificates a client accepts.
-#[derive(Clone, Copy, Debug)]
-pub enum Trust<'a> {
+#[derive(Clone, Debug)]
+pub enum Trust {
     /// Certificates that a public certificate authority has signed, or one that the system trusts.
     PublicAuthorities,
     /// Certificates in a PEM file, and certificates that an authority in this file has signed.
-    File(&'a Path),
+    File(PathBuf),
+    /// Any certificate. An attacker on the network could then steal the credentials.
     Everything,
 }
 
@@ -49,7 +50,7 @@ pub enum Error {
 pub struct Connector(TlsConnector);
 
 impl Connector {
-    pub fn new(trust: Trust<'_>) -> Result<Connector, String> {
+    pub fn new(trust: Trust) -> Result<Connector, String> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
@@ -59,7 +60,7 @@ impl Connector {
                 let authorities = pinfold_common::http_client::authorities();
                 return Ok(Connector::from(builder.with_root_certificates(authorities).with_no_client_auth()));
             }
-            Trust::File(path) => Some(Listed::load(path, provider.clone())?),
+            Trust::File(path) => Some(Listed::load(&path, provider.clone())?),
             Trust::Everything => None,
         };
         let verifier = Arc::new(Verifier { listed, provider });

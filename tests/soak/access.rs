@@ -46,6 +46,6 @@ impl Access {
             no_check_certificate: false,
             config: None,
         };
-        Client::connect(&global).await
+        global.connect().await
     }
 }

@@ -20,7 +20,7 @@ use crate::output;
 pub async fn run(global: &Global) -> Outcome {
     let report = match config::args_of_local_peer(global)? {
         Some(args) => examine(&args).await?,
-        None => ask(&Client::connect(global).await?).await?,
+        None => ask(&global.connect().await?).await?,
     };
     match global.encoding() {
         Encoding::Text => output::print(&text(&report))?,

@@ -93,7 +93,7 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
     let work = async {
         cluster.wait_ready(up::READY_DEADLINE, |_, _| {}).await.map_err(failed)?;
         let peer = &cluster.peers[0];
-        let client = Client::connect(&Global { host: vec![peer.api.clone()], ..global.clone() }).await?;
+        let client = Global { host: vec![peer.api.clone()], ..global.clone() }.connect().await?;
         follow_list(&client, &arguments, path).await?;
         let page = peer.url();
         let api = &peer.api;

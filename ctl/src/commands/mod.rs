@@ -52,7 +52,7 @@ mod watch;
 mod workers;
 
 use crate::cli::Global;
-use crate::client::{self, Client, Failure, Outcome};
+use crate::client::{self, Failure, Outcome};
 
 use crate::commands::config::Config;
 use crate::commands::debug::Debug;
@@ -126,52 +126,52 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Debug(Debug::Bundle(arguments)) => debug::bundle(&global, arguments).await,
         Command::Install(command) => install::run(command),
         Command::Migrate(arguments) => migrate::run(&global, &arguments).await,
-        Command::Import(command) => import::run(&Client::connect(&global).await?, encoding, command).await,
-        Command::Id => id::run(&Client::connect(&global).await?, encoding).await,
-        Command::Version => version::run(&Client::connect(&global).await?, encoding).await,
-        Command::Peers(Peers::Ls) => peers::ls::run(&Client::connect(&global).await?, encoding).await,
+        Command::Import(command) => import::run(&global.connect().await?, encoding, command).await,
+        Command::Id => id::run(&global.connect().await?, encoding).await,
+        Command::Version => version::run(&global.connect().await?, encoding).await,
+        Command::Peers(Peers::Ls) => peers::ls::run(&global.connect().await?, encoding).await,
         Command::Peers(Peers::Invite(arguments)) => {
-            peers::invite::run(&global, &Client::connect(&global).await?, arguments).await
+            peers::invite::run(&global, &global.connect().await?, arguments).await
         }
         Command::Peers(Peers::Connect { hosts }) => peers::connect::run(&global, hosts).await,
-        Command::Peers(Peers::Digest) => peers::digest::run(&Client::connect(&global).await?, encoding).await,
+        Command::Peers(Peers::Digest) => peers::digest::run(&global.connect().await?, encoding).await,
         Command::Peers(Peers::Add { peer, address }) => {
-            peers::add::run(&Client::connect(&global).await?, encoding, &peer, address).await
+            peers::add::run(&global.connect().await?, encoding, &peer, address).await
         }
         Command::Peers(Peers::Rm { peer, force }) => {
             let mode = if force { peers::rm::Mode::Immediate } else { peers::rm::Mode::AfterDraining };
-            let client = Client::connect(&global).await?;
+            let client = global.connect().await?;
             peers::rm::run(&client, encoding, &peer.id(&client).await?, mode).await
         }
         Command::Peers(Peers::Drain { peer }) => {
-            let client = Client::connect(&global).await?;
+            let client = global.connect().await?;
             peers::drain::start(&client, encoding, &peer.id(&client).await?).await
         }
         Command::Peers(Peers::Undrain { peer }) => {
-            let client = Client::connect(&global).await?;
+            let client = global.connect().await?;
             peers::drain::stop(&client, encoding, &peer.id(&client).await?).await
         }
         Command::Peers(Peers::Maintenance { peer, duration, end: _ }) => {
-            let client = Client::connect(&global).await?;
+            let client = global.connect().await?;
             peers::maintenance::run(&client, encoding, &peer.id(&client).await?, duration).await
         }
-        Command::Secret(Secret::Rotate) => secret::rotate(&Client::connect(&global).await?, encoding).await,
-        Command::Rebalance(arguments) => rebalance::run(&Client::connect(&global).await?, encoding, &arguments).await,
-        Command::Usage => usage::run(&Client::connect(&global).await?, encoding).await,
-        Command::Repin(command) => repin::run(&Client::connect(&global).await?, encoding, command).await,
-        Command::Add(arguments) => add::run(&Client::connect(&global).await?, encoding, *arguments).await,
-        Command::Publish(arguments) => publish::run(&Client::connect(&global).await?, encoding, *arguments).await,
-        Command::Name(command) => name::run(&Client::connect(&global).await?, encoding, command).await,
-        Command::Share(arguments) => share::run(&Client::connect(&global).await?, encoding, arguments).await,
+        Command::Secret(Secret::Rotate) => secret::rotate(&global.connect().await?, encoding).await,
+        Command::Rebalance(arguments) => rebalance::run(&global.connect().await?, encoding, &arguments).await,
+        Command::Usage => usage::run(&global.connect().await?, encoding).await,
+        Command::Repin(command) => repin::run(&global.connect().await?, encoding, command).await,
+        Command::Add(arguments) => add::run(&global.connect().await?, encoding, *arguments).await,
+        Command::Publish(arguments) => publish::run(&global.connect().await?, encoding, *arguments).await,
+        Command::Name(command) => name::run(&global.connect().await?, encoding, command).await,
+        Command::Share(arguments) => share::run(&global.connect().await?, encoding, arguments).await,
         Command::Mirror(arguments) => mirror::run(&global, arguments).await,
-        Command::Get(arguments) => get::run(&Client::connect(&global).await?, encoding, arguments).await,
-        Command::Cat { path } => cat::run(&Client::connect(&global).await?, &path).await,
-        Command::Ls(arguments) => ls::run(&Client::connect(&global).await?, encoding, arguments).await,
-        Command::Diff(arguments) => diff::run(&Client::connect(&global).await?, encoding, arguments).await,
-        Command::Export(arguments) => export::run(&Client::connect(&global).await?, arguments).await,
+        Command::Get(arguments) => get::run(&global.connect().await?, encoding, arguments).await,
+        Command::Cat { path } => cat::run(&global.connect().await?, &path).await,
+        Command::Ls(arguments) => ls::run(&global.connect().await?, encoding, arguments).await,
+        Command::Diff(arguments) => diff::run(&global.connect().await?, encoding, arguments).await,
+        Command::Export(arguments) => export::run(&global.connect().await?, arguments).await,
         Command::Pin(arguments) => {
             let command = arguments.command.unwrap_or(PinCommand::Add(arguments.add));
-            let client = Client::connect(&global).await?;
+            let client = global.connect().await?;
             let existing = command.existing_pin();
             let done = match command {
                 PinCommand::Add(add) => pin::add::run(&client, encoding, add).await,
@@ -190,24 +190,20 @@ async fn dispatch(cli: Cli) -> Outcome {
             }
             done
         }
-        Command::Status(arguments) => status::run(&Client::connect(&global).await?, encoding, arguments).await,
+        Command::Status(arguments) => status::run(&global.connect().await?, encoding, arguments).await,
         Command::Watch(arguments) => watch::run(&global, arguments).await,
-        Command::Recover(arguments) => recover::run(&Client::connect(&global).await?, encoding, arguments).await,
-        Command::Approve(arguments) => approve::run(&Client::connect(&global).await?, encoding, arguments).await,
-        Command::Ipfs(Ipfs::Gc(arguments)) => {
-            ipfs::gc::run(&Client::connect(&global).await?, encoding, arguments).await
-        }
-        Command::Ipfs(Ipfs::Scrub(arguments)) => {
-            ipfs::scrub::run(&Client::connect(&global).await?, encoding, arguments).await
-        }
-        Command::Ipfs(Ipfs::Peering) => ipfs::peering::run(&Client::connect(&global).await?).await,
-        Command::NewDisk(arguments) => new_disk::run(&global, &Client::connect(&global).await?, arguments).await,
-        Command::Workers(arguments) => workers::run(&Client::connect(&global).await?, encoding, arguments).await,
-        Command::Log(Log::Level(arguments)) => log::level(&Client::connect(&global).await?, encoding, arguments).await,
-        Command::State(State::Export(arguments)) => state::export(&Client::connect(&global).await?, arguments).await,
+        Command::Recover(arguments) => recover::run(&global.connect().await?, encoding, arguments).await,
+        Command::Approve(arguments) => approve::run(&global.connect().await?, encoding, arguments).await,
+        Command::Ipfs(Ipfs::Gc(arguments)) => ipfs::gc::run(&global.connect().await?, encoding, arguments).await,
+        Command::Ipfs(Ipfs::Scrub(arguments)) => ipfs::scrub::run(&global.connect().await?, encoding, arguments).await,
+        Command::Ipfs(Ipfs::Peering) => ipfs::peering::run(&global.connect().await?).await,
+        Command::NewDisk(arguments) => new_disk::run(&global, &global.connect().await?, arguments).await,
+        Command::Workers(arguments) => workers::run(&global.connect().await?, encoding, arguments).await,
+        Command::Log(Log::Level(arguments)) => log::level(&global.connect().await?, encoding, arguments).await,
+        Command::State(State::Export(arguments)) => state::export(&global.connect().await?, arguments).await,
         Command::Backup(command) => backup::run(&global, command).await,
         Command::User(command) => {
-            let client = Client::connect(&global).await?;
+            let client = global.connect().await?;
             match command {
                 User::Add(arguments) => user::add(&client, arguments).await,
                 User::Passwd { name } => user::passwd(&client, name).await,
@@ -219,7 +215,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Completions { shell } => completions::print(shell),
         Command::ManPages { folder } => completions::write_man_pages(&folder),
         Command::Token(command) => {
-            let client = Client::connect(&global).await?;
+            let client = global.connect().await?;
             match command {
                 Token::Create(arguments) => token::create(&client, encoding, arguments).await,
                 Token::Ls => token::ls(&client, encoding).await,
@@ -228,21 +224,17 @@ async fn dispatch(cli: Cli) -> Outcome {
         }
         Command::Health(page) => match page.command {
             None if page.without.is_empty() => {
-                health::summary::run(&Client::connect(&global).await?, encoding, page.check).await
+                health::summary::run(&global.connect().await?, encoding, page.check).await
             }
-            None => health::without::run(&Client::connect(&global).await?, encoding, page.without).await,
+            None => health::without::run(&global.connect().await?, encoding, page.without).await,
             Some(_) if page.check || !page.without.is_empty() => {
                 Err(Failure::local("parsing arguments", "--check and --without cannot be used with a subcommand"))
             }
             Some(Health::Ready) => health::ready::run(&global).await,
-            Some(Health::Metrics { name }) => {
-                health::metrics::run(&Client::connect(&global).await?, encoding, name).await
-            }
-            Some(Health::Alerts { test: true }) => health::alerts::test(&Client::connect(&global).await?).await,
-            Some(Health::Alerts { test: false }) => {
-                health::alerts::run(&Client::connect(&global).await?, encoding).await
-            }
-            Some(Health::Graph(graph)) => health::graph::run(&Client::connect(&global).await?, graph).await,
+            Some(Health::Metrics { name }) => health::metrics::run(&global.connect().await?, encoding, name).await,
+            Some(Health::Alerts { test: true }) => health::alerts::test(&global.connect().await?).await,
+            Some(Health::Alerts { test: false }) => health::alerts::run(&global.connect().await?, encoding).await,
+            Some(Health::Graph(graph)) => health::graph::run(&global.connect().await?, graph).await,
         },
     }
 }

@@ -11,7 +11,7 @@ use pinfold_proto::api::pin_event::Kind;
 use pinfold_proto::{api, types};
 
 use crate::cli::{Encoding, Global};
-use crate::client::{Client, Outcome};
+use crate::client::Outcome;
 use crate::output::{self, count, one_line};
 
 /// Pause before reconnecting after a lost connection.
@@ -40,7 +40,7 @@ pub async fn run(global: &Global, arguments: Watch) -> Outcome {
 /// Prints changes until the stream ends. Stores the position of the last change in `after`, and sets `is_first` to
 /// false when the first message has arrived.
 async fn follow(global: &Global, after: &mut String, is_first: &mut bool) -> Outcome {
-    let client = Client::connect(global).await?;
+    let client = global.connect().await?;
     let mut replies = client.pins().watch(api::WatchRequest { after: after.clone() }).await?.into_inner();
     while let Some(reply) = replies.message().await? {
         for event in &reply.events {

@@ -17,7 +17,7 @@ use pinfold_backup::{Gaps, Keep, Manifest, Progress, Pruned, Target};
 use pinfold_common::Error;
 
 use crate::cli::{self, ContentPath, Encoding, Global};
-use crate::client::{Client, Failure, Outcome};
+use crate::client::{Failure, Outcome};
 use crate::{output, progress};
 
 /// Interval between updates of the progress bar.
@@ -139,9 +139,9 @@ pub struct BackupRestore {
 pub async fn run(global: &Global, command: Backup) -> Outcome {
     let encoding = global.encoding();
     match command {
-        Backup::Create(arguments) => pinset::create(&Client::connect(global).await?, encoding, arguments).await,
-        Backup::Push(arguments) => push::run(&Client::connect(global).await?, encoding, arguments).await,
-        Backup::Ls { target: None } => pinset::ls(&Client::connect(global).await?, encoding).await,
+        Backup::Create(arguments) => pinset::create(&global.connect().await?, encoding, arguments).await,
+        Backup::Push(arguments) => push::run(&global.connect().await?, encoding, arguments).await,
+        Backup::Ls { target: None } => pinset::ls(&global.connect().await?, encoding).await,
         Backup::Ls { target: Some(target) } => stored::ls(encoding, &target).await,
         Backup::Pins(choice) => stored::pins(encoding, &choice).await,
         Backup::Verify { choice, repair } => stored::verify(encoding, &choice, repair).await,
@@ -171,7 +171,7 @@ async fn run_restore(global: &Global, encoding: Encoding, arguments: BackupResto
     }
     let choice = Choice { target, name: arguments.name };
     let cids = arguments.cids.into_iter().map(|path| path.root);
-    restore::run(&Client::connect(global).await?, encoding, &choice, cids.collect()).await
+    restore::run(&global.connect().await?, encoding, &choice, cids.collect()).await
 }
 
 fn failed(error: Error) -> Failure {

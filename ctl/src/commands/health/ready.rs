@@ -7,7 +7,7 @@ use pinfold_proto::types::Backup;
 use serde_json::json;
 
 use crate::cli::{Encoding, Global};
-use crate::client::{Client, Failure, Outcome};
+use crate::client::{Failure, Outcome};
 use crate::commands::config;
 use crate::local::{LocalError, peer};
 use crate::output;
@@ -57,7 +57,7 @@ pub async fn run(global: &Global) -> Outcome {
 }
 
 async fn ask_api(global: &Global) -> Outcome<HealthReply> {
-    Ok(Client::connect(global).await?.cluster().health(HealthRequest {}).await?.into_inner())
+    Ok(global.connect().await?.cluster().health(HealthRequest {}).await?.into_inner())
 }
 
 /// Asks the services of the local peer with the peer's own certificate. Returns `None` if the command is for another

@@ -144,7 +144,7 @@ fn settings(flags: &Given) -> Outcome<Global> {
 
 async fn dispatch(action: Action, given: &Given, global: &Global) -> Outcome {
     let encoding = global.encoding();
-    let connect = || Client::connect(global);
+    let connect = || global.connect();
     let local = given.is_on("local");
     match action {
         Action::Id => id::run(&connect().await?, encoding).await,
