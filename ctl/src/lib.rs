@@ -7,6 +7,7 @@ pub mod client;
 pub mod commands;
 mod connection;
 pub mod content;
+mod content_path;
 mod credentials;
 mod data_folder;
 mod failure;
@@ -16,6 +17,7 @@ pub mod output;
 pub mod peer_names;
 mod program;
 mod progress;
+mod reporting;
 mod tls;
 
 pub use program::main;

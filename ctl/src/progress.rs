@@ -1,10 +1,46 @@
 //! Progress bars, which appear only on a terminal.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::cli::Encoding;
+use crate::output::{self, size_text};
+use crate::reporting::{Activity, Progress};
+
+/// Shows the progress of an upload or a download in this bar.
+pub fn shown_in(bar: &ProgressBar) -> Arc<dyn Progress> {
+    Arc::new(Shown(bar.clone()))
+}
+
+struct Shown(ProgressBar);
+
+impl Progress for Shown {
+    fn is_watched(&self) -> bool {
+        !self.0.is_hidden()
+    }
+
+    fn set_position(&self, bytes: u64) {
+        self.0.set_position(bytes);
+    }
+
+    fn advance(&self, bytes: u64) {
+        self.0.inc(bytes);
+    }
+
+    fn set_activity(&self, activity: Activity) {
+        self.0.set_message(match activity {
+            Activity::SendingBlocks(bytes) => format!("{} sent", size_text(bytes)),
+            Activity::SendingFiles(bytes) => format!("sent, {} read", HumanBytes(bytes)),
+            Activity::Interrupted => "interrupted; trying again".to_owned(),
+        });
+    }
+
+    fn warn(&self, message: &str) {
+        self.0.suspend(|| output::note(message));
+    }
+}
 
 /// Creates a bar that counts bytes. Without a total, it is a spinner. Hidden for JSON output.
 pub fn bytes(encoding: Encoding, total: Option<u64>) -> ProgressBar {

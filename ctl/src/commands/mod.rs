@@ -48,6 +48,7 @@ mod usage;
 mod user;
 mod version;
 mod wait;
+mod waiting;
 mod watch;
 mod workers;
 

@@ -1,4 +1,4 @@
-//! How long `--wait` waits for peers that do not answer.
+//! How long to wait for peers that do not answer.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};

@@ -8,7 +8,9 @@ use pinfold_backup::{Target, TargetBlocks};
 use super::{BackupRestore, failed};
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Failure, Outcome};
-use crate::commands::get::{Conflict, Download, Links, Unreadable, file_name};
+use crate::commands::get;
+use crate::commands::get::destination::{Download, file_name};
+use crate::commands::get::save::{Conflict, Links, Unreadable};
 use crate::output::{self, count};
 
 pub async fn run(encoding: Encoding, target: &Target, arguments: &BackupRestore, folder: &Path) -> Outcome {
@@ -63,7 +65,7 @@ async fn save(
         unreadable: Unreadable::Skip,
         explain,
     };
-    download.run(encoding, resolved.cid, entity).await
+    get::save(download, encoding, resolved.cid, entity).await
 }
 
 fn explain(_path: &ContentPath, error: ReadError) -> Failure {

@@ -2,22 +2,22 @@
 
 mod archive;
 mod attributes;
+pub mod destination;
 mod names;
-mod save;
+pub mod save;
 pub mod verify;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use ipfs_unixfs::content::{BlockSource, ReadError};
-use ipfs_unixfs::{Entity, EntityKind};
+use ipfs_unixfs::Entity;
+use ipfs_unixfs::content::BlockSource;
 use pinfold_common::Cid;
 use serde::Serialize;
 
-use self::names::entry_name;
-pub use self::save::{Conflict, Links, Unreadable};
-use self::save::{Saved, Saver};
+use self::destination::{Download, expected_bytes, file_name};
+use self::save::{Conflict, Links, Saved, Unreadable};
 use crate::cli::{ContentPath, Encoding};
-use crate::client::{Client, Failure, Outcome};
+use crate::client::{Client, Outcome};
 use crate::content::{ClusterBlocks, explain, resolve};
 use crate::named::ContentArg;
 use crate::{output, progress};
@@ -81,65 +81,23 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
         unreadable: Unreadable::Stop,
         explain,
     };
-    download.run(encoding, cid, entity).await?;
+    save(download, encoding, cid, entity).await?;
     Ok(())
 }
 
-/// The name under which the content at a path is saved. `cid` is what the path leads to.
-pub fn file_name(path: &ContentPath, cid: &Cid) -> Outcome<String> {
-    let name = path.segments.last().cloned().unwrap_or_else(|| cid.to_string());
-    if entry_name(name.as_bytes()).is_none() {
-        return Err(Failure::local("reading the path", format!("{name:?} cannot be the name of a file")));
-    }
-    Ok(name)
-}
-
-/// Saves a file or a folder from any source of blocks.
-pub struct Download<'a, S> {
-    pub blocks: S,
-    pub path: &'a ContentPath,
-    /// What the content is saved as, if not as the last part of its path.
-    pub name: Option<String>,
-    /// See [`Get::output`].
-    pub output: Option<PathBuf>,
-    pub conflict: Conflict,
-    pub links: Links,
-    pub unreadable: Unreadable,
-    pub explain: fn(&ContentPath, ReadError) -> Failure,
-}
-
-impl<S: BlockSource> Download<'_, S> {
-    /// Prints the result, and returns the number of skipped entries. `entity` is the content of `cid`.
-    pub async fn run(self, encoding: Encoding, cid: Cid, entity: Entity) -> Outcome<u64> {
-        let Download { blocks, path: asked, name, output, conflict, links, unreadable, explain } = self;
-        let name = name.map_or_else(|| file_name(asked, &cid), Ok)?;
-        let (top, path, total) = match &entity.kind {
-            // The size of a large folder is not known before all of it has been read.
-            EntityKind::Shard(_) => folder(&name, output, None),
-            EntityKind::Directory(entries) => {
-                let total = entries.iter().fold(0, |sum: u64, entry| sum.saturating_add(entry.dag_bytes));
-                folder(&name, output, Some(total))
-            }
-            EntityKind::File(node) => file(&name, output, node.size_bytes()),
-            EntityKind::Symlink { .. } | EntityKind::Other(_) => file(&name, output, 0),
-        };
-        let is_top_new = !top.exists();
-        std::fs::create_dir_all(&top)
-            .map_err(|error| Failure::local(format!("creating the folder {}", top.display()), error))?;
-        let bar = progress::bytes(encoding, total);
-        let saver =
-            Saver { blocks, path: asked, top, conflict, links, unreadable, explain, is_top_new, bar: bar.clone() };
-        let saved = match &entity.kind {
-            EntityKind::Directory(_) | EntityKind::Shard(_) => saver.save_folder(cid).await,
-            EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
-                saver.save_file_as(&name, &cid, entity).await
-            }
-        };
-        bar.finish_and_clear();
-        let saved = saved?;
-        print(encoding, path, &cid, &saved)?;
-        Ok(saved.skipped)
-    }
+/// Shows the progress, prints the result, and returns the number of skipped entries. `entity` is the content of `cid`.
+pub async fn save<S: BlockSource>(
+    download: Download<'_, S>,
+    encoding: Encoding,
+    cid: Cid,
+    entity: Entity,
+) -> Outcome<u64> {
+    let bar = progress::bytes(encoding, expected_bytes(&entity));
+    let saved = download.run(cid, entity, &*progress::shown_in(&bar)).await;
+    bar.finish_and_clear();
+    let (path, saved) = saved?;
+    print(encoding, path, &cid, &saved)?;
+    Ok(saved.skipped)
 }
 
 fn print(encoding: Encoding, path: PathBuf, cid: &Cid, saved: &Saved) -> Outcome {
@@ -161,18 +119,4 @@ fn print(encoding: Encoding, path: PathBuf, cid: &Cid, saved: &Saved) -> Outcome
             output::print(&format!("saved {name} ({}, {size}{known})\n", output::count(saved.files, "file")))
         }
     }
-}
-
-/// The folder to write to, the path to print at the end, and the expected number of bytes.
-type Target = (PathBuf, PathBuf, Option<u64>);
-
-fn folder(name: &str, output: Option<PathBuf>, total: Option<u64>) -> Target {
-    let top = output.unwrap_or_else(|| PathBuf::from(name));
-    (top.clone(), top, total)
-}
-
-fn file(name: &str, output: Option<PathBuf>, bytes: u64) -> Target {
-    let top = output.unwrap_or_default();
-    let path = top.join(Path::new(name));
-    (top, path, Some(bytes))
 }

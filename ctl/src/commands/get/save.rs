@@ -6,12 +6,10 @@ use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-
 use std::path::{Path, PathBuf};
 
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
-use indicatif::ProgressBar;
 use ipfs_unixfs::content::{BlockSource, ReadError, list, load, read_file};
 use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified, codec};
 use multihash_codetable::{Code, MultihashDigest as _};
@@ -23,7 +21,7 @@ use super::names::{entry_name, stays_inside};
 use super::verify::{is_leaf_with, verified_bytes};
 use crate::cli::ContentPath;
 use crate::client::{Failure, Outcome};
-use crate::output;
+use crate::reporting::Progress;
 
 /// Folder for incomplete files, inside the destination folder. It is removed when it is empty.
 const PARTS: &str = ".ctl-get";
@@ -71,9 +69,9 @@ pub struct Saver<'a, S> {
     pub links: Links,
     pub unreadable: Unreadable,
     pub explain: fn(&ContentPath, ReadError) -> Failure,
-    /// Whether this command has created the destination folder. Otherwise, the folder keeps its attributes.
+    /// Whether this download has created the destination folder. Otherwise, the folder keeps its attributes.
     pub is_top_new: bool,
-    pub bar: ProgressBar,
+    pub progress: &'a dyn Progress,
 }
 
 /// The result of saving some entries.
@@ -222,7 +220,7 @@ impl<S: BlockSource> Saver<'_, S> {
             match saved_leaf(&path, &entry.cid) {
                 Some(bytes) => {
                     saved.unchanged(bytes);
-                    self.bar.inc(bytes);
+                    self.progress.advance(bytes);
                 }
                 None => missing.push((path, entry)),
             }
@@ -265,7 +263,7 @@ impl<S: BlockSource> Saver<'_, S> {
         let is_about_content = |error: &Error| matches!(error.code, ErrorCode::NotFound | ErrorCode::Rejected);
         match failure {
             Failure::Api(error) if self.unreadable == Unreadable::Skip && is_about_content(&error) => {
-                self.bar.suspend(|| output::note(format_args!("cannot save {}: {error}", path.display())));
+                self.progress.warn(&format!("cannot save {}: {error}", path.display()));
                 saved.skipped += 1;
                 Ok(())
             }
@@ -318,7 +316,7 @@ impl<S: BlockSource> Saver<'_, S> {
             Ok(found) => {
                 if found.is_file() && found.len() == size && self.verified(path, node).await? == size {
                     saved.unchanged(size);
-                    self.bar.inc(size);
+                    self.progress.advance(size);
                     return Ok(());
                 }
                 self.check_conflict(path)?;
@@ -345,11 +343,11 @@ impl<S: BlockSource> Saver<'_, S> {
         let mut file = open.map_err(unwritable)?;
         let start = self.verified(part, node).await?;
         file.set_len(start).map_err(unwritable)?;
-        self.bar.inc(start);
+        self.progress.advance(start);
         let mut content = std::pin::pin!(read_file(self.blocks.clone(), node, start..node.size_bytes()));
         while let Some(data) = content.try_next().await.map_err(|error| self.unread(error))? {
             file.write_all(&data).map_err(unwritable)?;
-            self.bar.inc(data.len() as u64);
+            self.progress.advance(data.len() as u64);
         }
         Ok(())
     }
@@ -367,7 +365,7 @@ impl<S: BlockSource> Saver<'_, S> {
         let folder = path.parent().and_then(|folder| folder.strip_prefix(&self.top).ok());
         let is_inside = folder.is_some_and(|folder| stays_inside(folder.components().count(), target));
         if self.links == Links::Inside && !is_inside {
-            output::note(format_args!(
+            self.progress.warn(&format!(
                 "skipped the link {}: it leads out of the folder, to {target:?}; --all-links creates it",
                 path.display()
             ));
