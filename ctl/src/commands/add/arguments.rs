@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::folders::Selection;
 use crate::cli;
 use crate::commands::pin::options::PinOptions;
 use crate::commands::wait::Wait;
@@ -97,6 +98,17 @@ pub struct Files {
     /// Nanoseconds to add to --mtime
     #[arg(long, value_name = "N", requires = "mtime")]
     pub mtime_nsecs: Option<u32>,
+}
+
+impl Files {
+    pub fn selection(&self) -> Selection {
+        Selection {
+            hidden: self.hidden,
+            ignore: self.ignore.clone(),
+            ignore_rules_path: self.ignore_rules_path.clone(),
+            dereference_symlinks: self.dereference_symlinks,
+        }
+    }
 }
 
 /// How files become blocks. These options determine the CID.

@@ -10,17 +10,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use indicatif::ProgressBar;
 use pinfold_proto::api::{self, add_reply, add_request, entry};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::arguments::Files;
 use super::content::Content;
 use super::folders::{Found, LeftOut, Walk, failed};
 use super::inputs::{Input, open_url};
 use crate::client::{Client, Failure, Outcome};
+use crate::reporting::{Activity, Progress};
 
 /// Maximum size of the file data in one message. A batch of messages is sent when it has reached this size.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -28,37 +27,43 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const ENTRY_BYTES: usize = 128;
 /// Maximum number of batches of messages waiting to be sent.
 const QUEUED_BATCHES: usize = 8;
-/// Maximum number of replies that are printed together.
+/// Maximum number of replies that are reported together.
 const REPLIES_AT_ONCE: usize = 256;
 
 pub async fn run(
     client: &Client,
     options: api::AddOptions,
     content: Arc<Content>,
-    bar: &ProgressBar,
+    progress: &Arc<dyn Progress>,
     show: impl FnMut(&[api::Added]) -> Outcome,
 ) -> Outcome<(api::Done, LeftOut)> {
     let (sender, receiver) = mpsc::channel(QUEUED_BATCHES);
-    // Do not request progress events if no progress bar is visible.
+    let preserved = Preserved { mode: options.preserve_mode, mtime: options.preserve_mtime };
     let first = api::AddRequest {
-        part: Some(add_request::Part::Options(api::AddOptions { progress: !bar.is_hidden(), ..options })),
+        part: Some(add_request::Part::Options(api::AddOptions { progress: progress.is_watched(), ..options })),
     };
-    let outbox = Outbox { sender: sender.clone(), batch: vec![first], batch_bytes: 0, bar: bar.clone(), read_bytes: 0 };
+    let outbox = Outbox {
+        sender: sender.clone(),
+        batch: vec![first],
+        batch_bytes: 0,
+        progress: progress.clone(),
+        read_bytes: 0,
+    };
 
     let mut left_out = LeftOut::default();
     // One thread reads all inputs, because asynchronous I/O would switch threads several times for each small file.
     let reading = async {
-        let read = spawn_blocking(move || read_inputs(content.inputs.clone(), &content.walk, outbox)).await;
+        let read = spawn_blocking(move || read_inputs(content.inputs.clone(), &content.walk, preserved, outbox)).await;
         let read = read.unwrap_or_else(|error| Err(Failure::local("reading the files", error)));
         read.map(|found| left_out = found).map_err(|failure| (failure, sender))
     };
-    let done = upload(reading, receive(client, receiver, bar, show)).await?;
+    let done = send_and_receive(reading, receive(client, receiver, progress.as_ref(), show)).await?;
     Ok((done, left_out))
 }
 
 /// Sends the upload and receives the replies concurrently. If an input cannot be read, the call is cancelled before its
 /// request stream ends. Otherwise, the gateway would take the truncated content for a complete upload, and pin it.
-pub async fn upload<S>(
+pub async fn send_and_receive<S>(
     reading: impl Future<Output = Result<(), (Failure, S)>>,
     receiving: impl Future<Output = Outcome<api::Done>>,
 ) -> Outcome<api::Done> {
@@ -82,30 +87,30 @@ pub async fn upload<S>(
 async fn receive(
     client: &Client,
     requests: mpsc::Receiver<Vec<api::AddRequest>>,
-    bar: &ProgressBar,
+    progress: &dyn Progress,
     mut show: impl FnMut(&[api::Added]) -> Outcome,
 ) -> Outcome<api::Done> {
     let requests = ReceiverStream::new(requests).flat_map(stream::iter);
     let mut replies = client.add().add(requests).await?.into_inner().ready_chunks(REPLIES_AT_ONCE);
-    let mut progress = UploadProgress { file: String::new(), finished_bytes: 0, file_bytes: 0 };
+    let mut processed = UploadProgress { file: String::new(), finished_bytes: 0, file_bytes: 0 };
     while let Some(batch) = replies.next().await {
         let mut results = Vec::new();
         let mut end = None;
         for reply in batch {
             match reply.map(|reply| reply.reply) {
                 Ok(Some(add_reply::Reply::Added(added))) => {
-                    progress.finish_file();
+                    processed.finish_file();
                     results.push(added);
                 }
-                Ok(Some(add_reply::Reply::Progress(event))) => progress.update(&event),
+                Ok(Some(add_reply::Reply::Progress(event))) => processed.update(&event),
                 Ok(Some(add_reply::Reply::Done(done))) => end = Some(Ok(done)),
                 Ok(None) => {}
                 Err(status) => end = Some(Err(status.into())),
             }
         }
-        bar.set_position(progress.finished_bytes + progress.file_bytes);
+        progress.set_position(processed.finished_bytes + processed.file_bytes);
         if !results.is_empty() {
-            bar.suspend(|| show(&results))?;
+            show(&results)?;
         }
         if let Some(end) = end {
             return end;
@@ -137,9 +142,16 @@ impl UploadProgress {
     }
 }
 
+/// The attributes of files that are sent.
+#[derive(Clone, Copy)]
+struct Preserved {
+    mode: bool,
+    mtime: bool,
+}
+
 type Sender = mpsc::Sender<Vec<api::AddRequest>>;
 
-fn read_inputs(inputs: Vec<Input>, walk: &Walk, mut outbox: Outbox) -> Outcome<LeftOut> {
+fn read_inputs(inputs: Vec<Input>, walk: &Walk, preserved: Preserved, mut outbox: Outbox) -> Outcome<LeftOut> {
     let mut left_out = LeftOut::default();
     for input in inputs {
         match input {
@@ -153,7 +165,7 @@ fn read_inputs(inputs: Vec<Input>, walk: &Walk, mut outbox: Outbox) -> Outcome<L
                 read_data(std::io::stdin().lock(), CHUNK_BYTES, &mut outbox, || "reading standard input".to_owned())?;
             }
             Input::Path { path, name } => {
-                left_out.add(walk.visit(&path, |found| read_found(found, &name, &walk.options, &mut outbox))?);
+                left_out.add(walk.visit(&path, |found| read_found(found, &name, preserved, &mut outbox))?);
             }
             Input::Url { url, name } => {
                 let download = open_url(&url)?;
@@ -171,8 +183,7 @@ struct Outbox {
     sender: Sender,
     batch: Vec<api::AddRequest>,
     batch_bytes: usize,
-    /// Progress bar. Its message shows how much data has been read.
-    bar: ProgressBar,
+    progress: Arc<dyn Progress>,
     read_bytes: u64,
 }
 
@@ -194,7 +205,7 @@ impl Outbox {
     }
 
     fn flush(&mut self) -> Outcome {
-        self.bar.set_message(format!("sent, {} read", indicatif::HumanBytes(self.read_bytes)));
+        self.progress.set_activity(Activity::SendingFiles(self.read_bytes));
         self.batch_bytes = 0;
         let sent = self.sender.blocking_send(std::mem::take(&mut self.batch));
         sent.map_err(|_| Failure::Network("the gateway ended the upload".to_owned()))
@@ -202,11 +213,11 @@ impl Outbox {
 }
 
 /// Sends a file, folder or link. `top` is the name of the argument that contains it.
-fn read_found(found: &Found, top: &Path, options: &Files, outbox: &mut Outbox) -> Outcome {
+fn read_found(found: &Found, top: &Path, preserved: Preserved, outbox: &mut Outbox) -> Outcome {
     let Found { path, below, metadata, .. } = found;
     let is_argument = below.as_os_str().is_empty();
     let name = if is_argument { top.to_owned() } else { top.join(below) };
-    let entry = |kind| entry_of(&name, kind, metadata, options);
+    let entry = |kind| entry_of(&name, kind, metadata, preserved);
     if metadata.is_symlink() {
         let target = std::fs::read_link(path).map_err(|error| failed(path, error))?;
         let (symlink_target, raw_symlink_target) = text_and_bytes(&target);
@@ -246,14 +257,14 @@ fn read_data(mut from: impl Read, first_bytes: usize, outbox: &mut Outbox, actio
     }
 }
 
-fn entry_of(path: &Path, kind: entry::Kind, metadata: &std::fs::Metadata, options: &Files) -> api::Entry {
+fn entry_of(path: &Path, kind: entry::Kind, metadata: &std::fs::Metadata, preserved: Preserved) -> api::Entry {
     let (path, raw_path) = text_and_bytes(path);
     api::Entry {
         path,
         raw_path,
         kind: kind as i32,
-        mode: if options.preserve_mode { metadata.permissions().mode() & 0o7777 } else { 0 },
-        mtime: metadata.modified().ok().filter(|_| options.preserve_mtime).map(mtime),
+        mode: if preserved.mode { metadata.permissions().mode() & 0o7777 } else { 0 },
+        mtime: metadata.modified().ok().filter(|_| preserved.mtime).map(mtime),
         ..api::Entry::default()
     }
 }

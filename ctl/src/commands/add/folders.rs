@@ -1,4 +1,4 @@
-//! Decides which entries of a folder `ctl add` reads, and what they are.
+//! Decides which entries of a folder an upload reads, and what they are.
 
 use std::ffi::OsStr;
 use std::fs::Metadata;
@@ -10,7 +10,6 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use pinfold_common::phrases::count;
 use pinfold_common::text;
 
-use super::arguments::Files;
 use super::site_links::SiteLink;
 use crate::client::{Failure, Outcome};
 
@@ -19,8 +18,22 @@ const MAX_DEPTH: usize = 128;
 /// The hidden folder in which other programs look for the files of a website (RFC 8615).
 pub const WELL_KNOWN: &str = ".well-known";
 
+/// Which entries of folders are read. The default leaves out hidden ones, and keeps symlinks as links.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// Include entries whose names begin with a dot.
+    pub hidden: bool,
+    /// Rules for what to leave out, as in `.gitignore`.
+    pub ignore: Vec<String>,
+    /// A file with further rules.
+    pub ignore_rules_path: Option<PathBuf>,
+    /// Read what symlinks point to.
+    pub dereference_symlinks: bool,
+}
+
+/// Visits the selected entries of a folder.
 pub struct Walk {
-    pub options: Files,
+    options: Selection,
     ignored: Gitignore,
     /// The canonical path of the top folder, if it is a website.
     site: Option<PathBuf>,
@@ -82,7 +95,7 @@ impl LeftOut {
 }
 
 impl Walk {
-    pub fn new(options: &Files) -> Outcome<Walk> {
+    pub fn new(options: &Selection) -> Outcome<Walk> {
         let read = |path: &PathBuf| text::read_to_string(path).map_err(|error| failed(path, error));
         let saved = options.ignore_rules_path.as_ref().map(read).transpose()?.unwrap_or_default();
         let invalid = |error| Failure::local("reading the rules of --ignore", error);

@@ -1,4 +1,4 @@
-//! The inputs of `ctl add`: standard input, files, folders and URLs.
+//! The inputs of an upload: standard input, files, folders and URLs.
 
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,13 +11,13 @@ use pinfold_common::http_client;
 use pinfold_common::query::{Plus, unescape_bytes};
 use tokio::runtime::Handle;
 
-use super::arguments::Add;
 use super::folders::Walk;
 use crate::client::{Failure, Outcome};
 
 /// Timeout for connecting to a server, and for each read from it.
 const URL_DEADLINE: Duration = Duration::from_secs(60);
 
+/// Something to upload, with the name that it gets in a wrapping folder.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     Stdin { name: String },
@@ -37,37 +37,24 @@ impl Input {
     pub fn is_on_disk(&self) -> bool {
         matches!(self, Input::Path { path, .. } if path.is_file() || path.is_dir())
     }
-}
 
-pub fn inputs(arguments: &Add) -> Outcome<Vec<Input>> {
-    arguments.paths.iter().map(|path| input(path, arguments.recursive, arguments.stdin_name.as_deref())).collect()
-}
+    /// A file, a folder or a pipe, under its own name.
+    pub fn path(path: &Path) -> Outcome<Input> {
+        let action = || format!("adding {}", path.display());
+        std::fs::metadata(path).map_err(|error| Failure::local(action(), error))?;
+        // The pipe of a shell's `<(…)` has no canonical path.
+        let name = path.file_name().map(PathBuf::from).or_else(|| Some(path.canonicalize().ok()?.file_name()?.into()));
+        let name = name.ok_or_else(|| Failure::local(action(), "the path has no file name"))?;
+        Ok(Input::Path { path: path.to_owned(), name })
+    }
 
-fn input(path: &Path, recursive: bool, stdin_name: Option<&str>) -> Outcome<Input> {
-    if path == Path::new("-") {
-        return Ok(Input::Stdin { name: stdin_name.unwrap_or_default().to_owned() });
+    /// What a web server has at this URL. It is named after the last segment of the path, or else after the host.
+    pub fn url(text: &str) -> Outcome<Input> {
+        let url: reqwest::Url = text.parse().map_err(|error| Failure::local(format!("adding {text}"), error))?;
+        let last = url.path_segments().and_then(|mut parts| parts.rfind(|part| !part.is_empty()));
+        let name = file_name(last.or_else(|| url.host_str()).unwrap_or("url"));
+        Ok(Input::Url { url, name })
     }
-    if let Some(url) = path.to_str().filter(|text| text.starts_with("http://") || text.starts_with("https://")) {
-        return input_of_url(url);
-    }
-    let action = || format!("adding {}", path.display());
-    let kind = std::fs::metadata(path).map_err(|error| Failure::local(action(), error))?;
-    if kind.is_dir() && !recursive {
-        let message = "is a directory, but Recursive option is not set: use --recursive";
-        return Err(Failure::local(action(), message));
-    }
-    // The pipe of a shell's `<(…)` has no canonical path.
-    let name = path.file_name().map(PathBuf::from).or_else(|| Some(path.canonicalize().ok()?.file_name()?.into()));
-    let name = name.ok_or_else(|| Failure::local(action(), "the path has no file name"))?;
-    Ok(Input::Path { path: path.to_owned(), name })
-}
-
-/// Names a URL after the last segment of the URL's path, or after the host if the path is empty.
-fn input_of_url(text: &str) -> Outcome<Input> {
-    let url: reqwest::Url = text.parse().map_err(|error| Failure::local(format!("adding {text}"), error))?;
-    let last = url.path_segments().and_then(|mut parts| parts.rfind(|part| !part.is_empty()));
-    let name = file_name(last.or_else(|| url.host_str()).unwrap_or("url"));
-    Ok(Input::Url { url, name })
 }
 
 /// Unescapes a segment of a URL, unless the result cannot be the name of a file.
@@ -131,12 +118,12 @@ impl Read for Download {
 
 #[cfg(test)]
 mod tests {
+    use super::super::folders::Selection;
     use super::*;
-    use crate::commands::add::arguments::Files;
 
     #[test]
     fn urls_are_named_after_the_last_segment_of_their_path() {
-        let name = |text: &str| match input(Path::new(text), false, None) {
+        let name = |text: &str| match Input::url(text) {
             Ok(Input::Url { name, .. }) => Some(name),
             Ok(Input::Path { .. } | Input::Stdin { .. }) | Err(_) => None,
         };
@@ -148,7 +135,6 @@ mod tests {
             assert_eq!(name(&format!("http://example.org/{no_file_name}")).as_deref(), Some(no_file_name));
         }
         assert_eq!(name("http://"), None);
-        assert_eq!(name("ftp://example.org/x"), None);
     }
 
     #[test]
@@ -159,7 +145,7 @@ mod tests {
         std::os::unix::fs::symlink("file", &link).unwrap();
         let size = |path: &Path| {
             let input = Input::Path { path: path.to_owned(), name: PathBuf::new() };
-            total_size(&[input], &Walk::new(&Files::default()).unwrap()).map_err(|_| "cannot read the file")
+            total_size(&[input], &Walk::new(&Selection::default()).unwrap()).map_err(|_| "cannot read the file")
         };
         assert_eq!(size(&link), Ok(Some(100)));
         assert_eq!(size(folder.path()), Ok(Some(100)));

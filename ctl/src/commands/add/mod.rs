@@ -1,6 +1,6 @@
-//! `ctl add <path or URL>…`: turns files, folders and URLs into blocks, and sends those that the cluster lacks.
-//! `ctl publish` uses the same upload.
+//! `ctl add <path or URL>…`: uploads files, folders and URLs, and prints their CIDs.
 
+mod adding;
 pub mod arguments;
 pub mod as_files;
 pub mod attempt;
@@ -17,8 +17,7 @@ pub mod steps;
 pub mod tally;
 pub mod unchanged;
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use ipfs_unixfs::Profile;
@@ -27,25 +26,17 @@ use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
 
-use self::attempt::Uploaded;
-use self::content::{Content, Reading};
-use self::folders::Walk;
-use self::inputs::{Input, inputs, total_size};
-use self::recipe::Recipe;
-use self::sending::{Sending, Source, Summary};
-use self::steps::Step;
-use self::tally::Tally;
+use self::adding::{Added, Upload};
+use self::inputs::Input;
+use self::sending::Summary;
 use super::gateway;
-use super::pin::{options, request_key, user_allocations};
+use super::pin::{options, user_allocations};
 use super::wait::{self, Target};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::add::arguments::Add;
 use crate::peer_names::Members;
 use crate::{output, progress};
-
-/// Less content is sent at once, because offering it would take longer than sending it.
-const MIN_OFFERED_BYTES: u64 = 1024 * 1024;
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Add) -> Outcome {
     let client = &mut client.clone();
@@ -80,41 +71,30 @@ pub async fn add(
     client: &mut Client,
     encoding: Encoding,
     arguments: &Add,
-    mut show: impl FnMut(&[api::Added]) -> Outcome,
+    mut show: impl FnMut(&[api::Added]) -> Outcome + Send,
 ) -> Outcome<(api::Done, Summary)> {
-    let inputs = inputs(arguments)?;
-    let walk = Walk::new(&arguments.files)?;
-    let total = total_size(&inputs, &walk)?;
-    let options = api::AddOptions { expected_bytes: total.unwrap_or(0), ..add_options(client, arguments).await? };
-    let recipe = if matches!(&*options.format, "" | "unixfs") { Some(Recipe::of(&options)?) } else { None };
-    let content = Arc::new(Content { inputs, walk, recipe, cache: None });
-    let bar = progress::bytes(encoding, total);
+    let inputs = arguments.paths.iter().map(|path| input(path, arguments)).collect::<Outcome<_>>()?;
+    let mut upload = Upload::new(inputs, &arguments.files.selection(), add_options(client, arguments).await?)?;
+    // The JSON names the peers that would get the content, which only the cluster knows.
+    if arguments.only_hash && encoding == Encoding::Json {
+        upload = upload.built_by_peer();
+    }
+    let bar = progress::bytes(encoding, upload.total_bytes());
     if arguments.quieter {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
 
     let adding = async {
         let mut roots = Vec::new();
-        let mut show = |batch: &[api::Added]| {
+        let show = |batch: &[api::Added]| {
             // Every result of a CAR file is a root.
             if arguments.format == "car" {
                 roots.extend(batch.iter().map(|added| added.cid.clone()));
             }
-            show(batch)
+            bar.suspend(|| show(batch))
         };
-        // The JSON names the peers that would get the content, which only the cluster knows.
-        let as_blocks = if options.only_hash && encoding == Encoding::Json {
-            None
-        } else {
-            as_blocks(client, &options, &content, total, &mut Tally::new(bar.clone(), &mut show)).await?
-        };
-        let (done, summary) = match as_blocks {
-            Some(added) => added,
-            None => {
-                let (done, left_out) = as_files::run(client, options, content, &bar, show).await?;
-                (done, Summary { sizes: None, left_out })
-            }
-        };
+        let Added { done, summary, .. } =
+            upload.with_progress(progress::shown_in(&bar)).run_and_list(client, show).await?;
         if arguments.wait && arguments.is_pinned() {
             for root in roots.iter().filter(|root| **root != done.root).chain([&done.root]) {
                 wait_for(client, &ids::cid_from_bytes(root)?, &done, arguments, &bar).await?;
@@ -127,67 +107,18 @@ pub async fn add(
     done
 }
 
-/// Returns `None` if the content must be sent as files.
-async fn as_blocks(
-    client: &mut Client,
-    options: &api::AddOptions,
-    content: &Arc<Content>,
-    total: Option<u64>,
-    tally: &mut Tally<'_>,
-) -> Outcome<Option<(api::Done, Summary)>> {
-    let is_small = total.is_some_and(|bytes| bytes < MIN_OFFERED_BYTES);
-    let is_car = content.recipe.is_none();
-    let is_plain_car = !is_small && !options.no_pin && content.inputs.iter().all(is_file);
-    let can_be_built = if is_car { is_plain_car } else { have_plain_names(&content.inputs) };
-    if !can_be_built {
-        return Ok(None);
+fn input(path: &Path, arguments: &Add) -> Outcome<Input> {
+    if path == Path::new("-") {
+        return Ok(Input::Stdin { name: arguments.stdin_name.clone().unwrap_or_default() });
     }
-    if options.only_hash {
-        return only_hash(content, tally).await.map(Some);
+    if let Some(url) = path.to_str().filter(|text| text.starts_with("http://") || text.starts_with("https://")) {
+        return Input::url(url);
     }
-
-    let folder_name = match &content.inputs[..] {
-        [Input::Path { path, name }] if path.is_dir() => name.to_string_lossy().into_owned(),
-        _ => String::new(),
-    };
-    let key = if is_small { Vec::new() } else { content.key().as_bytes().to_vec() };
-    let start = api::UploadStart { options: Some(options.clone()), key, folder_name, ..api::UploadStart::default() };
-    let sending = Sending { start, needs_check: is_car };
-    match sending.run(client, Source::Files(content.clone(), Reading::All), tally).await? {
-        Some((Uploaded::Pinned(done), summary)) => Ok(Some((done, summary))),
-        Some((Uploaded::Published(_), _)) => Err(Failure::local("reading the answer", "the pin is missing")),
-        None => Ok(None),
+    if path.is_dir() && !arguments.recursive {
+        let message = "is a directory, but Recursive option is not set: use --recursive";
+        return Err(Failure::local(format!("adding {}", path.display()), message));
     }
-}
-
-fn is_file(input: &Input) -> bool {
-    matches!(input, Input::Path { path, .. } if path.is_file())
-}
-
-/// Whether each input becomes an entry of its own.
-fn have_plain_names(inputs: &[Input]) -> bool {
-    let mut seen = HashSet::new();
-    inputs
-        .iter()
-        .map(Input::name)
-        .all(|name| !name.contains(&b'/') && !matches!(name, b"." | b"..") && seen.insert(name))
-}
-
-async fn only_hash(content: &Arc<Content>, tally: &mut Tally<'_>) -> Outcome<(api::Done, Summary)> {
-    tally.set_holders(Vec::new())?;
-    let mut steps = content.steps(Reading::All);
-    let built = loop {
-        match steps.next().await? {
-            Step::Batch(batch) => {
-                tally.bar.set_position(batch.read_bytes);
-                tally.show(batch.added)?;
-            }
-            Step::Done(built) => break built,
-        }
-    };
-    tally.show(built.last)?;
-    let root = built.roots.into_iter().next_back().unwrap_or_default().cid;
-    Ok((api::Done { root, ..api::Done::default() }, Summary { sizes: None, left_out: built.left_out }))
+    Input::path(path)
 }
 
 fn print_added(encoding: Encoding, arguments: &Add, batch: &[api::Added]) -> Outcome {
@@ -249,7 +180,6 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
         clear_origins: given.origins.is_some(),
     };
     Ok(api::AddOptions {
-        expected_bytes: 0,
         pin: Some(pin),
         user_allocations: user_allocations(client, given).await?,
         profile: shape.profile.clone().unwrap_or_default(),
@@ -272,7 +202,6 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
         no_pin: !arguments.is_pinned(),
         local: arguments.local,
         format: arguments.format.clone(),
-        request_key: request_key(),
         ..api::AddOptions::default()
     })
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
+use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error};
 use pinfold_proto::api;
 use tokio::time::{Instant, sleep};
@@ -15,7 +16,7 @@ use super::folders::LeftOut;
 use super::steps::Steps;
 use super::tally::Tally;
 use crate::client::{Client, Failure, Outcome};
-use crate::output::{self, size_text};
+use crate::reporting::Activity;
 
 /// Time without progress after which an upload fails.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -120,7 +121,7 @@ impl Sending {
                 (Err(failure), _) if can_continue.is_none() || !may_pass(&failure) => return Err(failure),
                 (Err(failure), _) => {
                     let deadline = *tally.failing_since.get_or_insert(heard_at) + PATIENCE;
-                    tally.bar.set_message("interrupted; trying again");
+                    tally.progress.set_activity(Activity::Interrupted);
                     if !reconnect(client, &mut backoff, deadline).await {
                         return Err(with_advice(failure, advice(may_be_pinned, can_continue == Some(true))));
                     }
@@ -134,7 +135,7 @@ fn finish(backlog: Backlog<'_>, tally: &mut Tally<'_>) -> Outcome<Summary> {
     let built = backlog.built.unwrap_or_default();
     tally.show(built.last)?;
     if let Some(Err(problem)) = built.recorder.map(|recorder| recorder.save(tally.read_bytes)) {
-        tally.bar.suspend(|| output::note(problem));
+        tally.progress.warn(&problem.to_string());
     }
     let sizes = Sizes { sent_bytes: tally.sent_bytes, present_bytes: tally.present_bytes + built.unread_bytes };
     Ok(Summary { sizes: Some(sizes), left_out: built.left_out })

@@ -1,17 +1,18 @@
-//! Tells the user how an upload proceeds. What an attempt repeats is neither shown nor counted as present.
+//! Tells the caller how an upload proceeds. What an attempt repeats is neither shown nor counted as present.
 
-use indicatif::ProgressBar;
+use std::sync::Arc;
+
 use pinfold_proto::api;
 use tokio::time::Instant;
 
 use super::outbox::Batch;
 use crate::client::Outcome;
-use crate::output::size_text;
+use crate::reporting::{Activity, Progress};
 
-pub type Show<'a> = &'a mut dyn FnMut(&[api::Added]) -> Outcome;
+pub type Show<'a> = &'a mut (dyn FnMut(&[api::Added]) -> Outcome + Send);
 
 pub struct Tally<'a> {
-    pub bar: ProgressBar,
+    pub progress: Arc<dyn Progress>,
     show: Option<Show<'a>>,
     /// `None` until the peer has named them. Results wait for them.
     holders: Option<Vec<Vec<u8>>>,
@@ -26,13 +27,13 @@ pub struct Tally<'a> {
 }
 
 impl<'a> Tally<'a> {
-    pub fn new(bar: ProgressBar, show: Show<'a>) -> Tally<'a> {
-        Tally { show: Some(show), ..Tally::without_results(bar) }
+    pub fn new(progress: Arc<dyn Progress>, show: Show<'a>) -> Tally<'a> {
+        Tally { show: Some(show), ..Tally::without_results(progress) }
     }
 
-    pub fn without_results(bar: ProgressBar) -> Tally<'a> {
+    pub fn without_results(progress: Arc<dyn Progress>) -> Tally<'a> {
         Tally {
-            bar,
+            progress,
             show: None,
             holders: None,
             unshown: Vec::new(),
@@ -59,8 +60,8 @@ impl<'a> Tally<'a> {
     pub fn count(&mut self, position: u64, batch: &mut Batch, sent_bytes: u64) -> Outcome {
         self.sent_bytes += sent_bytes;
         self.read_bytes = batch.read_bytes;
-        self.bar.set_position(batch.read_bytes);
-        self.bar.set_message(format!("{} sent", size_text(self.sent_bytes)));
+        self.progress.set_position(batch.read_bytes);
+        self.progress.set_activity(Activity::SendingBlocks(self.sent_bytes));
         if position < self.batches {
             return Ok(());
         }
@@ -77,6 +78,6 @@ impl<'a> Tally<'a> {
         let Some(holders) = self.holders.as_ref().filter(|_| !self.unshown.is_empty()) else { return Ok(()) };
         let mut results = std::mem::take(&mut self.unshown);
         results.iter_mut().for_each(|added| added.allocations.clone_from(holders));
-        self.bar.suspend(|| show(&results))
+        show(&results)
     }
 }

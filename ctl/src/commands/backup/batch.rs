@@ -14,6 +14,7 @@ use crate::commands::add::sending::{Sending, Source};
 use crate::commands::add::steps::Steps;
 use crate::commands::add::tally::Tally;
 use crate::commands::add::unchanged::Stamper;
+use crate::progress;
 
 /// A message is sent when it has this size.
 const MESSAGE_BYTES: usize = 512 << 10;
@@ -39,7 +40,7 @@ impl Batch {
                 self.pins.iter().map(|pin| api::UploadRoot { cid: pin.cid.to_bytes(), file_name: String::new() });
             let source = Source::Blocks(Steps::of_blocks(&mut blocks, roots.collect(), bar.position()));
             let sending = Sending { start: self.start(), needs_check: false };
-            if sending.run(client, source, &mut Tally::without_results(bar.clone())).await?.is_some() {
+            if sending.run(client, source, &mut Tally::without_results(progress::shown_in(bar))).await?.is_some() {
                 return Ok(());
             }
         }

@@ -13,7 +13,7 @@ use pinfold_proto::api::StatusRequest;
 use pinfold_proto::types::TrackerStatus;
 use serde::Serialize;
 
-use super::add::arguments::Files;
+use super::add::folders::Selection;
 use super::add::folders::Walk;
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Failure, Outcome};
@@ -82,7 +82,7 @@ impl Side {
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcome {
     let blocks = ClusterBlocks::new(client);
-    let walk = Walk::new(&Files { hidden: true, ignore: arguments.ignore, ..Files::default() })?;
+    let walk = Walk::new(&Selection { hidden: true, ignore: arguments.ignore, ..Selection::default() })?;
     let (stored, top, folder, of_local) =
         match (Side::of(client, &arguments.old).await?, Side::of(client, &arguments.new).await?) {
             (Side::Cluster(_, old), Side::Cluster(path, new)) => {

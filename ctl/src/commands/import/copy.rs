@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Planned;
 use super::kubo::Kubo;
 use crate::client::{Client, Failure, Outcome};
-use crate::commands::add::as_files::upload;
+use crate::commands::add::as_files::send_and_receive;
 use crate::commands::pin::bulk::{Bulk, complete_pins};
 use crate::commands::pin::request_key;
 use crate::output;
@@ -56,7 +56,7 @@ async fn copy(client: &Client, kubo: &Kubo, pin: &Planned) -> Outcome {
         }
         Err(Failure::Network("the connection was lost".to_owned()))
     };
-    upload(reading, receiving).await?;
+    send_and_receive(reading, receiving).await?;
     Ok(())
 }
 

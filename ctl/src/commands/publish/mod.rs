@@ -10,9 +10,9 @@ use pinfold_proto::api::AddOptions;
 use pinfold_proto::types::{ConfigureName, Name, PublishName, PublishSettings};
 use tonic::Response;
 
-use self::upload::LocalVersion;
-use super::add::arguments::Files;
+use self::upload::{LocalVersion, Publication};
 use super::add::content::Reading;
+use super::add::folders::Selection;
 use super::add::folders::{WELL_KNOWN, Walk};
 use super::add::recipe::Recipe;
 use super::gateway;
@@ -24,7 +24,7 @@ use super::pin::bulk::retrying;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::named::PinArg;
-use crate::output;
+use crate::{output, progress};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Publish {
@@ -169,7 +169,8 @@ async fn send(
     kind: Kind,
 ) -> Outcome<Name> {
     let path = arguments.content.clone();
-    let walk = Walk::new(&Files { hidden: arguments.hidden, ignore: arguments.ignore.clone(), ..Files::default() })?;
+    let walk =
+        Walk::new(&Selection { hidden: arguments.hidden, ignore: arguments.ignore.clone(), ..Selection::default() })?;
     let walk = if kind == Kind::Site && path.is_dir() { walk.for_site(&path)? } else { walk };
     let loses_well_known = kind == Kind::Plain && !arguments.hidden && path.join(WELL_KNOWN).exists();
 
@@ -177,7 +178,11 @@ async fn send(
     let is_car = arguments.format.as_ref().map_or(has_suffix, |format| format == "car");
     let reading = if arguments.rehash { Reading::All } else { Reading::Changed };
     let version = LocalVersion { path, recipe: (!is_car).then_some(recipe), walk, reading };
-    let (mut name, summary) = upload::run(&mut client.clone(), encoding, request, version).await?;
+    let publication = Publication::new(request, version)?;
+    let bar = progress::bytes(encoding, publication.total_bytes());
+    let published = publication.run(&mut client.clone(), progress::shown_in(&bar)).await;
+    bar.finish_and_clear();
+    let (mut name, summary) = published?;
     if let Some(text) = summary.text().filter(|_| encoding == Encoding::Text || summary.left_out.is_surprising()) {
         output::note(text);
     }

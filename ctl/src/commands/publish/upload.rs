@@ -9,7 +9,6 @@ use pinfold_proto::types::{Name, PublishName};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::add::attempt::Uploaded;
 use crate::commands::add::content::{Content, Reading};
@@ -20,8 +19,9 @@ use crate::commands::add::sending::{Sending, Sizes, Source, Summary};
 use crate::commands::add::steps::Step;
 use crate::commands::add::tally::Tally;
 use crate::commands::add::unchanged::CacheFile;
-use crate::progress;
+use crate::reporting::Progress;
 
+/// A file, a folder or a CAR file that is to become the next version of a name.
 pub struct LocalVersion {
     pub path: PathBuf,
     /// `None` for a CAR file.
@@ -30,44 +30,55 @@ pub struct LocalVersion {
     pub reading: Reading,
 }
 
-/// `client` is replaced if its connection fails.
-pub async fn run(
-    client: &mut Client,
-    encoding: Encoding,
+/// The upload of a version, ready to run.
+pub struct Publication {
     publish: PublishName,
-    version: LocalVersion,
-) -> Outcome<(Name, Summary)> {
-    let LocalVersion { path, recipe, walk, reading } = version;
-    if recipe.is_none() {
-        check_single_root(&path)?;
-    }
-    let input = Input::Path { path, name: publish.name.clone().into() };
-    let mut content = Content { inputs: vec![input], walk, recipe, cache: None };
-    content.cache = CacheFile::of(content.key());
-    // Adding up the sizes would take as long as the rest of a run without changes.
-    let total = match content.cache.as_ref().and_then(CacheFile::total_bytes) {
-        Some(bytes) => Some(bytes),
-        None => total_size(&content.inputs, &content.walk)?,
-    };
+    content: Arc<Content>,
+    reading: Reading,
+    total_bytes: Option<u64>,
+}
 
-    let start = api::UploadStart {
-        options: Some(api::AddOptions { expected_bytes: total.unwrap_or(0), ..api::AddOptions::default() }),
-        key: [content.key().as_bytes(), &short_hash(&publish.name)].concat(),
-        publish: Some(publish.clone()),
-        ..api::UploadStart::default()
-    };
-    let reading = if content.can_be_read_again() { reading } else { Reading::All };
-    let content = Arc::new(content);
-    let sending = Sending { start, needs_check: false };
-    let mut tally = Tally::without_results(progress::bytes(encoding, total));
-    let uploaded = match sending.run(client, Source::Files(content.clone(), reading), &mut tally).await {
-        Ok(Some((Uploaded::Published(name), summary))) => Ok((name, summary)),
-        Ok(Some((Uploaded::Pinned(_), _))) => Err(Failure::local("reading the answer", "the name is missing")),
-        Ok(None) => send_everything(client, publish, &content).await,
-        Err(failure) => Err(failure),
-    };
-    tally.bar.finish_and_clear();
-    uploaded
+impl Publication {
+    pub fn new(publish: PublishName, version: LocalVersion) -> Outcome<Publication> {
+        let LocalVersion { path, recipe, walk, reading } = version;
+        if recipe.is_none() {
+            check_single_root(&path)?;
+        }
+        let input = Input::Path { path, name: publish.name.clone().into() };
+        let mut content = Content { inputs: vec![input], walk, recipe, cache: None };
+        content.cache = CacheFile::of(content.key());
+        // Adding up the sizes would take as long as the rest of a run without changes.
+        let total_bytes = match content.cache.as_ref().and_then(CacheFile::total_bytes) {
+            Some(bytes) => Some(bytes),
+            None => total_size(&content.inputs, &content.walk)?,
+        };
+        let reading = if content.can_be_read_again() { reading } else { Reading::All };
+        Ok(Publication { publish, content: Arc::new(content), reading, total_bytes })
+    }
+
+    /// The size of the files, or that of the previous run.
+    pub fn total_bytes(&self) -> Option<u64> {
+        self.total_bytes
+    }
+
+    /// `client` is replaced if its connection fails.
+    pub async fn run(self, client: &mut Client, progress: Arc<dyn Progress>) -> Outcome<(Name, Summary)> {
+        let Publication { publish, content, reading, total_bytes } = self;
+        let options = api::AddOptions { expected_bytes: total_bytes.unwrap_or(0), ..api::AddOptions::default() };
+        let start = api::UploadStart {
+            options: Some(options),
+            key: [content.key().as_bytes(), &short_hash(&publish.name)].concat(),
+            publish: Some(publish.clone()),
+            ..api::UploadStart::default()
+        };
+        let sending = Sending { start, needs_check: false };
+        let mut tally = Tally::without_results(progress);
+        match sending.run(client, Source::Files(content.clone(), reading), &mut tally).await? {
+            Some((Uploaded::Published(name), summary)) => Ok((name, summary)),
+            Some((Uploaded::Pinned(_), _)) => Err(Failure::local("reading the answer", "the name is missing")),
+            None => send_everything(client, publish, &content).await,
+        }
+    }
 }
 
 fn short_hash(text: &str) -> Vec<u8> {
