@@ -5,12 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+pub use pinfold_client::download::ContentPath;
 use pinfold_common::content_address::to_cid;
 use pinfold_common::ids::Cid;
 use pinfold_common::query::parse_switch;
 use pinfold_common::time::{OfDay, Timestamp, parse_duration, parse_time};
-
-pub use crate::content_path::ContentPath;
 
 /// Default API address: a peer on this machine.
 pub const DEFAULT_HOST: &str = "/ip4/127.0.0.1/tcp/9094";

@@ -4,15 +4,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pinfold_client::tls::Trust;
+pub use pinfold_client::{Client, Failure, Outcome};
+use pinfold_client::{Credentials, Settings};
 use pinfold_common::config::{Args, PEER_OF_UP, in_effect};
 use pinfold_common::{admin_socket, password};
 
 use crate::cli::{DEFAULT_HOST, Global};
-pub use crate::connection::Client;
-use crate::connection::Settings;
-use crate::credentials::Credentials;
-pub use crate::failure::{Failure, Outcome};
-use crate::tls::Trust;
 
 impl Global {
     pub async fn connect(&self) -> Outcome<Client> {

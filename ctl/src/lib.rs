@@ -5,19 +5,12 @@
 pub mod cli;
 pub mod client;
 pub mod commands;
-mod connection;
-pub mod content;
-mod content_path;
-mod credentials;
 mod data_folder;
-mod failure;
 pub mod local;
 mod named;
 pub mod output;
 pub mod peer_names;
 mod program;
 mod progress;
-mod reporting;
-mod tls;
 
 pub use program::main;

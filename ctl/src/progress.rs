@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use pinfold_client::{Activity, Progress};
 
 use crate::cli::Encoding;
 use crate::output::{self, size_text};
-use crate::reporting::{Activity, Progress};
 
 /// Shows the progress of an upload or a download in this bar.
 pub fn shown_in(bar: &ProgressBar) -> Arc<dyn Progress> {

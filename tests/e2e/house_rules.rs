@@ -23,7 +23,8 @@ const FOUNDATIONS: [(&str, &[&str]); 10] = [
 fn product() -> impl Iterator<Item = &'static str> {
     let foundations = FOUNDATIONS.into_iter().map(|(folder, _)| folder);
     foundations
-        .chain(["common", "components/http", "components/doctor", "components/backup", "components/transfer", "ctl"])
+        .chain(["common", "components/http", "components/doctor", "components/backup", "components/transfer"])
+        .chain(["components/client", "ctl"])
         .chain(SERVICES)
 }
 
@@ -104,6 +105,7 @@ fn crates_depend_in_one_direction() {
         ("components/http", vec!["common"]),
         ("components/doctor", vec!["proto", "common"]),
         ("components/backup", vec!["lib/sqlite", "ipfs/unixfs", "proto", "common"]),
+        ("components/client", vec!["ipfs/unixfs", "proto", "common"]),
         ("components/transfer", vec!["ipfs/unixfs", "proto", "common"]),
         ("consensus-svc", with(&["ipfs/ipns"])),
         ("monitor-svc", with(&[])),
@@ -112,7 +114,7 @@ fn crates_depend_in_one_direction() {
             with(&["components/transfer", "ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"]),
         ),
         ("api-gateway", with(&["components/backup", "components/transfer", "ipfs/site"])),
-        ("ctl", with(&["components/backup"])),
+        ("ctl", with(&["components/backup", "components/client"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
         ("tests/support", vec![]),
         ("tests/runner", vec![]),
@@ -120,7 +122,7 @@ fn crates_depend_in_one_direction() {
         ("tests", with(&["ctl", "tests/support", "tests/http"])),
         ("tests/bench", with(&["ctl", "tests/support", "tests/http", "tests"])),
         ("tests/simulation", vec![]),
-        ("tests/soak", with(&["ctl", "tests/support", "tests/http", "tests"])),
+        ("tests/soak", with(&["components/client", "ctl", "tests/support", "tests/http", "tests"])),
     ];
     rules.extend(FOUNDATIONS.map(|(folder, allowed)| (folder, allowed.to_vec())));
     let name_of = |folder: &str| {
@@ -244,7 +246,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "api-gateway/src/certificates/",
                 "api-gateway/src/webhook.rs",
                 "common/src/config/",
-                "ctl/src/commands/add",
+                "components/client/src/upload/inputs.rs",
                 "ctl/src/commands/gateway.rs",
                 "ctl/src/commands/import/",
             ],

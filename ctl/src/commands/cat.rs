@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Write as _};
 use futures::TryStreamExt as _;
 use ipfs_unixfs::EntityKind;
 use ipfs_unixfs::content::read_file;
+use pinfold_client::download::{ClusterBlocks, explain, resolve};
 
 use crate::client::{Client, Failure, Outcome};
-use crate::content::{ClusterBlocks, explain, resolve};
 use crate::named::ContentArg;
 
 pub async fn run(client: &Client, named: &ContentArg) -> Outcome {

@@ -7,12 +7,12 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use globset::{GlobBuilder, GlobMatcher};
 use ipfs_unixfs::content::{Entry, EntryKind, ReadError, changes, describe, list, load, read_file};
 use ipfs_unixfs::{EntityKind, Link};
+use pinfold_client::download::{ClusterBlocks, explain, resolve};
 use pinfold_common::{Cid, Error};
 use serde::Serialize;
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
-use crate::content::{ClusterBlocks, explain, resolve};
 use crate::named::ContentArg;
 use crate::output;
 

@@ -39,7 +39,6 @@ mod rejoin;
 mod repin;
 mod secret;
 mod share;
-mod silence;
 mod state;
 mod status;
 mod token;
@@ -48,7 +47,6 @@ mod usage;
 mod user;
 mod version;
 mod wait;
-mod waiting;
 mod watch;
 mod workers;
 

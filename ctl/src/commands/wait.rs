@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+pub use pinfold_client::wait::Target;
+use pinfold_client::wait::{self, Patience};
 use pinfold_common::Cid;
 use pinfold_proto::api::GlobalPinInfo;
 
-pub use super::waiting::Target;
-use super::waiting::{self, Patience};
 use crate::client::{Client, Outcome};
 use crate::{cli, output};
 
@@ -33,5 +33,5 @@ pub async fn until(
         timeout: Some(wait.wait_timeout).filter(|timeout| !timeout.is_zero()),
         as_ipfs_cluster: output::is_original(),
     };
-    waiting::until(client, cid, target, patience, watch).await
+    wait::until(client, cid, target, patience, watch).await
 }

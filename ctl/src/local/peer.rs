@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use pinfold_client::tls::{Connector, Trust};
 use pinfold_common::config::{Args, File};
 use pinfold_common::identity::Identity;
 use pinfold_common::tls::ServiceKind;
@@ -12,7 +13,6 @@ use tonic::transport::{Channel, Endpoint};
 use super::readiness::Services;
 use super::service::{Log, MessageHandler, ProcessSpec, Service, State};
 use super::{LocalError, Programs, Result};
-use crate::tls::{Connector, Trust};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time for consensus-svc to stop after the peer has left the cluster.

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::folders::Selection;
+use pinfold_client::upload::Selection;
+
 use crate::cli;
 use crate::commands::pin::options::PinOptions;
 use crate::commands::wait::Wait;

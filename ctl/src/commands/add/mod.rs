@@ -1,34 +1,17 @@
 //! `ctl add <path or URL>…`: uploads files, folders and URLs, and prints their CIDs.
 
-mod adding;
 pub mod arguments;
-pub mod as_files;
-pub mod attempt;
-mod backlog;
-mod build;
-pub mod content;
-pub mod folders;
-pub mod inputs;
-mod outbox;
-pub mod recipe;
-pub mod sending;
-mod site_links;
-pub mod steps;
-pub mod tally;
-pub mod unchanged;
 
 use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use ipfs_unixfs::Profile;
+use pinfold_client::upload::{Added, Input, Summary, Upload};
 use pinfold_common::json::AddedJson;
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
 
-use self::adding::{Added, Upload};
-use self::inputs::Input;
-use self::sending::Summary;
 use super::gateway;
 use super::pin::{options, user_allocations};
 use super::wait::{self, Target};

@@ -3,6 +3,7 @@
 use futures::stream::{BoxStream, TryStreamExt as _};
 use indicatif::ProgressBar;
 use ipfs_unixfs::Block;
+use pinfold_client::upload::{Sending, Source, Stamper, Steps, Tally};
 use pinfold_common::pin::Pin;
 use pinfold_proto::api;
 use prost::Message as _;
@@ -10,10 +11,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::{Client, Failure, Outcome};
-use crate::commands::add::sending::{Sending, Source};
-use crate::commands::add::steps::Steps;
-use crate::commands::add::tally::Tally;
-use crate::commands::add::unchanged::Stamper;
 use crate::progress;
 
 /// A message is sent when it has this size.

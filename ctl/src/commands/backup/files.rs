@@ -4,13 +4,12 @@ use std::path::Path;
 
 use ipfs_unixfs::content::{self, ReadError};
 use pinfold_backup::{Target, TargetBlocks};
+use pinfold_client::download::{Conflict, Download, Links, Unreadable, file_name};
 
 use super::{BackupRestore, failed};
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Failure, Outcome};
 use crate::commands::get;
-use crate::commands::get::destination::{Download, file_name};
-use crate::commands::get::save::{Conflict, Links, Unreadable};
 use crate::output::{self, count};
 
 pub async fn run(encoding: Encoding, target: &Target, arguments: &BackupRestore, folder: &Path) -> Outcome {

@@ -10,15 +10,14 @@ use bstr::BString;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::content::{Entry, EntryKind, changes, load};
 use ipfs_unixfs::{EntityKind, MAX_BLOCK_BYTES};
+use pinfold_client::download::{ClusterBlocks, explain, is_leaf_with, verified_bytes};
+use pinfold_client::upload::{Walk, failed};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Difference, Kind};
 use crate::cli::ContentPath;
 use crate::client::{Failure, Outcome};
-use crate::commands::add::folders::{Walk, failed};
-use crate::commands::get::verify::{is_leaf_with, verified_bytes};
-use crate::content::{ClusterBlocks, explain};
 
 const QUEUED_ENTRIES: usize = 1024;
 const PARALLEL_FILES: usize = 8;

@@ -7,17 +7,16 @@ use std::path::{Path, PathBuf};
 use bstr::BString;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::content::{Entry, EntryKind, changes};
+use pinfold_client::download::{ClusterBlocks, explain, resolve};
+use pinfold_client::upload::{Selection, Walk};
 use pinfold_common::Error;
 use pinfold_common::pin::PinMode;
 use pinfold_proto::api::StatusRequest;
 use pinfold_proto::types::TrackerStatus;
 use serde::Serialize;
 
-use super::add::folders::Selection;
-use super::add::folders::Walk;
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Failure, Outcome};
-use crate::content::{ClusterBlocks, explain, resolve};
 use crate::named::ContentArg;
 use crate::output;
 

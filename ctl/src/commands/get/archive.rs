@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use futures::TryStreamExt as _;
 use ipfs_unixfs::content::{Archive, DEFAULT_GZIP_LEVEL, write_archive};
+use pinfold_client::download::{ClusterBlocks, explain};
 use pinfold_common::Cid;
 use pinfold_common::partial_file::PartialFile;
 
 use super::Get;
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Failure, Outcome};
-use crate::content::{ClusterBlocks, explain};
 use crate::progress;
 
 /// Returns the path and the size of the file.

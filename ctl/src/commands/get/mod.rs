@@ -1,24 +1,19 @@
 //! `ctl get <path>`: saves a file or a folder.
 
 mod archive;
-mod attributes;
-pub mod destination;
-mod names;
-pub mod save;
-pub mod verify;
 
 use std::path::PathBuf;
 
 use ipfs_unixfs::Entity;
 use ipfs_unixfs::content::BlockSource;
+use pinfold_client::download::{
+    ClusterBlocks, Conflict, Download, Links, Saved, Unreadable, expected_bytes, explain, file_name, resolve,
+};
 use pinfold_common::Cid;
 use serde::Serialize;
 
-use self::destination::{Download, expected_bytes, file_name};
-use self::save::{Conflict, Links, Saved, Unreadable};
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Outcome};
-use crate::content::{ClusterBlocks, explain, resolve};
 use crate::named::ContentArg;
 use crate::{output, progress};
 

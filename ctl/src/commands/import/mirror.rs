@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::EntityKind;
 use ipfs_unixfs::content::{load, read_file};
+use pinfold_client::download::ClusterBlocks;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::names::{current, parse_followed};
 use pinfold_common::pin::PinMode;
@@ -19,7 +20,6 @@ use super::Found;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::name::waiting::Waiting;
-use crate::content::ClusterBlocks;
 use crate::output;
 
 /// Time for which a failed look-up is repeated. A new peer first has to find the network.

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
+use pinfold_client::wait::{Silences, silent_peers};
 use pinfold_common::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
@@ -11,7 +12,6 @@ use pinfold_proto::api;
 use super::{BATCH_PINS, Bulk, CidFile, retrying};
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
-use crate::commands::silence::{Silences, silent_peers};
 use crate::{output, progress};
 
 /// Minimum interval between two checks of the same pin. The interval is longer if the checks take longer.

@@ -18,10 +18,10 @@ use tokio::sync::Semaphore;
 
 use super::attributes::restore;
 use super::names::{entry_name, stays_inside};
+use super::path::ContentPath;
 use super::verify::{is_leaf_with, verified_bytes};
-use crate::cli::ContentPath;
-use crate::client::{Failure, Outcome};
-use crate::reporting::Progress;
+use crate::failure::{Failure, Outcome};
+use crate::progress::Progress;
 
 /// Folder for incomplete files, inside the destination folder. It is removed when it is empty.
 const PARTS: &str = ".ctl-get";

@@ -14,7 +14,7 @@ use super::inputs::{Input, open_url};
 use super::outbox::Outbox;
 use super::recipe::Recipe;
 use super::unchanged::{Known, Recorder, Stamp, Stamper};
-use crate::client::{Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 
 const READ_BYTES: usize = 256 * 1024;
 

@@ -18,8 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::content::Content;
 use super::folders::{Found, LeftOut, Walk, failed};
 use super::inputs::{Input, open_url};
-use crate::client::{Client, Failure, Outcome};
-use crate::reporting::{Activity, Progress};
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
+use crate::progress::{Activity, Progress};
 
 /// Maximum size of the file data in one message. A batch of messages is sent when it has reached this size.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -6,8 +6,8 @@ use pinfold_proto::api;
 use tokio::time::Instant;
 
 use super::outbox::Batch;
-use crate::client::Outcome;
-use crate::reporting::{Activity, Progress};
+use crate::failure::Outcome;
+use crate::progress::{Activity, Progress};
 
 pub type Show<'a> = &'a mut (dyn FnMut(&[api::Added]) -> Outcome + Send);
 

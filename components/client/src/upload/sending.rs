@@ -15,8 +15,9 @@ use super::content::{Content, Reading};
 use super::folders::LeftOut;
 use super::steps::Steps;
 use super::tally::Tally;
-use crate::client::{Client, Failure, Outcome};
-use crate::reporting::Activity;
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
+use crate::progress::Activity;
 
 /// Time without progress after which an upload fails.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ use pinfold_common::phrases::count;
 use pinfold_common::text;
 
 use super::site_links::SiteLink;
-use crate::client::{Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 
 /// Maximum nesting depth of folders, in case mounts or links form a loop.
 const MAX_DEPTH: usize = 128;

@@ -12,7 +12,7 @@ use pinfold_common::query::{Plus, unescape_bytes};
 use tokio::runtime::Handle;
 
 use super::folders::Walk;
-use crate::client::{Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 
 /// Timeout for connecting to a server, and for each read from it.
 const URL_DEADLINE: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use pinfold_proto::api;
 
 use super::build::Built;
 use super::outbox::Batch;
-use crate::client::{Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 
 pub enum Step {
     Batch(Batch),

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::build::Built;
 use super::outbox::Batch;
 use super::steps::{Step, Steps};
-use crate::client::Outcome;
+use crate::failure::Outcome;
 
 /// Size of the batches that wait to be offered or sent.
 const WAITING_BYTES: usize = 24 * 1024 * 1024;

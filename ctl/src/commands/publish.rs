@@ -1,20 +1,14 @@
 //! `ctl publish <name> <content>`: points a name to a new version.
 
-mod upload;
-
 use std::path::{Path, PathBuf};
 
+use pinfold_client::upload::{LocalVersion, Publication, Reading, Recipe, Selection, WELL_KNOWN, Walk};
 use pinfold_common::names::{check_name, configuration, is_site_with, text};
 use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::AddOptions;
 use pinfold_proto::types::{ConfigureName, Name, PublishName, PublishSettings};
 use tonic::Response;
 
-use self::upload::{LocalVersion, Publication};
-use super::add::content::Reading;
-use super::add::folders::Selection;
-use super::add::folders::{WELL_KNOWN, Walk};
-use super::add::recipe::Recipe;
 use super::gateway;
 use super::name::condition;
 use super::name::settings::Settings;

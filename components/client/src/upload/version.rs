@@ -9,17 +9,18 @@ use pinfold_proto::types::{Name, PublishName};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::client::{Client, Failure, Outcome};
-use crate::commands::add::attempt::Uploaded;
-use crate::commands::add::content::{Content, Reading};
-use crate::commands::add::folders::{Walk, failed};
-use crate::commands::add::inputs::{Input, total_size};
-use crate::commands::add::recipe::Recipe;
-use crate::commands::add::sending::{Sending, Sizes, Source, Summary};
-use crate::commands::add::steps::Step;
-use crate::commands::add::tally::Tally;
-use crate::commands::add::unchanged::CacheFile;
-use crate::reporting::Progress;
+use super::attempt::Uploaded;
+use super::content::{Content, Reading};
+use super::folders::{Walk, failed};
+use super::inputs::{Input, total_size};
+use super::recipe::Recipe;
+use super::sending::{Sending, Sizes, Source, Summary};
+use super::steps::Step;
+use super::tally::Tally;
+use super::unchanged::CacheFile;
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
+use crate::progress::Progress;
 
 /// A file, a folder or a CAR file that is to become the next version of a name.
 pub struct LocalVersion {

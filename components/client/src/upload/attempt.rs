@@ -14,7 +14,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::backlog::Backlog;
 use super::tally::Tally;
-use crate::client::{Client, Failure, Outcome};
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
 
 /// The peer sends a message every few seconds. After this time without one, the connection counts as lost.
 const SILENCE: Duration = Duration::from_secs(15);

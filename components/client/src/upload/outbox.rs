@@ -6,7 +6,7 @@ use pinfold_common::key_set::KeySet;
 use pinfold_proto::api;
 use tokio::sync::mpsc;
 
-use crate::client::{Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 
 /// A batch ends when it has this size in memory.
 const BATCH_BYTES: usize = 1024 * 1024;

@@ -18,7 +18,7 @@ use super::outbox::Outbox;
 use super::recipe::Recipe;
 use super::steps::{Step, Steps};
 use super::unchanged::{CacheFile, Known, Stamp, Stamper};
-use crate::client::{Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 
 const QUEUED_BATCHES: usize = 2;
 const READ_BYTES: u64 = 256 * 1024;

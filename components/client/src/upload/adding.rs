@@ -16,8 +16,9 @@ use super::recipe::Recipe;
 use super::sending::{Sending, Source, Summary};
 use super::steps::Step;
 use super::tally::Tally;
-use crate::client::{Client, Failure, Outcome};
-use crate::reporting::Progress;
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
+use crate::progress::Progress;
 
 /// Less content is sent at once, because offering it would take longer than sending it.
 const MIN_OFFERED_BYTES: u64 = 1024 * 1024;

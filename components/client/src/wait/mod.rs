@@ -1,5 +1,7 @@
 //! Polls the status of a pin until enough peers have pinned or unpinned it.
 
+mod silence;
+
 use std::time::{Duration, Instant};
 
 use pinfold_common::Cid;
@@ -7,8 +9,9 @@ use pinfold_common::phrases::needs_approval;
 use pinfold_common::status::{TrackerStatus, explanation};
 use pinfold_proto::api::{GetRequest, GlobalPinInfo, PeerStatus, StatusRequest};
 
-use super::silence::{Silences, silent_peers};
-use crate::client::{Client, Failure, Outcome};
+pub use self::silence::{Silences, silent_peers};
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

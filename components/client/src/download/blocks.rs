@@ -10,8 +10,9 @@ use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api;
 use tokio::sync::watch;
 
-use crate::cli::ContentPath;
-use crate::client::{Client, Failure, Outcome};
+use super::path::ContentPath;
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
 
 const WHAT: &str = "read content";
 /// Timeout for one block. The contacted peer may have to ask all other peers for the block.

@@ -6,12 +6,13 @@ use ipfs_unixfs::content::{BlockSource, ReadError};
 use ipfs_unixfs::{Entity, EntityKind};
 use pinfold_common::Cid;
 
+use super::blocks::{ClusterBlocks, explain, resolve};
 use super::names::entry_name;
+use super::path::ContentPath;
 use super::save::{Conflict, Links, Saved, Saver, Unreadable};
-use crate::cli::ContentPath;
-use crate::client::{Client, Failure, Outcome};
-use crate::content::{ClusterBlocks, explain, resolve};
-use crate::reporting::Progress;
+use crate::connection::Client;
+use crate::failure::{Failure, Outcome};
+use crate::progress::Progress;
 
 impl Client {
     /// Saves a folder as `folder`, or a file in it, and verifies every block. Repeating the call continues an interrupted

@@ -1,0 +1,18 @@
+//! Reads content, and saves it as files. Every block is verified, so the peer need not be trusted.
+//!
+//! [`Client::download`](crate::Client::download) is enough for most programs. [`ClusterBlocks`] reads single blocks, and
+//! [`Download`] saves files from any source of blocks.
+
+mod attributes;
+mod blocks;
+mod destination;
+mod names;
+mod path;
+mod save;
+mod verify;
+
+pub use blocks::{ClusterBlocks, explain, resolve};
+pub use destination::{Download, expected_bytes, file_name};
+pub use path::ContentPath;
+pub use save::{Conflict, Links, Saved, Unreadable};
+pub use verify::{is_leaf_with, verified_bytes};

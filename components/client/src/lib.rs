@@ -1,0 +1,26 @@
+//! A client of Pinfold. It needs a Tokio runtime, and neither prints nor asks anything.
+//!
+//! - [`Client::connect`] connects and logs in, as [`Settings`] say.
+//! - [`upload::Upload`] uploads and pins files and folders, and continues after an outage.
+//! - [`Client::wait_for_copies`] waits until the copies are complete.
+//! - [`Client::download`] saves content, and verifies it.
+//! - [`Client::pins`], [`Client::names`] and their neighbours are the gRPC services, with the messages of [`api`].
+//!
+//! The folder `examples/rust` of the repository has a whole program. Error messages name the options and commands of
+//! `ctl`, which is built on this crate.
+
+mod connection;
+mod credentials;
+pub mod download;
+mod failure;
+mod progress;
+pub mod tls;
+pub mod upload;
+pub mod wait;
+
+pub use connection::{Authorized, Client, Settings};
+pub use credentials::Credentials;
+pub use failure::{Failure, Outcome};
+pub use pinfold_common::{Cid, Code, Error};
+pub use pinfold_proto::{api, types};
+pub use progress::{Activity, Progress};
