@@ -116,6 +116,7 @@ fn crates_depend_in_one_direction() {
         ("api-gateway", with(&["components/backup", "components/transfer", "ipfs/site"])),
         ("ctl", with(&["components/backup", "components/client"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
+        ("examples/rust", vec!["components/client"]),
         ("tests/support", vec![]),
         ("tests/runner", vec![]),
         ("tests/http", vec!["tests/support"]),
