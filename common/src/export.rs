@@ -10,7 +10,8 @@ use crate::factors::Factors;
 use crate::json::PinJson;
 use crate::json_objects::Objects;
 use crate::pin::{MAX_NAME_BYTES, MAX_OWNERS, MAX_USER_ALLOCATIONS, Pin, PinOptions, PinType, check_depth, is_owner};
-use crate::requests::{self, MAX_SAVED_REQUEST_BYTES};
+use crate::request::Request;
+use crate::requests::MAX_SAVED_REQUEST_BYTES;
 use crate::{Error, Result};
 
 /// Maximum size of one JSON object in an export. It is enough for a pin that all users have asked for.
@@ -112,12 +113,12 @@ pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
     Ok(pin)
 }
 
-fn check_request(request: &OwnerOptions) -> Result<()> {
-    let file_name = request.labels.as_ref().map_or("", |labels| &labels.file_name);
-    if file_name.len() > MAX_NAME_BYTES || request.chosen_peers.len() > MAX_USER_ALLOCATIONS {
+fn check_request(entry: &OwnerOptions) -> Result<()> {
+    let request = Request::of_entry(entry, entry.labels.clone().unwrap_or_default());
+    if request.labels.file_name.len() > MAX_NAME_BYTES || request.chosen_peers.len() > MAX_USER_ALLOCATIONS {
         return Err(Error::invalid("a file name is too long, or too many peers are chosen"));
     }
-    PinOptions::try_from(requests::options_of(request))?;
+    PinOptions::try_from(request.options())?;
     Ok(())
 }
 

@@ -38,6 +38,7 @@ pub mod pin_object;
 mod pin_owner;
 pub mod process;
 pub mod readiness;
+pub mod request;
 pub mod requests;
 pub mod rotating_file;
 pub mod runtime;

@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use pinfold_proto::types::{OwnerOptions, Pin};
+use pinfold_proto::types::Pin;
 
 use crate::pin_owner::payer;
-use crate::requests::{Requests, is_unattributed, set_labels};
+use crate::request::{NOBODY, Request, set_labels};
+use crate::requests::Requests;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Viewer {
@@ -59,13 +60,13 @@ fn without_history(part: Pin) -> Pin {
 }
 
 fn show_own_labels(pin: &mut Pin, requests: &Requests, user: &str) {
-    if let Some(labels) = requests.shown_to(user).and_then(|own| own.labels.clone()) {
+    if let Some(labels) = requests.shown_to(user).map(|own| own.labels.clone()) {
         set_labels(pin, labels);
         requests.record_in(pin);
     }
 }
 
-fn part(pin: &Pin, own: Vec<OwnerOptions>, user: &str) -> Pin {
+fn part(pin: &Pin, own: Vec<Request>, user: &str) -> Pin {
     let own = Requests(own);
     let mut part = own.part_of(pin);
     if own.0.len() > 1 {
@@ -81,15 +82,15 @@ pub fn part_of_user(pin: &Pin, user: &str) -> Option<Pin> {
     if !is_mentioned && !user.is_empty() {
         return None;
     }
-    let own: Vec<OwnerOptions> = Requests::of(pin).of_user(user).cloned().collect();
+    let own: Vec<Request> = Requests::of(pin).of_user(user).cloned().collect();
     (!own.is_empty()).then(|| part(pin, own, user))
 }
 
 /// Returns what each user of a pin would see as a tenant. Pin objects whose users are unknown count for the empty name.
 pub fn parts_by_user(pin: &Pin) -> BTreeMap<String, Pin> {
-    let mut by_user: BTreeMap<String, Vec<OwnerOptions>> = BTreeMap::new();
+    let mut by_user: BTreeMap<String, Vec<Request>> = BTreeMap::new();
     for request in Requests::of(pin).0 {
-        let user = if is_unattributed(&request) { "" } else { payer(&request.user) };
+        let user = if request.is_unattributed() { NOBODY } else { request.owner.payer() };
         by_user.entry(user.to_owned()).or_default().push(request);
     }
     by_user.into_iter().map(|(user, own)| (user.clone(), without_history(part(pin, own, &user)))).collect()

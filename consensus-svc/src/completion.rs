@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::Result;
-use pinfold_common::names::payer;
 use pinfold_common::pin::known_size;
+use pinfold_common::request::{Owner, Succession};
 use pinfold_common::requests::{Requests, is_direct};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::storage::command::Command as Kind;
@@ -209,7 +209,7 @@ impl Round<'_> {
         for pin in pins {
             let before = Requests::of(&pin);
             let mut requests = before.clone();
-            owners::follow_successors(&mut requests, |request| states[&Waiter::of(request)]);
+            owners::follow_successors(&mut requests, |owner, succession| states[&Waiter::of(owner, succession)]);
             if requests != before {
                 proposals.push(proposal::leave(Arc::new(pin), &requests, storage::Unpin::default(), self.facts));
             }
@@ -220,9 +220,9 @@ impl Round<'_> {
     async fn successor_states(&mut self, pins: &[types::Pin]) -> Result<HashMap<Waiter, Successor>> {
         let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
         let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
-        let requests = pins.iter().flat_map(|pin| &pin.owner_options).filter(|request| !request.successor.is_empty());
-        let mut states: HashMap<Waiter, Successor> =
-            requests.map(|request| (Waiter::of(request), Successor::Removed)).collect();
+        let requests = pins.iter().flat_map(|pin| Requests::without_labels(pin).0);
+        let waiters = requests.filter_map(|request| Some(Waiter::of(&request.owner, request.succession()?)));
+        let mut states: HashMap<Waiter, Successor> = waiters.map(|waiter| (waiter, Successor::Removed)).collect();
 
         let waiting =
             states.keys().filter_map(|waiter| Some((waiter.clone(), waiter.awaits(found.get(&waiter.cid)?)?)));
@@ -246,9 +246,9 @@ struct Waiter {
 }
 
 impl Waiter {
-    fn of(request: &types::OwnerOptions) -> Waiter {
-        let user = payer(&request.user).to_owned();
-        Waiter { cid: request.successor.clone(), user, needs_own_request: request.needs_own_successor }
+    fn of(owner: &Owner, succession: &Succession) -> Waiter {
+        let user = owner.payer().to_owned();
+        Waiter { cid: succession.successor.clone(), user, needs_own_request: succession.needs_own_request }
     }
 
     /// `None` if only others keep the pin.

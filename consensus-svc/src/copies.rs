@@ -2,7 +2,8 @@
 
 use std::collections::HashSet;
 
-use pinfold_common::requests::{Requests, strongest};
+use pinfold_common::request::Needs;
+use pinfold_common::requests::Requests;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::types::Pin;
 
@@ -29,9 +30,9 @@ impl<'a> Awaited<'a> {
     /// An owner waits only for the copies of its own request, and without one for those of the whole pin.
     pub fn by(owner: &str, pin: &'a Pin) -> Awaited<'a> {
         let requests = Requests::without_labels(pin);
-        let own = requests.of_owner(owner).cloned().or_else(|| strongest(requests.of_user(owner)));
+        let own = requests.of_owner(owner).map(|own| own.needs).or_else(|| Needs::of_all(requests.of_user(owner)));
         let of_pin = pin.options.as_ref().map_or(-1, |options| options.replication_factor_min);
-        Awaited { pin, min_copies: own.map_or(of_pin, |own| own.replication_factor_min) }
+        Awaited { pin, min_copies: own.map_or(of_pin, |own| own.copies.min_factor()) }
     }
 }
 

@@ -4,14 +4,15 @@
 use pinfold_common::channel::call;
 use pinfold_common::names::payer;
 use pinfold_common::pin::{Pin, PinRequest};
-use pinfold_common::requests::{Requests, strengthen};
+use pinfold_common::request::{Expiry, Kind, Needs, Owner, Request};
+use pinfold_common::requests::Requests;
 use pinfold_common::time::Timestamp;
 use pinfold_common::viewer::part_of_user;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::RemovedReply;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, PinCall, PinReply, RemovalsCall, RemovalsReply, UnpinCall};
-use pinfold_proto::types::{OwnerOptions, Removal, RemovedContent};
+use pinfold_proto::types::{Removal, RemovedContent};
 use pinfold_proto::{Permission, types};
 
 use super::{Operations, audit, privacy};
@@ -283,8 +284,8 @@ fn revived(removals: &[Removal], heir: &str, now: Timestamp) -> Option<types::Pi
         let user = Some(payer(&removal.owner)).filter(|user| !user.is_empty()).unwrap_or(heir);
         for removed in removal.pin.iter().flat_map(|pin| Requests::of(pin).0) {
             let request = plain_request(removed, user, now);
-            match requests.0.iter_mut().find(|known| known.user == user) {
-                Some(known) => strengthen(known, &request),
+            match requests.0.iter_mut().find(|known| known.owner.is(user)) {
+                Some(known) => known.needs = known.needs.with(request.needs),
                 None => requests.0.push(request),
             }
         }
@@ -295,17 +296,13 @@ fn revived(removals: &[Removal], heir: &str, now: Timestamp) -> Option<types::Pi
     Some(requests.part_of(widest))
 }
 
-fn plain_request(removed: OwnerOptions, user: &str, now: Timestamp) -> OwnerOptions {
-    let has_expired = removed.expire_at_seconds <= now.seconds;
-    OwnerOptions {
-        user: user.to_owned(),
-        replication_factor_min: removed.replication_factor_min,
-        replication_factor_max: removed.replication_factor_max,
-        max_depth: removed.max_depth,
-        expire_at_seconds: if has_expired { 0 } else { removed.expire_at_seconds },
-        labels: removed.labels.map(|labels| types::Labels { pin_update: Vec::new(), ..labels }),
-        changed_seconds: removed.changed_seconds,
+fn plain_request(removed: Request, user: &str, now: Timestamp) -> Request {
+    let expiry = if removed.needs.expiry.has_passed(now.seconds) { Expiry::Never } else { removed.needs.expiry };
+    Request {
+        owner: Owner::of(user),
+        kind: Kind::Lasting,
+        needs: Needs { expiry, ..removed.needs },
+        labels: types::Labels { pin_update: Vec::new(), ..removed.labels },
         chosen_peers: removed.chosen_peers,
-        ..OwnerOptions::default()
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use pinfold_proto::types::{self, Labels, OwnerOptions};
 
 use crate::pin::{PinOptions, is_owner};
-use crate::{Error, Result, address, ids, requests};
+use crate::{Error, Result, address, ids, request};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -65,7 +65,7 @@ impl LabelsJson {
             shard_size_bytes: self.shard_size,
             ..PinOptions::default()
         };
-        Ok(requests::labels(types::PinOptions::from(options), self.file_name.clone()))
+        Ok(request::labels(types::PinOptions::from(options), self.file_name.clone()))
     }
 }
 

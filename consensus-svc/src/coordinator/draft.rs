@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use pinfold_common::factors::Factors;
 use pinfold_common::pin::PinMode;
-use pinfold_common::requests::{NOBODY, Requests, is_direct, is_unattributed};
+use pinfold_common::request::{Copies, NOBODY, Request};
+use pinfold_common::requests::{Requests, is_direct};
 use pinfold_proto::{monitor, storage, types};
 
 use super::holders;
@@ -107,8 +108,8 @@ impl Draft {
     /// some of its peers. This needs no allocator, so it works even if all disks are full.
     pub fn with_requests(existing: Arc<types::Pin>, requests: &Requests, peers: &PeerTable) -> Draft {
         let mut pin = types::Pin { revision: 0, ..existing.as_ref().clone() };
-        if !requests.0.iter().any(is_unattributed) {
-            pin.objects = requests.0.iter().map(|request| request.objects).sum();
+        if !requests.has_unattributed_objects() {
+            pin.objects = requests.0.iter().map(Request::objects).sum();
         }
         requests.apply_to(&mut pin);
         let before = factors_of(&existing);
@@ -163,9 +164,9 @@ impl Draft {
     }
 
     /// Lets a request succeed if the present holders satisfy it, even if there are too few peers for other requests.
-    pub fn be_content_with(&mut self, min_copies: i32, peers: &PeerTable) {
+    pub fn be_content_with(&mut self, copies: Copies, peers: &PeerTable) {
         let available = eligible(self.holders.clone(), peers).len();
-        if usize::try_from(min_copies).is_ok_and(|min| min <= available) {
+        if matches!(copies, Copies::Between { min, .. } if min as usize <= available) {
             self.fallback = self.existing.as_ref().map(|pin| pin.allocations.clone());
         }
     }

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use pinfold_common::request::Copies;
 use pinfold_common::requests::Requests;
 use pinfold_proto::types::Pin;
 
@@ -13,7 +14,10 @@ use crate::pinset::census::is_chosen;
 pub fn needed(requests: &Requests, candidates: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let mut needed = HashSet::new();
     for request in &requests.0 {
-        let copies = usize::try_from(request.replication_factor_max).unwrap_or(usize::MAX);
+        let copies = match request.needs.copies {
+            Copies::Between { max, .. } => max as usize,
+            Copies::Everywhere => usize::MAX,
+        };
         let is_chosen = |peer: &&Vec<u8>| request.chosen_peers.contains(peer);
         let others = candidates.iter().filter(|peer| !is_chosen(peer));
         needed.extend(candidates.iter().filter(is_chosen).chain(others).take(copies));
@@ -53,7 +57,7 @@ pub fn derive(pin: &mut Pin, requests: &Requests) {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_proto::types::OwnerOptions;
+    use pinfold_common::request::{Owner, Request};
 
     use super::*;
 
@@ -61,7 +65,7 @@ mod tests {
     fn a_named_peer_that_gets_no_copy_does_not_count_as_chosen() {
         let existing = Pin { allocations: vec![vec![1], vec![3]], ..Pin::default() };
         let mut pin = existing.clone();
-        let request = OwnerOptions { chosen_peers: vec![vec![1], vec![2]], ..OwnerOptions::default() };
+        let request = Request { chosen_peers: vec![vec![1], vec![2]], ..Request::of_pin(&pin, Owner::Anonymous) };
         Requests(vec![request]).record_in(&mut pin);
         forget_choices_without_effect(&mut pin, &existing);
         assert!(is_chosen(&pin, &[1]) && !is_chosen(&pin, &[2]));

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use pinfold_common::names::payer;
 use pinfold_common::pin::PinRequest;
-use pinfold_common::requests::{Requests, is_unattributed};
+use pinfold_common::request::Request;
+use pinfold_common::requests::Requests;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::storage::command::Command as Kind;
@@ -136,7 +137,7 @@ fn remove_object(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal
     let (object, pin) = rows.object(call.object, &call.cid, call.requester.as_ref())?;
     let unpin = ending(call, pin, facts);
     let mut requests = Requests::of(pin);
-    if requests.0.iter().any(is_unattributed) {
+    if requests.has_unattributed_objects() {
         return Ok(Proposal::Unpin { unpin, cluster_dag: None });
     }
     owners::remove_object(&mut requests, &object.user);
@@ -238,13 +239,13 @@ fn replace(draft: &mut Draft, old: &types::PinObject, pin: &types::Pin, now_seco
 
 /// The charge for what an owner lets go as soon as the pin of this draft is complete.
 fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64) -> u64 {
-    let freed = |pin: &types::Pin, is_leaving: &dyn Fn(&types::OwnerOptions) -> bool| {
+    let freed = |pin: &types::Pin, is_leaving: &dyn Fn(&Request) -> bool| {
         quotas::freed_bytes(pin, payer(owner), is_leaving, rows.object_users.of(pin), storing)
     };
     if let Some(predecessor) = &draft.predecessor {
-        return freed(predecessor, &|entry| entry.successor == draft.pin.cid);
+        return freed(predecessor, &|request| request.is_replaced_by(&draft.pin.cid));
     }
     let versions = quotas::outgoing_versions(&facts.names, owner, &draft.pin.cid);
     let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
-    pins.map(|pin| freed(pin, &|entry| entry.user == owner)).fold(0, u64::saturating_add)
+    pins.map(|pin| freed(pin, &|request| request.owner.is(owner))).fold(0, u64::saturating_add)
 }

@@ -1,12 +1,13 @@
 //! Refuses pins that would exceed the limits of their users. Contains only pure functions.
 
-use pinfold_common::names::{holder, holding_name, payer};
+use pinfold_common::names::{holder, holding_name};
 use pinfold_common::pin::known_size;
-use pinfold_common::requests::{Requests, is_unattributed};
+use pinfold_common::request::{Depth, Request};
+use pinfold_common::requests::Requests;
 use pinfold_common::size::{number_text, size_text};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::storage::Tally;
-use pinfold_proto::types::{Accounts, Name, OwnerOptions, Pin, User};
+use pinfold_proto::types::{Accounts, Name, Pin, User};
 
 use super::draft::Draft;
 use crate::pinset::names::{Names, size_limit};
@@ -27,14 +28,14 @@ pub fn limited<'a>(accounts: &'a Accounts, name: &str) -> Option<&'a User> {
 pub fn meter(draft: &mut Draft, requester: Option<&str>, accounts: &Accounts, names: &Names) {
     let pin = &mut draft.pin;
     let was_metered = draft.existing.as_ref().is_some_and(|pin| pin.metered);
-    let has_quota = |request: &OwnerOptions| match account(accounts, payer(&request.user)) {
+    let has_quota = |request: &Request| match account(accounts, request.owner.payer()) {
         Some(user) => user.quota_bytes.is_some(),
-        None if is_unattributed(request) => was_metered,
+        None if request.is_unattributed() => was_metered,
         // A user with a quota has been removed.
-        None => was_metered && requester != Some(payer(&request.user)),
+        None => was_metered && requester != Some(request.owner.payer()),
     };
     let requests = Requests::without_labels(pin);
-    let mut needing_all = requests.0.iter().filter(|request| request.max_depth == pin.max_depth);
+    let mut needing_all = requests.0.iter().filter(|request| request.needs.depth == Depth::of(pin.max_depth));
     let has_unknown_size = known_size(pin).is_none() && !pin.stored;
     let has_size_limit = pin.objects == 0 && size_limit(names, &pin.owners).is_some();
     pin.metered = has_size_limit || ((has_unknown_size || was_metered) && needing_all.all(has_quota));
@@ -83,7 +84,7 @@ pub fn outgoing_of(name: &Name, successor: &[u8]) -> Vec<Vec<u8>> {
 pub fn freed_bytes(
     pin: &Pin,
     user: &str,
-    is_leaving: impl Fn(&OwnerOptions) -> bool,
+    is_leaving: impl Fn(&Request) -> bool,
     object_users: &[String],
     storing: u64,
 ) -> u64 {
@@ -92,7 +93,8 @@ pub fn freed_bytes(
         own.map_or(0, |own| charged_bytes(own.tally(pin), storing))
     };
     let all = Requests::without_labels(pin);
-    let staying = all.clone().without(|entry| !entry.for_objects && payer(&entry.user) == user && is_leaving(entry));
+    let staying =
+        all.clone().without(|entry| !entry.is_for_objects() && entry.owner.payer() == user && is_leaving(entry));
     charge(&all).saturating_sub(charge(&staying))
 }
 

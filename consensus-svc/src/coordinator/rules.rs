@@ -11,10 +11,11 @@ use pinfold_common::factors::Factors;
 use pinfold_common::ids::peers_to_bytes;
 use pinfold_common::names::holding_name;
 use pinfold_common::pin::{MAX_NAME_BYTES, Pin, PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata};
-use pinfold_common::requests::{self, NOBODY, Requests, as_request, is_direct};
+use pinfold_common::request::{Copies, Depth, Expiry, Kind, NOBODY, Needs, Owner, Request, labels};
+use pinfold_common::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
-use pinfold_proto::types::{self, OwnerOptions};
+use pinfold_proto::types;
 use prost::Message as _;
 
 use super::draft::{Draft, Holders, is_everywhere};
@@ -53,16 +54,16 @@ fn may_override(request: &PinRequest) -> bool {
 }
 
 /// Returns what an owner has asked for, unless that has expired.
-fn earlier_request<'a>(requests: &'a Requests, user: &str, now: Timestamp) -> Option<&'a OwnerOptions> {
-    requests.of_owner(user).filter(|own| own.expire_at_seconds == 0 || own.expire_at_seconds > now.seconds)
+fn earlier_request<'a>(requests: &'a Requests, user: &str, now: Timestamp) -> Option<&'a Request> {
+    requests.of_owner(user).filter(|own| !own.needs.expiry.has_passed(now.seconds))
 }
 
 /// The requests from which a new one takes the options that it leaves out. They are those of other users only on
 /// demand, and for administrators, who change a pin as a whole.
 struct Precedents<'a> {
-    mode_and_expiry: Option<&'a OwnerOptions>,
-    factors: Option<&'a OwnerOptions>,
-    labels: Option<&'a OwnerOptions>,
+    mode_and_expiry: Option<&'a Request>,
+    factors: Option<&'a Request>,
+    labels: Option<&'a Request>,
 }
 
 impl<'a> Precedents<'a> {
@@ -70,8 +71,8 @@ impl<'a> Precedents<'a> {
     fn new(
         request: &PinRequest,
         requests: &'a Requests,
-        earlier: Option<&'a OwnerOptions>,
-        whole: Option<&'a OwnerOptions>,
+        earlier: Option<&'a Request>,
+        whole: Option<&'a Request>,
     ) -> Precedents<'a> {
         let requester = request.requester.as_ref();
         let inherits = request.kept.inherit && !owners::is_tenant(requester);
@@ -96,22 +97,24 @@ fn with_kept_options<'a>(request: &'a PinRequest, precedents: &Precedents) -> Re
     let options = &mut complete.options;
     if let Some(own) = precedents.mode_and_expiry {
         if kept.max_depth {
-            complete.max_depth = own.max_depth;
+            complete.max_depth = own.needs.depth.max_depth();
         }
-        if kept.expire_at && own.expire_at_seconds != 0 {
-            options.expire_at = Timestamp::from_seconds(own.expire_at_seconds);
+        if kept.expire_at
+            && let Expiry::At(seconds) = own.needs.expiry
+        {
+            options.expire_at = Timestamp::from_seconds(seconds);
         }
     }
     if let Some(factors) = precedents.factors {
         if kept.replication_factor_min {
-            options.replication_factor_min = factors.replication_factor_min;
+            options.replication_factor_min = factors.needs.copies.min_factor();
         }
         if kept.replication_factor_max {
-            options.replication_factor_max = factors.replication_factor_max;
+            options.replication_factor_max = factors.needs.copies.max_factor();
         }
     }
     let Some(labelled) = precedents.labels else { return Ok(Cow::Owned(complete)) };
-    let old = PinOptions::try_from(requests::options_of(labelled))?;
+    let old = PinOptions::try_from(labelled.options())?;
     if kept.name {
         options.name = old.name;
     }
@@ -156,7 +159,7 @@ pub fn pin(
     if earlier.is_none() {
         check_changeable(asked, &requests)?;
     }
-    let whole = existing.as_deref().map(|pin| as_request(pin, NOBODY));
+    let whole = existing.as_deref().map(|pin| Request::of_pin(pin, Owner::Anonymous));
     let precedents = Precedents::new(asked, &requests, earlier.as_ref(), whole.as_ref());
     let request = &*with_kept_options(asked, &precedents)?;
     check_depth(request.kind, request.max_depth)?;
@@ -170,16 +173,16 @@ pub fn pin(
     let replaced = if may_override(request) && !request.kept.max_depth { &whole } else { &earlier };
     check_repin(kind, &own, existing.as_deref(), replaced.as_ref())?;
     let mut pin = types::Pin { r#type: kind, reference: Vec::new(), ..base(request, existing.as_deref(), context.now) };
-    check_type(&pin, own.max_depth)?;
+    check_type(&pin, own.needs.depth.max_depth())?;
     check_size(&requests, &own)?;
 
-    let min_copies = own.replication_factor_min;
+    let copies = own.needs.copies;
     let object =
         request.object.as_ref().map(|object| object.saved.clone().unwrap_or_else(|| new_object(request, &own)));
     if let Some(object) = &object {
         pin.objects += 1;
-        let labels = Some(owners::labels_of_object(object.clone()));
-        owners::add_object(&mut requests, OwnerOptions { user: object.user.clone(), labels, ..own });
+        let labels = owners::labels_of_object(object.clone());
+        owners::add_object(&mut requests, Request { owner: Owner::of(&object.user), labels, ..own });
     } else {
         override_others(&mut requests, request, &own);
         owners::set(&mut requests, own);
@@ -195,7 +198,7 @@ pub fn pin(
     draft.receivers = receivers(request, context.peers)?;
     choose_peers(&mut draft, request, &requests, context.peers);
     if requests.0.len() > 1 {
-        draft.be_content_with(min_copies, context.peers);
+        draft.be_content_with(copies, context.peers);
     }
     Ok(draft)
 }
@@ -204,7 +207,7 @@ pub fn pin(
 fn check_changeable(request: &PinRequest, requests: &Requests) -> Result<()> {
     let requester = request.requester.as_ref();
     let user = owners::name_of(requester);
-    let is_indirect = |own: &OwnerOptions| own.for_objects || own.user != user;
+    let is_indirect = |own: &Request| own.is_for_objects() || !own.owner.is(user);
     if request.kept.inherit && owners::is_tenant(requester) && requests.of_user(user).any(is_indirect) {
         return Err(Error::rejected(
             "the pin belongs to a name or to the Pinning Service API; change it there, or pin the content yourself",
@@ -223,29 +226,31 @@ fn base(request: &PinRequest, existing: Option<&types::Pin>, now: Timestamp) -> 
 }
 
 /// Returns a request as it is stored, with the defaults of the cluster.
-fn own_request(request: &PinRequest, file_name: String, context: RuleContext) -> Result<OwnerOptions> {
+fn own_request(request: &PinRequest, file_name: String, context: RuleContext) -> Result<Request> {
     let user = owners::name_of(request.requester.as_ref());
     let options = types::PinOptions { pin_update: Vec::new(), ..request.options.clone().into() };
     let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, context.defaults)?;
     check_expiry(request, context.now)?;
     // A name only prefers the holders of its previous version.
     let is_name = holding_name(user).is_some();
-    Ok(OwnerOptions {
-        user: user.to_owned(),
-        replication_factor_min: factors.min,
-        replication_factor_max: factors.max,
-        max_depth: request.max_depth,
-        expire_at_seconds: options.expire_at_seconds,
+    let needs = Needs {
+        copies: Copies::of_factors(factors.min, factors.max),
+        depth: Depth::of(request.max_depth),
+        expiry: Expiry::of(options.expire_at_seconds),
         changed_seconds: context.now.seconds,
+    };
+    Ok(Request {
+        owner: Owner::of(user),
+        kind: Kind::Lasting,
+        needs,
+        labels: labels(options, file_name),
         chosen_peers: if is_name { Vec::new() } else { peers_to_bytes(&request.user_allocations) },
-        labels: Some(requests::labels(options, file_name)),
-        ..OwnerOptions::default()
     })
 }
 
 /// The name of the first upload stays.
-fn file_name(request: &PinRequest, earlier: Option<&OwnerOptions>) -> String {
-    let known = earlier.and_then(|earlier| earlier.labels.as_ref()).map(|labels| &labels.file_name);
+fn file_name(request: &PinRequest, earlier: Option<&Request>) -> String {
+    let known = earlier.map(|earlier| &earlier.labels.file_name);
     let uploaded = request.upload.as_ref().map(|upload| &upload.file_name).filter(|name| name.len() <= MAX_NAME_BYTES);
     known.filter(|name| !name.is_empty()).or(uploaded).cloned().unwrap_or_default()
 }
@@ -269,28 +274,28 @@ fn choose_peers(draft: &mut Draft, request: &PinRequest, requests: &Requests, pe
 
 /// Applies the copies and the expiry that an administrator has named to the requests of all users. The labels apply
 /// only to what belongs to nobody.
-fn override_others(requests: &mut Requests, request: &PinRequest, own: &OwnerOptions) {
+fn override_others(requests: &mut Requests, request: &PinRequest, own: &Request) {
     if !may_override(request) {
         return;
     }
     // The administrator's own request is replaced as a whole.
-    let earlier = requests.of_owner(&own.user).cloned();
+    let earlier = requests.of_owner(own.owner.as_str()).cloned();
     // A request that keeps nothing, as over REST, gets the defaults for what it does not name.
     let is_partial = request.kept != types::Kept::default();
-    let is_shared = requests.users().any(|user| user != NOBODY && user != own.user);
+    let is_shared = requests.users().any(|user| user != NOBODY && !own.owner.is(user));
     let names_all = is_partial || !is_shared;
     let options = &request.options;
     let names_factors = names_all || options.replication_factor_min != 0 || options.replication_factor_max != 0;
     if names_factors && !(request.kept.replication_factor_min && request.kept.replication_factor_max) {
-        owners::override_factors(requests, own.replication_factor_min, own.replication_factor_max);
+        owners::override_copies(requests, own.needs.copies);
     }
-    if (names_all || own.expire_at_seconds != 0) && !request.kept.expire_at {
-        owners::override_expiry(requests, own.expire_at_seconds);
+    if (names_all || own.needs.expiry != Expiry::Never) && !request.kept.expire_at {
+        owners::override_expiry(requests, own.needs.expiry);
     }
-    for other in requests.0.iter_mut().filter(|other| !other.for_objects) {
+    for other in requests.0.iter_mut().filter(|other| !other.is_for_objects()) {
         match &earlier {
-            Some(earlier) if other.user == own.user => other.clone_from(earlier),
-            Some(_) | None if other.user == NOBODY => other.labels.clone_from(&own.labels),
+            Some(earlier) if other.owner == own.owner => other.clone_from(earlier),
+            Some(_) | None if other.owner == Owner::Anonymous => other.labels.clone_from(&own.labels),
             Some(_) | None => {}
         }
     }
@@ -319,10 +324,8 @@ fn restore(
     restored.cid = request.cid.to_bytes();
     let mut requests = Requests::of(&restored);
     // A successor may be restored later or never, and its absence would end this pin.
-    for request in &mut requests.0 {
-        request.successor = Vec::new();
-        request.was_object = false;
-        request.needs_own_successor = false;
+    for request in requests.0.iter_mut().filter(|request| request.succession().is_some()) {
+        request.kind = Kind::Lasting;
     }
     let chosen: Vec<Vec<u8>> = requests.0.iter().flat_map(|request| request.chosen_peers.clone()).collect();
 
@@ -333,7 +336,7 @@ fn restore(
     } else if joins {
         let returning = std::mem::replace(&mut requests, Requests::of(&pin));
         for own in returning.0 {
-            if requests.of_owner(&own.user).is_none() {
+            if requests.of_owner(own.owner.as_str()).is_none() {
                 check_size(&requests, &own)?;
                 owners::set(&mut requests, own);
             }
@@ -398,20 +401,20 @@ pub fn replace_object(pin: &mut types::Pin, old: &types::PinObject, new: &types:
     }
     owners::remove_object(&mut requests, &old.user);
     let is_only_new =
-        |request: &&mut OwnerOptions| new.cid == old.cid && request.user == new.user && request.objects == 1;
+        |request: &&mut Request| new.cid == old.cid && request.owner.is(&new.user) && request.objects() == 1;
     if let Some(request) = requests.0.iter_mut().find(is_only_new) {
-        request.labels = Some(owners::labels_of_object(new.clone()));
+        request.labels = owners::labels_of_object(new.clone());
     }
     pin.objects = pin.objects.saturating_sub(1);
-    let requests = requests.without(|request| request.for_objects && pin.objects == 0);
+    let requests = requests.without(|request| request.is_for_objects() && pin.objects == 0);
     derive(pin, &requests);
 }
 
 /// Returns the pin object that a request adds.
-fn new_object(request: &PinRequest, own: &OwnerOptions) -> types::PinObject {
-    let types::Labels { name, metadata, origins, .. } = own.labels.clone().unwrap_or_default();
+fn new_object(request: &PinRequest, own: &Request) -> types::PinObject {
+    let types::Labels { name, metadata, origins, .. } = own.labels.clone();
     let cid = request.cid.to_bytes();
-    types::PinObject { id: 0, user: own.user.clone(), cid, name, meta: metadata, origins, revision: 0 }
+    types::PinObject { id: 0, user: own.owner.as_str().to_owned(), cid, name, meta: metadata, origins, revision: 0 }
 }
 
 /// Creates the pin for a request with `pin_update`: a copy of the existing pin `source` with a new CID. The request can
@@ -432,7 +435,7 @@ fn update(
     let copied = match earlier_request(&of_source, user, context.now) {
         Some(own) => own.clone(),
         None if owners::is_tenant(requester) => of_source.shown_to(user).ok_or_else(Error::not_in_pinset)?.clone(),
-        None => as_request(source, user),
+        None => Request::of_pin(source, Owner::of(user)),
     };
     if PinType::from_proto(source.r#type) != PinType::Data {
         return Err(Error::rejected("this pin type cannot be updated"));
@@ -441,34 +444,28 @@ fn update(
 
     let mut requests = existing.as_deref().map(Requests::of).unwrap_or_default();
     let earlier = earlier_request(&requests, user, context.now);
-    let mut labels = types::Labels {
-        pin_update: source.cid.clone(),
-        file_name: file_name(request, earlier),
-        ..copied.labels.unwrap_or_default()
-    };
+    let mut labels =
+        types::Labels { pin_update: source.cid.clone(), file_name: file_name(request, earlier), ..copied.labels };
     if !request.options.name.is_empty() {
         labels.name.clone_from(&request.options.name);
     }
     let has_new_expiry = request.options.expire_at >= context.now;
-    let own = OwnerOptions {
-        user: user.to_owned(),
-        replication_factor_min: copied.replication_factor_min,
-        replication_factor_max: copied.replication_factor_max,
-        max_depth: copied.max_depth,
-        expire_at_seconds: if has_new_expiry { request.options.expire_at.seconds } else { copied.expire_at_seconds },
-        labels: Some(labels),
-        changed_seconds: context.now.seconds,
+    let expiry = if has_new_expiry { Expiry::of(request.options.expire_at.seconds) } else { copied.needs.expiry };
+    let own = Request {
+        owner: Owner::of(user),
+        kind: Kind::Lasting,
+        needs: Needs { expiry, changed_seconds: context.now.seconds, ..copied.needs },
+        labels,
         chosen_peers: copied.chosen_peers,
-        ..OwnerOptions::default()
     };
 
     check_repin(source.r#type, &own, existing.as_deref(), earlier)?;
     let reference = source.reference.clone();
     let mut pin = types::Pin { r#type: source.r#type, reference, ..base(request, existing.as_deref(), context.now) };
-    check_type(&pin, own.max_depth)?;
+    check_type(&pin, own.needs.depth.max_depth())?;
     check_size(&requests, &own)?;
     let preset = holders::needed(&Requests(vec![own.clone()]), &source.allocations);
-    let min_copies = own.replication_factor_min;
+    let copies = own.needs.copies;
     let chosen = own.chosen_peers.clone();
     owners::set(&mut requests, own);
     derive(&mut pin, &requests);
@@ -478,7 +475,7 @@ fn update(
         draft.set_allocations(Vec::new());
     } else if requests.0.len() > 1 {
         draft.share(&requests, &chosen, preset, context.peers);
-        draft.be_content_with(min_copies, context.peers);
+        draft.be_content_with(copies, context.peers);
     } else {
         draft.use_preset(preset, Holders::Move, context.peers);
     }
@@ -486,10 +483,11 @@ fn update(
 }
 
 /// Small requests always fit, so that nobody can keep others from pinning a CID.
-fn check_size(requests: &Requests, own: &OwnerOptions) -> Result<()> {
-    let size = own.encoded_len();
-    let earlier = requests.of_owner(&own.user).map_or(0, OwnerOptions::encoded_len);
-    let total = || requests.0.iter().map(OwnerOptions::encoded_len).sum::<usize>() - earlier + size;
+fn check_size(requests: &Requests, own: &Request) -> Result<()> {
+    let size_of = |request: &Request| request.to_entry().encoded_len();
+    let size = size_of(own);
+    let earlier = requests.of_owner(own.owner.as_str()).map_or(0, size_of);
+    let total = || requests.0.iter().map(size_of).sum::<usize>() - earlier + size;
     if size > SMALL_REQUEST_BYTES.max(earlier) && total() > MAX_REQUESTS_BYTES {
         return Err(Error::rejected(
             "this CID has no room for so long a name, metadata and origins; use at most 500 bytes for them together",
@@ -506,12 +504,7 @@ fn check_expiry(request: &PinRequest, now: Timestamp) -> Result<()> {
 }
 
 /// `replaced` is the request that `new` replaces.
-fn check_repin(
-    kind: i32,
-    new: &OwnerOptions,
-    existing: Option<&types::Pin>,
-    replaced: Option<&OwnerOptions>,
-) -> Result<()> {
+fn check_repin(kind: i32, new: &Request, existing: Option<&types::Pin>, replaced: Option<&Request>) -> Result<()> {
     let Some(existing) = existing else { return Ok(()) };
     let new_type = PinType::from_proto(kind);
     let old_type = PinType::from_proto(existing.r#type);
@@ -522,8 +515,8 @@ fn check_repin(
             old_type.name()
         )));
     }
-    let new_mode = PinMode::of_depth(new.max_depth);
-    if replaced.is_some_and(|old| !is_direct(old.max_depth)) && new_mode != PinMode::Recursive {
+    let new_mode = PinMode::of_depth(new.needs.depth.max_depth());
+    if replaced.is_some_and(|old| !old.is_direct()) && new_mode != PinMode::Recursive {
         return Err(Error::rejected(format!(
             "cannot repin a CID which is already pinned in recursive mode (new pin is pinned as {}). Unpin it first.",
             new_mode.name()

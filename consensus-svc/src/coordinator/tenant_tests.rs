@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use pinfold_common::factors::Factors;
 use pinfold_common::pin::PinRequest;
+use pinfold_common::request::{Expiry, Request};
 use pinfold_common::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
 use pinfold_common::viewer::Viewer;
@@ -166,7 +167,7 @@ impl World {
             Action::Undo => {
                 let mut saved = self.restorable(step.user, &unpin.cid).ok_or_else(Error::not_in_pinset)?;
                 let mut requests = Requests::of(&saved);
-                owners::override_expiry(&mut requests, 0);
+                owners::override_expiry(&mut requests, Expiry::Never);
                 requests.apply_to(&mut saved);
                 request.saved = Some(Box::new(saved));
                 request.is_undo = true;
@@ -276,10 +277,9 @@ impl World {
         self.now.seconds += 5;
         for pin in self.pins() {
             let before = Requests::of(&pin);
-            let has_expired =
-                |request: &types::OwnerOptions| (1..=self.now.seconds).contains(&request.expire_at_seconds);
+            let has_expired = |request: &Request| request.needs.expiry.has_passed(self.now.seconds);
             let mut staying = before.clone().without(has_expired);
-            owners::follow_successors(&mut staying, |_| Successor::Complete);
+            owners::follow_successors(&mut staying, |_, _| Successor::Complete);
             if staying != before {
                 self.commit(proposal::leave(pin, &staying, storage::Unpin::default(), &self.facts()));
             }
@@ -292,7 +292,7 @@ impl World {
             let about = storage::Stored { cid: pin.cid.clone(), expected_revision: pin.revision, ..Default::default() };
             let size_bytes = if is_direct(pin.max_depth) { ROOT_BYTES } else { 1000 + u64::from(pin.cid[4]) };
             let mut reports = vec![storage::Stored { size_bytes, measured: true, ..about.clone() }];
-            if !is_direct(pin.max_depth) && Requests::of(&pin).0.iter().any(|request| is_direct(request.max_depth)) {
+            if !is_direct(pin.max_depth) && Requests::of(&pin).0.iter().any(Request::is_direct) {
                 reports.push(storage::Stored { root_bytes: Some(ROOT_BYTES), ..about });
             }
             for report in reports {
@@ -324,9 +324,9 @@ impl World {
     fn check_copies(&self) {
         for pin in self.pins() {
             for request in Requests::of(&pin).of_user(TENANT) {
-                let wanted = usize::try_from(request.replication_factor_min).unwrap_or(PEERS.into());
+                let wanted = usize::try_from(request.needs.copies.min_factor()).unwrap_or(PEERS.into());
                 assert!(holders(&pin).len() >= wanted, "{pin:?}");
-                assert!(is_direct(request.max_depth) || !is_direct(pin.max_depth), "{pin:?}");
+                assert!(request.is_direct() || !is_direct(pin.max_depth), "{pin:?}");
             }
         }
     }

@@ -115,8 +115,7 @@ async fn remove(cluster: &Cluster, term: u64, expired: Vec<types::Pin>, until: i
 /// Returns the commands that remove the requests that expire at the Unix time `until` or earlier.
 fn commands(expired: Vec<types::Pin>, until: i64, facts: &Facts) -> Vec<Kind> {
     let leave = |pin: types::Pin| {
-        let staying =
-            Requests::of(&pin).without(|request| request.expire_at_seconds != 0 && request.expire_at_seconds <= until);
+        let staying = Requests::of(&pin).without(|request| request.needs.expiry.has_passed(until));
         proposal::leave(Arc::new(pin), &staying, storage::Unpin::default(), facts)
     };
     proposal::commands(expired.into_iter().map(leave))

@@ -2,9 +2,12 @@
 //!
 //! A pin stays until its last request is gone. Only an administrator can change the requests of others.
 
-use pinfold_common::names::{holding_name, payer};
+use std::num::NonZeroU64;
+
+use pinfold_common::names::holding_name;
 use pinfold_common::pin::MAX_ORIGINS;
-use pinfold_common::requests::{NOBODY, Requests, is_unattributed, strengthen, strongest};
+use pinfold_common::request::{Copies, Expiry, Kind, NOBODY, Needs, Owner, Request, Succession};
+use pinfold_common::requests::Requests;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::types::{Labels, Name, NameVersion, OwnerOptions, Pin, PinObject, Requester};
@@ -29,42 +32,46 @@ pub fn is_tenant(requester: Option<&Requester>) -> bool {
     requester.is_some_and(|requester| requester.is_tenant)
 }
 
-fn position_of_owner(requests: &Requests, owner: &str) -> Option<usize> {
-    requests.0.iter().position(|request| !request.for_objects && request.user == owner)
+fn position_of_owner(requests: &Requests, owner: &Owner) -> Option<usize> {
+    requests.0.iter().position(|request| !request.is_for_objects() && request.owner == *owner)
 }
 
-/// Adds the request of an owner, or replaces the earlier one. Owners beyond [`MAX_OWNERS`] share one empty name, and
-/// only an administrator can remove them.
-pub fn set(requests: &mut Requests, request: OwnerOptions) {
-    if let Some(at) = position_of_owner(requests, &request.user) {
+/// Adds the request of an owner, or replaces the earlier one. Owners beyond [`MAX_OWNERS`] share one anonymous request,
+/// and only an administrator can remove them.
+pub fn set(requests: &mut Requests, mut request: Request) {
+    if let Some(at) = position_of_owner(requests, &request.owner) {
         let earlier = &mut requests.0[at];
-        let is_repeated = OwnerOptions { changed_seconds: earlier.changed_seconds, ..request.clone() } == *earlier;
-        if !is_repeated {
+        // A repetition keeps the earlier time.
+        let changed_seconds = std::mem::replace(&mut request.needs.changed_seconds, earlier.needs.changed_seconds);
+        if request != *earlier {
+            request.needs.changed_seconds = changed_seconds;
             *earlier = request;
         }
     } else if requests.owners().count() < MAX_OWNERS {
         requests.0.push(request);
-    } else if let Some(at) = position_of_owner(requests, NOBODY) {
-        strengthen(&mut requests.0[at], &request);
+    } else if let Some(at) = position_of_owner(requests, &Owner::Anonymous) {
+        requests.0[at].needs = requests.0[at].needs.with(request.needs);
     } else {
-        requests.0.push(OwnerOptions { user: NOBODY.to_owned(), ..request });
+        requests.0.push(Request { owner: Owner::Anonymous, ..request });
     }
 }
 
 fn position_of_objects(requests: &Requests, user: &str) -> Option<usize> {
-    requests.0.iter().position(|request| request.objects > 0 && request.user == user)
+    requests.0.iter().position(|request| request.objects() > 0 && request.owner.is(user))
 }
 
 /// Adds a pin object. Further objects of the same user can add origins, but leave the other labels as they are.
-pub fn add_object(requests: &mut Requests, request: OwnerOptions) {
-    let request = OwnerOptions { for_objects: true, objects: 1, expire_at_seconds: 0, ..request };
-    let Some(at) = position_of_objects(requests, &request.user) else { return requests.0.push(request) };
+pub fn add_object(requests: &mut Requests, request: Request) {
+    let needs = Needs { expiry: Expiry::Never, ..request.needs };
+    let Some(at) = position_of_objects(requests, request.owner.as_str()) else {
+        return requests.0.push(Request { kind: Kind::Objects(NonZeroU64::MIN), needs, ..request });
+    };
     let earlier = &mut requests.0[at];
-    strengthen(earlier, &request);
-    earlier.objects += 1;
+    earlier.needs = earlier.needs.with(needs);
+    earlier.kind = Kind::Objects(NonZeroU64::MIN.saturating_add(earlier.objects()));
 
-    let origins = &mut earlier.labels.get_or_insert_default().origins;
-    let known = std::mem::replace(origins, request.labels.unwrap_or_default().origins);
+    let origins = &mut earlier.labels.origins;
+    let known = std::mem::replace(origins, request.labels.origins);
     let others: Vec<Vec<u8>> = known.into_iter().filter(|origin| !origins.contains(origin)).collect();
     origins.extend(others);
     origins.truncate(MAX_ORIGINS);
@@ -73,14 +80,14 @@ pub fn add_object(requests: &mut Requests, request: OwnerOptions) {
 /// Changes nothing if the pin does not list the objects of this user.
 pub fn remove_object(requests: &mut Requests, user: &str) {
     let Some(at) = position_of_objects(requests, user) else { return };
-    requests.0[at].objects -= 1;
-    if requests.0[at].objects == 0 {
-        requests.0.remove(at);
+    match NonZeroU64::new(requests.0[at].objects() - 1) {
+        Some(count) => requests.0[at].kind = Kind::Objects(count),
+        None => drop(requests.0.remove(at)),
     }
 }
 
 pub fn has_unattributed_objects(pin: &Pin) -> bool {
-    pin.objects > 0 && Requests::without_labels(pin).0.iter().any(is_unattributed)
+    pin.objects > 0 && Requests::without_labels(pin).has_unattributed_objects()
 }
 
 pub fn labels_of_object(object: PinObject) -> Labels {
@@ -99,16 +106,12 @@ pub fn attributed(pin: &Pin, objects: Vec<UserObjects>) -> Option<Pin> {
         return None;
     }
     let requests = Requests::of(pin);
-    let needs = strongest(requests.0.iter().filter(|request| request.for_objects))?;
-    let mut requests = requests.without(|request| request.for_objects);
+    let needs = Needs::of_all(requests.for_objects())?;
+    let mut requests = requests.without(Request::is_for_objects);
     for UserObjects { oldest, count } in objects {
-        requests.0.push(OwnerOptions {
-            user: oldest.user.clone(),
-            for_objects: true,
-            objects: count,
-            labels: Some(labels_of_object(oldest)),
-            ..needs.clone()
-        });
+        let owner = Owner::of(&oldest.user);
+        let kind = Kind::Objects(NonZeroU64::new(count)?);
+        requests.0.push(Request { kind, labels: labels_of_object(oldest), ..Request::new(owner, needs) });
     }
     let mut changed = pin.clone();
     requests.record_in(&mut changed);
@@ -122,30 +125,29 @@ pub fn without_own_labels(pin: &mut Pin) {
         return;
     }
     let requests = Requests::without_labels(pin);
-    let objects = strongest(requests.0.iter().filter(|request| request.for_objects));
-    let objects = objects.map(|needs| OwnerOptions { for_objects: true, ..needs });
-    let entries = requests.owners().cloned().chain(objects).map(|entry| OwnerOptions {
+    let objects = Needs::of_all(requests.for_objects())
+        .map(|needs| Request { kind: Kind::UnattributedObjects, ..Request::new(Owner::Anonymous, needs) });
+    let entries = requests.owners().chain(&objects).map(|request| OwnerOptions {
         changed_seconds: 0,
         chosen_peers: Vec::new(),
         needs_own_successor: false,
-        ..entry
+        ..request.to_entry_without_labels()
     });
     pin.owner_options = entries.collect();
 }
 
-/// Gives all requests these replication factors. Only administrators may do this.
-pub fn override_factors(requests: &mut Requests, min: i32, max: i32) {
+/// Gives all requests this number of copies. Only administrators may do this.
+pub fn override_copies(requests: &mut Requests, copies: Copies) {
     for request in &mut requests.0 {
-        request.replication_factor_min = min;
-        request.replication_factor_max = max;
+        request.needs.copies = copies;
     }
 }
 
-/// Gives all owners except for names this expiry time. Only administrators may do this.
-pub fn override_expiry(requests: &mut Requests, seconds: i64) {
+/// Gives all owners except for names this expiry. Only administrators may do this.
+pub fn override_expiry(requests: &mut Requests, expiry: Expiry) {
     for request in &mut requests.0 {
-        if !request.for_objects && holding_name(&request.user).is_none() {
-            request.expire_at_seconds = seconds;
+        if !request.is_for_objects() && holding_name(request.owner.as_str()).is_none() {
+            request.needs.expiry = expiry;
         }
     }
 }
@@ -164,13 +166,13 @@ fn unpinning_user(call: &UnpinCall) -> Result<Option<&str>> {
 /// they stay until the pin with this CID is complete. Names that need the pin stay in any case.
 pub fn unpin(requests: &mut Requests, pin: &Pin, call: &UnpinCall, names: &Names) -> Result<()> {
     let user = unpinning_user(call)?;
-    let is_own = |request: &OwnerOptions| {
-        !request.for_objects && user.is_none_or(|user| request.user == user || payer(&request.user) == user)
+    let is_own = |request: &Request| {
+        !request.is_for_objects() && user.is_none_or(|user| request.owner.is(user) || request.owner.payer() == user)
     };
-    let is_removed = |request: &OwnerOptions| is_own(request) && needing(names, &request.user, &pin.cid).is_none();
+    let is_removed = |request: &Request| is_own(request) && needing(names, request.owner.as_str(), &pin.cid).is_none();
     if !requests.0.iter().any(is_removed) {
         let mut own_requests = requests.0.iter().filter(|request| is_own(request));
-        let Some(needed_by) = own_requests.find_map(|request| needing(names, &request.user, &pin.cid)) else {
+        let Some(needed_by) = own_requests.find_map(|request| needing(names, request.owner.as_str(), &pin.cid)) else {
             return Err(nothing_to_unpin(requests, pin, call));
         };
         return Err(needed_by_name(needed_by, &pin.cid));
@@ -182,8 +184,11 @@ pub fn unpin(requests: &mut Requests, pin: &Pin, call: &UnpinCall, names: &Names
     }
     for request in &mut requests.0 {
         if is_removed(request) {
-            request.successor.clone_from(&call.successor);
-            request.needs_own_successor = user.is_some();
+            request.kind = Kind::Replaced(Succession {
+                successor: call.successor.clone(),
+                needs_own_request: user.is_some(),
+                was_object: request.succession().is_some_and(|earlier| earlier.was_object),
+            });
         }
     }
     Ok(())
@@ -213,7 +218,7 @@ fn nothing_to_unpin(requests: &Requests, pin: &Pin, call: &UnpinCall) -> Error {
     };
     if is_tenant(requester) || call.owner.is_some() {
         let user = call.owner.as_deref().unwrap_or(name_of(requester));
-        return match requests.of_user(user).map(|request| request.objects).sum() {
+        return match requests.of_user(user).map(Request::objects).sum() {
             0 => Error::not_in_pinset(),
             objects => has_only_objects(objects),
         };
@@ -227,23 +232,15 @@ fn nothing_to_unpin(requests: &Requests, pin: &Pin, call: &UnpinCall) -> Error {
 /// Makes `user`, who replaces a pin object, an owner until the pin `successor` is complete. Does nothing if the user
 /// keeps the pin anyway. `replacer` is the user of the new object.
 pub fn keep_for_successor(requests: &mut Requests, user: &str, replacer: &str, successor: &[u8], now_seconds: i64) {
-    let lasts = |expiry: i64| expiry == 0 || expiry >= now_seconds + LASTING_SECONDS;
-    let stays = |request: &OwnerOptions| lasts(request.expire_at_seconds) && request.successor.is_empty();
-    if requests.of_owner(user).is_some_and(stays) {
+    let lasts = |request: &Request| request.needs.expiry >= Expiry::At(now_seconds + LASTING_SECONDS);
+    if requests.of_owner(user).is_some_and(|request| request.kind == Kind::Lasting && lasts(request)) {
         return;
     }
-    let at = position_of_objects(requests, user).or_else(|| requests.0.iter().position(is_unattributed));
+    let at = position_of_objects(requests, user).or_else(|| requests.0.iter().position(Request::is_unattributed));
     let Some(objects) = at.map(|at| requests.0[at].clone()) else { return };
-    let request = OwnerOptions {
-        user: user.to_owned(),
-        successor: successor.to_vec(),
-        needs_own_successor: user == replacer,
-        for_objects: false,
-        objects: 0,
-        was_object: true,
-        ..objects
-    };
-    set(requests, request);
+    let succession =
+        Succession { successor: successor.to_vec(), needs_own_request: user == replacer, was_object: true };
+    set(requests, Request { owner: Owner::of(user), kind: Kind::Replaced(succession), ..objects });
 }
 
 /// What has become of the successor of a request.
@@ -256,18 +253,16 @@ pub enum Successor {
 
 /// Removes the requests whose successors are complete. A failed update must not cost the old version, so those stay
 /// whose successors were removed. But users of the Pinning Service API could never remove the old version there.
-pub fn follow_successors(requests: &mut Requests, state_of: impl Fn(&OwnerOptions) -> Successor) {
+pub fn follow_successors(requests: &mut Requests, state_of: impl Fn(&Owner, &Succession) -> Successor) {
     requests.0.retain_mut(|request| {
-        if request.successor.is_empty() {
-            return true;
-        }
-        match state_of(request) {
+        let Kind::Replaced(succession) = &request.kind else { return true };
+        match state_of(&request.owner, succession) {
             Successor::Unfinished => true,
             Successor::Complete => false,
+            Successor::Removed if succession.was_object => false,
             Successor::Removed => {
-                request.successor.clear();
-                request.needs_own_successor = false;
-                !request.was_object
+                request.kind = Kind::Lasting;
+                true
             }
         }
     });

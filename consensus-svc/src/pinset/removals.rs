@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
-use pinfold_common::requests::{Requests, is_unattributed};
+use pinfold_common::request::{Owner, Request};
+use pinfold_common::requests::Requests;
 use pinfold_proto::storage::Unpin;
-use pinfold_proto::types::{OwnerOptions, Pin, Removal, Time};
+use pinfold_proto::types::{Pin, Removal, Time};
 
 /// When requests were removed.
 #[derive(Clone, Copy)]
@@ -16,17 +17,17 @@ pub struct Moment {
 /// Returns a removal for each request of `before` that the pin no longer has.
 pub fn between(before: &Pin, after: Option<&Pin>, unpin: &Unpin, moment: Moment) -> Vec<Removal> {
     let after = after.map(Requests::without_labels).unwrap_or_default();
-    let staying: HashSet<(&str, bool)> =
-        after.0.iter().map(|request| (request.user.as_str(), request.for_objects)).collect();
-    let ended = Requests::of(before).without(|request| staying.contains(&(request.user.as_str(), request.for_objects)));
+    let staying: HashSet<(&Owner, bool)> =
+        after.0.iter().map(|request| (&request.owner, request.is_for_objects())).collect();
+    let ended = Requests::of(before).without(|request| staying.contains(&(&request.owner, request.is_for_objects())));
     ended.0.into_iter().map(|request| removal(before, request, unpin, moment)).collect()
 }
 
-fn removal(pin: &Pin, request: OwnerOptions, unpin: &Unpin, moment: Moment) -> Removal {
-    let expire_at = request.expire_at_seconds;
-    let for_objects = request.for_objects;
+fn removal(pin: &Pin, request: Request, unpin: &Unpin, moment: Moment) -> Removal {
+    let expired = request.needs.expiry.seconds().is_some_and(|at| (1..=moment.seconds).contains(&at));
+    let for_objects = request.is_for_objects();
     // Only its own user or an administrator can remove a pin object.
-    let owner = if is_unattributed(&request) { unpin.user.clone() } else { request.user.clone() };
+    let owner = if request.is_unattributed() { unpin.user.clone() } else { request.owner.as_str().to_owned() };
     // A purge also removes the name and the other options, so only the CID is remembered.
     let remembered =
         if unpin.purge { Pin { cid: pin.cid.clone(), ..Pin::default() } } else { Requests(vec![request]).part_of(pin) };
@@ -34,7 +35,7 @@ fn removal(pin: &Pin, request: OwnerOptions, unpin: &Unpin, moment: Moment) -> R
         pin: Some(remembered),
         time: Some(Time { seconds: moment.seconds, nanos: 0 }),
         user: unpin.user.clone(),
-        expired: expire_at > 0 && expire_at <= moment.seconds,
+        expired,
         purged: unpin.purge,
         index: moment.index,
         owner,

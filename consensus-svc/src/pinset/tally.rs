@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pinfold_common::names::payer;
 use pinfold_common::pin::known_size;
-use pinfold_common::requests::{Requests, is_direct, is_unattributed};
+use pinfold_common::requests::{Requests, is_direct};
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::Pin;
 
@@ -119,10 +119,11 @@ impl Charge {
 pub fn charges(pin: &Pin, requests: &Requests, object_users: &[String]) -> BTreeMap<String, Charge> {
     let mut charges: BTreeMap<String, Charge> = BTreeMap::new();
     for request in &requests.0 {
-        let owners = if is_unattributed(request) { object_users } else { std::slice::from_ref(&request.user) };
-        let copies = request.replication_factor_max;
-        let is_only_root = is_direct(request.max_depth) && !is_direct(pin.max_depth);
-        for owner in owners {
+        let unlisted = if request.is_unattributed() { object_users } else { &[] };
+        let listed = (!request.is_unattributed()).then(|| request.owner.as_str());
+        let copies = request.needs.copies.max_factor();
+        let is_only_root = request.is_direct() && !is_direct(pin.max_depth);
+        for owner in unlisted.iter().map(String::as_str).chain(listed) {
             let own = charges.entry(payer(owner).to_owned()).or_insert(Charge { copies, is_only_root });
             own.copies = if own.copies == -1 || copies == -1 { -1 } else { copies.max(own.copies) };
             own.is_only_root &= is_only_root;

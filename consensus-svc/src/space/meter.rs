@@ -13,12 +13,13 @@ use pinfold_common::{Code, Error, Result};
 use pinfold_common::factors::Factors;
 use pinfold_common::names::{holder, payer};
 use pinfold_common::pin::known_size;
+use pinfold_common::request::Request;
 use pinfold_common::requests::Requests;
 use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{MarkStored, Stored};
-use pinfold_proto::types::{Name, OwnerOptions};
+use pinfold_proto::types::Name;
 
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::quotas::{account, freed_bytes, limited, outgoing_of, outgoing_versions, over_quota};
@@ -123,7 +124,7 @@ async fn freed(
     cluster: &Cluster,
     cids: Vec<Vec<u8>>,
     user: &str,
-    is_leaving: impl Fn(&OwnerOptions) -> bool,
+    is_leaving: impl Fn(&Request) -> bool,
 ) -> Result<u64> {
     if cids.is_empty() {
         return Ok(0);
@@ -142,7 +143,7 @@ pub async fn check_version(cluster: &Cluster, name: &Name, cid: &[u8]) -> Result
     let Some(quota) = limited(&facts.accounts, &name.owner).and_then(|user| user.quota_bytes) else { return Ok(()) };
     let storing = facts.peers.storing().count() as u64;
     let owner = holder(name).user;
-    let freed = freed(cluster, outgoing_of(name, cid), &name.owner, |entry| entry.user == owner).await?;
+    let freed = freed(cluster, outgoing_of(name, cid), &name.owner, |request| request.owner.is(&owner)).await?;
     let charged = charged_bytes(cluster.state.tallies().of(&Subject::User(name.owner.clone())), storing);
 
     // A version of unknown size is metered while it is fetched.
@@ -170,7 +171,7 @@ impl Meter {
             let facts = cluster.state.facts();
             let owner = facts.names.get(&report.name).map(|name| holder(name).user).unwrap_or_default();
             let versions = outgoing_versions(&facts.names, &owner, &[]);
-            let freed = freed(cluster, versions, &report.user, |entry| entry.user == owner).await?;
+            let freed = freed(cluster, versions, &report.user, |request| request.owner.is(&owner)).await?;
             self.uploaded_as_leader(cluster, &report, freed)
         };
         cluster.at_leader(origin, &report, Retry::Never, as_leader).await
@@ -268,9 +269,11 @@ impl Meter {
             let charged = charged_bytes(tallies.of(&Subject::User(name.clone())), storing);
             let own_names = || pin.owners.iter().filter(|owner| payer(owner) == name);
             let waiting = cluster.successions.predecessors(&pin.cid);
-            let predecessors = freed(cluster, waiting, &name, |entry| entry.successor == pin.cid).await?;
+            let predecessors = freed(cluster, waiting, &name, |request| request.is_replaced_by(&pin.cid)).await?;
             let outgoing = own_names().flat_map(|owner| outgoing_versions(&facts.names, owner, &pin.cid)).collect();
-            let versions = freed(cluster, outgoing, &name, |entry| pin.owners.contains(&entry.user)).await?;
+            let versions =
+                freed(cluster, outgoing, &name, |request| pin.owners.iter().any(|owner| request.owner.is(owner)))
+                    .await?;
             let staying = charged.saturating_sub(predecessors.max(versions));
             let used = staying.saturating_sub(pin.size_bytes.saturating_mul(copies));
             let needed = bytes.saturating_mul(copies);

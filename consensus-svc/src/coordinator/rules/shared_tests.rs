@@ -164,7 +164,7 @@ fn administrators_override_the_options_that_they_name() {
     assert_eq!(strength(&after(&[&shared[..], &[expiring(plain("admin"))]].concat())), (3, PinMode::Recursive, SOON));
     let bare = after(&[expiring(copies(plain("ann"), 1)), PinRequest { kept: Kept::default(), ..plain("admin") }]);
     let ann = Requests::of(&bare).of_owner("ann").cloned().unwrap();
-    assert_eq!((ann.replication_factor_max, ann.expire_at_seconds), (1, SOON));
+    assert_eq!((ann.needs.copies.max_factor(), ann.needs.expiry.stored()), (1, SOON));
     assert!(decided(&direct(plain("admin")), Some(after(&shared)), None).is_err());
     assert_eq!(unpinned(fewer, "admin"), Ok(None));
 }
@@ -255,7 +255,7 @@ fn a_replaced_pin_stays_until_its_successor_is_complete_or_it_is_pinned_again() 
 
     let is_gone = |pin: &types::Pin, state: Successor| {
         let mut requests = Requests::of(pin);
-        owners::follow_successors(&mut requests, |_| state);
+        owners::follow_successors(&mut requests, |_, _| state);
         requests.is_empty()
     };
     for (pin, survives_its_successor) in [(updated, true), (replaced, false)] {

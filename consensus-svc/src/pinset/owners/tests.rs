@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::requests::as_request;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -35,7 +34,7 @@ fn change(pin: &mut Option<Pin>, request: &OwnerOptions, is_unpin: bool) -> bool
     let requester = Requester { user: request.user.clone(), is_admin: false, is_tenant: false };
     let call = UnpinCall { requester: Some(requester), ..UnpinCall::default() };
     if !is_unpin {
-        set(&mut requests, request.clone());
+        set(&mut requests, Request::of_entry(request, Labels::default()));
     } else if unpin(&mut requests, &changed, &call, &Default::default()).is_err() {
         return false;
     }
@@ -45,7 +44,7 @@ fn change(pin: &mut Option<Pin>, request: &OwnerOptions, is_unpin: bool) -> bool
 }
 
 fn satisfies(pin: &Pin, asked: &OwnerOptions) -> bool {
-    let has = as_request(pin, NOBODY);
+    let has = Request::of_pin(pin, Owner::Anonymous).to_entry();
     let copies = |factor: i32| if factor == -1 { i32::MAX } else { factor };
     let end = |seconds: i64| if seconds == 0 { i64::MAX } else { seconds };
     copies(has.replication_factor_min) >= copies(asked.replication_factor_min)
@@ -89,19 +88,20 @@ proptest! {
         for request in last.values() {
             change(&mut fresh, request, false);
         }
-        let options = |pin: Option<Pin>| pin.map(|pin| as_request(&pin, NOBODY));
+        let options = |pin: Option<Pin>| pin.map(|pin| Request::of_pin(&pin, Owner::Anonymous));
         prop_assert_eq!(options(pin), options(fresh));
     }
 }
 
 #[test]
 fn replacing_an_object_leaves_a_lasting_request_of_the_same_user() {
-    let own = OwnerOptions { user: "ann".to_owned(), expire_at_seconds: 365 * 24 * 3600, ..OwnerOptions::default() };
+    const YEAR: i64 = 365 * 24 * 3600;
+    let own = Request::new(Owner::of("ann"), Needs { expiry: Expiry::At(YEAR), ..Needs::of_pin(&Pin::default()) });
     let mut requests = Requests::default();
     set(&mut requests, own.clone());
     add_object(&mut requests, own.clone());
     keep_for_successor(&mut requests, "ann", "ann", b"new", 0);
     assert_eq!(requests.of_owner("ann"), Some(&own));
-    keep_for_successor(&mut requests, "ann", "ann", b"new", own.expire_at_seconds - 60);
-    assert_eq!(requests.of_owner("ann").unwrap().successor, b"new");
+    keep_for_successor(&mut requests, "ann", "ann", b"new", YEAR - 60);
+    assert_eq!(requests.of_owner("ann").and_then(Request::succession).unwrap().successor, b"new");
 }

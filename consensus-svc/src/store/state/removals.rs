@@ -156,7 +156,7 @@ fn is_undone(removal: &Removal, pin: &Pin) -> bool {
     let user = payer(&removal.owner);
     let mut own = requests.of_user(user);
     requests.of_owner(user).is_some()
-        || own.any(|request| request.user == removal.owner && request.for_objects == removal.for_objects)
+        || own.any(|request| request.owner.is(&removal.owner) && request.is_for_objects() == removal.for_objects)
 }
 
 impl State {

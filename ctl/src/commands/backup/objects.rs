@@ -6,7 +6,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use pinfold_backup::Snapshot;
 use pinfold_common::Cid;
 use pinfold_common::export::Entry;
-use pinfold_common::requests::NOBODY;
+use pinfold_common::request::NOBODY;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::RestoreRecordsRequest;
 use pinfold_proto::types::{ObjectRequest, OwnerOptions, PinObject};

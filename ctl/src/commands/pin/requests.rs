@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use pinfold_common::phrases::{owner, user_name};
-use pinfold_common::requests::{Requests, is_direct};
+use pinfold_common::request::{self, Depth};
+use pinfold_common::requests::Requests;
 use pinfold_common::time::Timestamp;
-use pinfold_proto::types::{OwnerOptions, Pin};
+use pinfold_proto::types::Pin;
 use serde::Serialize;
 
 use crate::output::{self, count, one_line};
@@ -52,18 +53,17 @@ impl RequestList {
     }
 }
 
-impl From<OwnerOptions> for Request {
-    fn from(request: OwnerOptions) -> Request {
-        let labels = request.labels.unwrap_or_default();
+impl From<request::Request> for Request {
+    fn from(request: request::Request) -> Request {
         Request {
-            owner: request.user,
-            objects: request.objects,
-            name: labels.name,
-            metadata: labels.metadata.into_iter().map(|entry| (entry.key, entry.value)).collect(),
-            replication_factor_min: request.replication_factor_min,
-            replication_factor_max: request.replication_factor_max,
-            mode: if is_direct(request.max_depth) { "direct" } else { "recursive" },
-            expire_at: (request.expire_at_seconds != 0).then(|| Timestamp::from_seconds(request.expire_at_seconds)),
+            owner: request.owner.as_str().to_owned(),
+            objects: request.objects(),
+            name: request.labels.name,
+            metadata: request.labels.metadata.into_iter().map(|entry| (entry.key, entry.value)).collect(),
+            replication_factor_min: request.needs.copies.min_factor(),
+            replication_factor_max: request.needs.copies.max_factor(),
+            mode: if request.needs.depth == Depth::Direct { "direct" } else { "recursive" },
+            expire_at: request.needs.expiry.seconds().map(Timestamp::from_seconds),
         }
     }
 }
