@@ -1,5 +1,6 @@
 //! Tests backups that contain the content, in a folder and on a server with the API of S3.
 
+mod options;
 mod requests;
 mod restoring;
 mod targets;

@@ -1,4 +1,5 @@
 mod objects;
+mod replay;
 mod requests;
 
 use std::sync::Arc;
