@@ -1,4 +1,4 @@
-//! The settings of scheduled content backups. [`crate::content_backups`] runs them.
+//! The settings of scheduled content backups. [`crate::jobs::backups`] runs them.
 
 use std::time::Duration;
 

@@ -13,11 +13,9 @@ mod certificates;
 mod cluster;
 mod config;
 mod content_backup_schedule;
-mod content_backups;
 mod index;
-mod lists;
+mod jobs;
 mod metric_help;
-mod notifications;
 mod operations;
 mod program;
 mod watchdog;
@@ -111,7 +109,8 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
     let indexing = index.run(config.folder.clone(), services, shutdown.clone());
     tasks.spawn(essential("index", indexing, shutdown.clone()));
     let names = cluster.follow_names(shutdown.clone());
-    let lists = lists::Lists { operations: apis.operations.clone(), names: names.clone(), worker: apis.lists.clone() };
+    let lists =
+        jobs::lists::Lists { operations: apis.operations.clone(), names: names.clone(), worker: apis.lists.clone() };
     tasks.spawn(essential("lists", lists.run(shutdown.clone()), shutdown.clone()));
     if let Some(acme) = config.acme.clone() {
         let renewing = certificates::keep_all_valid(acme, cluster.clone(), names.clone(), shutdown.clone());
@@ -124,13 +123,19 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
             shutdown.clone(),
         ));
     } else {
-        let withdrawing = content_backups::withdraw_failure(cluster.clone(), shutdown.clone());
+        let withdrawing = jobs::backups::withdraw_failure(cluster.clone(), shutdown.clone());
         tasks.spawn(finite("content backups", withdrawing, shutdown.clone()));
     }
     let checking = watchdog::report_troubles(apis.doctor.clone(), cluster.clone(), shutdown.clone());
     tasks.spawn(essential("check of this peer", checking, shutdown.clone()));
     let notifier = config.webhook.clone().map(|webhook| {
-        notifications::Notifier::new(cluster.clone(), apis.doctor.clone(), webhook, &config.folder, config.notify_after)
+        jobs::notifications::Notifier::new(
+            cluster.clone(),
+            apis.doctor.clone(),
+            webhook,
+            &config.folder,
+            config.notify_after,
+        )
     });
     if notifier.is_some() || listeners.metrics.is_some() {
         let judging = watchdog::follow_verdict(apis.doctor.clone(), notifier, config.notify_after, shutdown.clone());

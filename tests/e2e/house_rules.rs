@@ -160,7 +160,7 @@ fn modules_of_the_gateway_depend_downwards() {
         ("api/pin_options", &[]),
         ("api/revocation", &[]),
         ("operations", &["auth", "cluster", "index", "operations", "webhook"]),
-        ("notifications", &["cluster", "webhook"]),
+        ("jobs/notifications", &["cluster", "webhook"]),
         ("index", &["index"]),
         ("cluster", &["cluster", "config"]),
         ("auth", &["auth", "config"]),

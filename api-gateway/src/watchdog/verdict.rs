@@ -8,7 +8,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_doctor::{Doctor, Verdict, judge};
 use tokio::time::{Instant, sleep};
 
-use crate::notifications::Notifier;
+use crate::jobs::notifications::Notifier;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
