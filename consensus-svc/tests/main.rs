@@ -3,6 +3,7 @@
 mod catching_up;
 mod harness;
 mod joining;
+mod mirror_pins;
 mod one_peer;
 mod pin_stream;
 mod removing;

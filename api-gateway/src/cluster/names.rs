@@ -40,13 +40,23 @@ impl Cluster {
 
     /// Returns the name as a change would leave it.
     pub async fn rehearse_name(&self, requester: Option<Requester>, change: Change) -> Result<Name> {
-        let request = ChangeNameCall { requester, change: Some(change) };
+        let request = ChangeNameCall { requester, change: Some(change), as_read: None };
         let reply = call("change the name", DEADLINE, self.names().rehearse(traced(request))).await?;
         Ok(reply.name.unwrap_or_default())
     }
 
     pub async fn change_name(&self, requester: Option<Requester>, change: Change) -> Result<Name> {
-        let request = ChangeNameCall { requester, change: Some(change) };
+        self.send_change(ChangeNameCall { requester, change: Some(change), as_read: None }).await
+    }
+
+    /// For jobs. The leader refuses the change if it depends on something that is no longer as in `read`.
+    pub async fn change_name_as_read(&self, read: &Name, change: Change) -> Result<()> {
+        self.send_change(ChangeNameCall { requester: None, change: Some(change), as_read: Some(read.clone()) })
+            .await
+            .map(drop)
+    }
+
+    async fn send_change(&self, request: ChangeNameCall) -> Result<Name> {
         let reply = call("change the name", DEADLINE, self.names().change(traced(request))).await?;
         self.note_index(reply.index);
         Ok(reply.name.unwrap_or_default())

@@ -38,6 +38,7 @@ pub fn subject(change: &Change) -> &str {
         Change::Checked(checked) => &checked.name,
         Change::Outranked(outranked) => &outranked.name,
         Change::Mirrored(mirrored) => &mirrored.name,
+        Change::MirrorPins(pins) => &pins.name,
         Change::TakeOver(report) => &report.name,
     }
 }
@@ -81,6 +82,7 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
         | Change::Checked(_)
         | Change::Outranked(_)
         | Change::Mirrored(_)
+        | Change::MirrorPins(_)
         | Change::TakeOver(_) => Existence::MustExist,
     };
 
@@ -164,6 +166,7 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
                 name.sequence = next_sequence(name.sequence.max(*found_sequence), now);
             }
         }
+        Change::MirrorPins(_) => {}
         Change::Mirrored(report) => {
             let mirroring = name.mirroring.as_mut().ok_or_else(|| no_such_name(label))?;
             mirroring.part = report.part.clone().map(|part| MirrorPart { problem: cut(&part.problem), ..part });

@@ -3,7 +3,9 @@
 //!
 //! [`decide`], [`publishing`] and [`settings`] compute the new state of a name, and [`upkeep`] moves names on the leader.
 
+mod condition;
 mod decide;
+mod mirror_pins;
 mod pace;
 mod publishing;
 mod records;
@@ -74,6 +76,7 @@ fn needed_version(change: &Change) -> u32 {
         | Change::Checked(_)
         | Change::Outranked(_)
         | Change::Mirrored(_)
+        | Change::MirrorPins(_)
         | Change::TakeOver(_) => false,
     };
     if is_new { versions::SITES } else { versions::CONTENT }
@@ -176,7 +179,7 @@ impl Registry {
         };
         let retry =
             if matches!(change, Change::Remove(_)) { Retry::UnlessDone(&reply_if_removed) } else { Retry::Always };
-        let as_leader = |term| self.change_as_leader(term, change, requester.as_ref());
+        let as_leader = |term| self.change_as_leader(term, change, requester.as_ref(), request.as_read.as_ref());
         self.cluster.at_leader(origin, &request, retry, as_leader).await
     }
 
@@ -185,6 +188,7 @@ impl Registry {
         term: u64,
         change: &Change,
         requester: Option<&Requester>,
+        as_read: Option<&Name>,
     ) -> Result<ChangeNameReply> {
         let _turn = self.turn.lock().await;
         // A refusal is right only if this peer still leads, and knows all earlier changes.
@@ -196,6 +200,14 @@ impl Registry {
         let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key };
         let before = names.get(subject(change)).map(Arc::as_ref);
         let mut after = decide(change, &context)?;
+        if let Some(read) = as_read {
+            condition::check(change, read, before)?;
+        }
+        if let Change::MirrorPins(pins) = change {
+            as_read.ok_or_else(|| Error::invalid("as_read: missing"))?;
+            mirror_pins::change(&self.cluster, &self.coordinator, &after, pins).await?;
+            return Ok(ChangeNameReply { name: None, index: self.cluster.state.applied_index() });
+        }
         if let Change::Publish(publish) = change {
             let keeps_more = publish.settings.as_ref().is_some_and(|settings| settings.keep > Some(after.keep));
             if publish.preview || keeps_more {

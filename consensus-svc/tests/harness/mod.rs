@@ -23,6 +23,7 @@ use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::{PeerId, server};
 use pinfold_proto::consensus::accounts_client::AccountsClient;
 use pinfold_proto::consensus::membership_client::MembershipClient;
+use pinfold_proto::consensus::names_client::NamesClient;
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::pin_stream_client::PinStreamClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
@@ -425,6 +426,10 @@ impl Peer {
 
     pub fn secret(&self) -> SecretClient<Channel> {
         SecretClient::new(self.channel())
+    }
+
+    pub fn names(&self) -> NamesClient<Channel> {
+        NamesClient::new(self.channel())
     }
 
     pub fn accounts(&self) -> AccountsClient<Channel> {

@@ -48,7 +48,7 @@ async fn look_up_with_record(names: &Names, path: &str) -> Result<(Resolution, V
 }
 
 async fn report(consensus: &Channel, change: Change) -> Result<()> {
-    let request = ChangeNameCall { requester: None, change: Some(change) };
+    let request = ChangeNameCall { requester: None, change: Some(change), as_read: None };
     call("report about a name", REPORT_DEADLINE, NamesClient::new(consensus.clone()).change(request)).await?;
     Ok(())
 }

@@ -11,11 +11,12 @@ mod writer;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use pinfold_common::Result;
 use pinfold_common::names::{NamesView, current};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-use pinfold_common::workers::Worker;
-use pinfold_proto::consensus::Consistency;
+use pinfold_common::workers::{Run, Worker};
+use pinfold_proto::consensus::{Consistency, ReadNamesCall};
 use pinfold_proto::types::{Name, Slice};
 use tokio::time::{Instant, sleep};
 
@@ -99,7 +100,7 @@ impl Lists {
                 continue;
             }
             let last_pause = last.map_or(TICK, |last| last.pause);
-            let round = self.round(name, &names, input, last_pause).await;
+            let round = self.round(name, input, last_pause).await;
             rounds.insert(name.name.clone(), round);
         }
     }
@@ -121,24 +122,38 @@ impl Lists {
             });
         }
 
-        let pending_since = name.pending.as_ref().and_then(|pending| pending.time);
-        let is_waiting = pending_since.is_some_and(|since| now.abs_diff(since.seconds) < PENDING_SECONDS);
-        if name.sharing.is_none() || is_waiting {
+        if name.sharing.is_none() || is_waiting_for_copies(name) {
             return None;
         }
         let reply = self.operations.cluster.get(ANY_CID.to_vec(), Consistency::Local).await.ok()?;
         Some(Input::Share { log_index: reply.index })
     }
 
-    async fn round(&self, name: &Name, all: &[Name], input: Input, last_pause: Duration) -> Round {
+    /// Reads the names again, because this peer may lag behind the leader, and works on one of them.
+    async fn update(&self, label: &str, input: &Input, run: &Run) -> Result<Progress> {
+        let cluster = &self.operations.cluster;
+        let index = cluster.get(ANY_CID.to_vec(), Consistency::Linearizable).await?.index;
+        cluster.note_index(index);
+        let all = cluster.read_names(ReadNamesCall::default()).await?.names;
+        let Some(name) = all.iter().find(|name| name.name == label) else { return Ok(Progress::Waiting) };
+        match (input, &name.sharing) {
+            (Input::Share { .. }, Some(sharing)) if sharing.is_taking_over => {
+                takeover::update(&self.operations, name, &all).await
+            }
+            (Input::Share { .. }, Some(_)) if !is_waiting_for_copies(name) => {
+                share::update(&self.operations, name, &all, run).await
+            }
+            (Input::Mirror { .. }, None) if name.mirroring.is_some() && !name.versions.is_empty() => {
+                mirror::update(&self.operations, name, index, run).await
+            }
+            (Input::Share { .. } | Input::Mirror { .. }, _) => Ok(Progress::Waiting),
+        }
+    }
+
+    async fn round(&self, name: &Name, input: Input, last_pause: Duration) -> Round {
         let run = self.worker.begin().await;
         let started = Instant::now();
-        let is_taking_over = name.sharing.as_ref().is_some_and(|sharing| sharing.is_taking_over);
-        let progress = match input {
-            Input::Share { .. } if is_taking_over => takeover::update(&self.operations, name, all).await,
-            Input::Share { .. } => share::update(&self.operations, name, all, &run).await,
-            Input::Mirror { .. } => mirror::update(&self.operations, name, &run).await,
-        };
+        let progress = self.update(&name.name, &input, &run).await;
         let progress = progress.map_err(|error| error.context(format!("the list {}", name.name)));
         run.finish(&progress);
 
@@ -151,6 +166,11 @@ impl Lists {
         let is_done = matches!(progress, Ok(Progress::Done | Progress::Published));
         Round { input: is_done.then_some(input), pause, next }
     }
+}
+
+fn is_waiting_for_copies(name: &Name) -> bool {
+    let pending_since = name.pending.as_ref().and_then(|pending| pending.time);
+    pending_since.is_some_and(|since| Timestamp::now().seconds.abs_diff(since.seconds) < PENDING_SECONDS)
 }
 
 /// Whether the name is a mirror that waits for its first list. It may have been removed and created again.

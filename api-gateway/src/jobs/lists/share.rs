@@ -53,7 +53,7 @@ pub async fn update(operations: &Operations, name: &Name, all: &[Name], run: &Ru
         return Ok(Progress::Done);
     }
     let publish = PublishName { name: name.name.clone(), cid: root, ..PublishName::default() };
-    cluster.change_name(None, Change::PublishList(publish)).await?;
+    cluster.change_name_as_read(name, Change::PublishList(publish)).await?;
     Ok(Progress::Published)
 }
 

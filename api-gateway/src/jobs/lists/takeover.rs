@@ -32,7 +32,7 @@ pub async fn update(operations: &Operations, name: &Name, all: &[Name]) -> Resul
         || name.sharing.as_ref().is_none_or(|sharing| sharing.problem != report.problem)
         || !report.list.is_empty()
     {
-        operations.cluster.change_name(None, Change::TakeOver(report)).await?;
+        operations.cluster.change_name_as_read(name, Change::TakeOver(report)).await?;
         return Ok(Progress::Advanced);
     }
     Ok(Progress::Waiting)

@@ -18,7 +18,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::workers::Run;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
-use pinfold_proto::consensus::{Mirrored, UnpinCall};
+use pinfold_proto::consensus::{MirrorPins, Mirrored};
 use pinfold_proto::types::{MirrorPart, Mirroring, Name};
 
 use self::loss::{Amount, History};
@@ -31,7 +31,6 @@ use super::reading::{MAX_PINS, read_list};
 use crate::operations::Operations;
 
 const PINS_AT_ONCE: usize = 500;
-const PARALLEL_UNPINS: usize = 32;
 /// The names of the direct pins that keep the blocks above the parts of a folder: its own, and those further down.
 const FOLDER_BLOCK: &str = "first block of something large";
 const PART_BLOCK: &str = "first block of a large part";
@@ -40,15 +39,15 @@ const PART: &str = "part of a large folder";
 /// The key of the metadata in which such a pin has its position in the order of the mirror.
 const RANK: &str = "rank";
 
-/// Records the result in the name, also after a failure.
-pub async fn update(operations: &Operations, name: &Name, run: &Run) -> Result<Progress> {
+/// Records the result in the name, also after a failure. `name` has been read at the log index `read_index`, or later.
+pub async fn update(operations: &Operations, name: &Name, read_index: u64, run: &Run) -> Result<Progress> {
     let mirroring = name.mirroring.clone().unwrap_or_default();
-    let mut mirror = Mirror { operations, name, part: mirroring.part.clone().unwrap_or_default() };
+    let mut mirror = Mirror { operations, name, read_index, part: mirroring.part.clone().unwrap_or_default() };
     let updated = mirror.update(&mirroring, run).await;
     mirror.part.problem = updated.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
     if mirroring.part.as_ref() != Some(&mirror.part) {
         let mirrored = Mirrored { name: name.name.clone(), part: Some(mirror.part) };
-        operations.cluster.change_name(None, Change::Mirrored(mirrored)).await?;
+        operations.cluster.change_name_as_read(name, Change::Mirrored(mirrored)).await?;
     }
     updated
 }
@@ -56,6 +55,7 @@ pub async fn update(operations: &Operations, name: &Name, run: &Run) -> Result<P
 struct Mirror<'a> {
     operations: &'a Operations,
     name: &'a Name,
+    read_index: u64,
     part: MirrorPart,
 }
 
@@ -250,13 +250,13 @@ impl Mirror<'_> {
     /// pinned the parts that stay. If it is a single peer, a copy on every peer is the same, and is never refused.
     async fn pin_all(&self, mut requests: Vec<PinRequest>) -> Result<()> {
         let cluster = &self.operations.cluster;
-        match cluster.pin_all(requests.clone()).await {
+        match self.change_pins(requests.clone(), Vec::new()).await {
             Err(error) if error.code == Code::StorageFull && cluster.view().peerset.storing().count() == 1 => {
                 for request in &mut requests {
                     request.options.replication_factor_min = -1;
                     request.options.replication_factor_max = -1;
                 }
-                cluster.pin_all(requests).await
+                self.change_pins(requests, Vec::new()).await
             }
             pinned => pinned,
         }
@@ -269,7 +269,7 @@ impl Mirror<'_> {
             replication_factor_max: self.name.replication_factor_max,
             ..PinOptions::default()
         };
-        PinRequest { options, max_depth: mode.depth(), requester: Some(part_holder(self.name)), ..PinRequest::new(cid) }
+        PinRequest { options, max_depth: mode.depth(), ..PinRequest::new(cid) }
     }
 
     async fn unpin(&self, order: &Order, plan: &Plan) -> Result<()> {
@@ -279,14 +279,15 @@ impl Mirror<'_> {
         let all = pins(self.operations).await?.map_ok(|pin| pin.cid);
         let cids: Vec<Vec<u8>> =
             all.try_filter(|cid| ready(plan.unpin.binary_search(&order.id(cid)).is_ok())).try_collect().await?;
-        stream::iter(cids).map(Ok).try_for_each_concurrent(PARALLEL_UNPINS, |cid| self.unpin_one(cid)).await
+        for batch in cids.chunks(PINS_AT_ONCE) {
+            self.change_pins(Vec::new(), batch.to_vec()).await?;
+        }
+        Ok(())
     }
 
-    async fn unpin_one(&self, cid: Vec<u8>) -> Result<()> {
-        let request = UnpinCall { cid, requester: Some(part_holder(self.name)), ..UnpinCall::default() };
-        match self.operations.cluster.unpin(request).await {
-            Err(error) if error.code != Code::NotFound => Err(error),
-            Ok(_) | Err(_) => Ok(()),
-        }
+    async fn change_pins(&self, pins: Vec<PinRequest>, unpins: Vec<Vec<u8>>) -> Result<()> {
+        let pins = pins.into_iter().map(Into::into).collect();
+        let change = MirrorPins { name: self.name.name.clone(), pins, unpins, read_index: self.read_index };
+        self.operations.cluster.change_name_as_read(self.name, Change::MirrorPins(change)).await
     }
 }

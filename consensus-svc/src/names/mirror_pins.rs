@@ -1,0 +1,42 @@
+//! Changes the pins of a mirror, on the leader. The caller holds the turn of the names, so that neither the name nor
+//! another gateway changes anything between the checks and the changes.
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use pinfold_common::names::part_holder;
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::consensus::{MirrorPins, UnpinCall};
+use pinfold_proto::types::{Name, PinRequest};
+
+use super::condition;
+use crate::cluster::{Cluster, Origin, unreadable};
+use crate::coordinator::Coordinator;
+
+const MAX_UNPINS: usize = 1000;
+const PARALLEL_UNPINS: usize = 128;
+
+pub async fn change(cluster: &Cluster, coordinator: &Coordinator, name: &Name, change: &MirrorPins) -> Result<()> {
+    if change.unpins.len() > MAX_UNPINS {
+        return Err(Error::invalid(format!("unpins: {} given, at most {MAX_UNPINS} allowed", change.unpins.len())));
+    }
+    let holder = part_holder(name);
+    let mut pins = cluster.state.get_many(&change.unpins).await.map_err(unreadable)?;
+    pins.retain(|_, pin| pin.owners.contains(&holder.user));
+    if pins.values().any(|pin| pin.revision > change.read_index) {
+        return Err(condition::outdated(&name.name));
+    }
+
+    let as_holder = |request: &PinRequest| PinRequest { requester: Some(holder.clone()), ..request.clone() };
+    let answer = coordinator.pin(change.pins.iter().map(as_holder).collect(), Vec::new(), Origin::Forwarded).await?;
+    answer.results.into_iter().try_for_each(|result| result.map(drop))?;
+
+    let unpin = |cid: Vec<u8>| {
+        let call = UnpinCall { cid, requester: Some(holder.clone()), ..UnpinCall::default() };
+        async move {
+            match coordinator.unpin(call, Origin::Forwarded).await {
+                Err(error) if error.code != Code::NotFound => Err(error),
+                Ok(_) | Err(_) => Ok(()),
+            }
+        }
+    };
+    stream::iter(pins.into_keys()).map(Ok).try_for_each_concurrent(PARALLEL_UNPINS, unpin).await
+}
