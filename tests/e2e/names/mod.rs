@@ -3,6 +3,7 @@
 mod apis;
 mod deploying;
 mod keys;
+mod lists;
 mod serving;
 mod sites;
 mod versions;

@@ -1,4 +1,4 @@
-//! Lists of pins for mirrors. On the peer that leads, [`share`] writes the lists of this cluster, and [`mirror`] pins its
+//! Lists of pins for mirrors. On the acting peer, [`share`] writes the lists of this cluster, and [`mirror`] pins its
 //! part of the lists of others. Both compare the whole pinset with the list, so they can be interrupted at any time.
 
 mod mirror;
@@ -12,17 +12,23 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use pinfold_common::Result;
+use pinfold_common::channel::call;
 use pinfold_common::names::{NamesView, current};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::workers::{Run, Worker};
 use pinfold_proto::consensus::{Consistency, ReadNamesCall};
+use pinfold_proto::monitor::AlertsCall;
 use pinfold_proto::types::{Name, Slice};
 use tokio::time::{Instant, sleep};
 
+use super::acting;
+use crate::cluster::READ_DEADLINE;
 use crate::operations::Operations;
 
 const TICK: Duration = Duration::from_millis(500);
+/// Additional pause on the peers that do not act.
+const STANDBY_PAUSE: Duration = Duration::from_secs(2);
 /// While a list keeps changing or failing, the pause doubles up to this limit.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The pause after a round is at least this many times as long as the round, up to [`MAX_REST`].
@@ -82,12 +88,15 @@ impl Lists {
 
     /// Runs a round for each name whose pause is over and whose input has changed. `rounds` has the last round of each.
     async fn run_due_rounds(&self, rounds: &mut HashMap<String, Round>) {
-        let cluster = &self.operations.cluster;
-        if cluster.view().leader != Some(cluster.own) {
+        let names = self.names.borrow().clone().unwrap_or_default();
+        let has_lists = names.iter().any(|name| name.sharing.is_some() || name.mirroring.is_some());
+        if !has_lists || !self.is_acting().await {
             rounds.clear();
+            if has_lists {
+                sleep(STANDBY_PAUSE).await;
+            }
             return;
         }
-        let names = self.names.borrow().clone().unwrap_or_default();
 
         rounds.retain(|label, _| names.iter().any(|name| name.name == *label && !is_fresh_mirror(name)));
         for name in names.iter() {
@@ -103,6 +112,18 @@ impl Lists {
             let round = self.round(name, input, last_pause).await;
             rounds.insert(name.name.clone(), round);
         }
+    }
+
+    async fn is_acting(&self) -> bool {
+        let cluster = &self.operations.cluster;
+        let view = cluster.view();
+        let alerts = if view.leader == Some(cluster.own) {
+            Vec::new()
+        } else {
+            let reply = call("list alerts", READ_DEADLINE, cluster.monitor().alerts(AlertsCall {})).await;
+            reply.map(|reply| reply.alerts).unwrap_or_default()
+        };
+        acting::acts(&cluster.own, &view, &alerts, |peer| acting::may_stand_in_for_lists(peer, &view))
     }
 
     /// `None` if there is nothing to do for this name.

@@ -1,6 +1,6 @@
 //! Posts the findings of the verdict and their ends to the webhook, at least once.
 //!
-//! All peers follow the problems, but normally only the leader posts them. It is the *speaker*. A peer keeps its
+//! All peers follow the problems, but normally only the acting one posts them. It is the *speaker*. A peer keeps its
 //! messages in a file until the webhook has accepted them.
 
 mod ledger;
@@ -9,15 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::metric::PING;
-use pinfold_common::peerset::View;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{PeerId, files};
+use pinfold_common::files;
 use pinfold_doctor::{Doctor, Verdict};
 use pinfold_proto::monitor::Alert;
 use tokio::time::Instant;
 
 use self::ledger::Ledger;
+use super::acting;
 use crate::cluster::Cluster;
 use crate::webhook::Webhook;
 
@@ -69,7 +67,7 @@ impl Notifier {
             self.had_leader_at = Instant::now();
         }
         let is_leaderless = view.leader.is_none() && self.had_leader_at.elapsed() >= self.delay;
-        let is_speaker = is_leaderless || is_speaker(&view, &self.cluster.own, alerts);
+        let is_speaker = is_leaderless || acting::acts(&self.cluster.own, &view, alerts, |_| true);
         self.ledger.update(verdict, is_speaker, self.started.elapsed(), self.delay);
         self.save().await;
         self.post().await;
@@ -108,18 +106,4 @@ impl Notifier {
             tracing::warn!(%error, path = %self.path.display(), "cannot save the alerts that wait for the webhook");
         }
     }
-}
-
-/// The leader speaks. While its monitor or its gateway is down, it cannot, so the first peer without such an alert does.
-fn is_speaker(view: &View, own: &PeerId, alerts: &[Alert]) -> bool {
-    let silencing = [PING, ServiceKind::Gateway.name()];
-    let has_alert = |peer: &PeerId| {
-        let id = peer.to_bytes();
-        alerts.iter().any(|alert| {
-            alert.peer_id == id && alert.resolved_at.is_none() && silencing.contains(&alert.subject.as_str())
-        })
-    };
-    let Some(leader) = &view.leader else { return false };
-    let peers = view.peerset.peers.iter().map(|peer| &peer.peer_id);
-    leader == own || has_alert(leader) && peers.filter(|peer| !has_alert(peer)).min() == Some(own)
 }

@@ -1,0 +1,72 @@
+//! Decides which peer runs a job of the cluster. Contains only pure functions.
+//!
+//! Peers may disagree for a moment, so a job must be safe when two of them run it.
+
+use pinfold_common::PeerId;
+use pinfold_common::metric::PING;
+use pinfold_common::peerset::{PeerInfo, View};
+use pinfold_common::tls::ServiceKind;
+use pinfold_proto::monitor::Alert;
+
+/// The leader acts. While its monitor or its gateway is down, the first eligible peer acts whose own are up.
+pub fn acts(own: &PeerId, view: &View, alerts: &[Alert], is_eligible: impl Fn(&PeerInfo) -> bool) -> bool {
+    let is_down = |peer: &PeerId| {
+        let id = peer.to_bytes();
+        let is_about_gateway = |alert: &&Alert| [PING, ServiceKind::Gateway.name()].contains(&alert.subject.as_str());
+        alerts.iter().filter(is_about_gateway).any(|alert| alert.peer_id == id && alert.resolved_at.is_none())
+    };
+    let Some(leader) = &view.leader else { return false };
+    let eligible = view.peerset.peers.iter().filter(|peer| is_eligible(peer)).map(|peer| &peer.peer_id);
+    leader == own || is_down(leader) && eligible.filter(|peer| !is_down(peer)).min() == Some(own)
+}
+
+/// Whether a peer may stand in for the leader's gateway with lists and mirrors. Before 0.5.0, a peer never does, and a
+/// leader ignores the conditions of changes.
+pub fn may_stand_in_for_lists(peer: &PeerInfo, view: &View) -> bool {
+    /// The minor wire version of `ChangeNameCall.as_read`.
+    const CONDITIONS: u32 = 4;
+    let knows_conditions = |peer: &PeerInfo| pinfold_common::wire_version::minor(&peer.wire_version) >= CONDITIONS;
+    let leader = view.leader.as_ref().and_then(|leader| view.peerset.get(leader));
+    knows_conditions(peer) && leader.is_some_and(knows_conditions)
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_common::identity::Identity;
+    use pinfold_common::peerset::PeerSet;
+    use pinfold_proto::types;
+
+    use super::*;
+
+    /// The positions of the peers that run the lists. The last peer leads.
+    fn acting(wire_versions: [&str; 3], down: &[usize]) -> Vec<usize> {
+        let mut ids = [(); 3].map(|()| Identity::generate().peer_id);
+        ids.sort();
+        let row = |at: usize| types::Peer {
+            peer_id: ids[at].to_bytes(),
+            wire_version: wire_versions[at].to_owned(),
+            ..types::Peer::default()
+        };
+        let peerset = PeerSet::try_from(types::PeerSet { peers: (0..3).map(row).collect(), ..Default::default() });
+        let view = View { leader: Some(ids[2]), peerset: peerset.unwrap(), ..View::default() };
+        let subject = ServiceKind::Gateway.name();
+        let alert =
+            |at: &usize| Alert { peer_id: ids[*at].to_bytes(), subject: subject.to_owned(), ..Alert::default() };
+        let alerts: Vec<Alert> = down.iter().map(alert).collect();
+        let running = (0..3).filter(|at| !down.contains(at));
+        running.filter(|at| acts(&ids[*at], &view, &alerts, |peer| may_stand_in_for_lists(peer, &view))).collect()
+    }
+
+    #[test]
+    fn one_peer_stands_in_for_the_gateway_of_the_leader() {
+        assert_eq!(acting(["1.4"; 3], &[]), [2]);
+        assert_eq!(acting(["1.4"; 3], &[2]), [0]);
+        assert_eq!(acting(["1.4"; 3], &[0, 2]), [1]);
+        assert_eq!(acting(["1.3", "1.4", "1.4"], &[2]), [1]);
+    }
+
+    #[test]
+    fn nobody_stands_in_for_a_leader_of_0_4_0() {
+        assert!(acting(["1.4", "1.4", "1.3"], &[2]).is_empty());
+    }
+}
