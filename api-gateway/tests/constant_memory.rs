@@ -6,7 +6,7 @@ mod content;
 
 use std::sync::Arc;
 
-use api_gateway::add::{AddContext, AddParams, Allocation, Input, Pinned, Target, add};
+use api_gateway::add::{AddContext, AddParams, Allocation, Input, Pinned, Shape, Target, add};
 use bytes::Bytes;
 use futures::stream;
 use ipfs_unixfs::Attributes;
@@ -82,8 +82,7 @@ async fn a_gigabyte_is_imported_in_constant_memory_with_the_cid_of_kubo() {
         let begin = [Input::File { path: "x".into(), attributes: Attributes::default() }];
         let input = stream::iter(begin.into_iter().chain(data).chain([Input::EndOfFile]).map(Ok));
         let params = AddParams {
-            cid_version: vector.cid_version,
-            raw_leaves: Some(vector.raw_leaves),
+            shape: Shape { cid_version: vector.cid_version, raw_leaves: Some(vector.raw_leaves), ..Shape::default() },
             no_pin: true,
             ..AddParams::default()
         };

@@ -19,7 +19,7 @@ use super::pins::kept;
 use super::respond::{self, Answer};
 use crate::api::multipart;
 use crate::api::pin_options;
-use crate::operations::add::{AddParams, Event, LinkLimits, RunningUpload};
+use crate::operations::add::{AddParams, Event, LinkLimits, Placing, Reports, RunningUpload, Shape};
 
 const DEFAULT_HASH: &str = "sha2-256";
 
@@ -39,8 +39,9 @@ struct AddedObject {
 impl Call<'_> {
     pub(super) async fn add(&self, body: Body) -> Result<Answer> {
         let boundary = multipart::boundary(&self.parts.headers)?;
-        let params = AddParams { expected_bytes: http_body::Body::size_hint(&body).lower(), ..self.add_params()? };
-        let is_wrapped = params.wrap_with_directory;
+        let mut params = self.add_params()?;
+        params.placing.expected_bytes = http_body::Body::size_hint(&body).lower();
+        let is_wrapped = params.shape.wrap_with_directory;
         let cids = self.cids;
         let (started, _) = oneshot::channel();
         let read = |inputs| multipart::feed(body, boundary, inputs, started);
@@ -63,30 +64,34 @@ impl Call<'_> {
         let limit = |name| Ok::<_, Error>(self.integer(name)?.unwrap_or(0));
         let profile = Profile::parse(query.get("profile"))?;
         Ok(AddParams {
-            profile,
-            link_limits: LinkLimits {
-                file: limit("max-file-links")?,
-                directory: limit("max-directory-links")?,
-                hamt_fanout: limit("max-hamt-fanout")?,
+            shape: Shape {
+                profile,
+                link_limits: LinkLimits {
+                    file: limit("max-file-links")?,
+                    directory: limit("max-directory-links")?,
+                    hamt_fanout: limit("max-hamt-fanout")?,
+                },
+                layout: if query.flag("trickle", false)? { Layout::Trickle } else { Layout::Balanced },
+                chunker: profile.chunker(query.get("chunker"))?,
+                raw_leaves,
+                cid_version: self.integer("cid-version")?.unwrap_or(default_version),
+                hash,
+                wrap_with_directory: query.flag("wrap-with-directory", false)?,
+                preserve_mode: query.flag("preserve-mode", false)?,
+                preserve_mtime: query.flag("preserve-mtime", false)?,
+                attributes: self.attributes()?,
+                skip_empty_directories: !query.flag("empty-dirs", true)?,
             },
-            layout: if query.flag("trickle", false)? { Layout::Trickle } else { Layout::Balanced },
-            chunker: profile.chunker(query.get("chunker"))?,
-            raw_leaves,
-            cid_version: self.integer("cid-version")?.unwrap_or(default_version),
-            hash,
-            wrap_with_directory: query.flag("wrap-with-directory", false)?,
-            preserve_mode: query.flag("preserve-mode", false)?,
-            preserve_mtime: query.flag("preserve-mtime", false)?,
-            attributes: self.attributes()?,
-            skip_empty_directories: !query.flag("empty-dirs", true)?,
-            silent: query.flag("silent", false)?,
-            progress_has_paths: true,
+            reports: Reports {
+                silent: query.flag("silent", false)?,
+                progress_has_paths: true,
+                progress: query.flag("progress", false)?,
+            },
             only_hash: query.flag("only-hash", false)?,
             no_pin: !query.flag("pin", true)?,
-            progress: query.flag("progress", false)?,
             pin: PinOptions { pin_update: None, name, ..options.pin },
             kept: kept(query),
-            user_allocations: options.user_allocations,
+            placing: Placing { user_allocations: options.user_allocations, ..Placing::default() },
             ..AddParams::default()
         })
     }

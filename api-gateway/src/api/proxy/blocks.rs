@@ -19,7 +19,7 @@ use super::respond::{self, Answer};
 use super::upload::{File, Files};
 use crate::auth::User;
 use crate::operations::Operations;
-use crate::operations::add::AddParams;
+use crate::operations::add::{AddParams, Placing};
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -91,7 +91,12 @@ impl Call<'_> {
     /// the client is probably uploading a DAG to it block by block.
     pub(super) fn block_store(&self) -> Result<BlockStore> {
         let no_pin = !self.query.flag("pin", false)?;
-        let mut params = AddParams { no_pin, local: no_pin, kept: all_kept(), ..AddParams::default() };
+        let mut params = AddParams {
+            no_pin,
+            placing: Placing { local: no_pin, ..Placing::default() },
+            kept: all_kept(),
+            ..AddParams::default()
+        };
         if let Some(name) = self.pin_name()? {
             params.pin.name = name;
             params.kept.name = false;

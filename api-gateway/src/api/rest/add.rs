@@ -20,7 +20,7 @@ use super::respond::{self, Answer, SuccessTrailer};
 use crate::api::multipart;
 use crate::api::pin_options;
 use crate::api::pipeline::request_key;
-use crate::operations::add::{AddParams, Event, Format, RunningUpload};
+use crate::operations::add::{AddParams, Event, Format, Placing, Reports, RunningUpload, Shape};
 
 const CHUNKED_OUTPUT: HeaderName = HeaderName::from_static("x-chunked-output");
 
@@ -32,13 +32,17 @@ impl Call<'_> {
         let chunker = if self.query.flag("shard", false)? {
             Err(Error::invalid("block doesn't fit in empty shard: shard size too small?"))
         } else {
-            params.profile.chunker(self.query.get("chunker"))
+            params.shape.profile.chunker(self.query.get("chunker"))
         };
         let is_streamed = self.query.flag("stream-channels", true)?;
 
         let (started, has_started) = oneshot::channel();
         let expected_bytes = http_body::Body::size_hint(&body).lower();
-        let params = chunker.map(|chunker| AddParams { chunker, expected_bytes, ..params });
+        let params = chunker.map(|chunker| AddParams {
+            shape: Shape { chunker, ..params.shape },
+            placing: Placing { expected_bytes, ..params.placing },
+            ..params
+        });
         let read = |inputs| multipart::feed(body, boundary, inputs, started);
         let running = self.rest.operations.start_add(self.user.clone(), ready(params), read);
         // Wait until the body is being read, because the server then sends `100 Continue` to clients that expect it.
@@ -83,23 +87,29 @@ impl Call<'_> {
             ));
         }
         Ok(AddParams {
-            profile: Profile::parse(query.get("profile"))?,
-            layout,
-            raw_leaves,
-            // Values out of range become `u32::MAX`. Like any unknown version, this value is rejected later.
-            cid_version: u32::try_from(cid_version).unwrap_or(u32::MAX),
-            hash: query.get("hash").to_owned(),
-            wrap_with_directory: query.flag("wrap-with-directory", false)?,
-            preserve_mode: query.flag("preserve-mode", false)?,
-            preserve_mtime: query.flag("preserve-mtime", false)?,
+            shape: Shape {
+                profile: Profile::parse(query.get("profile"))?,
+                layout,
+                raw_leaves,
+                // Values out of range become `u32::MAX`. Like any unknown version, this value is rejected later.
+                cid_version: u32::try_from(cid_version).unwrap_or(u32::MAX),
+                hash: query.get("hash").to_owned(),
+                wrap_with_directory: query.flag("wrap-with-directory", false)?,
+                preserve_mode: query.flag("preserve-mode", false)?,
+                preserve_mtime: query.flag("preserve-mtime", false)?,
+                ..Shape::default()
+            },
             no_pin: query.flag("no-pin", false)?,
-            local: query.flag("local", false)?,
-            progress: query.flag("progress", false)?,
+            placing: Placing {
+                local: query.flag("local", false)?,
+                user_allocations: options.user_allocations,
+                ..Placing::default()
+            },
+            reports: Reports { progress: query.flag("progress", false)?, ..Reports::default() },
             format,
             pin: pinfold_common::pin::PinOptions { pin_update: None, ..options.pin },
             // As in IPFS Cluster, all options of an existing pin are replaced.
             kept: Kept::default(),
-            user_allocations: options.user_allocations,
             request_key: request_key(&self.parts.headers)?,
             ..AddParams::default()
         })

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::Call;
 use super::respond::{self, Answer};
 use crate::api::multipart;
-use crate::operations::add::{AddParams, Format};
+use crate::operations::add::{AddParams, Format, Placing, Shape};
 
 impl Call<'_> {
     pub(super) async fn names(&self) -> Result<Answer> {
@@ -48,11 +48,12 @@ impl Call<'_> {
 
         let boundary = multipart::boundary(&self.parts.headers)
             .map_err(|error| error.context("send files, or the parameter cid"))?;
+        let of_version = operations.version_params(&self.user, &request).await?;
         let params = AddParams {
             format: Format::parse(self.query.get("format"))?,
-            wrap_with_directory: self.query.flag("wrap-with-directory", false)?,
-            expected_bytes: http_body::Body::size_hint(&body).lower(),
-            ..operations.version_params(&self.user, &request).await?
+            shape: Shape { wrap_with_directory: self.query.flag("wrap-with-directory", false)?, ..of_version.shape },
+            placing: Placing { expected_bytes: http_body::Body::size_hint(&body).lower(), ..of_version.placing },
+            ..of_version
         };
         let read = |inputs| multipart::feed(body, boundary, inputs, oneshot::channel().0);
         let mut running = operations.start_add(self.user.clone(), ready(Ok(params)), read);

@@ -19,7 +19,7 @@ use super::respond::{Answer, redirect};
 use super::routes::ROOT;
 use super::visitor::{Visitor, check_form};
 use crate::api::multipart::{self, Form};
-use crate::operations::add::AddParams;
+use crate::operations::add::{AddParams, Shape};
 
 pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     visitor.user.require_own(Permission::Pin)?;
@@ -131,7 +131,10 @@ where
 fn params(form: &Form) -> Result<AddParams> {
     let choices = Choices::new(form.get("copies"), form.get("expires"), form.get("name"), Timestamp::now())?;
     let (min, max) = choices.factors.unwrap_or_default();
-    let mut params = AddParams { wrap_with_directory: form.is_wrapped(), ..AddParams::default() };
+    let mut params = AddParams {
+        shape: Shape { wrap_with_directory: form.is_wrapped(), ..Shape::default() },
+        ..AddParams::default()
+    };
     let default_name = if form.is_wrapped() { format!("{} …", form.first_name) } else { form.first_name.clone() };
     params.pin.name = choices.name.clone().unwrap_or(default_name);
     (params.pin.replication_factor_min, params.pin.replication_factor_max) = (min, max);

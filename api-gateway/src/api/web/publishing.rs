@@ -24,7 +24,6 @@ use super::routes::ROOT;
 use super::text::{sentence, short, time};
 use super::visitor::Visitor;
 use crate::api::multipart::Form;
-use crate::operations::add::AddParams;
 
 /// The answer to a form waits this long for the name to move. Afterwards, the page shows the pending version.
 const MOVE_DEADLINE: Duration = Duration::from_secs(3);
@@ -114,7 +113,9 @@ pub async fn upload(web: &Arc<Web>, visitor: &Visitor, name: &str, headers: &Hea
     let params = move |form: Form| async move {
         form.get("message").clone_into(&mut filled.lock().message);
         let asked = filled.lock().clone();
-        Ok(AddParams { wrap_with_directory: form.is_wrapped(), ..operations.version_params(&user, &asked).await? })
+        let mut params = operations.version_params(&user, &asked).await?;
+        params.shape.wrap_with_directory = form.is_wrapped();
+        Ok(params)
     };
     let root = receive(web, visitor, headers, body, params).await?;
     let request = request.lock().clone();

@@ -48,7 +48,9 @@ impl Operations {
         }
         let mut params = match &publish {
             Some(publish) => {
-                AddParams { expected_bytes: asked.expected_bytes, ..self.version_params(user, publish).await? }
+                let mut params = self.version_params(user, publish).await?;
+                params.placing.expected_bytes = asked.placing.expected_bytes;
+                params
             }
             None => AddParams { request_key: user.own_key(asked.request_key.clone()), ..asked },
         };
@@ -73,13 +75,13 @@ impl Operations {
     /// Sends an upload to the peers of the user's newest pin with the same name, because they have most of its blocks.
     pub(super) async fn prefer_predecessor(&self, user: &User, params: &mut AddParams, folder_name: &str) {
         let name = if params.pin.name.is_empty() { folder_name } else { &params.pin.name };
-        if name.is_empty() || params.holder.is_some() || !params.user_allocations.is_empty() {
+        if name.is_empty() || params.holder.is_some() || !params.placing.user_allocations.is_empty() {
             return;
         }
         let Ok(Ok(found)) = tokio::time::timeout(SEARCH_DEADLINE, self.own_pins(user, name, 1)).await else { return };
         if let Some(pin) = found.pins.first() {
-            params.preferred_peers = peers_from_bytes(&pin.allocations).unwrap_or_default();
-            params.present_bytes = pin.size_bytes;
+            params.placing.preferred_peers = peers_from_bytes(&pin.allocations).unwrap_or_default();
+            params.placing.present_bytes = pin.size_bytes;
         }
     }
 }

@@ -121,19 +121,20 @@ impl Importer<'_, '_> {
         if path.is_empty() {
             return Err(Error::invalid("add: a directory has no name"));
         }
-        if !self.params.wrap_with_directory && !self.tree.accepts_directory(path) {
+        if !self.params.shape.wrap_with_directory && !self.tree.accepts_directory(path) {
             self.finish_top_entry().await?;
         }
         self.tree
-            .add_directory(path, self.params.stored_attributes(attributes))
+            .add_directory(path, self.params.shape.stored_attributes(attributes))
             .map_err(|error| error.context(shorten(&path.to_str_lossy())))
     }
 
     async fn begin_file(&mut self, path: BString, attributes: Attributes) -> Result<()> {
         self.check_entry(&path)?;
         self.prepare_for(&path).await?;
-        let splitter = Splitter::new(self.params.chunker);
-        let builder = FileBuilder::new(self.format, self.params.layout, self.params.stored_attributes(attributes));
+        let splitter = Splitter::new(self.params.shape.chunker);
+        let builder =
+            FileBuilder::new(self.format, self.params.shape.layout, self.params.shape.stored_attributes(attributes));
         self.file = Some(OpenFile { path, splitter, builder, bytes: 0 });
         Ok(())
     }
@@ -149,7 +150,7 @@ impl Importer<'_, '_> {
         }
         let steps_before = file.bytes / PROGRESS_BYTES;
         file.bytes += data.len() as u64;
-        if self.params.progress {
+        if self.params.reports.progress {
             for step in steps_before + 1..=file.bytes / PROGRESS_BYTES {
                 let name = progress_name(self.params, &file.path);
                 self.upload.emit(Event::Progress { name, bytes: step * PROGRESS_BYTES }).await?;
@@ -167,7 +168,7 @@ impl Importer<'_, '_> {
         }
         let node = file.builder.finish(&mut self.blocks);
         self.upload.put_all(&mut self.blocks).await?;
-        if self.params.progress {
+        if self.params.reports.progress {
             let name = progress_name(self.params, &file.path);
             self.upload.emit(Event::Progress { name, bytes: file.bytes }).await?;
         }
@@ -182,7 +183,7 @@ impl Importer<'_, '_> {
             return Err(Error::invalid(message));
         }
         self.prepare_for(&path).await?;
-        let (block, node) = symlink(self.format, target, self.params.stored_attributes(attributes));
+        let (block, node) = symlink(self.format, target, self.params.shape.stored_attributes(attributes));
         self.upload.put(block).await?;
         self.insert(path, node).await
     }
@@ -198,7 +199,7 @@ impl Importer<'_, '_> {
 
     /// Finishes the current top-level entry, unless the file or symlink at `path` belongs to it.
     async fn prepare_for(&mut self, path: &[u8]) -> Result<()> {
-        if self.params.wrap_with_directory || self.tree.accepts_file(path) {
+        if self.params.shape.wrap_with_directory || self.tree.accepts_file(path) {
             Ok(())
         } else {
             self.finish_top_entry().await
@@ -208,17 +209,18 @@ impl Importer<'_, '_> {
     /// Adds a complete file or symlink to the tree, and reports it to the client.
     async fn insert(&mut self, path: BString, node: Node) -> Result<()> {
         // As in Kubo, content without a name is wrapped under its CID.
-        let path = if path.is_empty() && self.params.wrap_with_directory { node.cid.to_string().into() } else { path };
+        let path =
+            if path.is_empty() && self.params.shape.wrap_with_directory { node.cid.to_string().into() } else { path };
         self.tree.add_file(&path, &node).map_err(|error| error.context(shorten(&path.to_str_lossy())))?;
-        if !self.params.wrap_with_directory && !path.contains(&b'/') {
+        if !self.params.shape.wrap_with_directory && !path.contains(&b'/') {
             self.add_root(node.cid)?;
         }
-        if self.params.silent { Ok(()) } else { self.upload.added(path.to_string(), &node).await }
+        if self.params.reports.silent { Ok(()) } else { self.upload.added(path.to_string(), &node).await }
     }
 
     /// Builds and reports the directories of the current top-level entry, or of the whole upload if it is wrapped.
     async fn finish_top_entry(&mut self) -> Result<()> {
-        let attributes = self.params.stored_attributes(Attributes::default());
+        let attributes = self.params.shape.stored_attributes(Attributes::default());
         let mut open = TreeBuilder::new(self.format, attributes);
         for (key, entry) in std::mem::take(&mut self.tree).into_entries() {
             let names: Vec<&[u8]> = names(&key).collect();
@@ -244,14 +246,14 @@ impl Importer<'_, '_> {
 
     /// The number of directories that are open around a root.
     fn root_depth(&self) -> usize {
-        if self.params.wrap_with_directory { 0 } else { 1 }
+        if self.params.shape.wrap_with_directory { 0 } else { 1 }
     }
 
     /// Builds and reports the innermost open directory, and adds it to its parent directory.
     async fn finish_innermost(&mut self, open: &mut TreeBuilder) -> Result<()> {
         let Some(mut directory) = open.close() else { return Ok(()) };
         let is_root = open.depth() == self.root_depth();
-        if self.params.skip_empty_directories && !directory.had_entries && !is_root {
+        if self.params.shape.skip_empty_directories && !directory.had_entries && !is_root {
             return Ok(());
         }
         let mut root = None;
@@ -280,6 +282,6 @@ impl Importer<'_, '_> {
 /// The name of a file in progress events: its path within the top-level entry. A single file has an empty name.
 fn progress_name(params: &AddParams, path: &[u8]) -> String {
     let within_top = path.split_once_str("/").map(|(_, rest)| rest).unwrap_or_default();
-    let name = if params.wrap_with_directory || params.progress_has_paths { path } else { within_top };
+    let name = if params.shape.wrap_with_directory || params.reports.progress_has_paths { path } else { within_top };
     name.to_str_lossy().into_owned()
 }

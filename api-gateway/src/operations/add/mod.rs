@@ -38,7 +38,7 @@ pub use importer::MAX_TARGET_BYTES;
 pub use ipfs_unixfs::LinkLimits;
 pub use memory::{Budget, MemoryLimits, Reservation};
 pub use offered::{Notice, Part};
-pub use params::{AddParams, Format, WithoutRoots};
+pub use params::{AddParams, Format, Placing, Reports, Shape, WithoutRoots};
 pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 
@@ -260,8 +260,8 @@ pub async fn add<S: Stream<Item = Result<Input>> + Send + Unpin>(
 ) -> Result<Done> {
     let mut upload = Upload::new(context, &params, output);
     let roots = match params.format {
-        Format::Unixfs => importer::import(&params, params.cid_format()?, &mut input, &mut upload).await?,
-        Format::Car if params.wrap_with_directory => return Err(Error::invalid("cannot wrap a CAR file upload")),
+        Format::Unixfs => importer::import(&params, params.shape.cid_format()?, &mut input, &mut upload).await?,
+        Format::Car if params.shape.wrap_with_directory => return Err(Error::invalid("cannot wrap a CAR file upload")),
         Format::Car => return car::import(&params, &mut input, upload).await,
     };
     upload.finish(roots, Dag::Complete).await

@@ -40,10 +40,35 @@ pub enum WithoutRoots {
     PinNothing,
 }
 
-/// The options of one upload. `cid_version` and `hash` are validated by `add`, because IPFS Cluster reports errors in
-/// them only after it has sent status 200.
-#[derive(Clone, Debug, PartialEq)]
+/// The options of one upload.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct AddParams {
+    pub shape: Shape,
+    pub placing: Placing,
+    pub reports: Reports,
+    /// Compute the CIDs, but store nothing.
+    pub only_hash: bool,
+    pub without_roots: WithoutRoots,
+    pub no_pin: bool,
+    pub format: Format,
+    /// Options of the pin. `pin_update` is ignored, and the mode is always recursive.
+    pub pin: PinOptions,
+    /// Options that keep their values if the content is already pinned.
+    pub kept: Kept,
+    /// Idempotency key of the final pin request; empty for none.
+    pub request_key: Vec<u8>,
+    /// Identifies an upload that can be continued, among those of all users; empty for others.
+    pub upload_key: Vec<u8>,
+    /// For a restore: the pins of the roots, as they are in the backup.
+    pub saved: Arc<BTreeMap<Cid, Pin>>,
+    /// For a version of a name: the owner of the pin, in place of the user.
+    pub holder: Option<Requester>,
+}
+
+/// How files become blocks. `cid_version` and `hash` are validated by `add`, because IPFS Cluster reports errors in them
+/// only after it has sent status 200.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Shape {
     pub profile: Profile,
     pub link_limits: LinkLimits,
     pub layout: Layout,
@@ -63,41 +88,34 @@ pub struct AddParams {
     pub attributes: Attributes,
     /// Leave out directories without entries, except at the top level.
     pub skip_empty_directories: bool,
-    /// Report only directories.
-    pub silent: bool,
-    /// Whether progress events have whole paths, as in Kubo. IPFS Cluster leaves out the top-level entry.
-    pub progress_has_paths: bool,
-    /// Compute the CIDs, but store nothing.
-    pub only_hash: bool,
-    pub without_roots: WithoutRoots,
-    pub no_pin: bool,
+}
+
+/// What decides which peers get the blocks.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Placing {
     /// Send the blocks only to this peer. The other peers of the pin fetch them later.
     pub local: bool,
-    pub progress: bool,
-    pub format: Format,
-    /// Options of the pin. `pin_update` is ignored, and the mode is always recursive.
-    pub pin: PinOptions,
-    /// Options that keep their values if the content is already pinned.
-    pub kept: Kept,
     pub user_allocations: Vec<PeerId>,
-    /// Idempotency key of the final pin request; empty for none.
-    pub request_key: Vec<u8>,
     /// The approximate size, so that the upload goes to peers with enough space. 0 if it is unknown.
     pub expected_bytes: u64,
     /// The holders of an earlier version, unless the user has chosen peers, and the size of that version.
     pub preferred_peers: Vec<PeerId>,
     pub present_bytes: u64,
-    /// Identifies an upload that can be continued, among those of all users; empty for others.
-    pub upload_key: Vec<u8>,
-    /// For a restore: the pins of the roots, as they are in the backup.
-    pub saved: Arc<BTreeMap<Cid, Pin>>,
-    /// For a version of a name: the owner of the pin, in place of the user.
-    pub holder: Option<Requester>,
 }
 
-impl Default for AddParams {
-    fn default() -> AddParams {
-        AddParams {
+/// What the client is told during the upload.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Reports {
+    pub progress: bool,
+    /// Whether progress events have whole paths, as in Kubo. IPFS Cluster leaves out the top-level entry.
+    pub progress_has_paths: bool,
+    /// Report only directories.
+    pub silent: bool,
+}
+
+impl Default for Shape {
+    fn default() -> Shape {
+        Shape {
             profile: Profile::default(),
             link_limits: LinkLimits::default(),
             layout: Layout::default(),
@@ -110,24 +128,6 @@ impl Default for AddParams {
             preserve_mtime: false,
             attributes: Attributes::default(),
             skip_empty_directories: false,
-            silent: false,
-            progress_has_paths: false,
-            only_hash: false,
-            without_roots: WithoutRoots::default(),
-            no_pin: false,
-            local: false,
-            progress: false,
-            format: Format::default(),
-            pin: PinOptions::default(),
-            kept: Kept::default(),
-            user_allocations: Vec::new(),
-            request_key: Vec::new(),
-            expected_bytes: 0,
-            preferred_peers: Vec::new(),
-            present_bytes: 0,
-            upload_key: Vec::new(),
-            saved: Arc::default(),
-            holder: None,
         }
     }
 }
@@ -149,15 +149,16 @@ impl AddParams {
                 replication_factor_max: options.replication_factor_max,
                 ..PinOptions::default()
             },
-            user_allocations: peers,
-            expected_bytes,
+            placing: Placing { user_allocations: peers, expected_bytes, ..Placing::default() },
             saved: Arc::new(saved.collect::<Result<_>>()?),
             ..AddParams::default()
         })
     }
+}
 
+impl Shape {
     pub(super) fn cid_format(&self) -> Result<CidFormat> {
-        let AddParams { profile, cid_version, raw_leaves, link_limits, .. } = *self;
+        let Shape { profile, cid_version, raw_leaves, link_limits, .. } = *self;
         FormatOptions { profile, cid_version, hash: &self.hash, raw_leaves, link_limits, attributes: self.stored() }
             .format()
     }
@@ -184,20 +185,20 @@ mod tests {
 
     #[test]
     fn hash_functions_other_than_sha2_256_need_cid_version_1() {
-        let format = AddParams::default().cid_format().unwrap();
+        let format = Shape::default().cid_format().unwrap();
         assert_eq!(format, CidFormat::V0);
-        let v1 = AddParams { cid_version: 1, hash: "BLAKE3".to_owned(), ..AddParams::default() };
+        let v1 = Shape { cid_version: 1, hash: "BLAKE3".to_owned(), ..Shape::default() };
         assert_eq!(
             v1.cid_format().unwrap(),
             CidFormat { hash: HashFunction::of_name("blake3").unwrap(), ..CidFormat::V1 }
         );
-        let plain = AddParams { raw_leaves: Some(false), ..v1 };
+        let plain = Shape { raw_leaves: Some(false), ..v1 };
         assert!(!plain.cid_format().unwrap().raw_leaves);
-        let with_times = AddParams { cid_version: 1, preserve_mtime: true, ..AddParams::default() };
+        let with_times = Shape { cid_version: 1, preserve_mtime: true, ..Shape::default() };
         assert!(!with_times.cid_format().unwrap().raw_leaves);
-        assert!(AddParams { raw_leaves: Some(true), ..with_times }.cid_format().is_err());
+        assert!(Shape { raw_leaves: Some(true), ..with_times }.cid_format().is_err());
         for (version, hash) in [(0, "blake3"), (7, "sha2-256"), (1, "identity"), (1, "nothing")] {
-            let bad = AddParams { cid_version: version, hash: hash.to_owned(), ..AddParams::default() };
+            let bad = Shape { cid_version: version, hash: hash.to_owned(), ..Shape::default() };
             assert!(bad.cid_format().is_err(), "{version} {hash}");
         }
     }

@@ -35,11 +35,11 @@ pub(super) async fn place(context: &AddContext, params: &AddParams) -> Result<(P
     if allocation.peers.is_empty() {
         return Err(Error::new(Code::NotEnoughPeers, "allocate peers for the upload: no peer can store blocks"));
     }
-    if !params.local || context.target.is_witness() {
+    if !params.placing.local || context.target.is_witness() {
         return Ok((Placement::on_all_holders(allocation), earlier));
     }
     // This peer stores the blocks, so it also holds the pin, unless the user has chosen other peers.
-    let allocation = match params.user_allocations.is_empty() {
+    let allocation = match params.placing.user_allocations.is_empty() {
         true => with_peer(allocation, context.own),
         false => allocation,
     };
@@ -67,12 +67,15 @@ async fn find_earlier(context: &AddContext, params: &AddParams) -> Earlier {
 pub(super) async fn choose_peers(context: &AddContext, params: &AddParams, keeping: &[PeerId]) -> Result<Allocation> {
     // A local upload is allocated to this peer first, so that the other copies are spread around it.
     let own = [context.own];
-    let (preferred, bytes) = if !params.user_allocations.is_empty() {
-        (&params.user_allocations[..], if keeping.is_empty() { params.expected_bytes } else { 0 })
-    } else if params.local && !context.target.is_witness() {
-        (&own[..], if keeping.is_empty() { params.expected_bytes } else { 0 })
+    let (preferred, bytes) = if !params.placing.user_allocations.is_empty() {
+        (&params.placing.user_allocations[..], if keeping.is_empty() { params.placing.expected_bytes } else { 0 })
+    } else if params.placing.local && !context.target.is_witness() {
+        (&own[..], if keeping.is_empty() { params.placing.expected_bytes } else { 0 })
     } else if keeping.is_empty() {
-        (&params.preferred_peers[..], params.expected_bytes.saturating_sub(params.present_bytes))
+        (
+            &params.placing.preferred_peers[..],
+            params.placing.expected_bytes.saturating_sub(params.placing.present_bytes),
+        )
     } else {
         (keeping, 0)
     };

@@ -319,13 +319,13 @@ impl<'a> Upload<'a> {
             file_name: String::new(),
         };
         // A wrapping folder has no name, so it gets that of its only entry.
-        let wraps_one_entry = self.params.wrap_with_directory && self.names.len() == 1;
+        let wraps_one_entry = self.params.shape.wrap_with_directory && self.names.len() == 1;
         let only_name = if wraps_one_entry { self.names.values().next() } else { None };
         let failed_peers: Vec<PeerId> = failed.iter().map(|(peer, _)| *peer).collect();
         let request = PinRequest {
             options,
             kept: self.params.kept,
-            user_allocations: self.params.user_allocations.clone(),
+            user_allocations: self.params.placing.user_allocations.clone(),
             allocations: placement.allocations(&failed_peers),
             requester,
             ..PinRequest::new(root)

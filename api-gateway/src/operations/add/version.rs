@@ -12,7 +12,7 @@ use pinfold_proto::types::Name;
 use tokio::sync::mpsc;
 
 use super::upload::{Dag, Upload};
-use super::{AddContext, AddParams};
+use super::{AddContext, AddParams, Placing, Shape};
 use crate::cluster::Cluster;
 
 pub enum Piece {
@@ -36,11 +36,13 @@ pub async fn params(cluster: &Cluster, name: &Name) -> Result<AddParams> {
     };
     Ok(AddParams {
         pin,
-        profile: Profile::V1Of2025,
-        chunker: Profile::V1Of2025.chunker("")?,
+        shape: Shape { profile: Profile::V1Of2025, chunker: Profile::V1Of2025.chunker("")?, ..Shape::default() },
         holder: Some(holder(name)),
-        preferred_peers: peers_from_bytes(&previous.allocations)?,
-        present_bytes: previous.size_bytes,
+        placing: Placing {
+            preferred_peers: peers_from_bytes(&previous.allocations)?,
+            present_bytes: previous.size_bytes,
+            ..Placing::default()
+        },
         ..AddParams::default()
     })
 }

@@ -9,7 +9,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::{api, types};
 
 use super::super::check_key;
-use crate::operations::add::{AddParams, Done, Format, LinkLimits, WithoutRoots};
+use crate::operations::add::{AddParams, Done, Format, LinkLimits, Placing, Reports, Shape, WithoutRoots};
 
 /// Timeout for a client that sends no data.
 pub(super) const STALL_DEADLINE: Duration = Duration::from_secs(120);
@@ -27,34 +27,37 @@ pub(super) fn params(options: api::AddOptions) -> Result<AddParams> {
     let (pin, kept) = pin_options(options.pin.unwrap_or_default())?;
     let profile = Profile::parse(&options.profile)?;
     Ok(AddParams {
-        expected_bytes: options.expected_bytes,
-        profile,
-        link_limits: LinkLimits {
-            file: options.max_file_links,
-            directory: options.max_directory_links,
-            hamt_fanout: options.max_hamt_fanout,
+        placing: Placing {
+            expected_bytes: options.expected_bytes,
+            local: options.local,
+            user_allocations: peers_from_bytes(&options.user_allocations)?,
+            ..Placing::default()
         },
-        layout: Layout::parse(&options.layout)?,
-        chunker: profile.chunker(&options.chunker)?,
-        raw_leaves: options.raw_leaves_set.then_some(options.raw_leaves),
-        cid_version: options.cid_version,
-        hash: options.hash,
-        wrap_with_directory: options.wrap_with_directory,
-        preserve_mode: options.preserve_mode,
-        preserve_mtime: options.preserve_mtime,
-        attributes: attributes(options.mode, options.mtime)?,
-        skip_empty_directories: options.skip_empty_directories,
-        silent: false,
-        progress_has_paths: false,
+        shape: Shape {
+            profile,
+            link_limits: LinkLimits {
+                file: options.max_file_links,
+                directory: options.max_directory_links,
+                hamt_fanout: options.max_hamt_fanout,
+            },
+            layout: Layout::parse(&options.layout)?,
+            chunker: profile.chunker(&options.chunker)?,
+            raw_leaves: options.raw_leaves_set.then_some(options.raw_leaves),
+            cid_version: options.cid_version,
+            hash: options.hash,
+            wrap_with_directory: options.wrap_with_directory,
+            preserve_mode: options.preserve_mode,
+            preserve_mtime: options.preserve_mtime,
+            attributes: attributes(options.mode, options.mtime)?,
+            skip_empty_directories: options.skip_empty_directories,
+        },
+        reports: Reports { silent: false, progress_has_paths: false, progress: options.progress },
         only_hash: options.only_hash,
         without_roots: WithoutRoots::PinTop,
         no_pin: options.no_pin,
-        local: options.local,
-        progress: options.progress,
         format: Format::parse(&options.format)?,
         pin,
         kept,
-        user_allocations: peers_from_bytes(&options.user_allocations)?,
         request_key: options.request_key,
         ..AddParams::default()
     })

@@ -125,9 +125,9 @@ async fn malformed_uploads_are_invalid_arguments_and_pin_nothing() {
             [vec![Ok(Input::File { path: "x".into(), attributes: Attributes::default() })], file("y", b"2")]
                 .concat_all(),
         ),
-        (AddParams { cid_version: 2, ..plain() }, file("x", b"x")),
-        (AddParams { hash: "md5".to_owned(), ..plain() }, file("x", b"x")),
-        (AddParams { wrap_with_directory: true, ..car() }, file("x", b"x")),
+        (AddParams { shape: Shape { cid_version: 2, ..plain().shape }, ..plain() }, file("x", b"x")),
+        (AddParams { shape: Shape { hash: "md5".to_owned(), ..plain().shape }, ..plain() }, file("x", b"x")),
+        (AddParams { shape: Shape { wrap_with_directory: true, ..car().shape }, ..car() }, file("x", b"x")),
         (car(), directory("x")),
         (car(), vec![]),
     ] {
@@ -140,10 +140,10 @@ async fn malformed_uploads_are_invalid_arguments_and_pin_nothing() {
 
 #[tokio::test]
 async fn progress_is_reported_every_256_kib_and_at_the_end_of_a_file() {
-    let params = AddParams { progress: true, ..AddParams::default() };
+    let params = AddParams { reports: Reports { progress: true, ..Reports::default() }, ..AddParams::default() };
     let content = Content::new(1).take(600_000);
     for (path, wrap, name) in [("x", false, ""), ("dir/sub/x", false, "sub/x"), ("dir/x", true, "dir/x")] {
-        let params = AddParams { wrap_with_directory: wrap, ..params.clone() };
+        let params = AddParams { shape: Shape { wrap_with_directory: wrap, ..params.clone().shape }, ..params.clone() };
         let cluster = Arc::new(FakeCluster::new(&peers(1), 1));
         let (_, events) = run(cluster, PeerId::random(), params, file(path, &content)).await;
         let expected = [262_144, 524_288, 600_000].map(|bytes| Event::Progress { name: name.to_owned(), bytes });
@@ -164,12 +164,17 @@ async fn no_pin_local_and_pinning_everywhere_determine_destinations_and_allocati
     let (done, _, calls) = run_with(AddParams { no_pin: true, ..AddParams::default() }, 1).await;
     assert!(done.pin.is_none() && calls.pins.is_empty() && calls.completed.len() == 2);
 
-    let (_, reported, calls) = run_with(AddParams { local: true, ..AddParams::default() }, 1).await;
+    let (_, reported, calls) =
+        run_with(AddParams { placing: Placing { local: true, ..Placing::default() }, ..AddParams::default() }, 1).await;
     assert_eq!((calls.completed, reported), (vec![own], vec![destinations[0], own]));
     assert_eq!(calls.pins[0].0.allocations, [destinations[0], own]);
 
     let user_allocations = vec![destinations[1]];
-    let (_, _, calls) = run_with(AddParams { local: true, user_allocations, ..AddParams::default() }, 1).await;
+    let (_, _, calls) = run_with(
+        AddParams { placing: Placing { local: true, user_allocations, ..Placing::default() }, ..AddParams::default() },
+        1,
+    )
+    .await;
     assert_eq!(calls.completed, [own]);
     assert_eq!(calls.pins[0].0.allocations, destinations);
 
@@ -265,7 +270,10 @@ async fn the_root_is_the_last_block_even_if_an_earlier_file_has_the_same_content
 async fn small_blocks_do_not_share_a_buffer() {
     let destinations = peers(1);
     let cluster = Arc::new(FakeCluster::new(&destinations, 1));
-    let params = AddParams { chunker: Chunker::Size { bytes: 8 }, cid_version: 1, ..AddParams::default() };
+    let params = AddParams {
+        shape: Shape { chunker: Chunker::Size { bytes: 8 }, cid_version: 1, ..Shape::default() },
+        ..AddParams::default()
+    };
     run(cluster.clone(), PeerId::random(), params, file("x", b"8 bytes.and more")).await.0.unwrap();
     let calls = cluster.calls.lock();
     let [(_, first), (_, second), _] = &calls.blocks[&destinations[0]][..] else { panic!("two leaves and a root") };

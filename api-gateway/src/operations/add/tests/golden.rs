@@ -26,14 +26,17 @@ struct Options {
 impl Options {
     fn params(&self) -> AddParams {
         AddParams {
-            layout: Layout::parse(&self.layout).unwrap(),
-            chunker: Chunker::parse(&self.chunker).unwrap(),
-            raw_leaves: Some(self.raw_leaves).filter(|_| !self.preserve),
-            preserve_mode: self.preserve,
-            preserve_mtime: self.preserve,
-            cid_version: self.cid_version,
-            hash: self.hash.clone(),
-            wrap_with_directory: self.wrap,
+            shape: Shape {
+                layout: Layout::parse(&self.layout).unwrap(),
+                chunker: Chunker::parse(&self.chunker).unwrap(),
+                raw_leaves: Some(self.raw_leaves).filter(|_| !self.preserve),
+                preserve_mode: self.preserve,
+                preserve_mtime: self.preserve,
+                cid_version: self.cid_version,
+                hash: self.hash.clone(),
+                wrap_with_directory: self.wrap,
+                ..Shape::default()
+            },
             no_pin: true,
             ..AddParams::default()
         }
