@@ -132,7 +132,7 @@ fn crates_depend_in_one_direction() {
     };
     let workspace = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let members = workspace.split("members = [").nth(1).unwrap().split(']').next().unwrap();
-    for member in members.split('"').skip(1).step_by(2).filter(|member| *member != "consensus-svc/base2histogram") {
+    for member in members.split('"').skip(1).step_by(2) {
         assert!(rules.iter().any(|(folder, _)| *folder == member), "no rule for {member}");
     }
     for (folder, allowed) in &rules {

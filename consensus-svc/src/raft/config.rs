@@ -120,11 +120,9 @@ impl RaftConfig {
             api_channel_size: Some(MAX_QUEUED_MESSAGES),
             enable_pre_vote: Some(true),
             allow_log_reversion: Some(false),
-            // After a restart, a leader must be elected again before it continues. Before the restart, it may have sent
-            // entries that were not on its own disk yet. Without an election, it could write different entries at the
-            // same indexes.
+            // Otherwise, a restarted leader would raise the term at once, and disturb its successor.
             enable_leader_restore: Some(false),
-            backoff: UNREACHABLE_PAUSE.to_owned(),
+            backoff: Some(UNREACHABLE_PAUSE.to_owned()),
             ..Config::default()
         };
         config.validate().map_err(|error| Error::invalid(format!("consensus.raft: {error}")))

@@ -142,9 +142,14 @@ impl Elections {
         Ok(VoteResponse::new(standing.vote, last_log, is_granted))
     }
 
-    pub async fn answer_vote(&self, mut request: VoteRequest) -> Result<VoteResponse> {
-        // With this flag, openraft does not wait for its own timer.
-        request.leadership_transfer |= !self.is_content(&self.standing().await?);
+    /// `is_transfer` means that a leader has told the candidate to take over.
+    pub async fn answer_vote(&self, mut request: VoteRequest, is_transfer: bool) -> Result<VoteResponse> {
+        let standing = self.standing().await?;
+        // If a request names the leader that this node follows, openraft does not wait for its own timer. That timer
+        // protects only reads by lease, which Pinfold does not use.
+        if is_transfer || !self.is_content(&standing) {
+            request.leadership_transfer_from = Some(standing.vote);
+        }
         self.raft.vote(request).await.map_err(|RaftError::Fatal(fatal)| fatal)
     }
 }

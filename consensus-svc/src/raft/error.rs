@@ -107,6 +107,9 @@ pub(super) fn from_change_error(error: RaftError<Types, ClientWriteError<Types>>
             ChangeMembershipError::EmptyMembership(_)
             | ChangeMembershipError::LearnerNotFound(_)
             | ChangeMembershipError::UnsupportedMembershipTransition(_)
+            | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+            | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+            | ChangeMembershipError::UserDefined(_)
             | ChangeMembershipError::NodeMetadataChanged(_) => ChangeError::Refused(error.to_string()),
         },
     }

@@ -39,8 +39,8 @@ use super::contact::Contacts;
 use super::state_machine::{RaftSnapshot, SnapshotData, Transfers};
 use super::status::RaftStatus;
 use super::types::{
-    Address, AppendEntriesRequest, RpcError, StreamAppendResult, Types, Vote, VoteRequest, VoteResponse,
-    log_id_from_proto, log_id_to_proto, vote_from_proto, vote_to_proto,
+    Address, AppendEntriesRequest, AppendResult, RpcError, Types, Vote, VoteRequest, VoteResponse, log_id_from_proto,
+    log_id_to_proto, vote_from_proto, vote_to_proto,
 };
 use super::{NodeAndPeer, votes};
 
@@ -200,7 +200,7 @@ impl Context {
             target: Some(self.target_with_proof(target)),
             vote: Some(vote_to_proto(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(log_id_to_proto),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
         }
     }
 
@@ -292,11 +292,10 @@ impl NetStreamAppend<Types> for NodeClient {
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
     where
         S: futures::Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
-        let _ = option;
         let client = client(&self.link);
         match self.purpose {
             Purpose::Replication | Purpose::Snapshots => {
@@ -304,8 +303,9 @@ impl NetStreamAppend<Types> for NodeClient {
             }
             Purpose::Control => Box::pin(async move {
                 let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
-                let answer = self.heartbeats.exchange(&self.context, self.target, client, request).await?;
-                Ok(stream::iter([Ok(answer)]).boxed())
+                let exchange = self.heartbeats.exchange(&self.context, self.target, client, request);
+                let answer = tokio::time::timeout(option.hard_ttl(), exchange).await.ok().transpose()?;
+                Ok(stream::iter(answer.map(Ok)).boxed())
             }),
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
-use openraft::raft::{StreamAppendError, TransferLeaderRequest};
+use openraft::raft::{AppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use pinfold_common::audience::caller;
 use pinfold_common::channel::MAX_MESSAGE_BYTES;
@@ -28,7 +28,7 @@ use super::election::Elections;
 use super::gate::{Gate, missing};
 use super::state_machine::Raft;
 use super::types::{
-    AppendEntriesRequest, Entry, StreamAppendResult, Vote, VoteRequest, VoteResponse, entry_of, log_id_from_proto,
+    AppendEntriesRequest, AppendResult, Entry, Vote, VoteRequest, VoteResponse, entry_of, log_id_from_proto,
     log_id_to_proto, vote_from_proto, vote_to_proto,
 };
 use crate::store::{Record, State};
@@ -97,8 +97,9 @@ impl wire::raft_server::Raft for RaftHandlers {
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
         let peer = caller(&request)?;
+        let is_transfer = request.get_ref().leadership_transfer;
         let rpc = self.0.admit_vote(peer, request.into_inner())?;
-        let answer = self.0.elections.answer_vote(rpc).await.map_err(stopped)?;
+        let answer = self.0.elections.answer_vote(rpc, is_transfer).await.map_err(stopped)?;
         Ok(Response::new(encode_vote(&answer)))
     }
 
@@ -147,9 +148,7 @@ impl wire::raft_server::Raft for RaftHandlers {
 impl Service {
     fn admit_vote(&self, peer: PeerId, request: wire::VoteRequest) -> Result<VoteRequest, Error> {
         let vote = self.gate.admit_vote(peer, request.target.as_ref(), request.vote.as_ref())?;
-        let mut rpc = VoteRequest::new(vote, request.last_log_id.as_ref().map(log_id_from_proto));
-        rpc.leadership_transfer = request.leadership_transfer;
-        Ok(rpc)
+        Ok(VoteRequest::new(vote, request.last_log_id.as_ref().map(log_id_from_proto)))
     }
 
     fn admit_append(&self, peer: PeerId, request: wire::AppendRequest) -> Result<AppendEntriesRequest, Error> {
@@ -218,14 +217,14 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Error::unavailable(format!("this node is stopping: {error}")).into()
 }
 
-fn encode_append<E: std::fmt::Display>(answer: Result<StreamAppendResult, E>) -> Result<wire::AppendReply, Status> {
+fn encode_append<E: std::fmt::Display>(answer: Result<AppendResult, E>) -> Result<wire::AppendReply, Status> {
     let result = match answer.map_err(stopped)? {
         Ok(matching) => {
             let matching = matching.as_ref().map(log_id_to_proto);
             Outcome::Accepted(wire::append_reply::Accepted { matching })
         }
-        Err(StreamAppendError::Conflict(log_id)) => Outcome::Conflicting(log_id_to_proto(&log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_proto(&vote)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => Outcome::Conflicting(log_id_to_proto(&log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_proto(&vote)),
     };
     Ok(wire::AppendReply { result: Some(result) })
 }

@@ -15,8 +15,8 @@ use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot};
 use parking_lot::Mutex;
 
 use super::types::{
-    Address, LeaderId, LogId, Reply, SnapshotMeta, StoredMembership, Types, io_error, log_id_from_store, record_of,
-    snapshot_meta, stored_membership,
+    LogId, Reply, SnapshotMeta, StoredMembership, Types, io_error, log_id_from_store, record_of, snapshot_meta,
+    stored_membership,
 };
 use crate::pinset::Outcome;
 use crate::store::{self, Log, Record, State, StateSnapshot};
@@ -103,7 +103,7 @@ impl StateMachine {
     }
 }
 
-pub type RaftSnapshot = Snapshot<LeaderId, u64, Address, SnapshotData>;
+pub type RaftSnapshot = openraft::alias::SnapshotOf<Types, SnapshotData>;
 
 pub struct SnapshotBuilder {
     state: State,

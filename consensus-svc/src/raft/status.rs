@@ -149,7 +149,7 @@ pub(super) fn status_of(
         applied_index: applied.map_or(0, |id| id.index),
         snapshot_index: metrics.snapshot.as_ref().map_or(0, |id| id.index()),
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         is_joint: membership.get_joint_config().len() > 1,
         followers: followers(metrics, contacts),
         has_quorum: role == Role::Leader

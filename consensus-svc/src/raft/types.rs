@@ -32,7 +32,7 @@ pub type StoredMembership = StoredMembershipOf<Types>;
 pub type SnapshotMeta = SnapshotMetaOf<Types>;
 pub type RpcError = openraft::errors::RPCError<Types>;
 pub type AppendEntriesRequest = openraft::raft::AppendEntriesRequest<Types>;
-pub type StreamAppendResult = openraft::raft::StreamAppendResult<Types>;
+pub type AppendResult = openraft::raft::AppendResult<Types>;
 pub type VoteRequest = openraft::raft::VoteRequest<Types>;
 pub type VoteResponse = openraft::raft::VoteResponse<Types>;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt, stream};
 use openraft::base::BoxStream;
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use parking_lot::Mutex;
 use pinfold_common::Error;
 use pinfold_common::channel::explain;
@@ -22,8 +22,7 @@ use tonic::transport::Channel;
 use super::revocable::{Revoker, revocable};
 use super::{Context, network_error, unreachable};
 use crate::raft::types::{
-    AppendEntriesRequest, RpcError, StreamAppendResult, Vote, log_id_from_proto, log_id_to_proto, record_of,
-    vote_to_proto,
+    AppendEntriesRequest, AppendResult, RpcError, Vote, log_id_from_proto, log_id_to_proto, record_of, vote_to_proto,
 };
 
 /// Maximum time for which a request without entries is held back, in case a request with entries follows.
@@ -39,7 +38,7 @@ pub async fn run<'s, S>(
     target: u64,
     client: Result<RaftClient<Channel>, Error>,
     mut input: S,
-) -> Result<BoxStream<'s, Result<StreamAppendResult, RpcError>>, RpcError>
+) -> Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>
 where
     S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
 {
@@ -122,7 +121,7 @@ struct Answers {
 
 impl Answers {
     /// Returns the next answer, or `None` when the stream has ended and all requests are answered.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult, RpcError>> {
+    async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
         let reply = match self.reply_in_time().await {
             Ok(Some(reply)) => reply,
             Ok(None) if self.in_flight.lock().is_empty() => return None,
@@ -136,17 +135,17 @@ impl Answers {
         Some(self.decode(&reply))
     }
 
-    fn decode(&self, reply: &wire::AppendReply) -> Result<StreamAppendResult, RpcError> {
+    fn decode(&self, reply: &wire::AppendReply) -> Result<AppendResult, RpcError> {
         match &reply.result {
             Some(Outcome::Accepted(accepted)) => Ok(Ok(accepted.matching.as_ref().map(log_id_from_proto))),
             Some(Outcome::Conflicting(log_id)) => {
                 let status = self.context.status.borrow();
                 self.context.lost_entries.check(&status, self.target, log_id.index).map_err(unreachable)?;
-                Ok(Err(StreamAppendError::Conflict(log_id_from_proto(log_id))))
+                Ok(Err(AppendError::Conflict { log_id: log_id_from_proto(log_id), hint: None }))
             }
             Some(Outcome::HigherVote(vote)) => {
                 let vote = self.context.checked_vote(self.target, &self.vote, vote).map_err(unreachable)?;
-                Ok(Err(StreamAppendError::HigherVote(vote)))
+                Ok(Err(AppendError::HigherVote(vote)))
             }
             None => Err(network_error("the follower sent an answer of an unknown type")),
         }

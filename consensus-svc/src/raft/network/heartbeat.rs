@@ -1,5 +1,6 @@
-//! Sends heartbeats without waiting for earlier ones. openraft abandons a heartbeat when the next one is due, so on a
-//! long line, each call gets the answer to an earlier one. Only timers depend on these answers: see `read_index`.
+//! Sends heartbeats without waiting for earlier ones. openraft sends none while it waits for an answer, so each call
+//! ends when the next heartbeat is due. On a long line, it gets the answer to an earlier one. Only timers depend on these
+//! answers: see `read_index`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,12 +12,12 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use super::{Context, append, network_error};
-use crate::raft::types::{AppendEntriesRequest, RpcError, StreamAppendResult};
+use crate::raft::types::{AppendEntriesRequest, AppendResult, RpcError};
 
 /// Maximum number of unanswered heartbeats to one node. Further ones would only wait behind them.
 const MAX_UNANSWERED: usize = 32;
 
-type Answer = Result<StreamAppendResult, RpcError>;
+type Answer = Result<AppendResult, RpcError>;
 
 #[derive(Default)]
 pub struct Heartbeats(JoinSet<Answer>);
