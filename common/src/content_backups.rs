@@ -33,7 +33,7 @@ pub fn target_id(target: &str) -> Vec<u8> {
 
 /// The command which says that a place is empty because its disk is new.
 pub fn new_disk_command(place: &str) -> String {
-    format!("ctl new-disk {}", crate::phrases::shell_word(&place_name(place)))
+    format!("ctl new-disk {}", crate::terminal::shell_word(&place_name(place)))
 }
 
 #[cfg(test)]

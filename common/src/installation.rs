@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
-use crate::phrases::shell_word;
+use crate::terminal::shell_word;
 use crate::{Error, Result};
 
 pub const FOLDER: &str = "/var/lib/pinfold";

@@ -11,16 +11,6 @@ use crate::size::number_text;
 use crate::size::size_text;
 use crate::status::TrackerStatus;
 
-/// Quotes a text for a shell, if that is necessary.
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |character: char| character.is_alphanumeric() || "/:._-".contains(character);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
-    }
-}
-
 /// Formats a number with its noun, such as "1 copy" or "1,204 copies".
 pub fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
     let text = number_text(&number);

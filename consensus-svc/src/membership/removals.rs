@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use pinfold_common::departure::COPYING;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::phrases::shell_word;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::terminal::shell_word;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types;
 
