@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use pinfold_common::acme::AcmeFiles;
 use pinfold_common::address::host_port;
 use pinfold_common::config::{File, PortCertificate};
+use pinfold_common::security::acme::AcmeFiles;
 use pinfold_common::{Error, Result};
 use rustls_pki_types::DnsName;
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::config::File;
-use pinfold_common::identity::Identity;
 use pinfold_common::memory::MemoryLimit;
-use pinfold_common::tls::{ServiceKind, Tls};
-use pinfold_common::{Error, Result, zone};
+use pinfold_common::model::zone;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ServiceKind, Tls};
+use pinfold_common::{Error, Result};
 use pinfold_http::{BrowserPolicy, HttpConfig};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::types::KeyValue;

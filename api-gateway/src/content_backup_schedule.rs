@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pinfold_backup::{Keep, Target};
 use pinfold_common::config::File;
-use pinfold_common::content_backups::WORKER;
-use pinfold_common::workers::Worker;
+use pinfold_common::model::content_backups::WORKER;
+use pinfold_common::program::workers::Worker;
 use pinfold_common::{Error, Result};
 
 #[derive(Clone)]

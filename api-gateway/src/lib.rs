@@ -24,18 +24,23 @@ mod webhook;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::channel::Channels;
+pub use config::Config;
+pub use operations::add;
 use pinfold_common::config::{File, in_effect};
 use pinfold_common::files::lock_folder;
-use pinfold_common::optional_port::{IPFS_PROXY, OptionalPort, PINNING_API};
+use pinfold_common::machine::admin_socket;
+use pinfold_common::program::optional_port::{IPFS_PROXY, OptionalPort, PINNING_API};
+use pinfold_common::program::server;
+use pinfold_common::program::workers::Worker;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::workers::Worker;
-use pinfold_common::{Result, admin_socket, server, telemetry};
+use pinfold_common::{Result, telemetry};
 use pinfold_doctor::{Doctor, Place};
 use pinfold_http::serve_metrics;
 use pinfold_http::{BrowserPolicy, Handler, HttpConfig};
+pub use program::main;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -44,10 +49,6 @@ use self::auth::{AccessControl, Accounts, Credentials};
 use self::cluster::Cluster;
 use self::index::{FollowedServices, Index};
 use self::operations::Operations;
-
-pub use config::Config;
-pub use operations::add;
-pub use program::main;
 
 /// After a start, clients wait at most this long until the gateway knows the users of the cluster.
 const ACCOUNTS_DEADLINE: Duration = Duration::from_secs(3);

@@ -10,7 +10,7 @@ use api_gateway::add::{AddContext, AddParams, Allocation, Input, Pinned, Shape, 
 use bytes::Bytes;
 use futures::stream;
 use ipfs_unixfs::Attributes;
-use pinfold_common::pin::{PinOptions, PinRequest};
+use pinfold_common::model::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::PinInfo;

@@ -4,7 +4,9 @@
 mod format;
 pub mod levels;
 pub mod logs;
+mod metric_help;
 pub mod output;
+pub mod trace;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::PanicHookInfo;
@@ -22,8 +24,8 @@ use tracing_subscriber::Layer as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::tls::ServiceKind;
-use crate::{Error, Result, metric_help};
+use crate::security::tls::ServiceKind;
+use crate::{Error, Result};
 use logs::LogOptions;
 
 /// Maximum time to send the remaining traces when the process ends.

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::Result;
-use pinfold_common::pin::known_size;
-use pinfold_common::request::{Owner, Succession};
-use pinfold_common::requests::{Requests, is_direct};
+use pinfold_common::model::pin::known_size;
+use pinfold_common::model::request::{Owner, Succession};
+use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};

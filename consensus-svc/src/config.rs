@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::address::{host_port, multiaddr_of, parse_multiaddr, peer_of};
-use pinfold_common::channel::Hints;
 use pinfold_common::config::File;
-use pinfold_common::factors::Factors;
-use pinfold_common::identity::Identity;
 use pinfold_common::ids::parse_peer_id;
-use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_common::model::factors::Factors;
+use pinfold_common::rpc::channel::Hints;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind};
 use pinfold_common::{Error, PeerId, Result, VERSION};
 use pinfold_proto::{WIRE_VERSION, types};
 

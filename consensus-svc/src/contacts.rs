@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use pinfold_common::channel::explain;
+use pinfold_common::rpc::channel::explain;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::monitor::{Contact, ContactReport};
 use tokio_stream::wrappers::IntervalStream;

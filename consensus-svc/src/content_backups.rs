@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::content_backups::{TARGET_ID_BYTES, is_overdue};
+use pinfold_common::model::content_backups::{TARGET_ID_BYTES, is_overdue};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};

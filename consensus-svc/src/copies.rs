@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use pinfold_common::request::Needs;
-use pinfold_common::requests::Requests;
+use pinfold_common::model::request::Needs;
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::types::Pin;
 

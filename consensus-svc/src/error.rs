@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use pinfold_common::service::{EXIT_NOT_LEFT, EXIT_REFUSED, EXIT_REMOVED, Fatal};
+use pinfold_common::program::service::{EXIT_NOT_LEFT, EXIT_REFUSED, EXIT_REMOVED, Fatal};
 
 use crate::pinset::Halt;
 use crate::store;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call, explain};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::holdings_reply::Answer;

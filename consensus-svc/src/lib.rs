@@ -46,15 +46,18 @@ pub mod survival;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::audience::{MemberStatus, Members};
-use pinfold_common::channel::Channels;
-use pinfold_common::member::{Member, PlannedJoin, RemovedMarker};
+use pinfold_common::machine::member::{Member, PlannedJoin, RemovedMarker};
+use pinfold_common::program::server;
+pub use pinfold_common::program::service::Listeners;
+use pinfold_common::program::workers::Worker;
+use pinfold_common::rpc::audience::{MemberStatus, Members};
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
-use pinfold_common::tls::{ServiceKind, Tls};
-use pinfold_common::workers::Worker;
-use pinfold_common::{PeerId, server, telemetry};
+use pinfold_common::{PeerId, telemetry};
 use pinfold_http::serve_metrics;
+pub use program::main;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -72,9 +75,6 @@ use crate::repin::Repin;
 use crate::startup::StartPlan;
 use crate::state_folder::{Replacement, StateFolder};
 use crate::store::{State, Stores};
-
-pub use pinfold_common::service::Listeners;
-pub use program::main;
 
 /// Maximum time to wait for all tasks during shutdown. The servers have shorter deadlines of their own.
 const END_DEADLINE: Duration = Duration::from_secs(7);

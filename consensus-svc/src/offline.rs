@@ -13,15 +13,16 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use pinfold_common::config::File;
-use pinfold_common::confirmation::{Answer, Confirm, confirm};
-use pinfold_common::phrases::count;
-use pinfold_common::{ids, member};
+use pinfold_common::ids;
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
+use pinfold_common::machine::member;
+use pinfold_common::model::phrases::count;
+pub use user::{UserCommand, run as run_user_command};
 
 use crate::config::{Config, OfflineConfig};
 use crate::error::{Error, Result};
 use crate::state_backup;
 use crate::state_folder::{StateFolder, finish_replacement, set_aside};
-pub use user::{UserCommand, run as run_user_command};
 
 /// Manage the state of this peer while it is stopped.
 #[derive(Clone, Debug, Subcommand)]

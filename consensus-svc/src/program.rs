@@ -3,10 +3,12 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use pinfold_common::VERSION;
 use pinfold_common::config::Args;
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{VERSION, installation, service};
+use pinfold_common::machine::installation;
+use pinfold_common::program::service;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::ServiceKind;
 
 use crate::config::Config;
 use crate::error::Error;

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pinfold_common::member::Member;
+use pinfold_common::machine::member::Member;
 
 use crate::config::Config;
 use crate::error::Result;

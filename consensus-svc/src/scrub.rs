@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::program::workers::Worker;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::workers::Worker;
 
 use crate::cluster::Cluster;
 use crate::store::Error;

@@ -1,8 +1,8 @@
 //! Decides what a peer does when it starts: continue as a member, create a cluster or join one. A peer refuses to start
 //! with the data of another peer, or with an older copy of its own data.
 
-use pinfold_common::installation::{rejoin_advice, with_config};
-use pinfold_common::member::{Member, PlannedJoin, RemovedMarker};
+use pinfold_common::machine::installation::{rejoin_advice, with_config};
+use pinfold_common::machine::member::{Member, PlannedJoin, RemovedMarker};
 
 use crate::config::{Config, known_peers};
 use crate::error::{Error, Result};

@@ -22,9 +22,9 @@ use std::time::Duration;
 use pinfold_common::VERSION;
 use pinfold_common::config::without_secrets;
 use pinfold_common::files::{PRIVATE, create_private_folder, write_once};
+use pinfold_common::program::workers::Worker;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-use pinfold_common::workers::Worker;
 use pinfold_proto::types;
 
 use crate::cluster::Cluster;

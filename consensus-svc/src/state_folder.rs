@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::Code;
 use pinfold_common::files::{PRIVATE, create_private_folder, sync_folder, write_atomically};
-use pinfold_common::installation::rejoin_advice;
-use pinfold_common::member::{MEMBER_FILE, Member, RemovedMarker};
+use pinfold_common::machine::installation::rejoin_advice;
+use pinfold_common::machine::member::{MEMBER_FILE, Member, RemovedMarker};
 
 pub use replacement::{Replacement, finish as finish_replacement};
 

@@ -348,8 +348,11 @@ async fn other_wire_versions_are_refused_and_other_patch_versions_accepted() {
     peers[other].speak("9.7");
     peers[other].start(&[]).await;
     reports_not_ready(&peers[other], &["no leader", "9.7", WIRE_VERSION]).await;
-    let its_services =
-        ours.to(pinfold_common::tls::ServiceKind::Consensus, &peers[other].identity.peer_id, &peers[other].address);
+    let its_services = ours.to(
+        pinfold_common::security::tls::ServiceKind::Consensus,
+        &peers[other].identity.peer_id,
+        &peers[other].address,
+    );
     let refused = peers_client::PeersClient::new(its_services).status(StatusCall {}).await.unwrap_err();
     assert_eq!(Error::from(refused).code, Code::Incompatible);
     let term = peers[first].status().await.unwrap().term;

@@ -328,7 +328,7 @@ async fn a_removed_peer_starts_only_after_its_state_is_cleaned() {
         assert!(matches!(refused, Ended::Removed(_)), "{refused}");
         assert!(refused.to_string().contains("ctl rejoin"), "{refused}");
     }
-    pinfold_common::member::forget(peers[goes].path()).unwrap();
+    pinfold_common::machine::member::forget(peers[goes].path()).unwrap();
     peers[goes].start(&bootstrap).await;
     peers[goes].ready().await;
     assert_ne!(peers[goes].status().await.unwrap().node_id, old_node);

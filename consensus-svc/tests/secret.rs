@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::JoinCall;
 use pinfold_proto::types::rotate_secret_reply::Phase;
@@ -71,7 +71,7 @@ async fn the_cluster_secret_changes_while_the_cluster_accepts_pins() {
     let mut outdated = cluster.peer().await;
     for peer in &peers {
         let refused = outdated.membership_of(peer).join(JoinCall::default()).await.unwrap_err();
-        assert_eq!(pinfold_common::channel::explain(refused).code, Code::Unauthenticated);
+        assert_eq!(pinfold_common::rpc::channel::explain(refused).code, Code::Unauthenticated);
     }
     outdated.start(&[peers[0].multiaddress()]).await;
     eventually("it names the reason", || async {

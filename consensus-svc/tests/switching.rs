@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pinfold_common::member::Member;
+use pinfold_common::machine::member::Member;
 use pinfold_proto::consensus::{AddPeerCall, PinCall};
 use pinfold_test_support::wait::{eventually, progress};
 use sqlx::sqlite::SqliteConnectOptions;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
 use pinfold_common::{Code, Error};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::consensus::change_accounts_call::Change;
@@ -299,7 +299,7 @@ async fn a_peer_that_lost_its_disk_joins_as_a_new_node() {
     let old = peers[lost].status().await.unwrap().node_id;
     peers[lost].stop().await.unwrap();
     std::fs::remove_dir_all(peers[lost].path().join("raft")).unwrap();
-    pinfold_common::member::forget(peers[lost].path()).unwrap();
+    pinfold_common::machine::member::forget(peers[lost].path()).unwrap();
     let bootstrap = [peers[first].multiaddress()];
     peers[lost].start(&bootstrap).await;
     peers[lost].ready().await;

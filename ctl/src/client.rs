@@ -8,7 +8,8 @@ use pinfold_client::tls::Trust;
 pub use pinfold_client::{Client, Failure, Outcome};
 use pinfold_client::{Credentials, Settings};
 use pinfold_common::config::{Args, PEER_OF_UP, in_effect};
-use pinfold_common::{admin_socket, password};
+use pinfold_common::machine::admin_socket;
+use pinfold_common::security::password;
 
 use crate::cli::{DEFAULT_HOST, Global};
 

@@ -5,7 +5,7 @@
 
 use pinfold_common::content_address::to_cid;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::names::check_name;
+use pinfold_common::model::names::check_name;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::api::{NameRequest, NamedRequest};

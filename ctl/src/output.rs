@@ -13,12 +13,12 @@ use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 use std::io::{IsTerminal as _, Write as _};
 
-use pinfold_common::departure::{self, DepartureJson};
+use pinfold_common::formats::departure::{self, DepartureJson};
+use pinfold_common::formats::json::{ErrorJson, IdJson, PinSource, PinWriter, StatusWriter, to_go_json};
 use pinfold_common::ids;
-use pinfold_common::json::{ErrorJson, IdJson, PinSource, PinWriter, StatusWriter, to_go_json};
-use pinfold_common::pin::{Pin, PinMode};
-use pinfold_common::status::{TrackerStatus, reason_name};
-use pinfold_common::terminal::is_harmful;
+use pinfold_common::machine::terminal::is_harmful;
+use pinfold_common::model::pin::{Pin, PinMode};
+use pinfold_common::model::status::{TrackerStatus, reason_name};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::{api, types};
 use serde::Serialize;
@@ -27,7 +27,7 @@ use crate::cli::Encoding;
 use crate::client::{Failure, Outcome};
 
 pub use lists::{List, Peers, Pins, Statuses, disk_cell, disk_text};
-pub use pinfold_common::phrases::{copies, count, needs_approval, relative_text};
+pub use pinfold_common::model::phrases::{copies, count, needs_approval, relative_text};
 pub use pinfold_common::size::{number_text, size_text};
 pub use style::{Style, set_style, style};
 pub use table::{Cell, Table, Tone};
@@ -240,8 +240,8 @@ pub fn print_pin(encoding: Encoding, pin: types::Pin, source: PinSource<'_>) -> 
         }
         Encoding::Text if is_original() => print(&pin_text(&Pin::try_from(pin)?)),
         Encoding::Text => {
-            let size = pinfold_common::phrases::pin_size(&pin);
-            let owners = pinfold_common::phrases::owners(&pin);
+            let size = pinfold_common::model::phrases::pin_size(&pin);
+            let owners = pinfold_common::model::phrases::owners(&pin);
             let owners = if owners.is_empty() { owners } else { format!(" | Owners: {owners}") };
             print(&format!("{} | Size: {size}{owners}\n", pin_text(&Pin::try_from(pin)?).trim_end()))
         }
@@ -346,7 +346,7 @@ pub fn waiting_unpins(number: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pinfold_common::pin::{PinOptions, PinType};
+    use pinfold_common::model::pin::{PinOptions, PinType};
 
     #[test]
     fn pin_ls_prints_the_line_of_ipfs_cluster_ctl() {

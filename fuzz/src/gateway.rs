@@ -13,9 +13,9 @@ use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use pinfold_common::config::File;
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ClusterSecret;
 use pinfold_http::Handler;
 use serde_json::json;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream;
 use ipfs_unixfs::{Verified, inline_data, links};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::{PinOptions, PinRequest};
+use pinfold_common::model::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::PinInfo;

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use pinfold_common::config::{Args, FILE_NAME, File};
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
 use serde_json::Value;
 use tempfile::TempDir;
 

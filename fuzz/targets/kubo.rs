@@ -13,7 +13,7 @@ use ipfs_connector::node::{ForwardedCall, IpfsNode as _, PinAdd};
 use libfuzzer_sys::fuzz_target;
 use pinfold_common::Cid;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};

@@ -3,8 +3,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use pinfold_common::names::{key, parse_followed};
-use pinfold_common::shared_list::Reader;
+use pinfold_common::formats::shared_list::Reader;
+use pinfold_common::model::names::{key, parse_followed};
 
 fuzz_target!(|data: &[u8]| {
     let read = |size: usize| {

@@ -7,7 +7,7 @@
 
 #![no_main]
 
-use api_gateway::add::{AddParams, Reports, Shape, Format, Input, clean_name};
+use api_gateway::add::{AddParams, Format, Input, Reports, Shape, clean_name};
 use bytes::Bytes;
 use ipfs_unixfs::{Attributes, Chunker, Layout};
 use libfuzzer_sys::fuzz_target;
@@ -18,22 +18,19 @@ use pinfold_fuzz::upload::upload;
 fn params(query: &Query) -> Result<AddParams> {
     let raw_leaves = query.flag("raw-leaves", false)?;
     Ok(AddParams {
-shape: Shape {
-layout: Layout::parse(query.get("layout"))?,
-chunker: Chunker::parse(query.get("chunker"))?,
-raw_leaves: (!query.get("raw-leaves").is_empty()).then_some(raw_leaves),
-cid_version: u32::try_from(query.integer("cid-version")?).unwrap_or(u32::MAX),
-hash: query.get("hash").to_owned(),
-wrap_with_directory: query.flag("wrap-with-directory", false)?,
-..Shape::default()
-},
-reports: Reports {
-progress: query.flag("progress", false)?,
-..Reports::default()
-},
-format: Format::Unixfs,
-..AddParams::default()
-})
+        shape: Shape {
+            layout: Layout::parse(query.get("layout"))?,
+            chunker: Chunker::parse(query.get("chunker"))?,
+            raw_leaves: (!query.get("raw-leaves").is_empty()).then_some(raw_leaves),
+            cid_version: u32::try_from(query.integer("cid-version")?).unwrap_or(u32::MAX),
+            hash: query.get("hash").to_owned(),
+            wrap_with_directory: query.flag("wrap-with-directory", false)?,
+            ..Shape::default()
+        },
+        reports: Reports { progress: query.flag("progress", false)?, ..Reports::default() },
+        format: Format::Unixfs,
+        ..AddParams::default()
+    })
 }
 
 fn input(line: &[u8]) -> Option<Input> {

@@ -35,36 +35,34 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use config::{Backend, Config};
+use data_folder::DataFolder;
+use gateway::{BesideKubo, GatewayPorts, Holders, Pinset};
 use ipfs_gateway::Denylist;
 use ipfs_network::Mode;
 use ipfs_network::names::{Names, Records};
 use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reader, Sources};
-use pinfold_common::byte_rate::ByteRate;
-use pinfold_common::channel::Channels;
-use pinfold_common::peerset::PeersHandle;
-use pinfold_common::shutdown::Shutdown;
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::tasks::{essential, finite};
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::workers::Worker;
-use pinfold_common::{Error, Result, files, server, telemetry};
-use pinfold_http::serve_metrics;
-use tokio::net::TcpListener;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-
-use data_folder::DataFolder;
-use gateway::{BesideKubo, GatewayPorts, Holders, Pinset};
 use kubo::KuboNode;
 use network::Participant;
 use node::{AbsentNode, IpfsNode, PeerExchange};
+use pinfold_common::byte_rate::ByteRate;
+use pinfold_common::model::peerset::PeersHandle;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::program::server;
+pub use pinfold_common::program::service::Listeners;
+use pinfold_common::program::workers::Worker;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::tasks::{essential, finite};
+use pinfold_common::{Error, Result, files, telemetry};
+use pinfold_http::serve_metrics;
+pub use program::main;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tracker::plan::item::Operation;
 use tracker::{follow, store};
-
-pub use config::{Backend, Config};
-pub use program::main;
-
-pub use pinfold_common::service::Listeners;
 
 /// Name of the connector's folder within the peer's folder.
 const FOLDER: &str = "tracker";
@@ -99,7 +97,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     let holders = Holders::new(channels.clone(), peers.clone());
     let pinset = Pinset::new(channels.to(ServiceKind::Consensus, &own, &config.consensus));
     let names = || {
-        pinfold_common::names::follow(
+        pinfold_common::model::names::follow(
             channels.to(ServiceKind::Consensus, &own, &config.consensus),
             false,
             shutdown.clone(),
@@ -280,7 +278,7 @@ async fn run_with(
         Records { routers: config.routers.clone(), network: node.embedded().and_then(EmbeddedNode::network).cloned() };
     let is_public = records.network.as_ref().is_some_and(|network| network.config().mode == Mode::Public);
     let consensus = channels.to(ServiceKind::Consensus, &own, &config.consensus);
-    let names = pinfold_common::names::follow(consensus.clone(), is_public, shutdown.clone());
+    let names = pinfold_common::model::names::follow(consensus.clone(), is_public, shutdown.clone());
     let resolver = Arc::new(Names::without_cache(records.clone()));
     let checker = (!config.tracker.is_witness).then(|| names::checker::Checker {
         names: names.clone(),

@@ -5,10 +5,11 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use pinfold_common::config::Args;
-use pinfold_common::factors::Factors;
+use pinfold_common::model::factors::Factors;
 use pinfold_common::pace::BACKGROUND_NICENESS;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Error, VERSION, service};
+use pinfold_common::program::service;
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_common::{Error, VERSION};
 
 use crate::{Config, Listeners, run, take_over};
 

@@ -7,8 +7,8 @@ use futures::TryStreamExt as _;
 use ipfs_node::{EmbeddedNode, Goal, Keep, Keeps};
 use pinfold_common::Cid;
 use pinfold_common::Error;
-use pinfold_common::channel::call;
 use pinfold_common::files::{PRIVATE, write_atomically};
+use pinfold_common::rpc::channel::call;
 use pinfold_proto::consensus::ReplicationCall;
 use tokio::time::{Instant, sleep};
 

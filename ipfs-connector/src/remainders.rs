@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 use ipfs_node::Remainder;
 use pinfold_common::Cid;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_proto::types::RemovedContent;
 use tokio::time::{Instant, timeout_at};
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use multiaddr::Multiaddr;
 use pinfold_common::address::is_http;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
-use pinfold_common::peerset::{PeerInfo, PeersHandle};
+use pinfold_common::model::peerset::{PeerInfo, PeersHandle};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, PeerId};
 use pinfold_proto::connector::DescribeCall;
 use pinfold_proto::connector::tracker_client::TrackerClient;

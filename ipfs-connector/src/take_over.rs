@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-use pinfold_common::export::Pins;
-use pinfold_common::factors::Factors;
+use pinfold_common::formats::export::Pins;
+use pinfold_common::model::factors::Factors;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, PeerId, Result, files};
 use pinfold_proto::types;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::config::File;
-use pinfold_common::identity::Identity;
-use pinfold_common::metric::{FREESPACE, MAX_NAME_BYTES, MAX_TTL, NUMPIN, PINQUEUE, REPOSIZE, TAG_PREFIX};
-use pinfold_common::tls::{ServiceKind, Tls};
+use pinfold_common::model::metric::{FREESPACE, MAX_NAME_BYTES, MAX_TTL, NUMPIN, PINQUEUE, REPOSIZE, TAG_PREFIX};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, Result};
 use pinfold_proto::WIRE_VERSION;
 

@@ -5,8 +5,8 @@
 
 use pinfold_common::address::is_loopback;
 use pinfold_common::config::{announce_key, listen_key_name};
-use pinfold_common::peerset::PeerInfo;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::ConnectionTest;
 
 use crate::text::truncate;
@@ -88,7 +88,7 @@ fn connects(other: &OtherMember<'_>, service: ServiceKind, address: &str) -> Opt
 #[cfg(test)]
 mod tests {
     use pinfold_common::PeerId;
-    use pinfold_common::peerset::PeerState;
+    use pinfold_common::model::peerset::PeerState;
     use pinfold_proto::types::ServiceAddresses;
 
     use super::*;

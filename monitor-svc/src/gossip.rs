@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
-use pinfold_common::peerset::{PeerState, View};
+use pinfold_common::model::peerset::{PeerState, View};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{PeerId, Result};
 use pinfold_proto::monitor::gossip_client::GossipClient;
 use pinfold_proto::monitor::{ConnectionTest, PullCall, PushCall};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use pinfold_common::PeerId;
-use pinfold_common::metric::{
+use pinfold_common::model::metric::{
     FREESPACE, MAX_NAME_BYTES, MAX_NAMES_PER_PEER, MAX_NOTE_BYTES, MAX_TTL, MAX_VALUE_BYTES, MIN_TTL, NUMPIN, PING,
     PINQUEUE, REPOSIZE, TAG_PREFIX,
 };

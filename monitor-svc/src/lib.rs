@@ -29,18 +29,18 @@ mod text;
 
 use std::sync::Arc;
 
-use pinfold_common::channel::Channels;
-use pinfold_common::peerset::PeersHandle;
+pub use config::Config;
+use pinfold_common::model::peerset::PeersHandle;
+use pinfold_common::program::server;
+pub use pinfold_common::program::service::Listeners;
+use pinfold_common::rpc::channel::Channels;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
-use pinfold_common::{Result, files, server, telemetry};
+use pinfold_common::{Result, files, telemetry};
 use pinfold_http::serve_metrics;
+pub use program::main;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-pub use config::Config;
-pub use pinfold_common::service::Listeners;
-pub use program::main;
 
 /// Name of this service's folder inside the peer's folder.
 const FOLDER: &str = "monitor";

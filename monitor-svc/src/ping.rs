@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use pinfold_common::address::has_public_host;
 use pinfold_common::ids::{peer_from_bytes, shorten};
-use pinfold_common::metric::PING;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::metric::PING;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api::Finding;
 use pinfold_proto::monitor::{PingDetail, TroubleReport};
 use pinfold_proto::types::{IpfsId, Metric};

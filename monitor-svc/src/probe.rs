@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::NodeStatusCall;
 use pinfold_proto::connector::node_client::NodeClient;

@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use pinfold_common::VERSION;
 use pinfold_common::config::Args;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{VERSION, service};
+use pinfold_common::program::service;
+use pinfold_common::security::tls::ServiceKind;
 
 use crate::{Config, Listeners, run};
 

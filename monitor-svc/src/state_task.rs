@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::PeerId;
-use pinfold_common::peerset::View;
+use pinfold_common::model::peerset::View;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
 use pinfold_proto::monitor::{
     ConnectionTest, PeerTroubles, PingDetail, PullReply, TroubleReport, Verdict, VerdictsReply,
 };

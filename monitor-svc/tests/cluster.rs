@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use monitor_svc::{Config, Listeners, run, run_with};
-use pinfold_common::channel::{Channels, call};
 use pinfold_common::config::{Args, File, write_new};
-use pinfold_common::identity::Identity;
 use pinfold_common::ids::peers_from_bytes;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
+use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
+use pinfold_common::rpc::channel::{Channels, call};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::{Code, PeerId, Result};
 use pinfold_proto::monitor::allocation_client::AllocationClient;
 use pinfold_proto::monitor::gossip_client::GossipClient;

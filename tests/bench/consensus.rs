@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pinfold_common::config::Overrides;
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::{DigestCall, PinCall, PinManyCall, pin_result};
 use pinfold_proto::types;

@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Cluster;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::time::Timestamp;
-use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_proto::consensus::StatusCall;
 use pinfold_proto::consensus::peers_client::PeersClient;

@@ -9,7 +9,7 @@ use ctl::local::cluster::{Cluster, Ipfs};
 use ctl::local::kubo;
 use ctl::local::service::{MessageHandler, Service};
 use pinfold_common::config::{Args, File};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_tests::machine::{cpu_time, cpu_time_of_children};
 use tokio::process::Command;
 

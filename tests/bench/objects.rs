@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Cluster;
 use pinfold_common::address::host_port;
-use pinfold_common::pin_object::created;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::formats::pin_object::created;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_test_http::{Client, Request};
 use pinfold_tests::cluster::config;
 use pinfold_tests::content::absent_cid;

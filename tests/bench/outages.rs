@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Cluster;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 
 use crate::clusters::{TIMEOUT, leader};
 use crate::load::{Http, closed_loop};

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::{Cluster, Ipfs};
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::connector::StatusAllCall;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use serde_json::json;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use pinfold_common::config::Overrides;
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api::SearchRequest;
 use pinfold_proto::types::KeyValue;
 use serde_json::json;

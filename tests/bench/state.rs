@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use pinfold_common::config::{Args, File};
-use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind};
 use pinfold_proto::api;
 use pinfold_proto::consensus::{ListCall, PinCall};
 use pinfold_tests::consensus_peer::{ConsensusPeer, pins_client_on};

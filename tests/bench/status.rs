@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Cluster;
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::config::Overrides;
-use pinfold_common::pin::PinRequest;
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{StatusAllCall, TrackerStatusCall};

@@ -8,7 +8,7 @@ use ctl::local::cluster::Cluster;
 
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_tests::cluster::internal_channel;
 use pinfold_tests::content;

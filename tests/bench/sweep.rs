@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Cluster;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_tests::content;
 use pinfold_tests::process::{peak_bytes, resident_bytes};
 use serde_json::{Value, json};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use pinfold_common::channel::{explain, no_reply};
-use pinfold_common::json::PinJson;
+use pinfold_common::formats::json::PinJson;
+use pinfold_common::rpc::channel::{explain, no_reply};
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::{api, types};
 use pinfold_test_support::wait::eventually;
@@ -375,7 +375,7 @@ impl PeerClients {
 
     async fn list(&self) -> Result<Vec<types::Pin>, tonic::Status> {
         let mut client = api::pins_client::PinsClient::new(self.grpc.clone())
-            .max_decoding_message_size(pinfold_common::channel::MAX_MESSAGE_BYTES);
+            .max_decoding_message_size(pinfold_common::rpc::channel::MAX_MESSAGE_BYTES);
         let call = api::ListRequest { consistent: true, ..api::ListRequest::default() };
         let mut stream = client.list(call).await?.into_inner();
         let mut pins = Vec::new();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ctl::local::ports::Ports;
 use pinfold_common::config::keys::environment_name;
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_proto::consensus::state_client::StateClient;
 use pinfold_proto::consensus::{Consistency, CreateBackupCall, ListCall, PinCall, PinManyCall, pin_result};
 use pinfold_proto::types;

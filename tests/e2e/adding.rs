@@ -4,10 +4,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use ctl::local::cluster::Ipfs;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::json::AddedJson;
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};

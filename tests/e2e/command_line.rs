@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::certificates::write_certificate;
 use pinfold_tests::cluster::TestCluster;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use pinfold_common::config::keys::{KEYS, Use};
 use pinfold_common::files::{PRIVATE, write_atomically};
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::consensus_peer::ConsensusPeer;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use ctl::local::cluster::addresses;
 use ctl::local::ports::Ports;
 use pinfold_common::config::keys::environment_name;
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_test_support::wait::{Wait, eventually};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::process::{self, ProcessTree};

@@ -8,7 +8,7 @@ use ctl::local::Programs;
 use ctl::local::cluster::Ipfs;
 use ctl::local::peer::Peer;
 use ctl::local::ports::Ports;
-use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::needs::{self, Need};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;

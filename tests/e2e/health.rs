@@ -1,7 +1,7 @@
 //! Tests the commands with which operators monitor a cluster: `ctl health`, `ctl pin <cid>` and `ctl pin ls <cid>`.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::json::AlertJson;
+use pinfold_common::formats::json::AlertJson;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;

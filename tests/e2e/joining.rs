@@ -46,7 +46,7 @@ pub async fn join_with_variables(cluster: &TestCluster, arguments: &[&str], vari
         .envs(variables);
     let processes = ProcessTree::spawn(&mut join);
     wait_for_peers(cluster, cluster.len() + 1).await;
-    let id = pinfold_common::identity::Identity::load(&folder).unwrap().peer_id.to_string();
+    let id = pinfold_common::security::identity::Identity::load(&folder).unwrap().peer_id.to_string();
     Joined { _processes: processes, _folder: outer, folder, id }
 }
 

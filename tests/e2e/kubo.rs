@@ -1,7 +1,7 @@
 //! Tests pinning with a real Kubo node for each peer.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_proto::api::{HealthRequest, IdRequest};
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::eventually;

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ctl::local::cluster::Ipfs;
 use ctl::local::service::State;
+use pinfold_common::formats::json::{AddedJson, IdJson, PinJson};
 use pinfold_common::ids;
-use pinfold_common::json::{AddedJson, IdJson, PinJson};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_proto::types::departure::Phase;
 use pinfold_test_http::Reply;

@@ -1,6 +1,6 @@
 //! Tests adding, pinning and unpinning content through different peers.
 
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_common::{Cid, ids};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Stdio;
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Reply, Request};
 use pinfold_test_support::skip;
 use pinfold_test_support::wait::eventually;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::pin::PinRequest;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::types::repin_change_call::Switch;
 use pinfold_proto::types::repin_status_reply::Phase;
 use pinfold_proto::types::{RepinChangeCall, RepinStatusReply};

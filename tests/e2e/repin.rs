@@ -5,7 +5,7 @@ use std::time::Duration;
 use ctl::local::peer::Peer;
 use futures::future::join_all;
 use pinfold_common::config::Overrides;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::types::repin_change_call::Switch;
 use pinfold_proto::types::repin_status_reply::Phase;
 use pinfold_proto::types::{

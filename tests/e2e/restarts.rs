@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ctl::local::peer::Peer;
 use ctl::local::service::Service;
-use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind};
 use pinfold_test_support::scope::scope;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
@@ -25,8 +25,11 @@ async fn wait_for_pins(cluster: &TestCluster, cids: &[String]) {
     for index in 0..cluster.len() {
         eventually(&format!("{} pins on peer {index}", cids.len()), || async {
             let answer = cluster.rest(index).send("GET /allocations").await.ok()?;
-            let here: std::collections::BTreeSet<String> =
-                answer.lines::<pinfold_common::json::PinJson>().into_iter().filter_map(|pin| pin.cid).collect();
+            let here: std::collections::BTreeSet<String> = answer
+                .lines::<pinfold_common::formats::json::PinJson>()
+                .into_iter()
+                .filter_map(|pin| pin.cid)
+                .collect();
             cids.iter().all(|cid| here.contains(cid)).then_some(())
         })
         .await;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pinfold_common::json::PinJson;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::formats::json::PinJson;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_test_http::{Client, Request};
 use pinfold_test_support::wait::{eventually, progress};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use ctl::local::cluster::Ipfs;
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::rest::PinStatus;

@@ -1,6 +1,6 @@
 //! Tests through the real APIs that users who do not trust each other neither see nor affect each other.
 
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_test_http::{Part, Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
@@ -313,7 +313,7 @@ async fn a_tenant_creates_and_revokes_a_token_on_the_web_page() {
 async fn a_name_does_not_wait_for_the_copies_of_another_user() {
     let cluster = start(3).await;
     let cid = add(&cluster, EVE, "no-pin=true", b"a page").await;
-    let connector = cluster.peer(2).service(pinfold_common::tls::ServiceKind::Connector).unwrap();
+    let connector = cluster.peer(2).service(pinfold_common::security::tls::ServiceKind::Connector).unwrap();
     connector.stop().await;
     let pinned = send(&cluster, EVE, &format!("POST /pins/{cid}?replication-min=3&replication-max=3")).await;
     assert_eq!(pinned.status, 200, "{}", pinned.text());

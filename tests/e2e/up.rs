@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use ctl::local::ports::Ports;
 use pinfold_common::config::{Args, File};
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use monitor_svc::failure_detector::{FailureDetector, MemberState};
 use pinfold_common::PeerId;
-use pinfold_common::peerset::PeerState;
+use pinfold_common::model::peerset::PeerState;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 

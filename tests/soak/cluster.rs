@@ -12,7 +12,7 @@ use ctl::client::{Client, Failure, Outcome};
 use ctl::local::peer::Peer;
 use ctl::local::service::Service;
 use pinfold_common::address::host_port;
-use pinfold_common::invitation::Invitation;
+use pinfold_common::security::invitation::Invitation;
 use pinfold_proto::api;
 use pinfold_tests::certificates::write_certificate;
 use pinfold_tests::cluster::{TIMEOUT, config};

@@ -2,7 +2,7 @@
 //! `ctl status --filter error`.
 
 use ctl::client::{Client, Outcome};
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::api;
 use pinfold_proto::types::{RepinStatusCall, RepinStatusReply};
 

@@ -12,7 +12,7 @@ use ctl::local::ports::Ports;
 use ctl::local::service::{MessageHandler, Service};
 use pinfold_common::config::Overrides;
 use pinfold_common::files::create_private_folder;
-use pinfold_common::invitation::Invitation;
+use pinfold_common::security::invitation::Invitation;
 use pinfold_tests::clock::ShiftableClocks;
 use pinfold_tests::cluster::{TIMEOUT, programs};
 use pinfold_tests::hosted::{self, HostedPrograms};

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use ctl::client::{Client, Failure, Outcome};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use pinfold_common::metric::PINQUEUE;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::metric::PINQUEUE;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error};
 use pinfold_proto::api;

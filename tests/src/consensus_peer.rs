@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ctl::local::cluster::addresses;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
 use pinfold_common::config::{Overrides, write_new};
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{StatusCall, StatusReply};

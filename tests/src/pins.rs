@@ -29,7 +29,8 @@ pub async fn list(mut client: PinsClient<Channel>) -> Option<Pinset> {
 /// Returns a pin request with the name `<label> <number>`. The CID contains this name as its content.
 pub fn request(label: &str, number: usize, factors: (i32, i32)) -> types::PinRequest {
     let name = format!("{label} {number}");
-    let mut request = types::PinRequest::from(pinfold_common::pin::PinRequest::new(content::identity_cid(&name)));
+    let mut request =
+        types::PinRequest::from(pinfold_common::model::pin::PinRequest::new(content::identity_cid(&name)));
     let options = request.options.get_or_insert_default();
     (options.replication_factor_min, options.replication_factor_max) = factors;
     options.name = name;
@@ -46,7 +47,7 @@ pub async fn pin_range(client: PinsClient<Channel>, label: &str, numbers: Range<
 
 /// Converts a pin request into the type that the public API uses.
 pub fn to_public(request: types::PinRequest) -> api::PinRequest {
-    pinfold_common::pin::PinRequest::try_from(request).expect("a valid request").into()
+    pinfold_common::model::pin::PinRequest::try_from(request).expect("a valid request").into()
 }
 
 /// Pins all requests in one call, and panics unless every pin is accepted. If the call times out, as it may on a busy

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use pinfold_common::json::PinJson;
+use pinfold_common::formats::json::PinJson;
 use pinfold_test_http::{Client, Part, Reply, Request};
 use serde::Deserialize;
 

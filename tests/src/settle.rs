@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api::{ListRequest, SearchRequest};
 use pinfold_proto::connector::StatusAllCall;
 use pinfold_proto::connector::tracker_client::TrackerClient;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
 use pinfold_test_support::wait::eventually;
 use tempfile::TempDir;
 

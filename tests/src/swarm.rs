@@ -25,7 +25,7 @@ pub struct Swarm {
 impl Swarm {
     /// The nodes listen on this address of this process.
     pub async fn start(address: Ipv4Addr) -> Swarm {
-        let secret = pinfold_common::tls::ClusterSecret::generate().to_hex();
+        let secret = pinfold_common::security::tls::ClusterSecret::generate().to_hex();
         let key = format!("/key/swarm/psk/1.0.0/\n/base16/\n{secret}\n");
         let listen = ("Addresses.Swarm", json!([format!("/ip4/{address}/tcp/0")]));
 

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::address::parse_multiaddr;
+use pinfold_common::formats::json::mode_from_name;
 use pinfold_common::ids::{parse_cid, parse_peer_id, shorten};
-use pinfold_common::json::mode_from_name;
-use pinfold_common::pin::{MAX_NAME_BYTES, MAX_ORIGINS, MAX_USER_ALLOCATIONS, PinMode, PinOptions, check_metadata};
+use pinfold_common::model::pin::{
+    MAX_NAME_BYTES, MAX_ORIGINS, MAX_USER_ALLOCATIONS, PinMode, PinOptions, check_metadata,
+};
 use pinfold_common::query::Query;
 use pinfold_common::time::{Period, Timestamp};
 use pinfold_common::{Error, PeerId, Result};

@@ -10,7 +10,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use parking_lot::Mutex;
-use pinfold_common::password::MAX_SESSION_SECONDS;
+use pinfold_common::security::password::MAX_SESSION_SECONDS;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 

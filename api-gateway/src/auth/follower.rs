@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
 use pinfold_common::time::Timestamp;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::accounts_client::AccountsClient;
 use pinfold_proto::consensus::{WatchAccountsCall, WatchAccountsReply};

@@ -4,7 +4,8 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use pinfold_common::{Error, Result, password};
+use pinfold_common::security::password;
+use pinfold_common::{Error, Result};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 

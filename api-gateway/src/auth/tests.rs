@@ -8,7 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use pinfold_common::{Code, password};
+use pinfold_common::Code;
+use pinfold_common::security::password;
 use pinfold_proto::Permission;
 use pinfold_proto::types::{self, Role};
 

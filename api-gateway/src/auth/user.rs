@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use pinfold_common::names::payer;
-use pinfold_common::pin::MAX_USER_BYTES;
-use pinfold_common::viewer::Viewer;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::MAX_USER_BYTES;
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Code, Error, Result};
 use pinfold_http::Credential;
 use pinfold_proto::{Permission, types};

@@ -5,9 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::acme::{Challenges, Claim};
-use pinfold_common::channel::call;
-use pinfold_common::peerset::PeerInfo;
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::rpc::channel::call;
+use pinfold_common::security::acme::{Challenges, Claim};
 use pinfold_common::{Code, Result};
 use pinfold_proto::connector::{ClaimChallengeCall, ReleaseChallengeCall};
 use tokio::time::{Instant, sleep};

@@ -12,9 +12,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::acme::{AcmeProblem, StoredCertificate};
 use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
-use pinfold_common::names::NamesView;
+use pinfold_common::model::names::NamesView;
+use pinfold_common::security::acme::{AcmeProblem, StoredCertificate};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use rustls_pki_types::CertificateDer;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pinfold_common::acme::{AcmeProblem, StoredCertificate};
 use pinfold_common::backoff::Backoff;
+use pinfold_common::security::acme::{AcmeProblem, StoredCertificate};
 
 use super::failure::Kind;
 

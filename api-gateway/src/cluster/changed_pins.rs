@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use pinfold_common::channel::{call, explain};
+use pinfold_common::rpc::channel::{call, explain};
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::{Cursor, FollowCall, StatusCall, change};

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call, traced};
-use pinfold_common::peerset::{PeerInfo, PeersHandle, View};
-use pinfold_common::pin::PinRequest;
-use pinfold_common::secret::Secrets;
+use pinfold_common::model::peerset::{PeerInfo, PeersHandle, View};
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call, traced};
+use pinfold_common::security::secret::Secrets;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::challenges_client::ChallengesClient;
@@ -146,7 +146,7 @@ impl Cluster {
         Cluster {
             own,
             peername,
-            zone_tag: pinfold_common::zone::DEFAULT_TAG.to_owned(),
+            zone_tag: pinfold_common::model::zone::DEFAULT_TAG.to_owned(),
             guessed: None,
             transfers: Transfers::new(channels.clone(), peers.clone(), Some(services.connector.clone())),
             peers,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call, traced};
-use pinfold_common::names::{self, NamesView};
+use pinfold_common::model::names::{self, NamesView};
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call, traced};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call, no_reply};
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call, no_reply};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::trace::Cause;
+use pinfold_common::telemetry::trace::Cause;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::pin_stream_client::PinStreamClient;
 use pinfold_proto::consensus::{PinCall, PinReply, PinStreamCall, PinStreamReply, pin_stream_reply};

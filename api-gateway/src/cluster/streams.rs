@@ -3,9 +3,9 @@
 //! These streams have connections of their own. If many clients read slowly, the data that they have not read uses up
 //! the flow-control window of the connection, and nothing else can be received on it.
 
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::peerset::PeerInfo;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;

@@ -6,9 +6,9 @@
 
 use std::hash::{DefaultHasher, Hasher as _};
 
-use pinfold_common::pin::known_size;
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::viewer::{Viewer, parts_by_user};
+use pinfold_common::model::pin::known_size;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::model::viewer::{Viewer, parts_by_user};
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::storage::{IndexedPin, IndexedReplica, IndexedUser};
 use pinfold_proto::types::{self, PinInfo};

@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::channel::Channels;
+use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::pace::BACKGROUND_NICENESS;
-use pinfold_common::peerset::PeersHandle;
+use pinfold_common::program::workers::Worker;
+use pinfold_common::rpc::channel::Channels;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::workers::Worker;
 use pinfold_common::{Error, Result};
 use tokio::sync::{oneshot, watch};
 

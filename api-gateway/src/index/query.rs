@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use pinfold_common::names::payer;
-use pinfold_common::pin::{MAX_NAME_BYTES, check_metadata};
-use pinfold_common::pin::{known_size, label};
-use pinfold_common::status::{Filter, TrackerStatus};
-use pinfold_common::viewer::Viewer;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::{MAX_NAME_BYTES, check_metadata};
+use pinfold_common::model::pin::{known_size, label};
+use pinfold_common::model::status::{Filter, TrackerStatus};
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::storage::IndexedPin;

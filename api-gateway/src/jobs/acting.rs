@@ -3,9 +3,9 @@
 //! Peers may disagree for a moment, so a job must be safe when two of them run it.
 
 use pinfold_common::PeerId;
-use pinfold_common::metric::PING;
-use pinfold_common::peerset::{PeerInfo, View};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::metric::PING;
+use pinfold_common::model::peerset::{PeerInfo, View};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::Alert;
 
 /// The leader acts. While its monitor or its gateway is down, the first eligible peer acts whose own are up.
@@ -25,15 +25,15 @@ pub fn acts(own: &PeerId, view: &View, alerts: &[Alert], is_eligible: impl Fn(&P
 pub fn may_stand_in_for_lists(peer: &PeerInfo, view: &View) -> bool {
     /// The minor wire version of `ChangeNameCall.as_read`.
     const CONDITIONS: u32 = 4;
-    let knows_conditions = |peer: &PeerInfo| pinfold_common::wire_version::minor(&peer.wire_version) >= CONDITIONS;
+    let knows_conditions = |peer: &PeerInfo| pinfold_common::rpc::wire_version::minor(&peer.wire_version) >= CONDITIONS;
     let leader = view.leader.as_ref().and_then(|leader| view.peerset.get(leader));
     knows_conditions(peer) && leader.is_some_and(knows_conditions)
 }
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
-    use pinfold_common::peerset::PeerSet;
+    use pinfold_common::model::peerset::PeerSet;
+    use pinfold_common::security::identity::Identity;
     use pinfold_proto::types;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Manages users and tokens. Passwords and tokens are hashed here, so that no other service ever sees them.
 
-use pinfold_common::channel::call;
 use pinfold_common::ids::shorten;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::ChangeAccountsCall;
 use pinfold_proto::consensus::change_accounts_call::Change;

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::channel::call;
-use pinfold_common::readiness::monitor_problem;
+use pinfold_common::program::readiness::monitor_problem;
+use pinfold_common::program::systemd;
+use pinfold_common::rpc::channel::call;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Code, Error, Result, systemd};
+use pinfold_common::{Code, Error, Result};
 use pinfold_doctor::Report;
 use pinfold_proto::api;
 use pinfold_proto::api::health_reply::Service as ServiceHealth;

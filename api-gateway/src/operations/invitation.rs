@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use multiaddr::Multiaddr;
 use pinfold_common::address::{is_loopback, multiaddr_of};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState};
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{Code, Error, PeerId, Result, interfaces, wire_version};
+use pinfold_common::machine::interfaces;
+use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState};
+use pinfold_common::rpc::wire_version;
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::{api, types};
 
 use super::audit;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use pinfold_common::channel::{call, explain_call};
-use pinfold_common::content_backups::{WORKER, target_id};
+use pinfold_common::formats::json::GlobalRepoGcJson;
 use pinfold_common::ids::shorten;
-use pinfold_common::json::GlobalRepoGcJson;
+use pinfold_common::model::content_backups::{WORKER, target_id};
+use pinfold_common::program::workers::Change;
+use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::telemetry::levels::directives;
-use pinfold_common::workers::Change;
 use pinfold_common::{Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::api::PeerLogLevels;

@@ -34,7 +34,7 @@ mod workers;
 
 use std::sync::Arc;
 
-use pinfold_common::workers::Worker;
+use pinfold_common::program::workers::Worker;
 use pinfold_doctor::Doctor;
 use pinfold_proto::Permission;
 use pinfold_proto::types::KeyValue;

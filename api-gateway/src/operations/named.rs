@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use pinfold_common::viewer::part_of_user;
+use pinfold_common::model::viewer::part_of_user;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::Pin;
 

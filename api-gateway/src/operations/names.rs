@@ -1,7 +1,7 @@
 //! Reads names, changes their settings, and resolves the names of others.
 
-use pinfold_common::channel::call;
-use pinfold_common::names::{self, current, text};
+use pinfold_common::model::names::{self, current, text};
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::ReadNamesCall;

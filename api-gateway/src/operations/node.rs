@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use pinfold_common::channel::{call, explain_call};
+use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::forward_call::Part as CallPart;
 use pinfold_proto::connector::forward_reply::Part as ReplyPart;

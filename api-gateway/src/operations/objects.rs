@@ -5,10 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use pinfold_common::address::has_public_host;
-use pinfold_common::channel::call;
-use pinfold_common::pin::PinRequest;
-use pinfold_common::viewer::part_of_user;
-use pinfold_common::{Cid, Code, Error, PeerId, Result, ids, pin_object};
+use pinfold_common::formats::pin_object;
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::viewer::part_of_user;
+use pinfold_common::rpc::channel::call;
+use pinfold_common::{Cid, Code, Error, PeerId, Result, ids};
 use pinfold_proto::connector::DescribeCall;
 use pinfold_proto::consensus::{
     CidFilter, Consistency, FindObjectsCall, FindObjectsReply, FoundObject, PinReply, UnpinCall,

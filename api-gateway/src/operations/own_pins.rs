@@ -3,8 +3,8 @@
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use pinfold_common::Result;
-use pinfold_common::channel::call;
-use pinfold_common::viewer::Viewer;
+use pinfold_common::model::viewer::Viewer;
+use pinfold_common::rpc::channel::call;
 use pinfold_proto::consensus::{Consistency, PositionCall};
 
 use super::{ListRequest, Operations, PinChunk};

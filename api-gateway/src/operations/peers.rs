@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use pinfold_common::channel::call;
-use pinfold_common::peerset::View;
+use pinfold_common::model::peerset::View;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::consensus::{AddPeerCall, DigestCall, DigestReply, DrainPeerCall, RemovePeerCall};

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use pinfold_common::channel::{call, explain_call};
-use pinfold_common::pin::PinRequest;
-use pinfold_common::viewer::{Viewer, part_of_user};
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::viewer::{Viewer, part_of_user};
+use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Cid, Error, Result, ids};
 use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::{

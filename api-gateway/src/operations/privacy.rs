@@ -1,7 +1,7 @@
 //! Removes from results what a tenant must not learn about other users and about the peers. Pure functions.
 
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::viewer::Viewer;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Code, Error};
 use pinfold_proto::api::{GlobalPinInfo, PeerStatus};
 use pinfold_proto::consensus::PinReply;
@@ -68,7 +68,7 @@ pub fn status(viewer: &Viewer, pin: Option<&Pin>, info: GlobalPinInfo) -> Global
 /// A tenant does not learn which administrator has removed its request.
 pub fn removal(viewer: &Viewer, mut removal: Removal) -> Removal {
     let Some(tenant) = viewer.tenant() else { return removal };
-    if pinfold_common::names::payer(&removal.user) != tenant {
+    if pinfold_common::model::names::payer(&removal.user) != tenant {
         removal.user.clear();
     }
     removal.spares_others = false;

@@ -7,7 +7,7 @@ use futures::Stream;
 use ipfs_unixfs::content::{ReadError, read_block};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::names::{self, current, holder, text};
+use pinfold_common::model::names::{self, current, holder, text};
 use pinfold_common::{Cid, Code, Error, Result, domain};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{ReadNamesCall, UnpinCall};

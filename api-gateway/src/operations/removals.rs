@@ -1,13 +1,13 @@
 //! Lists removed requests, brings them back, and removes them for good. Only administrators can do the last two for
 //! other users.
 
-use pinfold_common::channel::call;
-use pinfold_common::names::payer;
-use pinfold_common::pin::{Pin, PinRequest};
-use pinfold_common::request::{Expiry, Kind, Needs, Owner, Request};
-use pinfold_common::requests::Requests;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::{Pin, PinRequest};
+use pinfold_common::model::request::{Expiry, Kind, Needs, Owner, Request};
+use pinfold_common::model::requests::Requests;
+use pinfold_common::model::viewer::part_of_user;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
-use pinfold_common::viewer::part_of_user;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::RemovedReply;
 use pinfold_proto::consensus::removals_call::Selection;

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use futures::{Stream, TryStreamExt as _};
 use ipfs_unixfs::Block;
-use pinfold_common::channel::call;
+use pinfold_common::formats::pin_object::PinObjectLine;
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
-use pinfold_common::pin::PinRequest;
-use pinfold_common::pin_object::PinObjectLine;
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::change_name_call;

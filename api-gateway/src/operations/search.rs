@@ -1,9 +1,9 @@
 //! Searches for pins, using the search index of this peer.
 
 use pinfold_common::ids::{peer_from_bytes, shorten};
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::time::Timestamp;
-use pinfold_common::viewer::Viewer;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::api::search_request::Order;

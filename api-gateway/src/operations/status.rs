@@ -3,9 +3,9 @@
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_common::model::status::{Filter, TrackerStatus};
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::time::Timestamp;
-use pinfold_common::viewer::Viewer;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::consensus::Consistency;

@@ -3,10 +3,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use pinfold_common::channel::call;
+use pinfold_common::Result;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::peerset::{PeerState, View};
-use pinfold_common::{Result, zone};
+use pinfold_common::model::peerset::{PeerState, View};
+use pinfold_common::model::zone;
+use pinfold_common::rpc::channel::call;
 use pinfold_doctor::{Finding, judge};
 use pinfold_proto::api;
 use pinfold_proto::consensus::ReplicationReply;

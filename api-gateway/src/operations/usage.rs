@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pinfold_common::Result;
-use pinfold_common::channel::call;
+use pinfold_common::rpc::channel::call;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::types::{UsageCall, UsageReply, UserUsage};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::viewer::part_of_user;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::model::viewer::part_of_user;
 use pinfold_common::{Cid, Result};
 use pinfold_proto::{api, types};
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use pinfold_common::Result;
-use pinfold_common::viewer::Viewer;
+use pinfold_common::model::viewer::Viewer;
 use pinfold_proto::api;
 use pinfold_proto::api::pin_event::Kind;
 use pinfold_proto::storage::IndexedPin;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::channel::call;
 use pinfold_common::ids::shorten;
-use pinfold_common::peerset::PeerInfo;
-use pinfold_common::workers::change_and_list;
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::program::workers::change_and_list;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::api::PeerWorkers;

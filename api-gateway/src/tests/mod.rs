@@ -396,7 +396,7 @@ async fn grpc_requests_are_served_on_the_port_of_the_rest_api() {
     let channel = tonic::transport::Endpoint::new(format!("http://{}", gateway.address)).unwrap().connect_lazy();
     let mut pins = PinsClient::new(channel.clone());
     let cid = pinfold_common::ids::parse_cid(CID).unwrap();
-    let request = api::PinRequest::from(pinfold_common::pin::PinRequest::new(cid));
+    let request = api::PinRequest::from(pinfold_common::model::pin::PinRequest::new(cid));
     let item = api::PinItem { request: Some(request), request_key: Vec::new() };
     assert_eq!(pins.pin(item).await.unwrap().into_inner().index, 1);
     let status = api::StatusRequest { cid: cid.to_bytes(), local: false, former_holders: false };

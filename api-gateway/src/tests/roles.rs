@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::Full;
-use pinfold_common::password;
+use pinfold_common::security::password;
 use pinfold_proto::types::{self, Role};
 use pinfold_proto::{PERMISSIONS, Permission, api};
 use pinfold_test_http::Request;
@@ -79,7 +79,7 @@ pub fn access(status: u16) -> Access {
 
 /// Fills in the placeholders of a route.
 pub fn path_for(gateway: &Gateway, pattern: &str) -> String {
-    let id = pinfold_common::pin_object::id_text(7);
+    let id = pinfold_common::formats::pin_object::id_text(7);
     let values = [("{cid}", CID), ("{path}", CID), ("{peer}", &gateway.own), ("{name}", "ping"), ("{requestid}", &id)];
     values.iter().fold(pattern.to_owned(), |path, (name, value)| path.replace(name, value))
 }

@@ -9,17 +9,17 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt as _};
 use ipfs_unixfs::{Attributes, CidFormat, FileBuilder, Layout};
-
 use parking_lot::Mutex;
-use pinfold_common::channel::Channels;
-use pinfold_common::identity::Identity;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
-use pinfold_common::pin::{Pin, PinRequest};
+use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
+use pinfold_common::model::pin::{Pin, PinRequest};
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::program::server;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
-use pinfold_common::{Cid, Code, Error, server};
+use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
 use pinfold_proto::connector::node_server::{Node, NodeServer};
 use pinfold_proto::connector::tracker_server::{Tracker, TrackerServer};
@@ -333,7 +333,7 @@ impl Tracker for Connector {
     }
 
     async fn status_all(&self, request: Request<connector::StatusAllCall>) -> Answer<Self::StatusAllStream> {
-        let filter = pinfold_common::status::Filter(request.into_inner().filter);
+        let filter = pinfold_common::model::status::Filter(request.into_inner().filter);
         let infos: Vec<_> = self
             .pinset
             .all()

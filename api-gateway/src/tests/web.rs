@@ -1,7 +1,7 @@
 //! Tests requests to the web page: who can open it, and which forms it accepts. The tests in `tests/e2e/browser` use a
 //! real browser.
 
-use pinfold_common::password;
+use pinfold_common::security::password;
 use pinfold_proto::types::{self, Role};
 use pinfold_test_http::Reply;
 use pinfold_test_support::wait::{eventually, progress};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::File;
-use crate::acme::AcmeFiles;
 use crate::address::is_local;
+use crate::security::acme::AcmeFiles;
 use crate::{Error, Result};
 
 const ACME_DOMAINS: &str = "tls.acme_domains";

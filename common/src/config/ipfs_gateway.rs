@@ -5,7 +5,7 @@ use multiaddr::{Multiaddr, Protocol};
 use super::{File, PortCertificate};
 use crate::Result;
 use crate::address::{host_port, multiaddr_of, with_transport};
-use crate::tls::ServiceKind;
+use crate::security::tls::ServiceKind;
 
 const LISTEN: &str = "ipfs.gateway.http_listen_multiaddress";
 const ANNOUNCE: &str = "ipfs.gateway.announce_multiaddress";

@@ -23,30 +23,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use certificates::PortCertificate;
+pub use check::problems;
+pub use ipfs_gateway::IpfsGateway;
+use keys::Key;
+pub use load::{FILE_NAME, Ignored, closest_name};
 use multiaddr::{Multiaddr, Protocol};
 use parking_lot::Mutex;
+pub use repeated::Repeated;
+pub use secrets::{displayed_value, without_secrets};
 use serde_json::Value;
+pub use shared::{is_for_all_peers, shared_setting};
+pub use values::from_text;
+pub use write::{Overrides, update, write_new};
 
-use crate::member::Member;
-use crate::rotating_file::Limits;
-use crate::secret::{SecretFiles, Version};
+use crate::machine::member::Member;
+use crate::machine::rotating_file::Limits;
+use crate::machine::{installation, interfaces};
+use crate::security::secret::{SecretFiles, Version};
+use crate::security::tls::{ClusterSecret, ServiceKind};
 use crate::telemetry::Telemetry;
 use crate::telemetry::levels::directives;
 use crate::telemetry::logs::LogOptions;
 use crate::telemetry::output::{Format, LogFile};
-use crate::tls::{ClusterSecret, ServiceKind};
-use crate::{Error, Result, address, installation, interfaces, time};
-use keys::Key;
-
-pub use certificates::PortCertificate;
-pub use check::problems;
-pub use ipfs_gateway::IpfsGateway;
-pub use load::{FILE_NAME, Ignored, closest_name};
-pub use repeated::Repeated;
-pub use secrets::{displayed_value, without_secrets};
-pub use shared::{is_for_all_peers, shared_setting};
-pub use values::from_text;
-pub use write::{Overrides, update, write_new};
+use crate::{Error, Result, address, time};
 
 /// Keys whose new values take effect without a restart (see `service`).
 const RELOADED: [&str; 3] = ["logging.level", "logging.max_file_bytes", "logging.keep"];
@@ -587,7 +587,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::secret::Step;
+    use crate::security::secret::Step;
 
     const INTERNAL: [ServiceKind; 3] = [ServiceKind::Consensus, ServiceKind::Monitor, ServiceKind::Connector];
 

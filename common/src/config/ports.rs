@@ -7,7 +7,7 @@ use multiaddr::Multiaddr;
 
 use super::{File, listen_key_name, metrics_key};
 use crate::address::host_port;
-use crate::tls::ServiceKind;
+use crate::security::tls::ServiceKind;
 use crate::{Error, Result};
 
 impl File {

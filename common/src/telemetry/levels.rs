@@ -21,7 +21,7 @@ pub const COMPONENTS: &[(&str, &[&str])] = &[
     ("adder", &["api_gateway::operations::add"]),
     ("raft", &["consensus_svc::raft", "openraft"]),
     ("dsstate", &["consensus_svc::store"]),
-    ("pstoremgr", &["consensus_svc::membership", "pinfold_common::peerset"]),
+    ("pstoremgr", &["consensus_svc::membership", "pinfold_common::model::peerset"]),
     ("pintracker", &["ipfs_connector::tracker"]),
     ("optracker", &["ipfs_connector::tracker"]),
     ("ipfshttp", &["ipfs_connector::kubo", "ipfs_connector::node", "ipfs_blockstore", "ipfs_network", "ipfs_node"]),

@@ -10,7 +10,7 @@ use tracing_subscriber::{Layer, Registry, reload};
 use super::format::LineFormat;
 use super::levels::directives;
 use super::output::{Format, LogFile, Output};
-use crate::tls::ServiceKind;
+use crate::security::tls::ServiceKind;
 use crate::{Error, Result};
 
 /// The environment variable that sets the log levels of most Rust programs.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::format::Style;
 use crate::files::{PRIVATE, create_private_folder};
-use crate::rotating_file::{Limits, RotatingFile};
+use crate::machine::rotating_file::{Limits, RotatingFile};
 use crate::{Error, Result};
 
 /// Set by systemd if standard error is the journal: the device and inode number of the stream.

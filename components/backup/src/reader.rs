@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
-use pinfold_common::pin::Pin;
+use pinfold_common::model::pin::Pin;
 use pinfold_common::{Cid, Result};
 
 use crate::catalog::{Access, Catalog};

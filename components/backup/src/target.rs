@@ -11,7 +11,7 @@ use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
-use pinfold_common::content_backups::{new_disk_command, place_name, target_id};
+use pinfold_common::model::content_backups::{new_disk_command, place_name, target_id};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::ContentBackups;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use ipfs_unixfs::{inline_data, stored_links};
-use pinfold_common::pin::{Pin, PinMode, PinType};
+use pinfold_common::model::pin::{Pin, PinMode, PinType};
 use pinfold_common::{Cid, Result};
 
 use crate::catalog::{Catalog, Need};

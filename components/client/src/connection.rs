@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use pinfold_common::admin_socket;
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::error::root_cause;
+use pinfold_common::machine::admin_socket;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::server_address::{ServerAddress, Socket};
 use pinfold_proto::api;
 use tonic::service::interceptor::InterceptedService;

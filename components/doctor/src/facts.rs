@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pinfold_common::acme::AcmeProblem;
 use pinfold_common::config::Repeated;
-use pinfold_common::member::RemovedMarker;
-use pinfold_common::peerset::PeerSet;
+use pinfold_common::machine::member::RemovedMarker;
+use pinfold_common::model::peerset::PeerSet;
+use pinfold_common::security::acme::AcmeProblem;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::time::Timestamp;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{PeerId, Result};
 use pinfold_proto::connector::{NodeSettingsReply, NodeStatusReply};
 use pinfold_proto::consensus::{ReplicationReply, StatusReply};

@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::Result;
-use pinfold_common::channel::{Channels, call};
 use pinfold_common::config::File;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::{Channels, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::TroubleReport;
 use pinfold_proto::monitor::troubles_client::TroublesClient;
 use tokio::sync::watch;

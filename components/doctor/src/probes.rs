@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use pinfold_common::config::{announce_key, listen_key_name};
-use pinfold_common::installation::{rejoin_advice, while_stopped};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::machine::installation::{rejoin_advice, while_stopped};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 
 use crate::facts::OwnFacts;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
-use pinfold_common::channel::explain;
-use pinfold_common::peerset::{PeerInfo, PeerSet};
+use pinfold_common::model::peerset::{PeerInfo, PeerSet};
+use pinfold_common::rpc::channel::explain;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::time::Timestamp;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result, address};
 use pinfold_proto::process::DescribeCall;
 use pinfold_proto::process::process_client::ProcessClient;

@@ -1,7 +1,7 @@
 //! Puts into words what the cluster would survive, for `ctl health` and the web page. Contains only pure functions.
 
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
-use pinfold_common::phrases::count;
+use pinfold_common::model::phrases::count;
 use pinfold_common::size::size_text;
 use pinfold_proto::types::outage::Scope;
 use pinfold_proto::types::{Outage, Placed, SurvivalReply};

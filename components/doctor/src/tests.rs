@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::audience::{MemberStatus, Members};
-use pinfold_common::identity::Identity;
+use pinfold_common::program::{process, server};
+use pinfold_common::rpc::audience::{MemberStatus, Members};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::{ClusterSecret, Tls};
-use pinfold_common::{Error, PeerId, process, server};
+use pinfold_common::{Error, PeerId};
 use serde_json::json;
 
 use super::probes::{Answer, AskedPeer, AskedService};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::{Method, StatusCode, Uri, Version};
-use pinfold_common::rotating_file::RotatingFile;
+use pinfold_common::machine::rotating_file::RotatingFile;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
 use pinfold_common::telemetry::output::LogFile;

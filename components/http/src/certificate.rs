@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use pinfold_common::acme::{CHALLENGE_PROTOCOL, StoredCertificate};
 use pinfold_common::config::PortCertificate;
+use pinfold_common::security::acme::{CHALLENGE_PROTOCOL, StoredCertificate};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
 use pinfold_common::{Error, Result, domain, text};

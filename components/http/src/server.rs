@@ -22,10 +22,12 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use pinfold_common::acme::CHALLENGE_PROTOCOL;
-use pinfold_common::json::{ErrorJson, to_go_json};
+pub use local::{LocalUser, serve_local};
+use pinfold_common::Result;
+use pinfold_common::formats::json::{ErrorJson, to_go_json};
+use pinfold_common::program::server;
+use pinfold_common::security::acme::CHALLENGE_PROTOCOL;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::{Result, server};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
@@ -41,8 +43,6 @@ use super::certificate::acceptor;
 use super::client_stream::{ClientStream, TE_TRAILERS};
 use super::connections::{Connection, Connections, Purpose, Refused};
 use super::request_body::RequestBody;
-
-pub use local::{LocalUser, serve_local};
 
 /// Pause after a failed `accept`, which usually means that no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use moka::sync::Cache;
 use parking_lot::Mutex;
-use pinfold_common::channel::Channels;
-use pinfold_common::peerset::{PeerState, PeersHandle};
+use pinfold_common::model::peerset::{PeerState, PeersHandle};
+use pinfold_common::rpc::channel::Channels;
 use pinfold_common::{Cid, PeerId};
 
 use self::dag::Dag;

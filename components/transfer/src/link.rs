@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pinfold_common::PeerId;
-use pinfold_common::channel::Channels;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::tls::ServiceKind;
 use tokio::sync::Notify;
 use tonic::transport::Channel;
 

@@ -2,8 +2,8 @@
 //! keys.
 
 use pinfold_common::ids::shorten;
-use pinfold_common::password::MAX_SESSION_SECONDS;
-use pinfold_common::pin::MAX_USER_BYTES;
+use pinfold_common::model::pin::MAX_USER_BYTES;
+use pinfold_common::security::password::MAX_SESSION_SECONDS;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
@@ -203,7 +203,7 @@ fn check_token_names(token: &Token) -> Result<()> {
     if !token.names.is_empty() && token.role() == Role::Admin {
         return Err(Error::invalid("role: a token that is limited to names cannot have the role admin"));
     }
-    token.names.iter().try_for_each(|name| pinfold_common::names::check_name(name))
+    token.names.iter().try_for_each(|name| pinfold_common::model::names::check_name(name))
 }
 
 fn add_token(accounts: &mut Accounts, token: Token, now: Timestamp) -> Result<()> {

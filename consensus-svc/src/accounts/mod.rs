@@ -6,7 +6,7 @@ mod decide;
 mod reset;
 mod stream;
 
-use pinfold_common::phrases::count;
+use pinfold_common::model::phrases::count;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;

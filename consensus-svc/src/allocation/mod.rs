@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Error, Result};
 use pinfold_proto::monitor::allocation_client::AllocationClient;
 use pinfold_proto::{monitor, types};

@@ -48,7 +48,7 @@ fn group_text(group: &Unsuitable, peers: &PeerTable, max_names: usize) -> String
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
     use pinfold_proto::types;
 
     use super::*;

@@ -3,7 +3,7 @@
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use pinfold_common::channel::call;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::{ReadIndexCall, ReadIndexReply};
 use tokio::time::Instant;

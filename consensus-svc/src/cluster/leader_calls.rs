@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_proto::consensus::forward_client::ForwardClient;
 use pinfold_proto::consensus::names_forward_client::NamesForwardClient;
 use pinfold_proto::consensus::repin_forward_client::RepinForwardClient;

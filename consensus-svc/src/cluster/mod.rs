@@ -8,8 +8,8 @@ mod whole_requests;
 
 use std::sync::Arc;
 
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
-use pinfold_common::tls::{ServiceKind, Tls};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES};
+use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use tokio::sync::watch;

@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pinfold_common::names::payer;
-use pinfold_common::pin::PinRequest;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::PinRequest;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::{monitor, storage, types};

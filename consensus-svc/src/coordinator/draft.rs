@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use pinfold_common::factors::Factors;
-use pinfold_common::pin::PinMode;
-use pinfold_common::request::{Copies, NOBODY, Request};
-use pinfold_common::requests::{Requests, is_direct};
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::request::{Copies, NOBODY, Request};
+use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_proto::{monitor, storage, types};
 
 use super::holders;

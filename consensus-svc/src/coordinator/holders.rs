@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use pinfold_common::request::Copies;
-use pinfold_common::requests::Requests;
+use pinfold_common::model::request::Copies;
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::types::Pin;
 
 use crate::pinset::census::is_chosen;
@@ -57,7 +57,7 @@ pub fn derive(pin: &mut Pin, requests: &Requests) {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::request::{Owner, Request};
+    use pinfold_common::model::request::{Owner, Request};
 
     use super::*;
 

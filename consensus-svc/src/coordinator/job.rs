@@ -161,7 +161,7 @@ fn unknown(last: &Error) -> Error {
 pub(super) mod tests {
     use std::sync::Arc;
 
-    use pinfold_common::pin::PinRequest;
+    use pinfold_common::model::pin::PinRequest;
     use tokio::sync::Semaphore;
 
     use super::*;

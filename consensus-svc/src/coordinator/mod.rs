@@ -33,10 +33,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::pin::{MAX_REQUEST_KEY_BYTES, PinRequest, check_requester};
+use pinfold_common::model::pin::{MAX_REQUEST_KEY_BYTES, PinRequest, check_requester};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
-use pinfold_common::trace::Cause;
+use pinfold_common::telemetry::trace::Cause;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::{consensus, types};
 use prost::Message as _;

@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use pinfold_common::names::payer;
-use pinfold_common::pin::PinRequest;
-use pinfold_common::request::Request;
-use pinfold_common::requests::Requests;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::request::Request;
+use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::storage::command::Command as Kind;

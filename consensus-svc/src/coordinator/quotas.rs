@@ -1,9 +1,9 @@
 //! Refuses pins that would exceed the limits of their users. Contains only pure functions.
 
-use pinfold_common::names::{holder, holding_name};
-use pinfold_common::pin::known_size;
-use pinfold_common::request::{Depth, Request};
-use pinfold_common::requests::Requests;
+use pinfold_common::model::names::{holder, holding_name};
+use pinfold_common::model::pin::known_size;
+use pinfold_common::model::request::{Depth, Request};
+use pinfold_common::model::requests::Requests;
 use pinfold_common::size::{number_text, size_text};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::storage::Tally;

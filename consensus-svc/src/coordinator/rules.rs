@@ -6,13 +6,15 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use pinfold_common::export::check_saved;
-use pinfold_common::factors::Factors;
+use pinfold_common::formats::export::check_saved;
 use pinfold_common::ids::peers_to_bytes;
-use pinfold_common::names::holding_name;
-use pinfold_common::pin::{MAX_NAME_BYTES, Pin, PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata};
-use pinfold_common::request::{Copies, Depth, Expiry, Kind, NOBODY, Needs, Owner, Request, labels};
-use pinfold_common::requests::{Requests, is_direct};
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::names::holding_name;
+use pinfold_common::model::pin::{
+    MAX_NAME_BYTES, Pin, PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata,
+};
+use pinfold_common::model::request::{Copies, Depth, Expiry, Kind, NOBODY, Needs, Owner, Request, labels};
+use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types;

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use pinfold_common::factors::Factors;
-use pinfold_common::pin::PinRequest;
-use pinfold_common::request::{Expiry, Request};
-use pinfold_common::requests::{Requests, is_direct};
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::request::{Expiry, Request};
+use pinfold_common::model::requests::{Requests, is_direct};
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::time::Timestamp;
-use pinfold_common::viewer::Viewer;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::storage::command::Command as Kind;

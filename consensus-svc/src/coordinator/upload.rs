@@ -1,7 +1,7 @@
 //! Chooses the peers that receive the blocks of an upload, and handles the pin request that follows the upload.
 
-use pinfold_common::factors::Factors;
-use pinfold_common::pin::PinRequest;
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::pin::PinRequest;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::{AllocateCall, AllocateReply};
 use pinfold_proto::{monitor, types};

@@ -6,8 +6,8 @@ pub mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::channel::call;
-use pinfold_common::requests::Requests;
+use pinfold_common::model::requests::Requests;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::monitor::VerdictsCall;

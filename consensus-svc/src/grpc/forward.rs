@@ -2,7 +2,7 @@
 //! the leader. If this peer does not lead, it returns an error and does not forward the request again. [`whole`]
 //! refuses requests with fields that this release does not know.
 
-use pinfold_common::audience::caller;
+use pinfold_common::rpc::audience::caller;
 use pinfold_proto::consensus::forward_server::Forward;
 use pinfold_proto::consensus::names_forward_server::NamesForward;
 use pinfold_proto::consensus::repin_forward_server::RepinForward;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use pinfold_common::Error;
-use pinfold_common::audience::caller;
-use pinfold_common::process;
+use pinfold_common::program::process;
+use pinfold_common::rpc::audience::caller;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::consensus::accounts_server::{Accounts, AccountsServer};
 use pinfold_proto::consensus::membership_server::{Membership, MembershipServer};

@@ -1,7 +1,7 @@
 //! `pinfold.consensus.v1.Membership`: lets peers join this cluster, or invite this peer to theirs. Any peer with the
 //! cluster secret may call it. `Rendezvous` is for this peer's operator.
 
-use pinfold_common::audience::caller;
+use pinfold_common::rpc::audience::caller;
 use pinfold_proto::consensus::membership_server::Membership;
 use pinfold_proto::consensus::rendezvous_server::Rendezvous;
 use pinfold_proto::consensus::{

@@ -19,10 +19,11 @@ mod state;
 
 use std::sync::Arc;
 
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::process;
+pub use joining::{Joining, joining_routes};
+use pinfold_common::program::process;
+use pinfold_common::program::workers::Worker;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::workers::Worker;
 use pinfold_proto::consensus::accounts_server::AccountsServer;
 use pinfold_proto::consensus::forward_server::ForwardServer;
 use pinfold_proto::consensus::logs_server::LogsServer;
@@ -55,8 +56,6 @@ use crate::names::Registry;
 use crate::raft;
 use crate::repin::Repin;
 use crate::space::meter::Meter;
-
-pub use joining::{Joining, joining_routes};
 
 /// Sets the message size limits that all services share.
 macro_rules! with_size_limits {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::interfaces;
-use pinfold_common::member::Member;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::machine::interfaces;
+use pinfold_common::machine::member::Member;
+use pinfold_common::security::tls::ServiceKind;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 

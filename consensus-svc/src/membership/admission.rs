@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use pinfold_common::address::{multiaddr_of, parse_multiaddr};
 use pinfold_common::ids::{peer_from_bytes, shorten};
-use pinfold_common::{Code, Error, PeerId, Result, wire_version};
+use pinfold_common::rpc::wire_version;
+use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::{JoinCall, JoinReply, LeaderAddress};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::{JoinCall, JoinReply};
 use pinfold_proto::types;

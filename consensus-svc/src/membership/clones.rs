@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::{Channels, call};
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{PeerId, Result, interfaces};
+use pinfold_common::machine::interfaces;
+use pinfold_common::rpc::channel::{Channels, call};
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_common::{PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{IdentifyCall, IdentifyReply};
 use tokio::net::lookup_host;

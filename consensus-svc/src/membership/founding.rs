@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::PeerId;
-use pinfold_common::member::Member;
+use pinfold_common::machine::member::Member;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{Introduction, KnownNode};
@@ -150,8 +150,8 @@ fn rows(cluster: &Cluster) -> Vec<types::Peer> {
 #[cfg(test)]
 mod tests {
     use pinfold_common::config::File;
-    use pinfold_common::identity::Identity;
-    use pinfold_common::tls::ClusterSecret;
+    use pinfold_common::security::identity::Identity;
+    use pinfold_common::security::tls::ClusterSecret;
     use serde_json::json;
 
     use super::*;

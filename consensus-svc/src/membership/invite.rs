@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use pinfold_common::address::{host_port, parse_multiaddr};
-use pinfold_common::channel::{CONNECT_DEADLINE, MAX_MESSAGE_BYTES, explain};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::{CONNECT_DEADLINE, MAX_MESSAGE_BYTES, explain};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{AddPeerCall, InviteCall};
@@ -99,7 +99,7 @@ fn address_of(cluster: &Cluster, peer: &PeerId, given: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
 
     use super::*;
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::installation::rejoin_advice;
-use pinfold_common::member::{Member, PlannedJoin};
-use pinfold_common::phrases::count;
+use pinfold_common::machine::installation::rejoin_advice;
+use pinfold_common::machine::member::{Member, PlannedJoin};
+use pinfold_common::model::phrases::count;
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{JoinCall, JoinReply};

@@ -31,8 +31,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pinfold_common::config::{announce_key, listen_key_name};
-use pinfold_common::member::Member;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::machine::member::Member;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types;

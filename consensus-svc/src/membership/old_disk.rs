@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use pinfold_common::Result;
-use pinfold_common::channel::{Channels, call};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::{Channels, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::connector::ProvidesCall;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::consensus::OnlyCopiesCall;

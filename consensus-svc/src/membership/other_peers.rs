@@ -1,8 +1,8 @@
 //! Keeps a first peer that has lost its disk from creating a second cluster beside the running one.
 
 use futures::future::join_all;
-use pinfold_common::channel::Channels;
-use pinfold_common::installation::with_config;
+use pinfold_common::machine::installation::with_config;
+use pinfold_common::rpc::channel::Channels;
 
 use super::clones::identify;
 use crate::config::{Config, KnownPeer};

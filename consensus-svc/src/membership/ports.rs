@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::channel::{Channels, call};
 use pinfold_common::config::announce_key;
 use pinfold_common::ids::{peer_from_bytes, shorten};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::{Channels, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{CheckPortsCall, CheckPortsReply, Port};

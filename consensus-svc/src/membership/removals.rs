@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pinfold_common::departure::COPYING;
+use pinfold_common::formats::departure::COPYING;
 use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::machine::terminal::shell_word;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::terminal::shell_word;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types;
 

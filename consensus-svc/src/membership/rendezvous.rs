@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pinfold_common::address::multiaddr_of;
-use pinfold_common::channel::call;
 use pinfold_common::ids::{peer_from_bytes, shorten};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::call;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{ConnectCall, ConnectReply, Connected, IntroduceCall, MemberAddress};

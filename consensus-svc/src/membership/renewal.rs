@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::call;
-use pinfold_common::member::PlannedJoin;
+use pinfold_common::machine::member::PlannedJoin;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{LeaderAddress, VetCall, VetReply};

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::phrases::count;
+use pinfold_common::model::phrases::count;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::JoinCall;
 use pinfold_proto::storage::command::Command as Kind;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use pinfold_common::channel::call;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::secret::{ClusterSecret, SecretFiles, Step};
+use pinfold_common::rpc::channel::call;
+use pinfold_common::security::secret::{ClusterSecret, SecretFiles, Step};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::StoreSecretCall;

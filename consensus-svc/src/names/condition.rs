@@ -1,7 +1,7 @@
 //! Refuses the change of a job that has read an outdated name. Two gateways may act at the same time, and the slower one
 //! must not undo what the other has done. Contains only pure functions.
 
-use pinfold_common::names::current;
+use pinfold_common::model::names::current;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::types::{MirrorPart, Name};

@@ -1,7 +1,7 @@
 //! Decides how a request changes a name. Contains only pure functions.
 
 use pinfold_common::ids::optional_cid;
-use pinfold_common::names::{self, no_such_name, pinned};
+use pinfold_common::model::names::{self, no_such_name, pinned};
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};

@@ -2,7 +2,7 @@
 //! another gateway changes anything between the checks and the changes.
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use pinfold_common::names::part_holder;
+use pinfold_common::model::names::part_holder;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::{MirrorPins, UnpinCall};
 use pinfold_proto::types::{Name, PinRequest};

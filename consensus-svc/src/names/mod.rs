@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::names::{current, holder, key, no_such_name, pinned};
-use pinfold_common::pin::{PinOptions, PinRequest, check_requester};
+use pinfold_common::model::names::{current, holder, key, no_such_name, pinned};
+use pinfold_common::model::pin::{PinOptions, PinRequest, check_requester};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;

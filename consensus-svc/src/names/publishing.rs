@@ -1,6 +1,6 @@
 //! Decides what a new version does to a name. Contains only pure functions.
 
-use pinfold_common::names::{current, text};
+use pinfold_common::model::names::{current, text};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::{Name, NameVersion, PublishName};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ipfs_ipns::Record;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::names::{current, key, text};
+use pinfold_common::model::names::{current, key, text};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::Checked;

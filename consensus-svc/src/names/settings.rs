@@ -1,10 +1,10 @@
 //! The settings of names, with their defaults and limits. Contains only pure functions.
 
-use pinfold_common::factors::Factors;
 use pinfold_common::ids::{cid_from_bytes, optional_cid, peer_from_bytes};
-use pinfold_common::names::{self, current, key, parse_followed, pinned, text};
-use pinfold_common::pin::MAX_USER_BYTES;
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::names::{self, current, key, parse_followed, pinned, text};
+use pinfold_common::model::pin::MAX_USER_BYTES;
+use pinfold_common::model::pin_filter::Condition;
 use pinfold_common::{Code, Error, Result, domain};
 use pinfold_proto::types::{ConfigureName, Following, Name, PublishSettings, Requester, Sharing};
 use prost::Message as _;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::names::holder;
+use pinfold_common::model::names::holder;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Result};
@@ -125,7 +125,11 @@ impl Registry {
             let _turn = self.turn.lock().await;
             self.commit(term, &after).await?;
             if after.versions != name.versions {
-                tracing::info!(name = name.name, cid = pinfold_common::names::text::cid(&pin.cid), "a name has moved");
+                tracing::info!(
+                    name = name.name,
+                    cid = pinfold_common::model::names::text::cid(&pin.cid),
+                    "a name has moved"
+                );
             }
         }
         Ok(())

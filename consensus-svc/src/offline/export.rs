@@ -3,10 +3,10 @@
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use pinfold_common::json::{PinSource, PinWriter};
-use pinfold_common::partial_file::PartialFile;
-use pinfold_common::phrases::count;
-use pinfold_common::pin_object::PinObjectLine;
+use pinfold_common::formats::json::{PinSource, PinWriter};
+use pinfold_common::formats::pin_object::PinObjectLine;
+use pinfold_common::machine::partial_file::PartialFile;
+use pinfold_common::model::phrases::count;
 
 use super::{ExportArgs, io_failed};
 use crate::changes;

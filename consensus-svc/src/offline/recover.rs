@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_common::confirmation::{Answer, Confirm, confirm};
-use pinfold_common::member::Member;
-use pinfold_common::phrases;
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
+use pinfold_common::machine::member::Member;
+use pinfold_common::model::phrases;
 use pinfold_common::size::number_text;
 
 use super::RecoverArgs;

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use pinfold_common::config::File;
-use pinfold_common::password;
+use pinfold_common::security::password;
 
 use crate::accounts::{PendingReset, check_name};
 use crate::config::OfflineConfig;

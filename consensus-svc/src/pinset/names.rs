@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pinfold_common::names::{holder, holding_name, pinned};
+use pinfold_common::model::names::{holder, holding_name, pinned};
 use pinfold_proto::storage::SetName;
 use pinfold_proto::types::Name;
 

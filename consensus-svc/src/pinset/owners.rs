@@ -4,10 +4,10 @@
 
 use std::num::NonZeroU64;
 
-use pinfold_common::names::holding_name;
-use pinfold_common::pin::MAX_ORIGINS;
-use pinfold_common::request::{Copies, Expiry, Kind, NOBODY, Needs, Owner, Request, Succession};
-use pinfold_common::requests::Requests;
+use pinfold_common::model::names::holding_name;
+use pinfold_common::model::pin::MAX_ORIGINS;
+use pinfold_common::model::request::{Copies, Expiry, Kind, NOBODY, Needs, Owner, Request, Succession};
+use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::types::{Labels, Name, NameVersion, OwnerOptions, Pin, PinObject, Requester};
@@ -15,7 +15,7 @@ use pinfold_proto::types::{Labels, Name, NameVersion, OwnerOptions, Pin, PinObje
 use super::names::{Names, needing};
 
 /// Unit tests have a limit that they can reach.
-const MAX_OWNERS: usize = if cfg!(test) { 32 } else { pinfold_common::pin::MAX_OWNERS };
+const MAX_OWNERS: usize = if cfg!(test) { 32 } else { pinfold_common::model::pin::MAX_OWNERS };
 /// An owner has only one request for a pin. One that lasts this long is not given up to wait for a successor.
 const LASTING_SECONDS: i64 = 24 * 3600;
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pinfold_common::ids::{peer_from_bytes, shorten};
-use pinfold_common::spread;
+use pinfold_common::model::spread;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{storage, types};
 

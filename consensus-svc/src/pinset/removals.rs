@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use pinfold_common::request::{Owner, Request};
-use pinfold_common::requests::Requests;
+use pinfold_common::model::request::{Owner, Request};
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::storage::Unpin;
 use pinfold_proto::types::{Pin, Removal, Time};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::names::payer;
-use pinfold_common::pin::known_size;
-use pinfold_common::requests::{Requests, is_direct};
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::known_size;
+use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::Pin;
 

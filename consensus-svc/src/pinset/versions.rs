@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use pinfold_common::ids::shorten;
-use pinfold_common::wire_version::minor;
+use pinfold_common::rpc::wire_version::minor;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;

@@ -25,8 +25,8 @@ use openraft::network::{
 };
 use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse};
 use pinfold_common::backoff;
-use pinfold_common::channel::{Channels, Hints, MAX_MESSAGE_BYTES, call};
-use pinfold_common::tls::{ServiceKind, Tls};
+use pinfold_common::rpc::channel::{Channels, Hints, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_common::{Code, Error, ids};
 use pinfold_proto::consensus as wire;
 use pinfold_proto::consensus::raft_client::RaftClient;

@@ -74,7 +74,7 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
 
     use super::*;
     use crate::raft::{Follower, NodeAndPeer, Role};

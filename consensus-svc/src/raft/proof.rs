@@ -6,7 +6,7 @@
 //! first member that joined while the node was offline was admitted by a member that the node knows, so the chain
 //! always reaches a known member.
 
-use pinfold_common::identity::{Identity, Signature};
+use pinfold_common::security::identity::{Identity, Signature};
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::storage::{Admission, AdmissionStatement};
 use prost::Message as _;

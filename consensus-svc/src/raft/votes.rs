@@ -65,7 +65,7 @@ fn hears_other_leader(status: &RaftStatus, than: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
     use pinfold_proto::storage;
 
     use super::super::NodeAndPeer;

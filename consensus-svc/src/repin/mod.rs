@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use pinfold_common::byte_rate::ByteDebt;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::phrases::count;
+use pinfold_common::model::phrases::count;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::storage;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::monitor::witness_client::WitnessClient;
 use pinfold_proto::types;

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use pinfold_common::pin::known_size;
+use pinfold_common::model::pin::known_size;
 use pinfold_proto::monitor::result::Result as Chosen;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{monitor, storage, types};

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::known_size;
+use pinfold_common::model::pin::known_size;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};

@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error, Result};
 
-use pinfold_common::factors::Factors;
-use pinfold_common::names::{holder, payer};
-use pinfold_common::pin::known_size;
-use pinfold_common::request::Request;
-use pinfold_common::requests::Requests;
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::names::{holder, payer};
+use pinfold_common::model::pin::known_size;
+use pinfold_common::model::request::Request;
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
 use pinfold_proto::storage::command::Command as Kind;

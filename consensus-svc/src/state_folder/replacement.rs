@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use pinfold_common::files::{PRIVATE, read_small, sync_folder, write_atomically};
-use pinfold_common::member::{self, Member, PlannedJoin};
+use pinfold_common::machine::member::{self, Member, PlannedJoin};
 
 use super::{lock_folder, set_aside, sibling};
 use crate::error::{Error, Result};

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::channel::call;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::{Code, Error, Result, zone};
+use pinfold_common::model::zone;
+use pinfold_common::rpc::channel::call;
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
 use pinfold_proto::consensus::standing_client::StandingClient;

@@ -13,14 +13,15 @@ use consensus_svc::config::Config;
 use consensus_svc::error::Error;
 use consensus_svc::{Listeners, run};
 use parking_lot::Mutex;
-use pinfold_common::audience::{MemberStatus, Members};
-use pinfold_common::channel::Channels;
+use pinfold_common::PeerId;
 use pinfold_common::config::keys::KEYS;
 use pinfold_common::config::{File, Overrides, write_new};
-use pinfold_common::identity::Identity;
+use pinfold_common::program::server;
+use pinfold_common::rpc::audience::{MemberStatus, Members};
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
-use pinfold_common::{PeerId, server};
 use pinfold_proto::consensus::accounts_client::AccountsClient;
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::names_client::NamesClient;
@@ -409,7 +410,7 @@ impl Peer {
     }
 
     pub fn pins(&self) -> PinsClient<Channel> {
-        PinsClient::new(self.channel()).max_decoding_message_size(pinfold_common::channel::MAX_MESSAGE_BYTES)
+        PinsClient::new(self.channel()).max_decoding_message_size(pinfold_common::rpc::channel::MAX_MESSAGE_BYTES)
     }
 
     pub fn pin_stream(&self) -> PinStreamClient<Channel> {
@@ -437,7 +438,7 @@ impl Peer {
     }
 
     pub fn state(&self) -> StateClient<Channel> {
-        StateClient::new(self.channel()).max_decoding_message_size(pinfold_common::channel::MAX_MESSAGE_BYTES)
+        StateClient::new(self.channel()).max_decoding_message_size(pinfold_common::rpc::channel::MAX_MESSAGE_BYTES)
     }
 
     /// Returns a client for another peer that uses this peer's certificate.

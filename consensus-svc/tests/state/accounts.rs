@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pinfold_common::password;
+use pinfold_common::security::password;
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{ChangeAccountsCall, CreateBackupCall, WatchAccountsCall};
 use pinfold_proto::types::{Accounts, Role, Token, User};

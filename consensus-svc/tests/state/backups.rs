@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use futures::future::join_all;
-use pinfold_common::service::Fatal as _;
+use pinfold_common::program::service::Fatal as _;
 use pinfold_common::size::number_text;
 use pinfold_common::{Code, Error};
 use pinfold_proto::types;

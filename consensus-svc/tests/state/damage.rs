@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use pinfold_common::member::Member;
+use pinfold_common::machine::member::Member;
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{PinManyCall, UnpinCall, pin_result};
 use pinfold_sqlite::VFS;

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use pinfold_common::Error;
 use pinfold_common::files::{PRIVATE, write_once};
-use pinfold_common::identity::Identity;
-use pinfold_common::json::{PinSource, PinWriter};
-use pinfold_common::member::Member;
-use pinfold_common::service::Fatal as _;
+use pinfold_common::formats::json::{PinSource, PinWriter};
+use pinfold_common::machine::member::Member;
+use pinfold_common::program::service::Fatal as _;
+use pinfold_common::security::identity::Identity;
 use pinfold_proto::consensus::{PinCall, UnpinCall};
 use pinfold_proto::types;
 use pinfold_test_support::skip;
@@ -98,7 +98,7 @@ async fn an_export_of_ipfs_cluster_is_imported_without_loss() {
     peer.stop().await.unwrap();
 
     // The options of the command replace the values in the file, for every pin.
-    let one = pinfold_common::identity::Identity::generate().peer_id.to_string();
+    let one = pinfold_common::security::identity::Identity::generate().peer_id.to_string();
     let file = peer.path().join("in.jsonl");
     std::fs::write(&file, IPFS_CLUSTER_EXPORT).unwrap();
     let file = file.to_str().unwrap();

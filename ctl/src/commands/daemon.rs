@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::config::File;
-use pinfold_common::service::{EXIT_NOT_LEFT, EXIT_REFUSED, EXIT_REMOVED};
+use pinfold_common::program::service::{EXIT_NOT_LEFT, EXIT_REFUSED, EXIT_REMOVED};
+use pinfold_common::program::systemd;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::{Hangups, Shutdown};
-use pinfold_common::systemd;
 use pinfold_common::telemetry::logs::LogOptions;
 use pinfold_common::telemetry::{self, Telemetry};
-use pinfold_common::tls::ServiceKind;
 use rustix::process::Signal;
 
 use super::config;

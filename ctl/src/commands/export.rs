@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use futures::TryStreamExt as _;
 use ipfs_unixfs::content::{Duplicates, Resolved, Scope, write_car};
 use pinfold_client::download::{ClusterBlocks, explain, resolve};
-use pinfold_common::partial_file::PartialFile;
+use pinfold_common::machine::partial_file::PartialFile;
 
 use crate::cli::ContentPath;
 use crate::client::{Client, Failure, Outcome};

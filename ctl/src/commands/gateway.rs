@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use pinfold_common::{Cid, gateway_url};
+use pinfold_common::Cid;
+use pinfold_common::formats::gateway_url;
 use pinfold_proto::api::{IdRequest, VersionRequest};
 
 use crate::client::Client;

@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::address;
 use pinfold_common::config::{Args, FILE_NAME, File, Overrides, keys::KEYS, write_new};
-use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::files::create_private_folder;
-use pinfold_common::identity::{IDENTITY_FILE, Identity};
-use pinfold_common::invitation::INVITATION_VARIABLE;
-use pinfold_common::invitation::Invitation;
-use pinfold_common::member::PlannedJoin;
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
+use pinfold_common::machine::member::PlannedJoin;
+use pinfold_common::machine::owner;
+use pinfold_common::model::zone;
+use pinfold_common::security::identity::{IDENTITY_FILE, Identity};
+use pinfold_common::security::invitation::INVITATION_VARIABLE;
+use pinfold_common::security::invitation::Invitation;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_common::size::parse_size;
-use pinfold_common::tls::ClusterSecret;
-use pinfold_common::{owner, zone};
 use serde_json::{Value, json};
 
 use super::{config, invited};

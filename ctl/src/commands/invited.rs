@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use pinfold_common::Result;
 use pinfold_common::config::{Args, File, Overrides, shared_setting};
-use pinfold_common::invitation::Invitation;
-use pinfold_common::member::{MEMBER_FILE, PlannedJoin};
-use pinfold_common::{Result, installation};
+use pinfold_common::machine::installation;
+use pinfold_common::machine::member::{MEMBER_FILE, PlannedJoin};
+use pinfold_common::security::invitation::Invitation;
 use serde_json::json;
 
 use crate::output;

@@ -4,8 +4,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use pinfold_common::config::{Args, FILE_NAME, File};
-use pinfold_common::invitation::INVITATION_VARIABLE;
-use pinfold_common::owner::as_owner_of;
+use pinfold_common::machine::owner::as_owner_of;
+use pinfold_common::security::invitation::INVITATION_VARIABLE;
 
 use super::init::{self, NewPeer, Origin};
 use super::{config, invited};

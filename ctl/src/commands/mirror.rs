@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use pinfold_common::config::{FILE_NAME, Overrides, update};
-use pinfold_common::names::{parse_followed, text};
-use pinfold_common::phrases::reachability;
+use pinfold_common::model::names::{parse_followed, text};
+use pinfold_common::model::phrases::reachability;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::{IdRequest, NameRequest, SummaryRequest};

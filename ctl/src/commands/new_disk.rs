@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use pinfold_common::config::File;
-use pinfold_common::content_backups::place_name;
-use pinfold_common::owner;
+use pinfold_common::machine::owner;
+use pinfold_common::model::content_backups::place_name;
 use pinfold_proto::api::NewDiskRequest;
 use serde_json::json;
 

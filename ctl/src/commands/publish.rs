@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use pinfold_client::upload::{LocalVersion, Publication, Reading, Recipe, Selection, WELL_KNOWN, Walk};
-use pinfold_common::names::{check_name, configuration, is_site_with, text};
+use pinfold_common::model::names::{check_name, configuration, is_site_with, text};
 use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::AddOptions;
 use pinfold_proto::types::{ConfigureName, Name, PublishName, PublishSettings};

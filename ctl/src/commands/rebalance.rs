@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use pinfold_common::ids;
-use pinfold_common::phrases::load_change;
+use pinfold_common::model::phrases::load_change;
 
 use pinfold_proto::types::repin_change_call::Switch;
 use pinfold_proto::types::repin_status_reply::Phase;

@@ -1,8 +1,8 @@
 //! `ctl share <name>`: publishes a list of pins for mirrors.
 
 use pinfold_common::Code;
-use pinfold_common::names::text;
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::model::names::text;
+use pinfold_common::model::pin_filter::Condition;
 use pinfold_proto::api::{NameRequest, PeersRequest};
 use pinfold_proto::types::{ConfigureName, Sharing};
 

@@ -4,9 +4,9 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::path::PathBuf;
 
-use pinfold_common::json::{PinSource, PinWriter};
-use pinfold_common::partial_file::PartialFile;
-use pinfold_common::pin_object::PinObjectLine;
+use pinfold_common::formats::json::{PinSource, PinWriter};
+use pinfold_common::formats::pin_object::PinObjectLine;
+use pinfold_common::machine::partial_file::PartialFile;
 use pinfold_proto::api;
 
 use crate::client::{Client, Failure, Outcome};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use pinfold_common::pin_filter::Condition;
-use pinfold_common::status::Filter;
+use pinfold_common::model::pin_filter::Condition;
+use pinfold_common::model::status::Filter;
 use pinfold_proto::api::{HeldRequest, StatusAllRequest, StatusRequest};
 
 use super::pin::bulk::Selection;

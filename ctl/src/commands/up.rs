@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::config::{Args, File};
-use pinfold_common::gateway_url;
+use pinfold_common::formats::gateway_url;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::api;
 

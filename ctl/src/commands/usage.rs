@@ -1,9 +1,9 @@
 //! `ctl usage`: shows what takes up the space.
 
+use pinfold_common::formats::json::usage_json;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::json::usage_json;
-use pinfold_common::phrases::{forecast, owners, user_name};
-use pinfold_common::pin::label;
+use pinfold_common::model::phrases::{forecast, owners, user_name};
+use pinfold_common::model::pin::label;
 use pinfold_proto::types::{PeerUsage, Pin, UsageCall, UserUsage};
 
 use crate::cli::Encoding;

@@ -1,6 +1,6 @@
 //! The command `ctl version`.
 
-use pinfold_common::json::VersionJson;
+use pinfold_common::formats::json::VersionJson;
 use pinfold_proto::api::VersionRequest;
 
 use crate::cli::Encoding;

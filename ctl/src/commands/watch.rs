@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pinfold_common::formats::json::FoundPinWriter;
 use pinfold_common::ids;
-use pinfold_common::json::FoundPinWriter;
-use pinfold_common::status::{TrackerStatus, reason_name};
+use pinfold_common::model::status::{TrackerStatus, reason_name};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::pin_event::Kind;
 use pinfold_proto::{api, types};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pinfold_common::ids;
-use pinfold_common::workers::{State, details};
+use pinfold_common::program::workers::{State, details};
 use pinfold_proto::api::{ChangeWorkerRequest, PeerWorkers, WorkersRequest};
 use pinfold_proto::types::worker_change::Change;
 use pinfold_proto::types::{Worker, WorkerChange};

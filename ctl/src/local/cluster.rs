@@ -8,9 +8,9 @@ use std::time::Duration;
 use pinfold_common::address;
 use pinfold_common::config::{Args, FILE_NAME, File, Overrides, write_new};
 use pinfold_common::files::create_private_folder;
-use pinfold_common::identity::{IDENTITY_FILE, Identity};
-use pinfold_common::optional_port::{IPFS_GATEWAY, IPFS_PROXY, PINNING_API};
-use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_common::program::optional_port::{IPFS_GATEWAY, IPFS_PROXY, PINNING_API};
+use pinfold_common::security::identity::{IDENTITY_FILE, Identity};
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind};
 use serde_json::json;
 
 use super::network::{self, Exposure, Network};

@@ -11,11 +11,11 @@ pub mod service;
 
 use std::path::PathBuf;
 
-use pinfold_common::channel::Channels;
 use pinfold_common::config::File;
-use pinfold_common::identity::Identity;
-use pinfold_common::service::is_refusal;
-use pinfold_common::tls::{ServiceKind, Tls};
+use pinfold_common::program::service::is_refusal;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_proto::WIRE_VERSION;
 
 /// The reason why a local peer or cluster cannot run. The message tells the user what to do.

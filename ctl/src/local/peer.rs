@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use pinfold_client::tls::{Connector, Trust};
 use pinfold_common::config::{Args, File};
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::ServiceKind;
-use pinfold_common::{PeerId, address, gateway_url};
+use pinfold_common::formats::gateway_url;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_common::{PeerId, address};
 use tonic::transport::{Channel, Endpoint};
 
 use super::readiness::Services;

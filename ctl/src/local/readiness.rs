@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::config::File;
-use pinfold_common::readiness::monitor_problem;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::program::readiness::monitor_problem;
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::api::{HealthReply, health_reply};
 use pinfold_proto::connector::NodeStatusCall;

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use pinfold_common::backoff::Backoff;
 use pinfold_common::files::PRIVATE;
-use pinfold_common::rotating_file::{Limits, RotatingFile};
-use pinfold_common::service::{EXIT_REFUSED, EXIT_REMOVED, SUPERVISED};
+use pinfold_common::machine::rotating_file::{Limits, RotatingFile};
+use pinfold_common::program::service::{EXIT_REFUSED, EXIT_REMOVED, SUPERVISED};
+use pinfold_common::program::systemd;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::systemd;
 use pinfold_common::telemetry::output::{JOURNAL_STREAM, journal_stream_for, stream_id};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;

@@ -1,10 +1,10 @@
 //! Prints lists item by item: as text, as JSON, or as a table.
 
+use pinfold_common::formats::json::PinSource;
 use pinfold_common::ids;
-use pinfold_common::json::PinSource;
-use pinfold_common::phrases::{owners, pin_size};
-use pinfold_common::pin::label;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::phrases::{owners, pin_size};
+use pinfold_common::model::pin::label;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::PinOptions;
 use pinfold_proto::types::departure::Phase;

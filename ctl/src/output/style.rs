@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 
-use pinfold_common::json::{indent, to_go_json};
+use pinfold_common::formats::json::{indent, to_go_json};
 use serde_json::Value;
 
 use crate::cli::Format;

@@ -9,7 +9,7 @@ use multiaddr::Multiaddr;
 use pinfold_common::config::File;
 use pinfold_common::content_address::Content;
 use pinfold_common::domain::canonical;
-use pinfold_common::optional_port::{IPFS_GATEWAY, OptionalPort};
+use pinfold_common::program::optional_port::{IPFS_GATEWAY, OptionalPort};
 use pinfold_common::{Error, Result};
 use pinfold_http::HttpConfig;
 

@@ -6,10 +6,10 @@ use futures::stream::{self, StreamExt as _};
 use ipfs_gateway::Neighbour;
 use multiaddr::Multiaddr;
 use pinfold_common::address::is_local;
-use pinfold_common::channel::{Channels, call, traced};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::peerset::{PeerInfo, PeerState, PeersHandle};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::peerset::{PeerInfo, PeerState, PeersHandle};
+use pinfold_common::rpc::channel::{Channels, call, traced};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::connector::ProvidesCall;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
@@ -75,9 +75,9 @@ fn host_of(peer: &PeerInfo) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
-    use pinfold_common::peerset::View;
-    use pinfold_common::tls::{ClusterSecret, Tls};
+    use pinfold_common::model::peerset::View;
+    use pinfold_common::security::identity::Identity;
+    use pinfold_common::security::tls::{ClusterSecret, Tls};
     use tokio::time::Instant;
 
     use super::*;

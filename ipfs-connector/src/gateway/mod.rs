@@ -18,7 +18,7 @@ use ipfs_network::names::Records;
 use ipfs_node::{EmbeddedNode, Reach, Reader};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes, peer_id_base36};
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::names::{NamesView, current, is_site_with, preview_label};
+use pinfold_common::model::names::{NamesView, current, is_site_with, preview_label};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Cid, PeerId, Result};
 use pinfold_http::{Body, CloseConnection, Handler, bind, serve};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ipfs_gateway::Standing;
-use pinfold_common::channel::call;
 use pinfold_common::content_address::other_version;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::removals_call::Selection;

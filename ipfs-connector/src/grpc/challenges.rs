@@ -2,8 +2,8 @@
 
 use std::io;
 
-use pinfold_common::acme::{Challenges, Claim};
 use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::security::acme::{Challenges, Claim};
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::{
     ClaimChallengeCall, ClaimChallengeReply, ReleaseChallengeCall, ReleaseChallengeReply, challenges_server,

@@ -12,8 +12,8 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
+use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::pace::Pace;
-use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_proto::connector::{FollowStatusReply, StatusCursor, StatusPage};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::{Mutex, mpsc};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_proto::connector::holdings_server::Holdings;
 use pinfold_proto::connector::{
     HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply, MeasureCall, MeasureReply,

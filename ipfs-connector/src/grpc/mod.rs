@@ -10,9 +10,10 @@ mod tracker;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use followers::ChangedStatuses;
 use ipfs_network::routers::Routers;
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::process;
+use pinfold_common::program::process;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::blocks_server::BlocksServer;
 use pinfold_proto::connector::challenges_server::ChallengesServer;
@@ -29,8 +30,6 @@ use crate::tracker::Tracker;
 use crate::trigger::Trigger;
 use crate::upload::Uploads;
 
-pub use followers::ChangedStatuses;
-
 /// State that all handlers share.
 pub struct Shared {
     pub tracker: Tracker,
@@ -45,11 +44,11 @@ pub struct Shared {
     pub gateway_url: Option<String>,
     pub routers: Option<Routers>,
     pub resolver: Arc<ipfs_network::names::Names>,
-    pub workers: Vec<pinfold_common::workers::Worker>,
+    pub workers: Vec<pinfold_common::program::workers::Worker>,
     /// `None` with Kubo.
     pub data_folder: Option<DataFolder>,
     pub trigger: Trigger,
-    pub challenges: Option<pinfold_common::acme::Challenges>,
+    pub challenges: Option<pinfold_common::security::acme::Challenges>,
     pub peername: String,
     pub shutdown: Shutdown,
 }

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::status::Filter;
+use pinfold_common::model::status::Filter;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::{Error, VERSION};
 use pinfold_proto::connector::tracker_server::Tracker;
 use pinfold_proto::connector::{

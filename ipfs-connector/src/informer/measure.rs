@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pinfold_common::metric::{FREESPACE, NUMPIN, PINQUEUE, REPOSIZE, TAG_PREFIX};
+use pinfold_common::model::metric::{FREESPACE, NUMPIN, PINQUEUE, REPOSIZE, TAG_PREFIX};
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::size::size_text;
-use pinfold_common::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Metric;
 

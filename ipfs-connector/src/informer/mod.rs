@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::audience::MemberStatus;
 use pinfold_common::backoff::Backoff;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
-use pinfold_common::peerset::PeersHandle;
+use pinfold_common::model::peerset::PeersHandle;
+use pinfold_common::rpc::audience::MemberStatus;
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{PeerId, Result};
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::monitor::{LatestMetricsCall, PublishCall};

@@ -9,7 +9,7 @@ use multiaddr::Multiaddr;
 use pinfold_common::Cid;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use ipfs_network::names::Names;
 use pinfold_common::Result;
 use pinfold_common::content_address::Content;
-use pinfold_common::names::NamesView;
+use pinfold_common::model::names::NamesView;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::Checked;
 use pinfold_proto::consensus::change_name_call::Change;

@@ -7,8 +7,8 @@ pub mod publisher;
 use std::time::Duration;
 
 use ipfs_network::names::Names;
-use pinfold_common::channel::call;
 use pinfold_common::ids::shorten;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::ChangeNameCall;
 use pinfold_proto::consensus::change_name_call::Change;

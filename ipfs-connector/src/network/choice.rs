@@ -45,8 +45,8 @@ impl Candidates {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::pin::PinMode;
-    use pinfold_common::status::TrackerStatus;
+    use pinfold_common::model::pin::PinMode;
+    use pinfold_common::model::status::TrackerStatus;
     use pinfold_proto::types::Reason;
 
     use super::*;

@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use pinfold_common::PeerId;
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::peerset::{PeerState, PeersHandle};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::peerset::{PeerState, PeersHandle};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use tokio::sync::watch;

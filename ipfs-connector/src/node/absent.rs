@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use multiaddr::Multiaddr;
-use pinfold_common::pin::PinMode;
-use pinfold_common::workers::Worker;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::program::workers::Worker;
 use pinfold_common::{Cid, PeerId};
 
 use super::{

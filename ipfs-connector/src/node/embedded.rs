@@ -4,8 +4,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ipfs_node::EmbeddedNode;
 use multiaddr::Multiaddr;
-use pinfold_common::pin::PinMode;
-use pinfold_common::workers::Worker;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::program::workers::Worker;
 use pinfold_common::{Cid, PeerId};
 
 use super::{

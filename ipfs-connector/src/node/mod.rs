@@ -15,8 +15,8 @@ use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use ipfs_node::EmbeddedNode;
 use multiaddr::Multiaddr;
-use pinfold_common::pin::PinMode;
-use pinfold_common::workers::Worker;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::program::workers::Worker;
 use pinfold_common::{Cid, PeerId};
 
 pub use absent::AbsentNode;

@@ -6,8 +6,8 @@ use ipfs_network::exchange::{BlockExchange, Streamed, Want};
 use ipfs_network::{FetchError, Result};
 use ipfs_unixfs::Verified;
 use pinfold_common::Cid;
-use pinfold_common::channel::Channels;
-use pinfold_common::peerset::PeersHandle;
+use pinfold_common::model::peerset::PeersHandle;
+use pinfold_common::rpc::channel::Channels;
 use pinfold_transfer::{Fetch, Purpose, Shortfall, Step, Transfers, Wanted};
 
 pub struct PeerExchange(Transfers);

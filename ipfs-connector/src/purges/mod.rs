@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use ipfs_node::{EmbeddedNode, Goal, Remainder};
 use pinfold_common::Cid;
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Cursor, RemovalsCall, RemovalsReply};
 use pinfold_proto::types::Removal;

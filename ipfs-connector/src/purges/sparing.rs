@@ -2,8 +2,8 @@
 //! requested, and must then delete no more than it would have deleted at once.
 
 use pinfold_common::Cid;
-use pinfold_common::names::payer;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::PinMode;
 use pinfold_proto::types::Removal;
 
 /// A root to delete.

@@ -1,8 +1,8 @@
 //! Tests how the options of a pin and the configuration affect attempts, as seen by the IPFS node.
 
 use futures::StreamExt as _;
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::connector::RecoverAllCall;
 use pinfold_proto::types::{self, Reason};
 use pinfold_test_support::wait::eventually;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pinfold_common::peerset::{PeersHandle, View};
-use pinfold_common::server;
+use pinfold_common::model::peerset::{PeersHandle, View};
+use pinfold_common::program::server;
+use pinfold_common::security::tls::Tls;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::Tls;
 use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::pins_server::{Pins, PinsServer};
 use pinfold_proto::consensus::*;

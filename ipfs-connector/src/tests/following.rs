@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::connector::{FollowStatusCall, StatusCursor};
 
 use super::node::TestNode;

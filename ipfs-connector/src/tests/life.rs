@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_node::{EmbeddedConfig, EmbeddedNode};
-use pinfold_common::peerset::View;
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::peerset::View;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::connector::{
     Block, GetBlocks, Held, HoldingsCall, PutBlocks, RecoverAllCall, StatusAllCall, TrackerStatusCall,

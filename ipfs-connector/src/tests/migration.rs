@@ -1,10 +1,10 @@
 //! Tests pins that IPFS Cluster made on the node before a migration.
 
 use pinfold_common::Cid;
-use pinfold_common::factors::Factors;
-use pinfold_common::json::{PinSource, PinWriter};
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::formats::json::{PinSource, PinWriter};
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::types;
 use pinfold_test_support::wait::eventually;
 

@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_node::EmbeddedConfig;
-use pinfold_common::channel::Channels;
-use pinfold_common::identity::Identity;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeersHandle, View};
+use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeersHandle, View};
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::status::TrackerStatus;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::{Cid, PeerId};
 use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::holdings_client::HoldingsClient;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pinfold_common::peerset::{PeersHandle, View};
-use pinfold_common::server;
+use pinfold_common::model::peerset::{PeersHandle, View};
+use pinfold_common::program::server;
+use pinfold_common::security::tls::Tls;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::Tls;
 use pinfold_proto::monitor::monitor_server::{self, MonitorServer};
 use pinfold_proto::monitor::{
     AlertsCall, AlertsReply, AllocateReply, AllocateRequest, ContactReport, ContactsReply, LatestMetricsCall,

@@ -9,8 +9,8 @@ use futures::StreamExt as _;
 use futures::stream;
 use multiaddr::Multiaddr;
 use parking_lot::Mutex;
-use pinfold_common::identity::Identity;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::security::identity::Identity;
 use pinfold_common::{Cid, PeerId};
 
 use crate::node::*;
@@ -104,7 +104,7 @@ impl TestNode {
 
 #[async_trait]
 impl IpfsNode for TestNode {
-    fn workers(&self) -> Vec<pinfold_common::workers::Worker> {
+    fn workers(&self) -> Vec<pinfold_common::program::workers::Worker> {
         Vec::new()
     }
 

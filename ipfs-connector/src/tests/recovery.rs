@@ -1,7 +1,7 @@
 //! Tests the recovery after a restart, a lost `tracker/` folder, a restored pinset, and pins lost by the node.
 
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_test_support::wait::eventually;
 
 use super::node::{Plan, TestNode};

@@ -2,7 +2,7 @@
 //! node whose data disk has outlived its peer. Only a cluster pins on an embedded node.
 
 use futures::StreamExt as _;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 
 use super::plan::item::{Assignment, Item, Ownership, PinsetEntry};
 use super::plan::operation;

@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pinfold_common::trace::Cause;
+use pinfold_common::telemetry::trace::Cause;
 
 /// Maximum number of pins whose requests are remembered.
 const MAX_CAUSES: usize = 10_000;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::status::TrackerStatus;
 use tokio::sync::watch;
 
 use super::queue::Queue;

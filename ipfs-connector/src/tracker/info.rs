@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_common::model::status::{Filter, TrackerStatus};
+use pinfold_common::model::viewer::has_several_labels;
 use pinfold_common::time::Timestamp;
-use pinfold_common::viewer::has_several_labels;
 use pinfold_proto::types::{self, PinInfo, Reason, Time};
 use prost::Message as _;
 

@@ -1,7 +1,7 @@
 //! Reads the node's list of pins.
 
 use futures::StreamExt as _;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 
 use crate::error::Result;
 use crate::node::{IpfsNode, NodeError};

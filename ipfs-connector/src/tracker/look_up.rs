@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

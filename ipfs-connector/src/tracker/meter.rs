@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call};
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Cid, Code};
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::space_client::SpaceClient;

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_proto::connector::UnfinishedPin;
 use pinfold_proto::types::PinInfo;
 

@@ -1,8 +1,8 @@
 //! Updates the search indexes when the IPFS node goes down or comes back. This changes the status of every queued
 //! operation without a write to the tracker's table, so the indexes would not notice it otherwise.
 
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::status::TrackerStatus;
 
 use crate::health::Health;
 use crate::tracker::store::Store;
@@ -30,7 +30,7 @@ pub async fn watch(store: Store, health: Health, shutdown: Shutdown) {
 mod tests {
     use std::time::Duration;
 
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
     use pinfold_proto::types::Pin;
     use tokio::time::timeout;
 

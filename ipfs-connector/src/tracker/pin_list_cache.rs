@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -126,7 +126,7 @@ impl PinListCache {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::pin::PinMode;
+    use pinfold_common::model::pin::PinMode;
 
     use super::*;
 

@@ -383,7 +383,7 @@ fn count(item: &Item, outcome: &Outcome) {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
 
     use super::*;
     use crate::node::NodeId;

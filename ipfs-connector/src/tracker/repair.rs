@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::{Cid, Error};
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;

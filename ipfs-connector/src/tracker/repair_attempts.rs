@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 use moka::sync::Cache;
 use pinfold_common::Cid;
-use pinfold_common::phrases::count;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::phrases::count;
+use pinfold_common::model::pin::PinMode;
 
 use super::wanted::WantedBlocks;
 use crate::node::{Check, Findings, IpfsNode, NodeError, PinEvent, PinEvents, VerifyEvent};

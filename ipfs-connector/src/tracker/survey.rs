@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::status::TrackerStatus;
 use tokio::time::{Instant, sleep};
 
 use super::PAGE;

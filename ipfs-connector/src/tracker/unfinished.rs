@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_proto::connector::UnfinishedPin;
 use pinfold_proto::types::{Pin, PinOptions};
 use prost::Message as _;

@@ -10,7 +10,7 @@ use moka::sync::Cache;
 use parking_lot::Mutex;
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;

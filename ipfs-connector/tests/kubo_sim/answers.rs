@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use ipfs_connector::node::{Block, GcEvent, IpfsNode as _, NodeError, PinAdd, PinEvent, PinState};
 use ipfs_node::EmbeddedNode;
 use pinfold_common::Cid;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 

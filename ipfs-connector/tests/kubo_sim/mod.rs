@@ -17,7 +17,7 @@ use ipfs_network::exchange::{BlockExchange, Want};
 use ipfs_node::{EmbeddedConfig, EmbeddedNode};
 use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
 use pinfold_common::{Cid, PeerId};
 use tempfile::TempDir;
 use tokio::net::TcpListener;

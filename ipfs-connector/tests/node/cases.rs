@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use ipfs_connector::node::{Block, IpfsNode, NodeError, PinAdd, PinEvent, PinState};
 use ipld_core::ipld;
 use multihash_codetable::{Code, Multihash};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 
 use crate::dag::*;
 

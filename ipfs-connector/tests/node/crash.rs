@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use cid::multibase::Base;
 use ipfs_connector::node::{Block, IpfsNode, PinAdd, PinState, RepoStat};
 use ipfs_node::EmbeddedNode;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_test_support::wait::eventually;
 use sqlx::ConnectOptions as _;
 

@@ -9,7 +9,7 @@ use ipfs_connector::node::{Block, Blocks, IpfsNode, PinAdd, PinEvent, PinProgres
 use ipld_core::ipld::Ipld;
 use ipld_dagpb::{PbLink, PbNode};
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 
 pub const RAW: u64 = 0x55;
 pub const DAG_PB: u64 = 0x70;

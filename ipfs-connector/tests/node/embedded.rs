@@ -17,7 +17,7 @@ use ipfs_unixfs::content::read_block;
 use multihash::Multihash;
 use pinfold_base::worker::Change;
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_test_support::wait::{eventually, progress};
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, mpsc};

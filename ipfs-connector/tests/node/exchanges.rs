@@ -16,15 +16,15 @@ use ipfs_node::Sources;
 use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reach};
 use ipfs_unixfs::Verified;
 use ipfs_unixfs::content::read_block;
-use pinfold_common::channel::Channels;
-use pinfold_common::identity::Identity;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
-use pinfold_common::pin::PinMode;
-use pinfold_common::server::serve;
+use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::program::server::serve;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
 use pinfold_proto::connector::{
     BlockReply, GetBlocks, OfferCall, OfferReply, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use ipfs_connector::kubo::{KuboConfig, KuboNode};
 use ipfs_connector::node::{IpfsNode, NodeError, PinState};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener};
 

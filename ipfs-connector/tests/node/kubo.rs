@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use ipfs_connector::kubo::{KuboConfig, KuboNode};
 use ipfs_connector::node::{IpfsNode, NodeError, PinAdd, PinEvent, PinState};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_test_support::wait::eventually;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};

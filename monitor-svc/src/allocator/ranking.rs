@@ -4,7 +4,7 @@
 //!
 //! - The leading *partitionable* metrics (tags) divide the peers into nested groups, such as regions and zones. The
 //!   machine of a peer is the smallest group. Each copy goes where the fewest other copies are
-//!   ([`pinfold_common::spread`]). Among such groups, the one with the highest total weight comes first.
+//!   ([`pinfold_common::model::spread`]). Among such groups, the one with the highest total weight comes first.
 //! - The first other metric ranks the peers inside a group. The remaining metrics only break ties.
 //!
 //! Free space is divided by the capacity, so that peers fill evenly. Metrics arrive with a delay. To prevent a burst of
@@ -15,8 +15,8 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use pinfold_common::PeerId;
-use pinfold_common::metric::{FREESPACE, NUMPIN, PINQUEUE, REPOSIZE};
-use pinfold_common::spread::crowding;
+use pinfold_common::model::metric::{FREESPACE, NUMPIN, PINQUEUE, REPOSIZE};
+use pinfold_common::model::spread::crowding;
 use pinfold_proto::types::Disk;
 
 use super::reservations::Reservations;

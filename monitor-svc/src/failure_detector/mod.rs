@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use pinfold_common::PeerId;
-use pinfold_common::peerset::PeerState;
+use pinfold_common::model::peerset::PeerState;
 
 use member::Member;
 

@@ -1,7 +1,7 @@
 //! `pinfold.monitor.v1.Gossip`: exchanges metrics between members. Metrics always count as those of the sender, which
 //! is identified by its certificate.
 
-use pinfold_common::audience::caller;
+use pinfold_common::rpc::audience::caller;
 use pinfold_proto::monitor::gossip_server::Gossip;
 use pinfold_proto::monitor::{PullCall, PullReply, PushCall, PushReply};
 use tonic::{Request, Response, Status};

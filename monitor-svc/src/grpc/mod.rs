@@ -9,8 +9,8 @@ mod witness;
 
 use std::path::Path;
 
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::process;
+use pinfold_common::program::process;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::monitor::allocation_server::AllocationServer;
 use pinfold_proto::monitor::gossip_server::GossipServer;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use pinfold_common::PeerId;
-use pinfold_common::metric::{FREESPACE, REPOSIZE, TAG_PREFIX};
-use pinfold_common::peerset::{PeerInfo, PeerState};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::metric::{FREESPACE, REPOSIZE, TAG_PREFIX};
+use pinfold_common::model::peerset::{PeerInfo, PeerState};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::PingDetail;
 use pinfold_proto::types::{Disk, Site};
 

@@ -2,10 +2,10 @@
 //! Every check reports all current problems, and `alerts` combines repeated reports of the same problem.
 
 use pinfold_common::PeerId;
-use pinfold_common::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
-use pinfold_common::metric::{FREESPACE, PING, REPOSIZE};
-use pinfold_common::peerset::{PeerInfo, PeerState};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
+use pinfold_common::model::metric::{FREESPACE, PING, REPOSIZE};
+use pinfold_common::model::peerset::{PeerInfo, PeerState};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::types::Metric;
 
 use super::MonitorState;

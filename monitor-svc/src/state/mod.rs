@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use pinfold_common::PeerId;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::metric::{FREESPACE, MAX_NAMES_PER_PEER, PING, REPOSIZE};
-use pinfold_common::peerset::{PeerState, View};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::metric::{FREESPACE, MAX_NAMES_PER_PEER, PING, REPOSIZE};
+use pinfold_common::model::peerset::{PeerState, View};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::{ConnectionTest, PeerPing, PingDetail, PullReply, TroubleReport};
 use pinfold_proto::types::{IpfsId, Metric};
 

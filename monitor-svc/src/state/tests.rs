@@ -1,7 +1,7 @@
 //! Tests of the whole state: allocations after a start and during a burst of pins, failed members, and alerts.
 
-use pinfold_common::metric::PINQUEUE;
-use pinfold_common::peerset::{PeerInfo, PeerSet};
+use pinfold_common::model::metric::PINQUEUE;
+use pinfold_common::model::peerset::{PeerInfo, PeerSet};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::monitor as wire;
 

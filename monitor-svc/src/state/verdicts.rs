@@ -1,8 +1,8 @@
 //! Reports the state of the members, and whether they can connect to this peer.
 
 use pinfold_common::PeerId;
-use pinfold_common::metric::TAG_PREFIX;
-use pinfold_common::peerset::{PeerInfo, PeerState};
+use pinfold_common::model::metric::TAG_PREFIX;
+use pinfold_common::model::peerset::{PeerInfo, PeerState};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::monitor::{self as wire, ConnectionTest};
 use pinfold_proto::types::KeyValue;

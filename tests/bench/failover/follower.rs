@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use ctl::local::peer::Peer;
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::consensus::change::Change;
 use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::pins_client::PinsClient;

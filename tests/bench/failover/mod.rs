@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ctl::local::cluster::Cluster;
 use pinfold_common::config::Overrides;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use serde_json::json;
 
 use cluster::{all_pinned, all_pinned_at, fill, pinset, spread, status, until};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_test_http::{Part, Request};
 use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::stored::{self, AS_PIECES, Damage};

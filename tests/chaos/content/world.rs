@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::json::PinJson;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::formats::json::PinJson;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::clock::ShiftableClocks;

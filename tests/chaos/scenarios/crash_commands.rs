@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::SeedableRng as _;

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::SeedableRng as _;

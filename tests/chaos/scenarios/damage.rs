@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use pinfold_common::config::keys::KEYS;
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::rngs::StdRng;

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 
 use crate::report::Report;
 use crate::scenarios::EXIT_LOCKED;

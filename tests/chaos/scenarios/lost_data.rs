@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use pinfold_common::member::Member;
+use pinfold_common::machine::member::Member;
 use pinfold_test_support::scope::seed;
 use pinfold_tests::cluster::programs;
 use tokio::process::Command;
@@ -120,7 +120,7 @@ async fn a_peer_that_lost_its_data_rejoins_only_as_a_new_node() {
     let before = node_of(&folder);
     cluster.peers[first].kill().await;
     std::fs::remove_dir_all(folder.join("raft")).expect("the folder is writable");
-    pinfold_common::member::forget(&folder).expect("the folder is writable");
+    pinfold_common::machine::member::forget(&folder).expect("the folder is writable");
     let by = cluster.leader_of(&[leader, second]).await;
     cluster.restart_and_join(first, by);
     cluster.peer_ready(first).await;

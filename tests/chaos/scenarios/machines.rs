@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use pinfold_common::config::FILE_NAME;
 use pinfold_common::files::{PRIVATE, write_atomically};
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{POLL_INTERVAL, TIMEOUT, programs};
 use pinfold_tests::content;

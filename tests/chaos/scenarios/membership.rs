@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ctl::local::service::State;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_test_support::scope::{scope, seed};
 use pinfold_test_support::wait::{eventually, progress};
@@ -101,7 +101,7 @@ async fn remove_the_leader(cluster: &ChaosCluster, seed: u64) {
     report.fault("removal of the leader");
     load.more_writes(20).await;
     // A removed peer stops by itself, and creates a marker file.
-    let marker = cluster.peers[leader].folder.join(pinfold_common::member::REMOVED_FILE);
+    let marker = cluster.peers[leader].folder.join(pinfold_common::machine::member::REMOVED_FILE);
     eventually("the marker file of the removed peer", || async { marker.exists().then_some(()) }).await;
     let service = cluster.peers[leader].service(ServiceKind::Consensus).expect("every peer has a consensus service");
     service.stop().await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_proto::api;
 use pinfold_proto::types::peer_repin::State;
 use pinfold_proto::types::{self, RepinStatusCall, RepinStatusReply};

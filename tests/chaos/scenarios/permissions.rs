@@ -4,7 +4,7 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
 use std::sync::Mutex;
 
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_tests::cluster::programs;
 use pinfold_tests::needs::{self, Need};
 

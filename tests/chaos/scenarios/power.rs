@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ctl::local::cluster::Ipfs;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::json::AddedJson;
-use pinfold_common::tls::{ClusterSecret, ServiceKind};
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind};
 use pinfold_test_http::Request;
 use pinfold_test_support::scope::{scope, seed};
 use pinfold_test_support::wait::{eventually, progress};

@@ -1,7 +1,7 @@
 //! Follows a pin that has every option through the APIs, a removal, an export and a backup.
 
-use pinfold_common::identity::Identity;
 use pinfold_common::ids::parse_cid;
+use pinfold_common::security::identity::Identity;
 use pinfold_proto::api;
 use pinfold_proto::types::{KeyValue, PinOptions};
 use pinfold_test_http::{Client, Part, Request};
@@ -25,7 +25,7 @@ async fn no_option_of_a_pin_is_lost_on_any_way() {
     let mut cids = Vec::new();
     for number in 0..6_u8 {
         let answer = cluster.rest(0).add("", "file", &[number; 100]).await;
-        cids.push(answer.lines::<pinfold_common::json::AddedJson>().pop().unwrap().cid.unwrap());
+        cids.push(answer.lines::<pinfold_common::formats::json::AddedJson>().pop().unwrap().cid.unwrap());
     }
     let [by_rest, by_proxy, by_grpc, by_ctl, by_service, updated] = &cids[..] else { unreachable!() };
     let origin = format!("/ip4/127.0.0.1/tcp/1/p2p/{}", Identity::generate().peer_id);

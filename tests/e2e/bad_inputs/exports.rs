@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use pinfold_common::service::EXIT_REFUSED;
+use pinfold_common::program::service::EXIT_REFUSED;
 use pinfold_tests::cluster::programs;
 use tokio::process::Command;
 

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pinfold_common::service::EXIT_REFUSED;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::program::service::EXIT_REFUSED;
+use pinfold_common::security::tls::ServiceKind;
 use serde_json::json;
 
 use super::config::{Change, create_valid_folder, run};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pinfold_common::Code;
-use pinfold_common::channel::{Channels, explain};
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
+use pinfold_common::rpc::channel::{Channels, explain};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::{AUDIENCES, Audience, DESCRIPTORS, WIRE_VERSION, consensus, storage, types};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{BOUNDARY, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};

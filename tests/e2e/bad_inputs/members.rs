@@ -2,10 +2,10 @@
 //! effect.
 
 use ipfs_unixfs::MAX_BLOCK_BYTES;
-use pinfold_common::channel::Channels;
-use pinfold_common::identity::Identity;
-use pinfold_common::pin::MAX_REQUEST_KEY_BYTES;
-use pinfold_common::tls::{ServiceKind, Tls};
+use pinfold_common::model::pin::MAX_REQUEST_KEY_BYTES;
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_proto::{connector, consensus, monitor, types};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;

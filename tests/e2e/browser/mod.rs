@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::address::host_port;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::browser::Site;
 use pinfold_tests::cluster::TestCluster;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content::identity_cid;

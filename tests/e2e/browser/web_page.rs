@@ -1,6 +1,6 @@
 //! Tests the web page in a real browser, on a cluster that loses a peer.
 
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};

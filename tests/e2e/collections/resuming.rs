@@ -53,7 +53,7 @@ async fn the_same_command_continues_on_the_same_peers_even_after_a_restart_and_a
     for peer in 0..4 {
         let request = Request::line(&format!("GET /ipfs/{cid}"));
         assert_eq!(request.send(&cluster.port(peer, "ipfs.gateway")).await.unwrap().status, 404);
-        let connector = cluster.peer(peer).service(pinfold_common::tls::ServiceKind::Connector).unwrap();
+        let connector = cluster.peer(peer).service(pinfold_common::security::tls::ServiceKind::Connector).unwrap();
         connector.kill().await;
         connector.resume().await;
         cluster.peer(peer).wait_ready(TIMEOUT, |_| {}).await.unwrap();

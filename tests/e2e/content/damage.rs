@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::json::AddedJson;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::formats::json::AddedJson;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};

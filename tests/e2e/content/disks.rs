@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pinfold_common::metric::FREESPACE;
+use pinfold_common::model::metric::FREESPACE;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::stored;

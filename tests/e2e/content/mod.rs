@@ -12,8 +12,8 @@ mod workers;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::config::Overrides;
-use pinfold_common::json::AddedJson;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::formats::json::AddedJson;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api::{SummaryReply, SummaryRequest};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;

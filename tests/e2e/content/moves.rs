@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ctl::local::cluster::Ipfs;
-use pinfold_common::json::AddedJson;
-use pinfold_common::metric::FREESPACE;
+use pinfold_common::formats::json::AddedJson;
+use pinfold_common::model::metric::FREESPACE;
 use pinfold_test_http::{Client, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};

@@ -1,7 +1,7 @@
 //! Tests that the space of removed pins comes back by itself, and that removals can be undone until then.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};

@@ -1,6 +1,6 @@
 //! Tests that embedded nodes find damage that nobody reads, and survive the loss of their index.
 
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::stored::{self, Damage};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ctl::local::peer::Peer;
-use pinfold_common::metric::FREESPACE;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::metric::FREESPACE;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::clock::{self, ShiftableClocks};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};

@@ -1,8 +1,8 @@
 //! Tests what the answer to an upload promises.
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::json::AddedJson;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::formats::json::AddedJson;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::scope::scope;
 use pinfold_test_support::wait::eventually;

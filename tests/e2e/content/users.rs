@@ -1,6 +1,6 @@
 //! Tests that a user cannot weaken the pin of another user.
 
-use pinfold_common::json::{AddedJson, PinJson};
+use pinfold_common::formats::json::{AddedJson, PinJson};
 use pinfold_test_http::{Part, Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;

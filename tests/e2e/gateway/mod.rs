@@ -3,7 +3,7 @@
 mod conformance;
 mod kubo;
 
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_test_http::{Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ctl::local::cluster::Ipfs;
 use ctl::local::ports::Ports;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;

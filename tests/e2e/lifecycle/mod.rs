@@ -8,8 +8,8 @@ mod returning;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use pinfold_common::identity::Identity;
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
+use pinfold_common::security::identity::Identity;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::process::{self, ProcessTree};

@@ -1,8 +1,8 @@
 //! Peers that come back with an old state, with none, or twice.
 
-use pinfold_common::member::Member;
-use pinfold_common::service::EXIT_REFUSED;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::machine::member::Member;
+use pinfold_common::program::service::EXIT_REFUSED;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::stored;

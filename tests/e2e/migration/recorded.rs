@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ctl::local::ports::Ports;
 use pinfold_common::files::{PRIVATE, write_atomically};
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::sources::root;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use pinfold_common::json::PinJson;
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::formats::json::PinJson;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::needs::{Need, are_met};

@@ -1,7 +1,7 @@
 //! Tests which peer writes a shared list.
 
-use pinfold_common::json::AddedJson;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::formats::json::AddedJson;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,7 @@ async fn a_name_waits_for_the_copies_and_releases_only_its_own_pins() {
     let cid = cluster
         .ctl_prints(0, &["add", "-r", "-Q", "--wait", "--rmin=3", "--rmax=3", folder.path().to_str().unwrap()])
         .await;
-    let connector = cluster.peer(2).service(pinfold_common::tls::ServiceKind::Connector).unwrap();
+    let connector = cluster.peer(2).service(pinfold_common::security::tls::ServiceKind::Connector).unwrap();
     connector.kill().await;
     fails(&cluster, &["publish", "blog", cid.trim(), "--wait-timeout", "2s"], "stays pending").await;
     assert_eq!(state(&cluster, 0, "blog").await["cid"], second);

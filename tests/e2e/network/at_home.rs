@@ -34,7 +34,7 @@ impl Home {
             machine: internet.laptop(),
             folder: tempfile::tempdir().unwrap(),
             program: TestCluster::ctl(),
-            link: format!("/ipns/{}", pinfold_common::identity::Identity::generate().peer_id),
+            link: format!("/ipns/{}", pinfold_common::security::identity::Identity::generate().peer_id),
             bootstrap: servers[0].address().await,
         }
     }

@@ -1,6 +1,6 @@
 //! Pins of content that only other IPFS nodes have.
 
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::content::{absent_cid, bytes};

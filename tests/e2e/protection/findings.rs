@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pinfold_common::address::host_port;
 use pinfold_common::config::Overrides;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api::SummaryRequest;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};

@@ -7,7 +7,7 @@ mod witness;
 mod zones;
 
 use ctl::local::cluster::Ipfs;
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! Tests quotas through the APIs by which users store content.
 
-use pinfold_common::json::AddedJson;
+use pinfold_common::formats::json::AddedJson;
 use pinfold_test_http::{Part, Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;

@@ -2,8 +2,8 @@
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::Cid;
-use pinfold_common::json::PinJson;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::formats::json::PinJson;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;

@@ -9,7 +9,7 @@ use consensus_svc::repin::plan::away::Assessment;
 use consensus_svc::repin::plan::moves::{self, Need};
 use consensus_svc::repin::plan::{HolderState, Holders, factors};
 use monitor_svc::allocator;
-use pinfold_common::pin::PinRequest;
+use pinfold_common::model::pin::PinRequest;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{storage, types};

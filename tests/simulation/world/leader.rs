@@ -14,7 +14,7 @@ use consensus_svc::repin::plan::settle::{self, HolderChange};
 use consensus_svc::repin::plan::{self, Holders};
 use monitor_svc::allocator::{self, Availability, Factors, MemberMetrics, Ranking, Reading};
 use monitor_svc::failure_detector::MemberState;
-use pinfold_common::peerset::PeerState;
+use pinfold_common::model::peerset::PeerState;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;

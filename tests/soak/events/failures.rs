@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use ctl::client::{Client, Outcome};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::time::Timestamp;
-use pinfold_common::tls::ServiceKind;
 use pinfold_proto::api;
 use pinfold_proto::types::departure::Phase;
 use pinfold_proto::types::{Departure, PeerRepin, RepinStatusCall, RepinStatusReply, peer_repin};

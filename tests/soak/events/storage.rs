@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ctl::client::{Client, Failure, Outcome};
 use pinfold_common::Code;
-use pinfold_common::metric::FREESPACE;
+use pinfold_common::model::metric::FREESPACE;
 use pinfold_proto::api;
 use pinfold_proto::types::Metric;
 use pinfold_tests::content;

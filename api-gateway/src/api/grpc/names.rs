@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::{Block, Verified};
-use pinfold_common::channel::explain;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
+use pinfold_common::rpc::channel::explain;
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::{self, names_server};
 use pinfold_proto::types::{ConfigureName, Name, PublishName};

@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use multiaddr::{Multiaddr, Protocol};
-use pinfold_common::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
-use pinfold_common::pin::PinRequest;
-use pinfold_common::status::Filter;
+use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::status::Filter;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::{Cid, Error};
 use pinfold_proto::api::pins_server;
 use pinfold_proto::consensus::{Consistency, PinReply};
@@ -341,7 +341,7 @@ fn replies(statuses: Statuses) -> Stream<api::StatusAllReply> {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::pin::MAX_USER_BYTES;
+    use pinfold_common::model::pin::MAX_USER_BYTES;
     use prost::Message as _;
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use pinfold_common::channel::explain;
+use pinfold_common::rpc::channel::explain;
 use pinfold_proto::api::state_server;
 use pinfold_proto::consensus::{CreateBackupCall, ExportCall};
 use pinfold_proto::{api, types};

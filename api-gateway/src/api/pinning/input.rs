@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Body;
 use http_body_util::{BodyExt as _, Limited};
+use pinfold_common::formats::pin_object;
 use pinfold_common::ids::{parse_cid, shorten};
-use pinfold_common::pin::{PinOptions, PinRequest, check_metadata};
+use pinfold_common::model::pin::{PinOptions, PinRequest, check_metadata};
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Error, Result, address, pin_object};
+use pinfold_common::{Error, Result, address};
 use pinfold_proto::consensus::{CidFilter, FindObjectsCall, NameMatch};
 use pinfold_proto::types::KeyValue;
 use serde::Deserialize;

@@ -15,8 +15,9 @@ use std::time::Instant;
 use axum::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use metrics::Histogram;
+use pinfold_common::formats::pin_object;
 use pinfold_common::query::Query;
-use pinfold_common::{Code, Error, Result, pin_object};
+use pinfold_common::{Code, Error, Result};
 use pinfold_http::{Cors, Handler, HttpConfig};
 use tracing::Instrument as _;
 

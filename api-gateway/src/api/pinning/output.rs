@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use axum::body::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
-use pinfold_common::json::to_go_json;
-use pinfold_common::{Code, Error, Result, ids, pin_object};
+use pinfold_common::formats::json::to_go_json;
+use pinfold_common::formats::pin_object;
+use pinfold_common::{Code, Error, Result, ids};
 use serde::Serialize;
 
 use crate::cluster::fanout::Progress;

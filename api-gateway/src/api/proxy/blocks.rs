@@ -6,8 +6,8 @@ use futures::{StreamExt as _, stream};
 use ipfs_unixfs::content::read_block;
 use ipfs_unixfs::{Block, HashFunction, check_bounds, codec, links};
 
+use pinfold_common::formats::json::to_go_json;
 use pinfold_common::ids::shorten;
-use pinfold_common::json::to_go_json;
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 

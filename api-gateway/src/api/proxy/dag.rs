@@ -10,7 +10,7 @@ use ipfs_unixfs::path::encode_value;
 use ipfs_unixfs::{HashFunction, codec, convert};
 use tokio::sync::oneshot;
 
-use pinfold_common::json::{append_go_json, to_go_json};
+use pinfold_common::formats::json::{append_go_json, to_go_json};
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 

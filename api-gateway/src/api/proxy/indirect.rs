@@ -6,7 +6,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::content::{ReadError, Traversal, Visited};
 use ipfs_unixfs::{is_identity, is_leaf};
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_common::{Cid, Error, Result};
 
 use crate::auth::User;

@@ -5,7 +5,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::content::{BlockSource as _, list, load};
 use ipfs_unixfs::{EntityKind, Link, codec};
-use pinfold_common::json::to_go_json;
+use pinfold_common::formats::json::to_go_json;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;

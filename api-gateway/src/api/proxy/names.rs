@@ -3,7 +3,7 @@
 use cid::multibase;
 use pinfold_common::content_address::to_path;
 use pinfold_common::ids::{parse_cid, peer_from_bytes, peer_id_base36};
-use pinfold_common::names::text;
+use pinfold_common::model::names::text;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::configure_name::Existence;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use futures::StreamExt as _;
 use ipfs_unixfs::content::read_block;
+use pinfold_common::formats::json::to_go_json;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::json::to_go_json;
-use pinfold_common::pin::{PinMode, PinOptions, PinRequest};
+use pinfold_common::model::pin::{PinMode, PinOptions, PinRequest};
+use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::query::Query;
-use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use ipfs_unixfs::content::{Edge, Traversal, Visited};
-use pinfold_common::json::to_go_json;
+use pinfold_common::formats::json::to_go_json;
 use pinfold_common::{Cid, Error, Result};
 use serde::Serialize;
 

@@ -14,7 +14,7 @@ use futures::stream::{self, BoxStream, Stream};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use pinfold_base::streamed::streamed;
-use pinfold_common::json::to_go_json;
+use pinfold_common::formats::json::to_go_json;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::connector::ForwardReplyHead;
 use serde::Serialize;

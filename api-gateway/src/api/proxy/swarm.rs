@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use pinfold_common::address::{parse_multiaddr, peer_of};
+use pinfold_common::formats::json::append_go_json;
 use pinfold_common::ids::{parse_cid, peer_from_bytes, shorten};
-use pinfold_common::json::append_go_json;
 use pinfold_common::{Error, PeerId, Result};
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use http::header::{CACHE_CONTROL, CONNECTION, HeaderName, HeaderValue, TRAILER};
 use http::{StatusCode, Version};
 use ipfs_unixfs::{Layout, Profile};
-use pinfold_common::json::{AddedJson, append_go_json};
+use pinfold_common::formats::json::{AddedJson, append_go_json};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::Kept;
@@ -107,7 +107,7 @@ impl Call<'_> {
             },
             reports: Reports { progress: query.flag("progress", false)?, ..Reports::default() },
             format,
-            pin: pinfold_common::pin::PinOptions { pin_update: None, ..options.pin },
+            pin: pinfold_common::model::pin::PinOptions { pin_update: None, ..options.pin },
             // As in IPFS Cluster, all options of an existing pin are replaced.
             kept: Kept::default(),
             request_key: request_key(&self.parts.headers)?,

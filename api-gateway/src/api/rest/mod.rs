@@ -23,7 +23,7 @@ use axum::body::Body;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
-use pinfold_common::json::{ErrorJson, to_go_json};
+use pinfold_common::formats::json::{ErrorJson, to_go_json};
 use pinfold_common::query::{Plus, Query, unescape};
 use pinfold_common::{Code, Error, Result};
 use pinfold_http::Cors;

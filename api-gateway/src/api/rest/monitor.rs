@@ -1,8 +1,8 @@
 //! Handlers of `/monitor`, `/health/…` and `/ipfs/gc`.
 
 use pinfold_common::Result;
-use pinfold_common::json::usage_json;
-use pinfold_common::json::{AlertJson, ConnectGraphJson, MetricJson};
+use pinfold_common::formats::json::usage_json;
+use pinfold_common::formats::json::{AlertJson, ConnectGraphJson, MetricJson};
 use pinfold_doctor::{survival, verdict_json};
 use pinfold_proto::types::SurvivalCall;
 

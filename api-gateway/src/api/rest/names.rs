@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use http::StatusCode;
 use pinfold_common::content_address::to_cid;
-use pinfold_common::names::{configuration, parse_condition, text};
+use pinfold_common::model::names::{configuration, parse_condition, text};
 use pinfold_common::size::parse_size;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};

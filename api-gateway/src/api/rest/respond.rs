@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, TRAILER};
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame;
-use pinfold_common::json::{ErrorJson, to_go_json};
+use pinfold_common::formats::json::{ErrorJson, to_go_json};
 use pinfold_common::{Error, Result};
 use serde::Serialize;
 

@@ -1,10 +1,10 @@
 //! Handles `GET /search`.
 
 use http::StatusCode;
+use pinfold_common::formats::json::FoundPinWriter;
 use pinfold_common::ids::parse_peer_id;
-use pinfold_common::json::FoundPinWriter;
+use pinfold_common::model::status::Filter;
 use pinfold_common::size::parse_size;
-use pinfold_common::status::Filter;
 use pinfold_common::time::{OfDay, parse_time};
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::search_request::Order;

@@ -1,8 +1,8 @@
 //! The options of a pin that people choose in forms: the number of copies, the expiry and the name.
 
 use maud::{Markup, html};
-use pinfold_common::phrases::copies;
-use pinfold_common::pin::{MAX_NAME_BYTES, PinRequest};
+use pinfold_common::model::phrases::copies;
+use pinfold_common::model::pin::{MAX_NAME_BYTES, PinRequest};
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pinfold_common::ids::parse_cid;
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::pin::label;
+use pinfold_common::model::pin::label;
 use pinfold_common::query::Query;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::Consistency;

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use pinfold_common::Result;
-use pinfold_common::names::{current, text};
-use pinfold_common::phrases::{count, reachability};
+use pinfold_common::model::names::{current, text};
+use pinfold_common::model::phrases::{count, reachability};
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::Permission;
@@ -92,7 +92,7 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
     let url = gateway.as_ref().and_then(|gateway| text::url(&name, gateway));
     let is_owner = visitor.user.name() == name.owner;
     let may_change = visitor.may(Permission::Admin) || (visitor.may(Permission::Pin) && is_owner);
-    let may_publish = may_change && pinfold_common::names::check_published(&name).is_ok();
+    let may_publish = may_change && pinfold_common::model::names::check_published(&name).is_ok();
     let mirror = match name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()) {
         Some(part) => mirror(web, visitor, &page, part).await,
         None => html! {},

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::metric::{FREESPACE, PINQUEUE, REPOSIZE};
-use pinfold_common::status::Filter;
+use pinfold_common::Result;
+use pinfold_common::formats::gateway_url;
+use pinfold_common::model::metric::{FREESPACE, PINQUEUE, REPOSIZE};
+use pinfold_common::model::status::Filter;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Result, gateway_url};
 use pinfold_proto::Permission;
 use pinfold_proto::api::SummaryReply;
 use pinfold_proto::types::{RepinStatusCall, RepinStatusReply, SurvivalCall, SurvivalReply};

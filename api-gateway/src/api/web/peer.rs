@@ -2,9 +2,9 @@
 
 use maud::{Markup, html};
 use pinfold_common::ids::parse_peer_id;
-use pinfold_common::peerset::PeerState;
+use pinfold_common::model::peerset::PeerState;
+use pinfold_common::program::workers::{self, State};
 use pinfold_common::query::Query;
-use pinfold_common::workers::{self, State};
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::api::PeerWorkers;

@@ -1,9 +1,9 @@
 //! The pages about all peers: their list, invitations for new peers, and the even distribution of pins.
 
 use maud::{Markup, html};
-use pinfold_common::invitation::Invitation;
-use pinfold_common::phrases::load_change;
+use pinfold_common::model::phrases::load_change;
 use pinfold_common::query::Query;
+use pinfold_common::security::invitation::Invitation;
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::types::repin_change_call::Switch;

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use pinfold_common::alert::FULL;
-use pinfold_common::peerset::{PeerInfo, PeerState, View};
-use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_common::model::alert::FULL;
+use pinfold_common::model::peerset::{PeerInfo, PeerState, View};
+use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{PeerId, Result};
 use pinfold_doctor::{Finding, Severity, is_well};
@@ -280,8 +280,8 @@ impl Picture {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
-    use pinfold_common::peerset::PeerSet;
+    use pinfold_common::model::peerset::PeerSet;
+    use pinfold_common::security::identity::Identity;
     use pinfold_proto::api::{FoundPin, Verdict};
     use pinfold_proto::types::ServiceAddresses;
 

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use parking_lot::Mutex;
 use pinfold_common::Result;
 use pinfold_common::ids::parse_cid;
-use pinfold_common::names::text;
+use pinfold_common::model::names::text;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::configure_name::Existence;
@@ -89,7 +89,7 @@ pub async fn show_warnings(web: &Web, visitor: &Visitor, label: &str) -> Result<
     let name = web.operations.name(&visitor.user, label).await?;
     let warnings = match name.pending.as_ref().or(name.versions.first()) {
         Some(version) => {
-            let site = pinfold_common::names::is_site_with(&name, version.settings.as_ref());
+            let site = pinfold_common::model::names::is_site_with(&name, version.settings.as_ref());
             web.operations.warnings(&Name { site, ..name.clone() }, &version.cid).await?
         }
         None => Vec::new(),

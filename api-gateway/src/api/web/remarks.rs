@@ -1,7 +1,7 @@
 //! Shows the findings of the verdict. Pure functions.
 
 use maud::{Markup, html};
-use pinfold_common::alert::REPIN;
+use pinfold_common::model::alert::REPIN;
 use pinfold_doctor::{Finding, Severity};
 
 use super::routes::ROOT;

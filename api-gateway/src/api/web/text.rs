@@ -1,8 +1,8 @@
 //! Formats numbers, sizes and times so that they are easy to read. The exact values appear on hover. Pure functions.
 
 use maud::{Markup, html};
-pub use pinfold_common::phrases::count;
-use pinfold_common::phrases::relative_text;
+pub use pinfold_common::model::phrases::count;
+use pinfold_common::model::phrases::relative_text;
 pub use pinfold_common::size::number_text as number;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;

@@ -3,8 +3,8 @@
 use maud::{Markup, html};
 use pinfold_common::Result;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::phrases::{count, forecast, user_name};
-use pinfold_common::pin::label;
+use pinfold_common::model::phrases::{count, forecast, user_name};
+use pinfold_common::model::pin::label;
 use pinfold_common::size::{number_text, size_text};
 use pinfold_proto::types::{PeerUsage, Pin, UserUsage};
 
@@ -99,5 +99,5 @@ fn pin_row(pin: &Pin, largest: u64) -> Markup {
         a href={ (ROOT) "pins/" (cid) } { @if label(pin).is_empty() { code { (short(&cid)) } } @else { (label(pin)) } }
     };
     let measure = html! { (size(pin.size_bytes)) (bar(pin.size_bytes, largest, Tone::Plain)) };
-    row(name, measure, &pinfold_common::phrases::owners(pin))
+    row(name, measure, &pinfold_common::model::phrases::owners(pin))
 }

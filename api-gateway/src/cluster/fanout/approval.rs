@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use pinfold_common::Result;
-use pinfold_common::channel::call;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::phrases::count;
+use pinfold_common::model::phrases::count;
+use pinfold_common::rpc::channel::call;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{ApproveCall, TrackerStatusCall};
 use pinfold_proto::types::{PinInfo, TrackerStatus};

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
-use pinfold_common::peerset::{PeerInfo, PeerState};
-use pinfold_common::status::{TrackerStatus, explanation};
+use pinfold_common::model::peerset::{PeerInfo, PeerState};
+use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::TrackerStatusCall;
 use pinfold_proto::{api, types};

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use pinfold_common::channel::explain_call;
-use pinfold_common::json::{GcKeyJson, GlobalRepoGcJson, RepoGcJson};
-use pinfold_common::peerset::PeerInfo;
+use pinfold_common::formats::json::{GcKeyJson, GlobalRepoGcJson, RepoGcJson};
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::rpc::channel::explain_call;
 use pinfold_common::{Error, Result, ids};
 use pinfold_proto::api;
 use pinfold_proto::connector::{GcCall, GcReply};

@@ -4,7 +4,7 @@
 //! Members that do not respond have no connections.
 
 use futures::future::join_all;
-use pinfold_common::channel::call;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{PeerId, Result};
 use pinfold_proto::api::{GraphPeer, GraphReply};
 use pinfold_proto::connector::SwarmPeersCall;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
-use pinfold_common::channel::{call, explain_call};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::peerset::PeerInfo;
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::connector::{HeldCall, HeldReply};

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
-use pinfold_common::channel::explain_call;
-use pinfold_common::peerset::PeerInfo;
-use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::model::status::{Filter, TrackerStatus};
+use pinfold_common::model::viewer::Viewer;
+use pinfold_common::rpc::channel::explain_call;
 use pinfold_common::time::Timestamp;
-use pinfold_common::viewer::Viewer;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::{RecoverAllCall, StatusAllCall};
 use pinfold_proto::consensus::ListCall;
@@ -323,7 +323,7 @@ impl Listing {
 #[cfg(test)]
 mod tests {
     use futures::stream;
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
 
     use super::*;
 

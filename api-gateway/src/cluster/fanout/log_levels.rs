@@ -1,8 +1,8 @@
 //! Reads and changes the log levels of the members.
 
 use futures::future::join_all;
-use pinfold_common::channel::call;
-use pinfold_common::peerset::PeerInfo;
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::rpc::channel::call;
 use pinfold_proto::api;
 use pinfold_proto::consensus::LogLevelsCall;
 

@@ -20,10 +20,10 @@ mod verify;
 
 use pinfold_common::PeerId;
 use pinfold_common::address::has_public_host;
-use pinfold_common::peerset::{PeerInfo, View};
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::peerset::{PeerInfo, View};
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::time::Timestamp;
-use pinfold_common::viewer::Viewer;
 use pinfold_proto::{api, types};
 
 use crate::cluster::Directory;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::channel::call;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{PeerId, Result};
 use tokio::time::Instant;
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
-use pinfold_common::channel::call;
-use pinfold_common::peerset::{PeerInfo, PeerState, View};
-use pinfold_common::{PeerId, Result, VERSION, zone};
+use pinfold_common::model::peerset::{PeerInfo, PeerState, View};
+use pinfold_common::model::zone;
+use pinfold_common::rpc::channel::call;
+use pinfold_common::{PeerId, Result, VERSION};
 use pinfold_proto::connector::{DescribeCall, DescribeReply};
 use pinfold_proto::consensus::DeparturesCall;
 use pinfold_proto::consensus::peers_client::PeersClient;

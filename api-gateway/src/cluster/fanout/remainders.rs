@@ -1,7 +1,7 @@
 //! Asks the peers whether they still have the content of removed pins.
 
 use futures::future::join_all;
-use pinfold_common::peerset::{PeerInfo, PeerState};
+use pinfold_common::model::peerset::{PeerInfo, PeerState};
 use pinfold_proto::connector::RemaindersCall;
 use pinfold_proto::connector::remainders_call::Item;
 use pinfold_proto::types::{Pin, PinType, Removal, RemovedContent};

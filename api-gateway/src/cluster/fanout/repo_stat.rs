@@ -1,7 +1,7 @@
 //! Adds up the sizes of the IPFS repositories of all members.
 
 use futures::future::join_all;
-use pinfold_common::channel::call;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::NodeSettingsCall;
 

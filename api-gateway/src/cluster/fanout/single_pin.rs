@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::channel::{call, traced};
-use pinfold_common::peerset::PeerInfo;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::rpc::channel::{call, traced};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::connector::tracker_client::TrackerClient;

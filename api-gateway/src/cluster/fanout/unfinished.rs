@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::channel::call;
-use pinfold_common::peerset::{PeerInfo, PeerState};
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::peerset::{PeerInfo, PeerState};
+use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::rpc::channel::call;
 use pinfold_proto::connector::{UnfinishedCall, UnfinishedReply};
 use pinfold_proto::consensus::HeldByOthersCall;
 use pinfold_proto::types;

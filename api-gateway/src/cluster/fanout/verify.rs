@@ -4,8 +4,8 @@
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tonic::Streaming;
 
-use pinfold_common::channel::{call, explain_call};
-use pinfold_common::peerset::{PeerInfo, PeerState};
+use pinfold_common::model::peerset::{PeerInfo, PeerState};
+use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::VerifyReply;
 use pinfold_proto::connector::VerifyCall;

@@ -2,8 +2,8 @@
 
 use futures::{FutureExt as _, StreamExt as _};
 use pinfold_common::backoff::Backoff;
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call, explain};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::pins_client::PinsClient;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use pinfold_common::channel::{MAX_MESSAGE_BYTES, call, explain};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::peerset::View;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::peerset::View;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call, explain};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{FollowStatusCall, FollowStatusReply, StatusCursor};

@@ -28,8 +28,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pinfold_common::peerset::PeersHandle;
-use pinfold_common::phrases::count;
+use pinfold_common::model::peerset::PeersHandle;
+use pinfold_common::model::phrases::count;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::size::number_text;
 use pinfold_common::{Error, Result};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use pinfold_common::peerset::View;
-use pinfold_common::status::{Filter, TrackerStatus};
+use pinfold_common::model::peerset::View;
+use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::{KeyValue, PinOptions, Time};
 use tempfile::TempDir;

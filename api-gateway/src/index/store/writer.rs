@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::pace::Pace;
-use pinfold_common::peerset::PeersHandle;
+use pinfold_common::program::workers::Worker;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::workers::Worker;
 use pinfold_proto::connector::StatusCursor;
 use pinfold_proto::consensus::Cursor;
 use pinfold_proto::storage::IndexedPin;

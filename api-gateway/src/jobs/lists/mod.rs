@@ -12,11 +12,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use pinfold_common::Result;
-use pinfold_common::channel::call;
-use pinfold_common::names::{NamesView, current};
+use pinfold_common::model::names::{NamesView, current};
+use pinfold_common::program::workers::{Run, Worker};
+use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-use pinfold_common::workers::{Run, Worker};
 use pinfold_proto::consensus::{Consistency, ReadNamesCall};
 use pinfold_proto::monitor::AlertsCall;
 use pinfold_proto::types::{Name, Slice};

@@ -5,9 +5,9 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::EntityKind;
 use ipfs_unixfs::content::{load, read_file};
 use pinfold_common::Result;
+use pinfold_common::formats::shared_list::{self, Entry, MAX_LIST_BYTES, not_a_list};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::shared_list::{self, Entry, MAX_LIST_BYTES, not_a_list};
 
 use crate::auth::User;
 use crate::operations::Operations;

@@ -2,11 +2,11 @@
 //! list. The cluster writes its own only when this would have every pin of the old one.
 
 use futures::TryStreamExt as _;
-use pinfold_common::channel::call;
 use pinfold_common::content_address::to_cid;
-use pinfold_common::names::{current, text};
-use pinfold_common::phrases::count;
-use pinfold_common::shared_list::hash;
+use pinfold_common::formats::shared_list::hash;
+use pinfold_common::model::names::{current, text};
+use pinfold_common::model::phrases::count;
+use pinfold_common::rpc::channel::call;
 use pinfold_common::{Code, Result};
 use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::TakeOver;

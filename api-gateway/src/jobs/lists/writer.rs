@@ -2,7 +2,7 @@
 
 use ipfs_unixfs::{Attributes, Block, FileBuilder, Layout, Profile};
 use pinfold_common::Cid;
-use pinfold_common::shared_list::{Entry, HEADER, hash};
+use pinfold_common::formats::shared_list::{Entry, HEADER, hash};
 
 /// Average number of lines in a block.
 const LINES_PER_BLOCK: u64 = 512;
@@ -41,7 +41,7 @@ mod tests {
     use std::collections::HashSet;
 
     use ipfs_unixfs::is_leaf;
-    use pinfold_common::shared_list::Reader;
+    use pinfold_common::formats::shared_list::Reader;
 
     use super::*;
 

@@ -136,7 +136,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
 
     use super::*;
 

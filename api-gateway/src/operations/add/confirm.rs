@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::types::PinInfo;
 use tokio::time::Instant;

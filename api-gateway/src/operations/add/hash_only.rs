@@ -1,6 +1,6 @@
 //! An upload target that stores nothing, for computing the CIDs of an upload.
 
-use pinfold_common::pin::{PinOptions, PinRequest};
+use pinfold_common::model::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
 use pinfold_proto::types::PinInfo;

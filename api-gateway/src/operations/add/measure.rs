@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use ipfs_unixfs::Block;
-use pinfold_common::names::{holding_name, payer};
+use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::{Code, Result};
 use pinfold_proto::consensus::UploadedCall;
 use pinfold_proto::consensus::uploaded_call::State;

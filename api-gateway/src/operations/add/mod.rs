@@ -26,7 +26,7 @@ use bstr::BString;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _};
 use ipfs_unixfs::{Attributes, Block, is_leaf};
-use pinfold_common::pin::Pin;
+use pinfold_common::model::pin::Pin;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::{Permission, types};
 use tokio::sync::mpsc;
@@ -135,7 +135,7 @@ impl AddContext {
         AddContext {
             target,
             own,
-            stall_deadline: pinfold_common::line::timeout().saturating_mul(STALL_FACTOR),
+            stall_deadline: pinfold_common::rpc::line::timeout().saturating_mul(STALL_FACTOR),
             silences: Silences::default(),
             requester: None,
             budget,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, FuturesUnordered, Stream, StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Block;
-use pinfold_common::names::payer;
+use pinfold_common::model::names::payer;
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::api::{Offer, Wanted};
 use pinfold_proto::connector::OfferCall;

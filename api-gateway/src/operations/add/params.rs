@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ipfs_unixfs::{Attributes, Chunker, CidFormat, FormatOptions, Layout, LinkLimits, Profile, StoredAttributes};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::PinOptions;
+use pinfold_common::model::pin::PinOptions;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::types::{Kept, Pin, Requester};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered, StreamExt as _, TryStreamExt as _};
 
-use pinfold_common::pin::{Pin, PinRequest};
+use pinfold_common::model::pin::{Pin, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::PinnedCall;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::pin::PinOptions;
+use pinfold_common::model::pin::PinOptions;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::connector::UnfinishedUploadCall;
 

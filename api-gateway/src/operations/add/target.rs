@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use ipfs_unixfs::Verified;
-use pinfold_common::channel::{call, explain, traced};
 use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
-use pinfold_common::peerset::PeerState;
-use pinfold_common::pin::{Pin, PinOptions, PinRequest};
+use pinfold_common::model::peerset::PeerState;
+use pinfold_common::model::pin::{Pin, PinOptions, PinRequest};
+use pinfold_common::rpc::channel::{call, explain, traced};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{
     OfferCall, OfferReply, PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall, UnfinishedUploadCall,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use ipfs_unixfs::{Block, Node, Verified, is_identity};
-use pinfold_common::pin::{PinOptions, PinRequest};
+use pinfold_common::model::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector::UnfinishedUploadCall;
 use pinfold_proto::connector::put_blocks::Ending;

@@ -4,8 +4,8 @@
 use futures::{Stream, TryStreamExt as _};
 use ipfs_unixfs::{Block, Profile};
 use pinfold_common::ids::peers_from_bytes;
-use pinfold_common::names::{current, holder};
-use pinfold_common::pin::PinOptions;
+use pinfold_common::model::names::{current, holder};
+use pinfold_common::model::pin::PinOptions;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types::Name;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ipfs_unixfs::content::{self, BlockSource, ReadError, Resolved};
 use ipfs_unixfs::{Entity, Verified};
-use pinfold_common::channel::{call, explain_call};
+use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api;
 use tokio::sync::watch;

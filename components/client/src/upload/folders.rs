@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use pinfold_common::phrases::count;
+use pinfold_common::model::phrases::count;
 use pinfold_common::text;
 
 use super::site_links::SiteLink;

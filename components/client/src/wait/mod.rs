@@ -5,8 +5,8 @@ mod silence;
 use std::time::{Duration, Instant};
 
 use pinfold_common::Cid;
-use pinfold_common::phrases::needs_approval;
-use pinfold_common::status::{TrackerStatus, explanation};
+use pinfold_common::model::phrases::needs_approval;
+use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_proto::api::{GetRequest, GlobalPinInfo, PeerStatus, StatusRequest};
 
 pub use self::silence::{Silences, silent_peers};

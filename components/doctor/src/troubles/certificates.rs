@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pinfold_common::acme::AcmeProblem;
+use pinfold_common::security::acme::AcmeProblem;
 
 use crate::facts::Certificate;
 use crate::finding::{Finding, Severity, in_words};

@@ -1,6 +1,6 @@
 //! Finds problems in the settings of this peer's IPFS node. Contains only pure functions.
 
-use pinfold_common::content_backups::new_disk_command;
+use pinfold_common::model::content_backups::new_disk_command;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::{GcMode, NodeSettingsReply};

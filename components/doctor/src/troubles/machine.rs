@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::size::size_text;
-use pinfold_common::tls::ServiceKind;
 use pinfold_proto::process::DescribeReply;
 use pinfold_proto::types::Backup;
 

@@ -1,9 +1,9 @@
 //! Finds services of this peer that do not run, do not answer, or are not ready. Contains only pure functions.
 
-use pinfold_common::channel::DIFFERENT_SECRET;
 use pinfold_common::config::announce_key;
-use pinfold_common::installation::{rejoin_advice, start_command};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::machine::installation::{rejoin_advice, start_command};
+use pinfold_common::rpc::channel::DIFFERENT_SECRET;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error};
 
 use crate::facts::OwnFacts;

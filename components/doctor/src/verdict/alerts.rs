@@ -1,9 +1,9 @@
 //! Explains the alerts of the monitor. Contains only pure functions.
 
 use pinfold_common::PeerId;
-use pinfold_common::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::metric::PING;
+use pinfold_common::model::alert::{FLAPPING, FULL, IPFS, METRIC_PREFIX, REFUSED, REPIN};
+use pinfold_common::model::metric::PING;
 use pinfold_proto::monitor::verdict::State;
 use pinfold_proto::monitor::{Alert, Verdict};
 

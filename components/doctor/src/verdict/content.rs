@@ -1,8 +1,8 @@
 //! Finds pins whose content is not safe. Contains only pure functions.
 
-use pinfold_common::content_backups::{is_overdue, new_disk_command};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
-use pinfold_common::phrases::count;
+use pinfold_common::model::content_backups::{is_overdue, new_disk_command};
+use pinfold_common::model::phrases::count;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::ReplicationReply;
 use pinfold_proto::types::{ContentBackups, FailedBackup};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::peerset::{PeerInfo, PeerSet};
-use pinfold_common::phrases::count;
-use pinfold_common::wire_version;
+use pinfold_common::model::peerset::{PeerInfo, PeerSet};
+use pinfold_common::model::phrases::count;
+use pinfold_common::rpc::wire_version;
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Severity, list};

@@ -1,8 +1,8 @@
 //! Judges the pins that have too few copies or are badly spread, by whether the cluster is mending them. Contains only
 //! pure functions.
 
-use pinfold_common::alert::REPIN;
-use pinfold_common::phrases::count;
+use pinfold_common::model::alert::REPIN;
+use pinfold_common::model::phrases::count;
 use pinfold_proto::consensus::ReplicationReply;
 use pinfold_proto::types::RepinStatusReply;
 use pinfold_proto::types::repin_status_reply::Phase;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pinfold_common::acme::AcmeProblem;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState};
+use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState};
+use pinfold_common::security::acme::AcmeProblem;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::time::Timestamp;
-use pinfold_common::tls::ServiceKind;
 use pinfold_common::{Cid, Error};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::connector::{GcMode, NetworkState, NodeSettingsReply, NodeStatusReply};
@@ -358,7 +358,7 @@ fn the_troubles_of_another_peer_are_findings_here() {
 #[test]
 fn the_services_of_this_peer_must_answer_and_be_ready() {
     expect(&[("not-ready", Failure)], |facts| facts.become_unready("catching up"));
-    expect(&[("secret", Failure)], |facts| facts.become_unready(pinfold_common::channel::DIFFERENT_SECRET));
+    expect(&[("secret", Failure)], |facts| facts.become_unready(pinfold_common::rpc::channel::DIFFERENT_SECRET));
     expect(&[("no-leader", Failure)], |facts| {
         facts.become_unready("no leader: waiting for a majority of the peers");
         facts.repairs = None;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::peerset::PeerSet;
+use pinfold_common::model::peerset::PeerSet;
 
 use super::members::is_upgraded;
 use crate::finding::{Finding, Severity};

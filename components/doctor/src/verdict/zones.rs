@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::peerset::PeerSet;
-use pinfold_common::{PeerId, zone};
+use pinfold_common::PeerId;
+use pinfold_common::model::peerset::PeerSet;
+use pinfold_common::model::zone;
 use pinfold_proto::monitor::VerdictsReply;
 use pinfold_proto::types::KeyValue;
 

@@ -1,7 +1,7 @@
 //! Tests the rules for pins that several users share, and for uploads of content that is pinned already.
 
 use pinfold_common::PeerId;
-use pinfold_common::viewer::Viewer;
+use pinfold_common::model::viewer::Viewer;
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::types::{Kept, ObjectRequest, PinObject, Requester, Upload};

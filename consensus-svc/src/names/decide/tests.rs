@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use pinfold_common::Cid;
-use pinfold_common::names::current;
+use pinfold_common::model::names::current;
 use pinfold_proto::types::{ConfigureName, Following, Mirroring, PublishName, PublishSettings, Sharing};
 
 use super::*;

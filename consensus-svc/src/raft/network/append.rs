@@ -12,7 +12,7 @@ use openraft::base::BoxStream;
 use openraft::raft::AppendError;
 use parking_lot::Mutex;
 use pinfold_common::Error;
-use pinfold_common::channel::explain;
+use pinfold_common::rpc::channel::explain;
 use pinfold_proto::consensus as wire;
 use pinfold_proto::consensus::append_reply::Result as Outcome;
 use pinfold_proto::consensus::raft_client::RaftClient;

@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt as _, stream};
 use openraft::errors::{StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use pinfold_common::Error;
-use pinfold_common::channel::{call, explain};
+use pinfold_common::rpc::channel::{call, explain};
 use pinfold_proto::consensus as wire;
 use pinfold_proto::consensus::raft_client::RaftClient;
 use pinfold_proto::consensus::snapshot_chunk::Part;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_test_support::wait::eventually;
 use tokio::io::{AsyncBufReadExt, BufReader};
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::PeerId;
-use pinfold_common::audience::{MemberStatus, Members};
-use pinfold_common::channel::Channels;
-use pinfold_common::identity::Identity;
-use pinfold_common::server;
+use pinfold_common::program::server;
+use pinfold_common::rpc::audience::{MemberStatus, Members};
+use pinfold_common::rpc::channel::Channels;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::consensus::raft_client::RaftClient;
 use pinfold_proto::storage::{self, Introduction, KnownNode};
 use pinfold_test_support::wait::eventually;

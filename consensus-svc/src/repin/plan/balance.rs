@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::pin::known_size;
-use pinfold_common::spread::Crowding;
+use pinfold_common::model::pin::known_size;
+use pinfold_common::model::spread::Crowding;
 use pinfold_proto::storage::{self, Tally};
 use pinfold_proto::types::Pin;
 

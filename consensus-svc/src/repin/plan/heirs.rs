@@ -81,7 +81,7 @@ pub fn handed_over(pin: &types::Pin, old: &[u8], heir: &[u8]) -> storage::Move {
 mod tests {
     use std::collections::BTreeSet;
 
-    use pinfold_common::identity::Identity;
+    use pinfold_common::security::identity::Identity;
     use pinfold_proto::types::peer::State;
 
     use super::super::{Holders, moves};

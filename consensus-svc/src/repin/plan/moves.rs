@@ -3,9 +3,9 @@
 //!
 //! A repair changes only the allocations of a pin. Of its options, only the replication factors matter here.
 
-use pinfold_common::phrases::count;
-use pinfold_common::pin::known_size;
-use pinfold_common::requests::Requests;
+use pinfold_common::model::phrases::count;
+use pinfold_common::model::pin::known_size;
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::{monitor, storage, types};
 
 use super::sites::Sites;

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use pinfold_common::spread::{Crowding, crowding};
+use pinfold_common::model::spread::{Crowding, crowding};
 
 /// A slice is this part of the rest, for each peer. So the slices shrink, and small ones correct the errors of large ones.
 const PARTS_PER_PEER: usize = 16;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use pinfold_common::spread::{Crowding, crowding};
+use pinfold_common::model::spread::{Crowding, crowding};
 use pinfold_proto::types::{Disk, Pin, Site};
 
 use crate::pinset::census::is_chosen;

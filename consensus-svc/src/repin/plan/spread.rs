@@ -1,6 +1,6 @@
 //! Counts the pins whose copies share a failure domain without need. Contains only pure functions.
 
-use pinfold_common::spread::Crowding;
+use pinfold_common::model::spread::Crowding;
 
 use super::Holders;
 use super::sites::Sites;

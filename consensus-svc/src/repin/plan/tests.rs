@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use pinfold_common::PeerId;
-use pinfold_common::identity::Identity;
+use pinfold_common::security::identity::Identity;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types;

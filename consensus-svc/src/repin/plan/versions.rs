@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use pinfold_common::names::pinned;
+use pinfold_common::model::names::pinned;
 use pinfold_proto::types::Pin;
 
 use crate::pinset::names::Names;

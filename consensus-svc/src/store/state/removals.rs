@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use futures::TryStreamExt as _;
-use pinfold_common::names::payer;
-use pinfold_common::requests::Requests;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{RemovalsCall, RemovalsReply};
 use pinfold_proto::types::{Pin, Removal};

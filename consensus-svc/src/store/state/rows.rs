@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use pinfold_common::requests::Requests;
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::{storage, types};
 use pinfold_sqlite::{IN_HEADER, Schema, Step};
 use prost::Message;

@@ -7,8 +7,8 @@ use std::path::Path;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use ipfs_unixfs::Profile;
 use pinfold_client::upload::{Added, Input, Summary, Upload};
-use pinfold_common::json::AddedJson;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::formats::json::AddedJson;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
 

@@ -4,7 +4,7 @@ use futures::stream::{BoxStream, TryStreamExt as _};
 use indicatif::ProgressBar;
 use ipfs_unixfs::Block;
 use pinfold_client::upload::{Sending, Source, Stamper, Steps, Tally};
-use pinfold_common::pin::Pin;
+use pinfold_common::model::pin::Pin;
 use pinfold_proto::api;
 use prost::Message as _;
 use tokio::sync::mpsc;

@@ -4,7 +4,7 @@
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 
-use pinfold_common::{installation, owner};
+use pinfold_common::machine::{installation, owner};
 
 use super::{Backup, BackupPush, Choice};
 use crate::cli::Global;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use pinfold_common::Cid;
-use pinfold_common::names::pinned;
+use pinfold_common::model::names::pinned;
 use pinfold_proto::api::{ListNamesRequest, NameRequest, RestoreRecordsRequest};
 use pinfold_proto::types::Name;
 

@@ -5,8 +5,8 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use pinfold_backup::Snapshot;
 use pinfold_common::Cid;
-use pinfold_common::export::Entry;
-use pinfold_common::request::NOBODY;
+use pinfold_common::formats::export::Entry;
+use pinfold_common::model::request::NOBODY;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::RestoreRecordsRequest;
 use pinfold_proto::types::{ObjectRequest, OwnerOptions, PinObject};

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use pinfold_common::config::{File, Ignored};
-use pinfold_common::service::WARNING;
+use pinfold_common::program::service::WARNING;
 use serde_json::json;
 use tokio::process::Command;
 

@@ -1,8 +1,9 @@
 //! The command `ctl config get`.
 
+use pinfold_common::Error;
 use pinfold_common::config::File;
 use pinfold_common::config::in_effect::{self, Setting};
-use pinfold_common::{Error, zone};
+use pinfold_common::model::zone;
 use serde_json::{Value, json};
 
 use super::{FACTORS, REPLICATION, ZONE, key_named, load};

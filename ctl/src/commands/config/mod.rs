@@ -72,7 +72,8 @@ pub fn own_folder(global: &Global) -> Outcome<PathBuf> {
 /// For commands that replace the state of a peer. Also returns whether they may still skip their question.
 pub fn folder_to_replace(global: &Global, force: bool) -> Outcome<(PathBuf, bool)> {
     let Some(found) = own_args(global).installed() else { return Ok((own_folder(global)?, force)) };
-    pinfold_common::installation::announce_found(&found).map_err(|error| Failure::local("choosing the peer", error))?;
+    pinfold_common::machine::installation::announce_found(&found)
+        .map_err(|error| Failure::local("choosing the peer", error))?;
     Ok((found, false))
 }
 

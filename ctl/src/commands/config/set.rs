@@ -3,9 +3,10 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use pinfold_common::Error;
 use pinfold_common::config::keys::{Key, Kind, environment_name};
 use pinfold_common::config::{self, FILE_NAME, File, Origin, Overrides, from_text};
-use pinfold_common::{Error, zone};
+use pinfold_common::model::zone;
 use serde_json::{Value, json};
 
 use super::{DATA_FOLDER, FACTORS, REPLICATION, ZONE, check, folder, key_named, load, warnings};

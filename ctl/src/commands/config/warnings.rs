@@ -4,10 +4,10 @@ use std::net::{SocketAddr, UdpSocket};
 
 use pinfold_common::address::{host_port, is_loopback};
 use pinfold_common::config::{FILE_NAME, File, Origin, in_effect};
-use pinfold_common::identity::Identity;
-use pinfold_common::installation::{VARIABLES_FILE, is_installed};
-use pinfold_common::peerset::{PeerSet, load_peerset};
-use pinfold_common::phrases::count;
+use pinfold_common::machine::installation::{VARIABLES_FILE, is_installed};
+use pinfold_common::model::peerset::{PeerSet, load_peerset};
+use pinfold_common::model::phrases::count;
+use pinfold_common::security::identity::Identity;
 
 use super::FACTORS;
 

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::config::keys::{Key, Use};
 use pinfold_common::config::{Args, FILE_NAME, File, without_secrets};
 use pinfold_common::files::read_end;
-use pinfold_common::peerset::{PeerInfo, PeerSet};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::peerset::{PeerInfo, PeerSet};
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{VERSION, ids};
 use pinfold_proto::WIRE_VERSION;
 use pinfold_proto::consensus::peers_client::PeersClient;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use pinfold_common::config::FILE_NAME;
-use pinfold_common::identity::{IDENTITY_FILE, PRIVATE_KEY_VARIABLE};
-use pinfold_common::secret::{SECRET_VARIABLE, SECRETS_FILE};
+use pinfold_common::security::identity::{IDENTITY_FILE, PRIVATE_KEY_VARIABLE};
+use pinfold_common::security::secret::{SECRET_VARIABLE, SECRETS_FILE};
 use serde_json::Value;
 
 use crate::cli::Global;

@@ -10,7 +10,7 @@ use ipfs_unixfs::content::{Entry, EntryKind, changes};
 use pinfold_client::download::{ClusterBlocks, explain, resolve};
 use pinfold_client::upload::{Selection, Walk};
 use pinfold_common::Error;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_proto::api::StatusRequest;
 use pinfold_proto::types::TrackerStatus;
 use serde::Serialize;

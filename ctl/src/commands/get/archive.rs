@@ -7,7 +7,7 @@ use futures::TryStreamExt as _;
 use ipfs_unixfs::content::{Archive, DEFAULT_GZIP_LEVEL, write_archive};
 use pinfold_client::download::{ClusterBlocks, explain};
 use pinfold_common::Cid;
-use pinfold_common::partial_file::PartialFile;
+use pinfold_common::machine::partial_file::PartialFile;
 
 use super::Get;
 use crate::cli::{ContentPath, Encoding};

@@ -1,8 +1,8 @@
 //! The command `ctl health alerts`.
 
-use pinfold_common::alert::METRIC_PREFIX;
+use pinfold_common::formats::json::AlertJson;
 use pinfold_common::ids;
-use pinfold_common::json::AlertJson;
+use pinfold_common::model::alert::METRIC_PREFIX;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::{Alert, AlertsRequest, TestWebhookRequest};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use pinfold_common::formats::json::ConnectGraphJson;
 use pinfold_common::ids;
-use pinfold_common::json::ConnectGraphJson;
 use pinfold_proto::api::GraphRequest;
 
 use crate::client::{Client, Failure, Outcome};

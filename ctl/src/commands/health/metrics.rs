@@ -1,8 +1,8 @@
 //! The command `ctl health metrics [name]`.
 
+use pinfold_common::formats::json::MetricJson;
 use pinfold_common::ids;
-use pinfold_common::json::MetricJson;
-use pinfold_common::metric::FREESPACE;
+use pinfold_common::model::metric::FREESPACE;
 use pinfold_proto::api::{MetricNamesRequest, MetricsRequest};
 
 use crate::cli::Encoding;

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use pinfold_common::content_backups::is_overdue;
+use pinfold_common::formats::json::AlertJson;
 use pinfold_common::ids;
-use pinfold_common::json::AlertJson;
+use pinfold_common::model::content_backups::is_overdue;
 use pinfold_common::time::Timestamp;
 use pinfold_doctor::{Finding, is_well, survival};
 use pinfold_proto::api::{DiagnoseRequest, PeerHealth, SummaryReply, SummaryRequest};

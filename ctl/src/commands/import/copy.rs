@@ -5,7 +5,7 @@ use futures::{StreamExt as _, stream};
 use ipfs_unixfs::car::writer;
 use ipfs_unixfs::{Block, MAX_BLOCK_BYTES, is_identity};
 use pinfold_client::upload::send_and_receive;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_proto::api::{self, add_reply::Reply, add_request::Part};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use pinfold_common::Cid;
 use pinfold_common::error::root_cause;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_common::server_address::ServerAddress;
 
 use serde::Deserialize;

@@ -17,7 +17,7 @@ use futures::TryStreamExt as _;
 use futures::{StreamExt as _, stream};
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::address::parse_multiaddr;
-use pinfold_common::pin::{MAX_ORIGINS, PinMode};
+use pinfold_common::model::pin::{MAX_ORIGINS, PinMode};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::{api, types};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
+use pinfold_common::formats::json::{GcKeyJson, GlobalRepoGcJson, RepoGcJson};
 use pinfold_common::ids;
-use pinfold_common::json::{GcKeyJson, GlobalRepoGcJson, RepoGcJson};
 use pinfold_proto::api::{CollectGarbageReply, CollectGarbageRequest, RemovedRequest};
 use pinfold_proto::types::RemovedContent;
 use tokio::time::timeout;

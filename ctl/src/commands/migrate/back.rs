@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pinfold_common::config::{Args, FILE_NAME, File};
 use pinfold_common::files::{create_private_folder, lock_folder};
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::security::tls::ServiceKind;
 use serde_json::Value;
 
 use super::exchange::{self, Exchange, WORK, hand_over};

@@ -18,10 +18,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use pinfold_common::config::{Args, FILE_NAME, File};
-use pinfold_common::factors::Factors;
 use pinfold_common::files::create_private_folder;
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::model::factors::Factors;
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Error, address};
 
 use self::exchange::{Exchange, WORK, hand_over};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use pinfold_common::config::tree::{find, insert};
 use pinfold_common::config::{Args, FILE_NAME, File};
 use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::tls::ClusterSecret;
 use serde_json::{Value, json};
 
 use super::original::Original;

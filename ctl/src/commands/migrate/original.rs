@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use pinfold_common::config::FILE_NAME;
-use pinfold_common::identity::Identity;
-use pinfold_common::member::MEMBER_FILE;
+use pinfold_common::machine::member::MEMBER_FILE;
+use pinfold_common::security::identity::Identity;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use serde_json::Value;
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::io::{Read, Write};
 
 use pinfold_common::PeerId;
-use pinfold_common::export::Pins;
-use pinfold_common::factors::Factors;
-use pinfold_common::json::{PinSource, PinWriter};
-use pinfold_common::pin::Pin;
+use pinfold_common::formats::export::Pins;
+use pinfold_common::formats::json::{PinSource, PinWriter};
+use pinfold_common::model::factors::Factors;
+use pinfold_common::model::pin::Pin;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types;
 

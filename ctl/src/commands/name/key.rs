@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::files::{PRIVATE, read_small, write_once};
-use pinfold_common::names::{key, text};
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
+use pinfold_common::model::names::{key, text};
 use pinfold_proto::api::NameRequest;
 use pinfold_proto::types::ConfigureName;
 

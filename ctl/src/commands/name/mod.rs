@@ -5,9 +5,9 @@ pub mod settings;
 pub mod show;
 pub mod waiting;
 
-use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::content_address::to_cid;
-use pinfold_common::names::{parse_condition, text};
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
+use pinfold_common::model::names::{parse_condition, text};
 use pinfold_proto::api::{NameRequest, PromoteRequest, RollbackRequest};
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{ConfigureName, PublishName};

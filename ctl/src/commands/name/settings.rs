@@ -1,6 +1,6 @@
 //! The settings of a name, for all commands that create or change one.
 
-use pinfold_common::names::configuration;
+use pinfold_common::model::names::configuration;
 use pinfold_proto::types::{ConfigureName, PublishSettings};
 
 use crate::cli;

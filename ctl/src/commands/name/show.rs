@@ -1,7 +1,7 @@
 //! `ctl name ls` and `ctl name history`.
 
-use pinfold_common::names::text;
-use pinfold_common::phrases::{copies, user_name};
+use pinfold_common::model::names::text;
+use pinfold_common::model::phrases::{copies, user_name};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::{ListNamesRequest, NameRequest};
 use pinfold_proto::types::{Name, NameVersion};

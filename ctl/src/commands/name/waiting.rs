@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_common::names::{has_moved, text};
-use pinfold_common::status::{TrackerStatus, explanation};
+use pinfold_common::model::names::{has_moved, text};
+use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::{Code, Error};
 use pinfold_proto::api::{NameRequest, PeerStatus, StatusRequest};
 use pinfold_proto::types::{Name, NameVersion, Reason};

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use pinfold_common::formats::json::AddedJson;
 use pinfold_common::ids::{cid_from_bytes, parse_peer_id};
-use pinfold_common::json::AddedJson;
 use pinfold_proto::api;
 
 use super::flags::Given;

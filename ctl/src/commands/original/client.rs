@@ -4,8 +4,8 @@ use std::ffi::OsString;
 
 use pinfold_common::Code;
 use pinfold_common::ids::{Cid, parse_cid, parse_peer_id};
-use pinfold_common::pin::PinType;
-use pinfold_common::status::Filter;
+use pinfold_common::model::pin::PinType;
+use pinfold_common::model::status::Filter;
 use pinfold_proto::api::{StatusAllRequest, StatusRequest};
 
 use super::definition::{Action, CTL};

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use pinfold_common::content_address::Content;
+use pinfold_common::formats::json::{PinSource, mode_from_name};
 use pinfold_common::ids::{parse_cid, parse_peer_id};
-use pinfold_common::json::{PinSource, mode_from_name};
-use pinfold_common::pin::Pin;
+use pinfold_common::model::pin::Pin;
 use pinfold_common::time::{Timestamp, parse_duration};
 use pinfold_proto::{api, types};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pinfold_common::channel::call;
 use pinfold_common::config::File;
-use pinfold_common::tls::ServiceKind;
+use pinfold_common::rpc::channel::call;
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::rendezvous_client::RendezvousClient;
 use pinfold_proto::consensus::{ConnectCall, ConnectReply};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use pinfold_common::address::{host_port, is_loopback};
 use pinfold_common::config::{Args, FILE_NAME, File, PEER_OF_UP};
-use pinfold_common::invitation::Invitation;
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::invitation::Invitation;
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_proto::api::{IdRequest, InviteRequest, SummaryRequest};
 use pinfold_proto::types::{Replacement, SurvivalCall};
 

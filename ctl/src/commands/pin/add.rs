@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use pinfold_common::content_address::Content;
-use pinfold_common::json::{PinSource, mode_from_name};
-use pinfold_common::pin::{Pin, PinMode};
+use pinfold_common::formats::json::{PinSource, mode_from_name};
+use pinfold_common::model::pin::{Pin, PinMode};
 use pinfold_proto::{api, types};
 
 use super::bulk::{Bulk, Failures, Run};

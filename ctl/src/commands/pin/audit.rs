@@ -4,9 +4,9 @@ use std::path::Path;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
-use pinfold_common::partial_file::PartialFile;
-use pinfold_common::phrases::count;
-use pinfold_common::pin::{known_size, label};
+use pinfold_common::machine::partial_file::PartialFile;
+use pinfold_common::model::phrases::count;
+use pinfold_common::model::pin::{known_size, label};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::api::{PeerStatus, StatusRequest, VerifyReply, VerifyRequest};

@@ -3,10 +3,10 @@
 
 use std::fmt::Write as _;
 
-use pinfold_common::names;
-use pinfold_common::status::{TrackerStatus, explanation, reason_name};
+use pinfold_common::model::status::{TrackerStatus, explanation, reason_name};
+use pinfold_common::model::{names, pin};
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, ids, pin};
+use pinfold_common::{Cid, ids};
 use pinfold_proto::types::Reason;
 use pinfold_proto::{api, types};
 use serde::Serialize;
@@ -216,7 +216,7 @@ fn summary(entry: Option<&types::Pin>, pinned: usize) -> String {
         .owners
         .iter()
         .filter(|owner| !owner.is_empty())
-        .map(|owner| pinfold_common::phrases::owner(owner))
+        .map(|owner| pinfold_common::model::phrases::owner(owner))
         .collect();
     let owners = if owners.is_empty() { String::new() } else { format!(" Pinned by {}.", owners.join(", ")) };
     let objects = match entry.objects {
@@ -363,7 +363,7 @@ mod tests {
     use super::*;
 
     fn peer(status: TrackerStatus, reason: Reason) -> api::PeerStatus {
-        let id = pinfold_common::identity::Identity::generate().peer_id;
+        let id = pinfold_common::security::identity::Identity::generate().peer_id;
         api::PeerStatus {
             peer: id.to_bytes(),
             peername: "peer1".to_owned(),

@@ -1,7 +1,7 @@
 //! The values of `--filter` in `ctl pin ls` and `ctl status`. Besides the conditions that all commands for many pins
 //! take, these two take keywords from `ipfs-cluster-ctl`: types of pins, and statuses.
 
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::model::pin_filter::Condition;
 
 use crate::client::{Failure, Outcome};
 use crate::output;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_common::names::{name_for, parse_followed};
+use pinfold_common::model::names::{name_for, parse_followed};
 use pinfold_proto::api::NameRequest;
 use pinfold_proto::types::{ConfigureName, Following};
 

@@ -1,9 +1,9 @@
 //! The command `ctl pin ls [cid]`.
 
-use pinfold_common::json::PinSource;
-use pinfold_common::pin::PinType;
-use pinfold_common::pin_filter::selects;
-use pinfold_common::status::Filter;
+use pinfold_common::formats::json::PinSource;
+use pinfold_common::model::pin::PinType;
+use pinfold_common::model::pin_filter::selects;
+use pinfold_common::model::status::Filter;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::{api, types};
 

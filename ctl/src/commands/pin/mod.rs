@@ -23,8 +23,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pinfold_common::content_address::{Content, other_version, to_cid};
-use pinfold_common::json::PinSource;
-use pinfold_common::pin::Pin;
+use pinfold_common::formats::json::PinSource;
+use pinfold_common::model::pin::Pin;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
@@ -143,7 +143,7 @@ pub async fn note_other_version(client: &Client, cid: &Cid) {
 /// Converts the command-line options of a pin.
 pub fn options(arguments: &PinOptions) -> Outcome<types::PinOptions> {
     let metadata: BTreeMap<String, String> = arguments.metadata.iter().cloned().collect();
-    let options = pinfold_common::pin::PinOptions {
+    let options = pinfold_common::model::pin::PinOptions {
         replication_factor_min: arguments.replication_min.unwrap_or_default(),
         replication_factor_max: arguments.replication_max.unwrap_or_default(),
         name: arguments.name.clone().unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! `ctl pin move`: gives a pin to other peers.
 
-use pinfold_common::json::PinSource;
-use pinfold_common::pin::Pin;
+use pinfold_common::formats::json::PinSource;
+use pinfold_common::model::pin::Pin;
 use pinfold_proto::{api, types};
 
 use super::options::PinResult;

@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
+use pinfold_common::formats::json::PinSource;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::json::PinSource;
-use pinfold_common::names::payer;
-use pinfold_common::pin::{Pin, label};
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::{Pin, label};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api;
 use pinfold_proto::types::{Removal, RemovedContent};
@@ -19,7 +19,7 @@ use crate::cli::{self, Encoding};
 use crate::client::{Client, Outcome};
 use crate::commands::wait::Target;
 use crate::output::{self, List};
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::model::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("many").multiple(true))]

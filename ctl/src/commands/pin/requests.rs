@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::phrases::{owner, user_name};
-use pinfold_common::request::{self, Depth};
-use pinfold_common::requests::Requests;
+use pinfold_common::model::phrases::{owner, user_name};
+use pinfold_common::model::request::{self, Depth};
+use pinfold_common::model::requests::Requests;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Pin;
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! `ctl pin rm`: unpins a CID, a path, or all pins that match `--filter`.
 
-use pinfold_common::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::content_address::Content;
-use pinfold_common::json::PinSource;
+use pinfold_common::formats::json::PinSource;
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
 use pinfold_proto::{api, types};
 
 use super::bulk::{Bulk, Chosen, CidFile, Run, Selection, Unpinning};
@@ -12,7 +12,7 @@ use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinResult;
 use crate::commands::wait::Target;
 use crate::output;
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::model::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinRm {

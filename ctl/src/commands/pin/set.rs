@@ -1,5 +1,7 @@
 //! `ctl pin set --filter …`: changes the options of all pins that match.
 
+use pinfold_common::model::pin_filter::{Condition, names_owners};
+use pinfold_common::rpc::wire_version;
 use pinfold_proto::api;
 
 use super::bulk::{Bulk, Chosen, Run, Selection};
@@ -7,8 +9,6 @@ use super::change;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinOptions;
-use pinfold_common::pin_filter::{Condition, names_owners};
-use pinfold_common::wire_version;
 
 /// The first minor wire version whose peers know `PinRequest.owner`.
 const WITH_OWNERS: u32 = 3;

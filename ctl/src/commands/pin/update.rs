@@ -1,9 +1,9 @@
 //! `ctl pin update <existing> <new>`: pins new content with the options of an existing pin, which stays pinned.
 
 use pinfold_common::content_address::Content;
+use pinfold_common::formats::json::PinSource;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::json::PinSource;
-use pinfold_common::pin::Pin;
+use pinfold_common::model::pin::Pin;
 
 use pinfold_proto::api;
 

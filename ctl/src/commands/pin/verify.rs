@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use pinfold_common::phrases::count;
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::model::phrases::count;
+use pinfold_common::model::pin_filter::Condition;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, ids};

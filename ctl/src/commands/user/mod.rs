@@ -2,8 +2,8 @@
 
 mod removal;
 
-use pinfold_common::confirmation::Confirm;
-use pinfold_common::password;
+use pinfold_common::machine::confirmation::Confirm;
+use pinfold_common::security::password;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Role;
 use pinfold_proto::{api, types};

@@ -2,8 +2,8 @@
 //! same command continues.
 
 use pinfold_common::Code;
-use pinfold_common::confirmation::{Answer, Confirm, confirm};
-use pinfold_common::pin_filter::Condition;
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
+use pinfold_common::model::pin_filter::Condition;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::{api, types};
 

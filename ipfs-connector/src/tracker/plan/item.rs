@@ -2,8 +2,8 @@
 
 use ipfs_unixfs::is_leaf;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::types::{self, Reason};
 use prost::Message as _;
 

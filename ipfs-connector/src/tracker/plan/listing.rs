@@ -3,7 +3,7 @@
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hash, Hasher};
 
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 
 /// A list of 64-bit hashes, one for each pin. If two pins have the same hash, the loss of one of them goes unnoticed
 /// until the next list, which uses another hash key.

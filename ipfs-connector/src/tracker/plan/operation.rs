@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::types::{self, Reason};
 
 use super::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PinsetEntry};

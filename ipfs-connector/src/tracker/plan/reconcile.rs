@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 
 use super::item::{Assignment, Item, Operation, Ownership};
 use super::listing::Listing;
@@ -124,7 +124,7 @@ pub fn is_complete(listing: &Listing, sample: &[Item], known: KnownPins) -> bool
 
 #[cfg(test)]
 mod tests {
-    use pinfold_common::pin::PinMode;
+    use pinfold_common::model::pin::PinMode;
     use pinfold_proto::types::Reason;
 
     use super::*;

@@ -1,5 +1,5 @@
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::types;
 
 use super::ready_queues::{BATCH, EARLY_RESCAN_INTERVAL, NEWEST_INTERVAL, NEWEST_WAITING, RESCAN_INTERVAL};

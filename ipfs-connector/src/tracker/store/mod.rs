@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::status::TrackerStatus;
 use pinfold_common::tasks::finite;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::Cursor;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use pinfold_common::pin::PinMode;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::types::Reason;
 use pinfold_sqlite::lists::{LENGTHS, pieces};
 use sqlx::query::QueryScalar;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::Cursor;
 use pinfold_sqlite::{Durability, IN_HEADER, Prepared, Schema, SchemaError, Step};

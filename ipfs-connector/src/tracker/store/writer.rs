@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::consensus::Cursor;
 use prost::Message as _;
 use sqlx::{Connection as _, SqliteConnection};

@@ -15,7 +15,7 @@ use ipfs_connector::node::PinState;
 use ipfs_node::{EmbeddedConfig, EmbeddedNode};
 use pinfold_base::shutdown::Shutdown;
 use pinfold_base::worker::{Change, Worker};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_test_support::scope::{Scope, scope, seed};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;

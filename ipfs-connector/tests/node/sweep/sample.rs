@@ -6,7 +6,7 @@ use std::path::Path;
 use cid::Cid;
 use ipfs_connector::node::Block;
 use multihash_codetable::Code;
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngCore as _};
 use tempfile::TempDir;

@@ -10,8 +10,8 @@ use flate2::write::GzEncoder;
 use libp2p_identity::Keypair;
 use pinfold_common::config::FILE_NAME;
 use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
-use pinfold_common::identity::{IDENTITY_FILE, Identity};
-use pinfold_common::tls::ClusterSecret;
+use pinfold_common::security::identity::{IDENTITY_FILE, Identity};
+use pinfold_common::security::tls::ClusterSecret;
 use pinfold_tests::content;
 use serde_json::{Value, json};
 

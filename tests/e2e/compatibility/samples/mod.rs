@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use pinfold_common::config::tree::find;
-use pinfold_common::optional_port::{IPFS_GATEWAY, IPFS_PROXY};
+use pinfold_common::program::optional_port::{IPFS_GATEWAY, IPFS_PROXY};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use serde::{Deserialize, Serialize};

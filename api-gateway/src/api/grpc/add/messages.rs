@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ipfs_unixfs::{Attributes, Layout, Mtime, Profile};
 use pinfold_common::ids::peers_from_bytes;
-use pinfold_common::pin::{MAX_USER_ALLOCATIONS, PinOptions};
+use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
 use pinfold_common::{Error, Result};
 use pinfold_proto::{api, types};
 

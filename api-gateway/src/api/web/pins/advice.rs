@@ -1,7 +1,7 @@
 //! Tells users what to do about a copy that is not complete. Pure functions.
 
-use pinfold_common::phrases::needs_approval;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::phrases::needs_approval;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::api::PeerStatus;
 use pinfold_proto::types::Reason;
 

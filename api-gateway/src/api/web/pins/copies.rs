@@ -1,6 +1,6 @@
 //! Summarises the copies of a pin. Pure functions.
 
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::api::{FoundPin, PeerStatus};
 use pinfold_proto::types;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::phrases::{owners, pin_size};
-use pinfold_common::pin::label;
+use pinfold_common::model::phrases::{owners, pin_size};
+use pinfold_common::model::pin::label;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Result};

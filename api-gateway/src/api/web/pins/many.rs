@@ -12,7 +12,7 @@ use futures::{StreamExt as _, stream};
 use http::StatusCode;
 use maud::{Markup, PreEscaped, html};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::phrases::copies;
+use pinfold_common::model::phrases::copies;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};

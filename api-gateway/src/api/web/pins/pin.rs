@@ -6,11 +6,11 @@ use std::time::Duration;
 use maud::{Markup, html};
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::{parse_cid, peer_from_bytes};
-use pinfold_common::phrases::copies;
-use pinfold_common::phrases::pin_size;
-use pinfold_common::pin::{self, PinMode};
+use pinfold_common::model::phrases::copies;
+use pinfold_common::model::phrases::pin_size;
+use pinfold_common::model::pin::{self, PinMode};
 
-use pinfold_common::status::{TrackerStatus, explanation};
+use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Result};
 use pinfold_proto::Permission;
@@ -114,7 +114,7 @@ async fn previous_version(web: &Web, visitor: &Visitor, cid: &Cid, name: &str) -
     }
     let pins = web.operations.named(&visitor.user, name).await.ok()?;
     let previous = pins.iter().skip_while(|pin| pin.cid != cid.to_bytes()).nth(1)?;
-    Some(pinfold_common::names::text::cid(&previous.cid))
+    Some(pinfold_common::model::names::text::cid(&previous.cid))
 }
 
 /// Reads the status of each copy from this peer's index, because asking all peers would delay the page if one of them
@@ -141,7 +141,7 @@ async fn ask_peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerSt
 fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Timestamp) -> Markup {
     let link = gateway.map(|gateway| format!("{gateway}/ipfs/{cid}"));
     let named_owners = pin.into_iter().flat_map(|pin| &pin.owners).filter(|owner| !owner.is_empty());
-    let owners: Vec<String> = named_owners.map(|owner| pinfold_common::phrases::owner(owner)).collect();
+    let owners: Vec<String> = named_owners.map(|owner| pinfold_common::model::phrases::owner(owner)).collect();
     let owners = owners.join(", ");
     html! {
         p.lead {

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use pinfold_common::ids::{cid_from_bytes, parse_cid};
-use pinfold_common::names::payer;
-use pinfold_common::pin::label;
+use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::label;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Result};

@@ -4,9 +4,9 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pinfold_common::content_address::to_cid;
 use pinfold_common::ids::parse_peer_id;
+use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::query::Query;
 use pinfold_common::size::parse_size;
-use pinfold_common::status::{Filter, TrackerStatus};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::types::KeyValue;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use pinfold_common::pace::Pace;
-use pinfold_common::workers::{Run, Worker};
+use pinfold_common::program::workers::{Run, Worker};
 use tokio::time::timeout;
 
 use super::lists::{Entry, Lists};

@@ -12,10 +12,10 @@ use std::future::ready;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::names::{current, part_holder};
-use pinfold_common::pin::{PinMode, PinOptions, PinRequest, known_size, label};
+use pinfold_common::model::names::{current, part_holder};
+use pinfold_common::model::pin::{PinMode, PinOptions, PinRequest, known_size, label};
+use pinfold_common::program::workers::Run;
 use pinfold_common::time::Timestamp;
-use pinfold_common::workers::Run;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{MirrorPins, Mirrored};

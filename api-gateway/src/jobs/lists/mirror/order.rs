@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pinfold_common::shared_list::hash;
+use pinfold_common::formats::shared_list::hash;
 use pinfold_proto::types::Slice;
 
 pub struct Order {

@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use ipfs_unixfs::content::{ReadError, read_block};
 use ipfs_unixfs::{Entity, EntityKind, Link, codec, dag_pb_links};
+use pinfold_common::formats::shared_list::Entry;
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::shared_list::Entry;
 use pinfold_common::{Cid, Code, Result};
 
 use super::order::{Order, divide, path};

@@ -1,7 +1,7 @@
 //! Tests of uploads to IPFS nodes with automatic garbage collection.
 
 use pinfold_common::Code;
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 
 use super::*;
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::stream;
 use parking_lot::Mutex;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::pin::{Pin, PinOptions, PinRequest};
+use pinfold_common::model::pin::{Pin, PinOptions, PinRequest};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};

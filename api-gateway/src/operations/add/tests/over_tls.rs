@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pinfold_common::channel::{Channels, MAX_MESSAGE_BYTES};
-use pinfold_common::identity::Identity;
 use pinfold_common::ids::peers_to_bytes;
-use pinfold_common::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
-use pinfold_common::server;
+use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState, PeersHandle, View};
+use pinfold_common::program::server;
+use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::connector::blocks_server::{Blocks, BlocksServer};
 use pinfold_proto::connector::{BlockReply, GetBlocks};
 use pinfold_proto::connector::{OfferCall, OfferReply, PinnedReply, UnfinishedUploadCall, UnfinishedUploadReply};

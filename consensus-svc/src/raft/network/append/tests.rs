@@ -1,5 +1,5 @@
-use pinfold_common::identity::Identity;
-use pinfold_common::tls::{ClusterSecret, ServiceKind, Tls};
+use pinfold_common::security::identity::Identity;
+use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
 use pinfold_proto::consensus::raft_server::{Raft, RaftServer};
 use pinfold_proto::storage;
 use tokio::net::TcpListener;

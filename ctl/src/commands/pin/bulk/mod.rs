@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use futures::stream;
 use indicatif::ProgressBar;
-use pinfold_common::pin::PinRequest;
+use pinfold_common::model::pin::PinRequest;
 use pinfold_common::{Code, ids};
 use pinfold_proto::api::pin_many_reply::result::Result as Pinned;
 use pinfold_proto::{api, types};

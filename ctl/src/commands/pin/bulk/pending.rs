@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
 use pinfold_client::wait::{Silences, silent_peers};
-use pinfold_common::status::TrackerStatus;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
 

@@ -3,7 +3,7 @@
 use pinfold_proto::{api, types};
 
 use crate::client::{Client, Outcome};
-use pinfold_common::pin_filter::{Condition, matching_parts, names_owners, selects};
+use pinfold_common::model::pin_filter::{Condition, matching_parts, names_owners, selects};
 
 /// A pin to remove or to restore.
 pub struct Chosen {

@@ -2,8 +2,8 @@
 
 use std::io::{self, Read};
 
-use pinfold_common::json_objects::Objects;
-use pinfold_common::pin::PinMode;
+use pinfold_common::formats::json_objects::Objects;
+use pinfold_common::model::pin::PinMode;
 use serde_json::Value;
 
 use super::{Entries, Entry, problem};

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 
 use pinfold_common::content_address::{Content, to_cid};
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 
 use super::{Entries, Entry, problem, significant_lines};
 

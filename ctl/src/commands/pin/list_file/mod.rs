@@ -8,7 +8,7 @@ mod table;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _};
 
-use pinfold_common::pin::PinMode;
+use pinfold_common::model::pin::PinMode;
 use pinfold_common::text;
 
 use self::lines::Listing;

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 
-use pinfold_common::shared_list::hash;
+use pinfold_common::formats::shared_list::hash;
 
 use super::*;
 

@@ -1,0 +1,6 @@
+//! Calls between services: the channels of clients, and who may call what.
+
+pub mod audience;
+pub mod channel;
+pub mod line;
+pub mod wire_version;
