@@ -5,6 +5,36 @@
 //! and the ipfs-connectors of all peers through `cluster`. The gateway has no state of its own, and can create all of
 //! its files again. They contain the last known peerset, an `index` of the pins for searches, and the automatic
 //! certificate, which `certificates` renews.
+//!
+//! # Modules
+//!
+//! - `api/`: one folder per API, and none uses another one. Begin with `routes.rs` in `rest/`, `pinning/` (Pinning
+//!   Service API) and `web/`, with `proxy/calls.rs` (the API of Kubo), and for `grpc/` with the `.proto` files.
+//! - `operations/`: one function per use case, with the permission that it needs. `privacy.rs` shows a result as its
+//!   user may see it.
+//! - `jobs/`: shared lists and mirrors, notifications for `webhook.rs`, and scheduled backups. `lists/mirror/plan.rs`
+//!   decides what a mirror keeps.
+//! - `watchdog/`: sends this peer's troubles to all peers, and the verdict to the metrics and the notifications.
+//! - `certificates/`: obtains and renews the certificate of all public ports. Any peer answers its challenges.
+//! - `cluster/`: clients of the services. `fanout/` asks several peers, and merges their answers.
+//! - `index/`: finds pins, and keeps their changes in order. `follow/` copies the pinset and the statuses of all peers
+//!   to the database in `store/`; `entry.rs` and `query.rs` decide (pure). The index may lag, so a look-up by name adds
+//!   the changes that it lacks (`operations/named.rs`).
+//!
+//! # An upload
+//!
+//! The files are in `operations/add/`.
+//!
+//! 1. `blocks.rs` and `upload.rs` take the blocks of `Add.Upload`, and `placement.rs` chooses the destinations with the
+//!    leader. Over HTTP, `importer.rs` builds the blocks from the files, or `car/` reads them.
+//! 2. `offered.rs` asks the destinations which of the offered blocks they lack. With Kubo, and over HTTP, all blocks
+//!    are sent.
+//! 3. `sink.rs` sends the blocks to all destinations, and leaves slow ones behind. `measure.rs` enforces the quota.
+//! 4. `pinning.rs` pins the roots, and tells the holders. Content that is pinned already stays with its holders; other
+//!    peers that have received it are listed in `leaving`.
+//!
+//! The version of a name goes preferably to the holders of the current one (`version.rs`). `operations/publishing.rs`
+//! then has it checked (`site_check.rs`): a problem stops a site, and is a warning for other names.
 
 mod acme_config;
 mod api;

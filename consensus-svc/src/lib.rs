@@ -7,6 +7,49 @@
 //! A request takes this path: [`grpc`] decodes it, [`coordinator`] turns it into a command, [`raft`] replicates the
 //! command to a majority, [`pinset`] applies it, [`store`] saves the result, and [`changes`] sends it to the services
 //! that follow the pinset. [`membership`] handles peers that join and leave.
+//!
+//! # Modules
+//!
+//! - `cluster/`: who leads, how a request reaches the leader (`forwarding.rs`), how a command is committed.
+//! - `coordinator/`: requests to pin and unpin. `allocation/` asks monitors which peers get a pin.
+//! - `holdings.rs` asks connectors which copies are complete. `completion.rs` records which pins have been stored, and
+//!   ends those that wait for a successor.
+//! - `names/`: publishes versions, and moves names when `copies.rs` finds them complete.
+//! - `membership/`: founding, joining, replacing, draining and removing; guessed addresses, clones and restored
+//!   snapshots; changes of the cluster secret. Raft's configuration follows the peerset.
+//! - `repin/`: detects failed peers, moves their pins, restores the spread, and rebalances. `plan/` decides (pure);
+//!   `plan/copies.rs` says whether a pin is lost, and `plan/balance.rs` which copies move.
+//! - `space/`: measures pins, meters transfers for quotas, and reports the usage. The sums are part of the state
+//!   (`pinset/tally.rs`).
+//! - `survival/`: predicts outages, from the sums for each set of holders (`pinset/census.rs`).
+//! - `expiry/` removes expired requests, and `accounts/` has the users and tokens of the APIs.
+//! - `pinset/` is the replicated state machine (pure). `votes.rs` says who votes.
+//! - `raft/`: the only module that uses openraft. `election.rs` has the timers, which follow the round trips.
+//! - `store/`: the only module that uses sqlx, for `log.db` and `state.db`.
+//! - `share.rs` divides what is limited for the whole cluster among its users (pure).
+//! - `content_backups.rs` remembers the last good content backup, failed ones, and which targets exist.
+//! - `startup.rs`, `state_folder.rs`, `repair.rs`, `state_backup.rs`, `scrub.rs`, `offline/`: the files of a peer.
+//!
+//! # A pin request
+//!
+//! 1. A follower sends it to the leader (`coordinator/forward.rs`). A request key makes it safe to retry.
+//! 2. The leader groups queued requests into a batch (`queue.rs`), and reads the existing pins (`decide.rs`). For each
+//!    request, `proposal.rs` applies `rules.rs`: they replace this user's request, and combine it with those of other
+//!    users (`pinset/owners.rs`). Then `quotas.rs` checks the user's limits.
+//! 3. It asks its monitor once for the allocations that the batch lacks. The decision becomes one log entry
+//!    (`propose.rs`, `raft/node.rs`).
+//! 4. Every peer applies the entry (`raft/state_machine.rs`, `pinset/`, `store/state/`). If a pin has changed since it
+//!    was read, the leader decides again, for at most three attempts.
+//! 5. The leader asks the holders for complete copies in rounds. It logs that the pin is stored, and its size, with
+//!    which its users are charged. Requests that have waited for this pin as their successor end when it has enough
+//!    copies.
+//!
+//! # A version of a name
+//!
+//! `rehearse` in `names/mod.rs` refuses a publication before its upload. Afterwards, the leader computes the new state
+//! of the name (`decide.rs`, `publishing.rs`), pins the version, and commits it as *pending*. A preview is only stored.
+//! When the version has enough complete copies, `upkeep.rs` moves the name. It unpins the versions that the name no
+//! longer keeps after a delay, for running downloads.
 
 pub mod accounts;
 pub mod allocation;

@@ -3,6 +3,31 @@
 //!
 //! The connector follows the committed pinset, keeps its work queue on disk, answers status requests, transfers blocks
 //! between peers, and publishes metrics. It never changes the pinset, and unpins only what it has pinned itself.
+//!
+//! # Modules
+//!
+//! - `tracker/`: makes the IPFS node follow the pinset; see below. `verifier.rs` and `survey.rs` find damaged copies,
+//!   and `adoption.rs` takes over the pins of an earlier peer.
+//! - `upload.rs` receives uploads, checks that they are complete, and protects them with a lease. `offers.rs` says
+//!   which blocks need not be sent.
+//! - `leases.rs` and `collection.rs` tell garbage collection what to keep. `reclaim.rs` decides when the embedded node
+//!   collects by itself, and `purges/` deletes purged pins.
+//! - `data_folder.rs` tells a disk that is not mounted from a new one.
+//! - `node/`: the trait `IpfsNode`, the adapter of the embedded node, and the other peers as a source of blocks.
+//!   `kubo/` is the adapter of Kubo, and `health.rs` knows whether the node is up.
+//! - `gateway/`: the port and the settings of the IPFS gateway.
+//! - `network/`: gives the IPFS network the content of the cluster. `choice.rs` picks who announces (pure).
+//! - `names/`: publishes the IPNS records of names, and looks up followed ones.
+//! - `informer/`: metrics. `swarm.rs` connects Kubo nodes.
+//!
+//! # The tracker
+//!
+//! 1. `follow.rs` copies the changes of the pinset to the table in `store/`, which is also the queue on disk.
+//!    `plan/operation.rs` decides which operation is due (pure).
+//! 2. `scheduler/` decides when an attempt starts (pure), and the task in `queue.rs` carries that out. `look_up.rs`
+//!    records whether the cluster owns the node's pin, and `attempt.rs` asks the node to pin the CID.
+//! 3. Progress is kept in memory; the result and the next retry are stored in the table. Under a quota, `meter.rs`
+//!    reports the fetched bytes, and the leader stops a fetch that exceeds it.
 
 mod collection;
 mod config;

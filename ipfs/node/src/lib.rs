@@ -1,5 +1,7 @@
 //! A small IPFS node inside this process, for machines without Kubo. It keeps blocks in `ipfs-blockstore`,
 //! and fetches missing blocks from other peers, and then from outside of the cluster, over HTTP and bitswap.
+//!
+//! `dag/` walks and hashes the blocks of both kinds of node, and `fill.rs` fetches those that are missing.
 
 mod config;
 pub mod dag;
