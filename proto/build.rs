@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
-use protox::prost_reflect::{DescriptorPool, Value};
+use protox::prost_reflect::{DescriptorPool, Kind, Value};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("descriptors.bin"), &encoded)?;
     std::fs::write(out.join("audiences.rs"), audiences)?;
     std::fs::write(out.join("permissions.rs"), permissions)?;
+    std::fs::write(out.join("id_fields.rs"), id_fields(&compiler.descriptor_pool()))?;
     let set = FileDescriptorSet::decode(encoded.as_slice())?;
     tonic_prost_build::configure()
         .include_file("pinfold.rs")
@@ -60,6 +61,31 @@ fn collect_proto_files(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Resu
         }
     }
     Ok(())
+}
+
+/// The type in `ids.rs` for a `bytes` field with this name.
+fn id_type(field: &str) -> Option<&'static str> {
+    match field {
+        "cid" | "cids" | "successor" | "replaced_cid" => Some("CidBytes"),
+        "peer_id" | "allocations" | "leaving" | "chosen_peers" | "exclude" => Some("PeerBytes"),
+        _ => None,
+    }
+}
+
+/// Generates the methods that borrow the CIDs and peer IDs of messages with their types.
+fn id_fields(pool: &DescriptorPool) -> String {
+    let mut source = String::new();
+    for message in pool.all_messages().filter(|message| message.parent_message().is_none()) {
+        let ["pinfold", module, "v1", name] = message.full_name().split('.').collect::<Vec<_>>()[..] else { continue };
+        for field in message.fields().filter(|field| field.kind() == Kind::Bytes && !field.supports_presence()) {
+            let Some(id) = id_type(field.name()) else { continue };
+            let (result, borrow) = if field.is_list() { (format!("[{id}]"), "of_list") } else { (id.to_owned(), "of") };
+            let field = field.name();
+            let method = format!("pub fn {field}(&self) -> &{result} {{ {id}::{borrow}(&self.{field}) }}");
+            source.push_str(&format!("impl crate::{module}::{name} {{ {method} }}\n"));
+        }
+    }
+    source
 }
 
 /// Generates the Rust source of `PERMISSIONS`, sorted by path.

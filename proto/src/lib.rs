@@ -44,6 +44,7 @@ pub const PERMISSIONS: &[(&str, Permission)] = include!(concat!(env!("OUT_DIR"),
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 mod convert;
+pub mod ids;
 
 mod generated {
     #![allow(clippy::all, clippy::pedantic)]
