@@ -24,6 +24,7 @@ use bytes::Bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::{Behind, Changes, Compare, Cursor, FollowReply, Page, Resume, change};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::{consensus, types};
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
@@ -182,7 +183,7 @@ impl Follower {
             Err(error) => return Ok(Err(error)),
         };
         for part in cids.chunks(MAX_CHANGES) {
-            let mut pins = match self.state.get_many(part).await {
+            let mut pins = match self.state.get_many(CidBytes::of_list(part)).await {
                 Ok(pins) => pins,
                 Err(error) => return Ok(Err(error)),
             };
@@ -191,7 +192,7 @@ impl Follower {
                 return Ok(Ok(None));
             }
             let changed = part.iter().map(|cid| {
-                let (index, change) = match pins.remove(cid) {
+                let (index, change) = match pins.remove(CidBytes::of(cid)) {
                     Some(pin) => (pin.revision, change::Change::Put(pin)),
                     None => (to, change::Change::Removed(cid.clone())),
                 };
@@ -263,7 +264,7 @@ pub async fn changed_between(log: &Log, index: u64, last: u64) -> store::Result<
             to = record.id.index;
             match &record.payload {
                 Payload::Command(proposal) => {
-                    cids.extend(cids_of(&proposal.command).into_iter().map(<[u8]>::to_vec));
+                    cids.extend(cids_of(&proposal.command).into_iter().map(|cid| cid.to_vec()));
                 }
                 Payload::Blank | Payload::Membership(_) => {}
             }
@@ -308,7 +309,7 @@ pub fn group_by_size<T>(items: impl IntoIterator<Item = (usize, T)>) -> Vec<Vec<
 fn encode(change: Change) -> consensus::Change {
     let (index, cause, change) = match change {
         Change::Put { index, pin, cause } => (index, cause, change::Change::Put(Arc::unwrap_or_clone(pin))),
-        Change::Removed { index, cid } => (index, Vec::new(), change::Change::Removed(cid)),
+        Change::Removed { index, cid } => (index, Vec::new(), change::Change::Removed(cid.into())),
     };
     consensus::Change { index, change: Some(change), cause }
 }

@@ -13,6 +13,7 @@ use pinfold_common::model::pin::known_size;
 use pinfold_common::model::request::{Owner, Succession};
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::shutdown::Shutdown;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use tokio::time::{Instant, sleep};
@@ -93,7 +94,7 @@ struct Round<'a> {
     peers: &'a PeerTable,
     holders: Holders,
     /// Peers whose connectors did not answer. They are not asked again in this round.
-    silent: HashSet<Vec<u8>>,
+    silent: HashSet<PeerBytes>,
     /// Whether a pin was waiting for content.
     has_work: bool,
     /// Time spent reading the pinset.
@@ -169,7 +170,7 @@ impl Round<'_> {
     /// Asks one holder after the other for the size of its copy. Returns one result per pin, in order.
     async fn ask_for_sizes(&mut self, pins: &[&types::Pin], extent: Extent) -> Vec<CopySize> {
         let mut found = vec![CopySize::Unknown; pins.len()];
-        for peer in self.peers.storing().map(|row| &row.peer_id) {
+        for peer in self.peers.storing().map(|row| row.peer_id()) {
             let open: Vec<usize> =
                 (0..pins.len()).filter(|at| found[*at] == CopySize::Unknown && is_holder(pins[*at], peer)).collect();
             if open.is_empty() || !self.may_ask(peer) {
@@ -192,7 +193,7 @@ impl Round<'_> {
         found
     }
 
-    fn may_ask(&self, peer: &Vec<u8>) -> bool {
+    fn may_ask(&self, peer: &PeerBytes) -> bool {
         !self.silent.contains(peer) && self.holders.state_of(peer).has_copies()
     }
 
@@ -218,7 +219,7 @@ impl Round<'_> {
     }
 
     async fn successor_states(&mut self, pins: &[types::Pin]) -> Result<HashMap<Waiter, Successor>> {
-        let cids: Vec<Vec<u8>> = pins.iter().flat_map(successors).cloned().collect();
+        let cids: Vec<CidBytes> = pins.iter().flat_map(successors).cloned().collect();
         let found = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
         let requests = pins.iter().flat_map(|pin| Requests::without_labels(pin).0);
         let waiters = requests.filter_map(|request| Some(Waiter::of(&request.owner, request.succession()?)));
@@ -240,7 +241,7 @@ impl Round<'_> {
 /// A user who waits for the pin with this CID.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Waiter {
-    cid: Vec<u8>,
+    cid: CidBytes,
     user: String,
     needs_own_request: bool,
 }

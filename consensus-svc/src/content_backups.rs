@@ -31,7 +31,7 @@ static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 pub fn of(facts: &Facts) -> ContentBackups {
     let bytes = facts.settings.get(KEY).and_then(|text| hex::decode(text).ok()).unwrap_or_default();
     let mut backups = ContentBackups::decode(bytes.as_slice()).unwrap_or_default();
-    backups.failures.retain(|failure| facts.peers.member(&failure.peer_id).is_some());
+    backups.failures.retain(|failure| facts.peers.member(failure.peer_id()).is_some());
     backups
 }
 

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use pinfold_common::model::request::Needs;
 use pinfold_common::model::requests::Requests;
 use pinfold_proto::connector::holdings_reply::Answer;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::Pin;
 
 use crate::cluster::Cluster;
@@ -15,8 +16,8 @@ use crate::repin::plan::{Holders, factors};
 /// Number of copies that a pin on all peers needs, provided that so many peers are available.
 const COPIES_IF_EVERYWHERE: usize = 2;
 
-pub fn is_holder(pin: &Pin, peer: &Vec<u8>) -> bool {
-    factors(pin).is_none() || pin.allocations.contains(peer) || pin.leaving.contains(peer)
+pub fn is_holder(pin: &Pin, peer: &PeerBytes) -> bool {
+    factors(pin).is_none() || pin.allocations().contains(peer) || pin.leaving().contains(peer)
 }
 
 /// A pin with the minimum number of copies that somebody waits for, or -1 for all peers.
@@ -42,14 +43,14 @@ pub async fn have_minimum(
     cluster: &Cluster,
     peers: &PeerTable,
     awaited: &[Awaited<'_>],
-    silent: &mut HashSet<Vec<u8>>,
+    silent: &mut HashSet<PeerBytes>,
 ) -> Vec<bool> {
     let holders = Holders::new(peers, &Default::default());
     let everywhere = holders.live().count().clamp(1, COPIES_IF_EVERYWHERE);
     let minimum = |awaited: &Awaited| usize::try_from(awaited.min_copies).ok().filter(|min| *min > 0);
     let mut missing: Vec<usize> = awaited.iter().map(|awaited| minimum(awaited).unwrap_or(everywhere)).collect();
     let pins: Vec<&Pin> = awaited.iter().map(|awaited| awaited.pin).collect();
-    for peer in peers.storing().map(|row| &row.peer_id) {
+    for peer in peers.storing().map(|row| row.peer_id()) {
         let open: Vec<usize> = (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at], peer)).collect();
         if open.is_empty() || silent.contains(peer) || !holders.state_of(peer).has_copies() {
             continue;
@@ -69,9 +70,9 @@ pub async fn have_minimum(
 }
 
 /// Asks the holders for the size of a complete pin. `None` if none of them knows it yet.
-pub async fn size_of(cluster: &Cluster, peers: &PeerTable, pin: &Pin, silent: &HashSet<Vec<u8>>) -> Option<u64> {
+pub async fn size_of(cluster: &Cluster, peers: &PeerTable, pin: &Pin, silent: &HashSet<PeerBytes>) -> Option<u64> {
     let holders = Holders::new(peers, &Default::default());
-    for peer in peers.storing().map(|row| &row.peer_id) {
+    for peer in peers.storing().map(|row| row.peer_id()) {
         if is_holder(pin, peer)
             && !silent.contains(peer)
             && holders.state_of(peer).has_copies()

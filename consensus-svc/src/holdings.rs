@@ -11,6 +11,7 @@ use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::connector::measure_reply::Size;
 use pinfold_proto::connector::{Held, HoldingsCall, IncompleteCall, IncompleteReply, LacksCall, MeasureCall};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 use tonic::transport::Channel;
 
@@ -41,7 +42,7 @@ pub enum Extent {
     Root,
 }
 
-fn client(cluster: &Cluster, peers: &PeerTable, peer: &[u8]) -> Result<HoldingsClient<Channel>> {
+fn client(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<HoldingsClient<Channel>> {
     let row = peers.member(peer).ok_or_else(|| Error::unavailable("not a member"))?;
     let address = row.addresses.as_ref().map(|addresses| addresses.connector.as_str()).unwrap_or_default();
     let channel = cluster.channels.to(ServiceKind::Connector, &peer_from_bytes(peer)?, address);
@@ -60,12 +61,12 @@ pub async fn missing_everywhere<'a>(
     // First ask former holders whether they still pin the content. This is cheaper than asking every member whether it
     // has the blocks.
     let old_holders: Vec<&types::Peer> =
-        peers.members().filter(|row| pins.iter().any(|pin| pin.leaving.contains(&row.peer_id))).collect();
+        peers.members().filter(|row| pins.iter().any(|pin| pin.leaving().contains(row.peer_id()))).collect();
     for row in old_holders {
         if pins.is_empty() {
             return pins;
         }
-        pins = match ask(cluster, peers, &row.peer_id, &pins, Proof::Pinned).await {
+        pins = match ask(cluster, peers, row.peer_id(), &pins, Proof::Pinned).await {
             Ok(answers) => {
                 pins.into_iter().zip(answers).filter(|(_, answer)| *answer == Answer::No).map(|(pin, _)| pin).collect()
             }
@@ -76,7 +77,7 @@ pub async fn missing_everywhere<'a>(
         if pins.is_empty() {
             break;
         }
-        pins = match lacks(cluster, peers, &row.peer_id, &pins).await {
+        pins = match lacks(cluster, peers, row.peer_id(), &pins).await {
             Ok(lacks) => pins.into_iter().zip(lacks).filter_map(|(pin, lacks)| lacks.then_some(pin)).collect(),
             Err(error) => return unanswered(row, &error),
         };
@@ -92,7 +93,7 @@ fn unanswered<'a>(row: &types::Peer, error: &Error) -> Vec<&'a types::Pin> {
 }
 
 /// Asks a peer whether it lacks the content of these pins. Returns one answer per pin, in order.
-pub async fn lacks(cluster: &Cluster, peers: &PeerTable, peer: &[u8], about: &[&types::Pin]) -> Result<Vec<bool>> {
+pub async fn lacks(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes, about: &[&types::Pin]) -> Result<Vec<bool>> {
     let mut client = client(cluster, peers, peer)?;
     let cids = about.iter().map(|pin| pin.cid.clone()).collect();
     let reply =
@@ -109,7 +110,12 @@ fn check_count(answers: usize, questions: usize) -> Result<()> {
 }
 
 /// Asks a peer which of its copies are not complete, once it has processed the log up to `min_index`.
-pub async fn incomplete(cluster: &Cluster, peers: &PeerTable, peer: &[u8], min_index: u64) -> Result<IncompleteReply> {
+pub async fn incomplete(
+    cluster: &Cluster,
+    peers: &PeerTable,
+    peer: &PeerBytes,
+    min_index: u64,
+) -> Result<IncompleteReply> {
     let mut client = client(cluster, peers, peer)?;
     let asked = client.incomplete(IncompleteCall { min_index });
     call("ask the connector for its incomplete copies", INCOMPLETE_DEADLINE, asked).await
@@ -119,7 +125,7 @@ pub async fn incomplete(cluster: &Cluster, peers: &PeerTable, peer: &[u8], min_i
 pub async fn ask(
     cluster: &Cluster,
     peers: &PeerTable,
-    peer: &[u8],
+    peer: &PeerBytes,
     about: &[&types::Pin],
     proof: Proof,
 ) -> Result<Vec<Answer>> {
@@ -150,7 +156,7 @@ pub async fn ask(
 pub async fn measure(
     cluster: &Cluster,
     peers: &PeerTable,
-    peer: &[u8],
+    peer: &PeerBytes,
     about: &[&types::Pin],
     extent: Extent,
 ) -> Result<Vec<Size>> {

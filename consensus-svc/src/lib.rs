@@ -100,6 +100,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::{PeerId, telemetry};
 use pinfold_http::serve_metrics;
+use pinfold_proto::ids::PeerBytes;
 pub use program::main;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -365,9 +366,9 @@ impl Members for MembersFromState {
     fn member_status(&self, peer: &PeerId) -> MemberStatus {
         let facts = self.0.facts();
         let bytes = peer.to_bytes();
-        if facts.peers.member(&bytes).is_some() {
+        if facts.peers.member(PeerBytes::of(&bytes)).is_some() {
             MemberStatus::Member
-        } else if facts.peers.was_removed(&bytes) {
+        } else if facts.peers.was_removed(PeerBytes::of(&bytes)) {
             MemberStatus::Removed
         } else {
             MemberStatus::Unknown
@@ -422,7 +423,7 @@ async fn serve_member(
     let cluster = Arc::new(Cluster {
         config: config.clone(),
         own,
-        own_bytes: own.to_bytes(),
+        own_bytes: own.into(),
         successions: Default::default(),
         node_id: member.node_id,
         state: stores.state.clone(),

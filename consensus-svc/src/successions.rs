@@ -4,13 +4,14 @@
 use std::collections::{HashMap, VecDeque};
 
 use parking_lot::Mutex;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
 
 const MAX_SUCCESSORS: usize = 100_000;
 const MAX_PREDECESSORS: usize = 16;
 
-pub fn successors(pin: &Pin) -> impl Iterator<Item = &Vec<u8>> {
-    pin.owner_options.iter().map(|entry| &entry.successor).filter(|cid| !cid.is_empty())
+pub fn successors(pin: &Pin) -> impl Iterator<Item = &CidBytes> {
+    pin.owner_options.iter().map(|entry| entry.successor()).filter(|cid| !cid.is_empty())
 }
 
 #[derive(Default)]
@@ -18,25 +19,25 @@ pub struct Successions(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    predecessors: HashMap<Vec<u8>, Vec<Vec<u8>>>,
-    oldest_first: VecDeque<Vec<u8>>,
+    predecessors: HashMap<CidBytes, Vec<CidBytes>>,
+    oldest_first: VecDeque<CidBytes>,
 }
 
 impl Successions {
     /// Notes the successors of all requests of a pin.
     pub fn note_all(&self, pin: &Pin) {
-        successors(pin).for_each(|successor| self.note(&pin.cid, successor));
+        successors(pin).for_each(|successor| self.note(pin.cid(), successor));
     }
 
-    fn note(&self, predecessor: &[u8], successor: &[u8]) {
+    fn note(&self, predecessor: &CidBytes, successor: &CidBytes) {
         let table = &mut *self.0.lock();
-        let known = table.predecessors.entry(successor.to_vec()).or_default();
+        let known = table.predecessors.entry(successor.clone()).or_default();
         if known.is_empty() {
-            table.oldest_first.push_back(successor.to_vec());
+            table.oldest_first.push_back(successor.clone());
         }
         if known.iter().all(|cid| cid != predecessor) {
             known.truncate(MAX_PREDECESSORS - 1);
-            known.insert(0, predecessor.to_vec());
+            known.insert(0, predecessor.clone());
         }
         if table.oldest_first.len() > MAX_SUCCESSORS
             && let Some(oldest) = table.oldest_first.pop_front()
@@ -45,7 +46,7 @@ impl Successions {
         }
     }
 
-    pub fn predecessors(&self, successor: &[u8]) -> Vec<Vec<u8>> {
+    pub fn predecessors(&self, successor: &CidBytes) -> Vec<CidBytes> {
         self.0.lock().predecessors.get(successor).cloned().unwrap_or_default()
     }
 }

@@ -35,7 +35,7 @@ fuzz_target!(|data: &[u8]| {
         let Payload::Command(proposal) = record.payload else { continue };
         let outcomes = views.each_mut().map(|view| {
             for cid in cids_of(&proposal.command) {
-                view.pins.entry(cid.to_vec()).or_default();
+                view.pins.entry(cid.clone()).or_default();
             }
             for key in keys_of(&proposal.command) {
                 view.keys.entry(key.to_vec()).or_default();

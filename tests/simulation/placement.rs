@@ -13,6 +13,7 @@ use monitor_svc::allocator::{
     self, Availability, Factors, Growth, Item, MemberMetrics, Outcome, Ranking, Reading, Reservations,
 };
 use pinfold_common::PeerId;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{self, Disk, Pin, PinOptions, Site};
 
 use crate::random::Random;
@@ -159,7 +160,8 @@ impl Fleet {
             let sites: Sites = self.machines.iter().map(site).collect();
             let mut tallies = Tallies::default();
             self.pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
-            let planned = Loads::new(&peers, &sites, &tallies).plan_all(&self.pins, &sites, &holders);
+            let planned =
+                Loads::new(PeerBytes::of_list(&peers), &sites, &tallies).plan_all(&self.pins, &sites, &holders);
             if planned.is_empty() {
                 return copied;
             }

@@ -244,7 +244,7 @@ impl Simulation {
             let (detector, at) = (&self.observers[peer].detector, self.clock(peer));
             let word = |row: &pinfold_proto::types::Peer| {
                 let other = &self.observers[(row.node_id - 1) as usize].id;
-                Some((row.peer_id.clone(), observers::observation(detector, other, row.state(), at)?))
+                Some((row.peer_id().clone(), observers::observation(detector, other, row.state(), at)?))
             };
             self.view.peers.members().filter_map(word).collect()
         };

@@ -4,6 +4,7 @@
 
 use std::num::NonZeroU64;
 
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{Labels, OwnerOptions, Pin, PinOptions};
 
 use crate::model::pin_owner::payer;
@@ -17,8 +18,8 @@ pub struct Request {
     pub kind: Kind,
     pub needs: Needs,
     pub labels: Labels,
-    /// Binary IDs of the holders that stay when other requests end.
-    pub chosen_peers: Vec<Vec<u8>>,
+    /// The holders that stay when other requests end.
+    pub chosen_peers: Vec<PeerBytes>,
 }
 
 /// Whose request it is.
@@ -44,8 +45,8 @@ pub enum Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Succession {
-    /// The binary CID of the pin that replaces this one.
-    pub successor: Vec<u8>,
+    /// The pin that replaces this one.
+    pub successor: CidBytes,
     /// The successor counts as removed when this user has no request for it.
     pub needs_own_request: bool,
     /// The request is what is left of a replaced pin object, and also ends if the successor is removed.
@@ -252,8 +253,8 @@ impl Request {
         }
     }
 
-    pub fn is_replaced_by(&self, cid: &[u8]) -> bool {
-        self.succession().is_some_and(|succession| succession.successor == cid)
+    pub fn is_replaced_by(&self, cid: &CidBytes) -> bool {
+        self.succession().is_some_and(|succession| succession.successor == *cid)
     }
 
     /// The options of a pin that has only this request.
@@ -294,7 +295,11 @@ impl Request {
             Kind::Lasting
         } else {
             let successor = successor.clone();
-            Kind::Replaced(Succession { successor, needs_own_request: *needs_own_successor, was_object: *was_object })
+            Kind::Replaced(Succession {
+                successor: successor.into(),
+                needs_own_request: *needs_own_successor,
+                was_object: *was_object,
+            })
         };
         let needs = Needs {
             copies: Copies::of_factors(*replication_factor_min, *replication_factor_max),
@@ -302,7 +307,7 @@ impl Request {
             expiry: Expiry::of(*expire_at_seconds),
             changed_seconds: *changed_seconds,
         };
-        Request { owner: Owner::of(user), kind, needs, labels, chosen_peers: chosen_peers.clone() }
+        Request { owner: Owner::of(user), kind, needs, labels, chosen_peers: PeerBytes::of_list(chosen_peers).to_vec() }
     }
 
     /// The stored form, with all labels.
@@ -320,12 +325,12 @@ impl Request {
             replication_factor_max: copies.max_factor(),
             max_depth: depth.max_depth(),
             expire_at_seconds: expiry.stored(),
-            successor: succession.map(|succession| succession.successor.clone()).unwrap_or_default(),
+            successor: succession.map(|succession| succession.successor.to_vec()).unwrap_or_default(),
             for_objects: self.is_for_objects(),
             was_object: succession.is_some_and(|succession| succession.was_object),
             labels: None,
             changed_seconds,
-            chosen_peers: chosen_peers.clone(),
+            chosen_peers: PeerBytes::into_list(chosen_peers.clone()),
             objects: self.objects(),
             needs_own_successor: succession.is_some_and(|succession| succession.needs_own_request),
         }

@@ -134,13 +134,13 @@ async fn round(cluster: &Cluster, request: &monitor::AllocateRequest) -> Result<
     let mut own = cluster.own_monitor();
     let answer = async move {
         let reply = call("allocate", ALLOCATE_DEADLINE, own.allocate(request.clone())).await;
-        (cluster.own_bytes.as_slice(), reply)
+        (&cluster.own_bytes, reply)
     };
     asked.push(answer.boxed());
     loop {
         match timeout(PATIENCE, asked.next()).await {
             Ok(Some((peer, Ok(reply)))) => {
-                if peer != cluster.own_bytes {
+                if *peer != cluster.own_bytes {
                     tracing::debug!(peer = facts.peers.name(peer), "another peer's monitor answered");
                 }
                 return Ok(reply.results);
@@ -160,7 +160,7 @@ async fn round(cluster: &Cluster, request: &monitor::AllocateRequest) -> Result<
         let mut client = AllocationClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let answer = async move {
             let reply = call("allocate", ALLOCATE_DEADLINE, client.allocate(request.clone())).await;
-            (row.peer_id.as_slice(), reply)
+            (row.peer_id(), reply)
         };
         asked.push(answer.boxed());
     }

@@ -1,6 +1,7 @@
 //! Describes why there are not enough peers for a pin.
 
 use pinfold_common::{Code, Error};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::{TooFew, Unsuitable};
 
 use crate::pinset::PeerTable;
@@ -40,7 +41,7 @@ pub fn unsuitable(groups: &[Unsuitable], peers: &PeerTable, max_names: usize) ->
 }
 
 fn group_text(group: &Unsuitable, peers: &PeerTable, max_names: usize) -> String {
-    let names: Vec<String> = group.peers.iter().take(max_names).map(|peer| peers.name(peer)).collect();
+    let names: Vec<String> = group.peers.iter().take(max_names).map(|peer| peers.name(PeerBytes::of(peer))).collect();
     let more = usize::try_from(group.count).unwrap_or(usize::MAX).saturating_sub(names.len());
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     format!("{}{more} ({})", names.join(", "), group.reason)

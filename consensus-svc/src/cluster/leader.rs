@@ -78,7 +78,7 @@ impl Cluster {
     /// Returns the leader's peer ID. Returns an empty vector if there is no leader.
     pub fn leader_bytes(&self) -> Vec<u8> {
         match &self.leadership.borrow().leader {
-            Leader::This { .. } => self.own_bytes.clone(),
+            Leader::This { .. } => self.own_bytes.to_vec(),
             Leader::Other(peer) => peer.to_bytes(),
             Leader::Nobody => Vec::new(),
         }

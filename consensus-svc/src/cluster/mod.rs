@@ -8,27 +8,27 @@ mod whole_requests;
 
 use std::sync::Arc;
 
+pub use forwarding::{Origin, Retry, Route};
+pub use leader::{Leader, Leadership, track_leader};
 use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES};
 use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, PeerId, Result};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use tokio::sync::watch;
 use tonic::transport::Channel;
+pub use whole_requests::whole;
 
 use crate::config::Config;
 use crate::raft::Node;
 use crate::store::{self, State};
 use crate::successions::Successions;
 
-pub use forwarding::{Origin, Retry, Route};
-pub use leader::{Leader, Leadership, track_leader};
-pub use whole_requests::whole;
-
 /// This peer's view of its cluster.
 pub struct Cluster {
     pub config: Config,
     pub own: PeerId,
-    pub own_bytes: Vec<u8>,
+    pub own_bytes: PeerBytes,
     pub node_id: u64,
     pub state: State,
     pub raft: Node,
@@ -49,7 +49,7 @@ impl Cluster {
     /// removed.
     pub fn consensus_address(&self, peer: &PeerId) -> Result<String> {
         let facts = self.state.facts();
-        let row = facts.peers.member(&peer.to_bytes());
+        let row = facts.peers.member(&peer.into());
         let by_row = row.and_then(|row| row.addresses.as_ref()).map(|addresses| addresses.consensus.clone());
         let by_raft = || {
             let status = self.raft.status();

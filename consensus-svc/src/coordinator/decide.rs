@@ -13,6 +13,7 @@ use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinRequest;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::{monitor, storage, types};
 use prost::Message as _;
 use tokio::time::Instant;
@@ -222,7 +223,7 @@ impl Decider {
     }
 
     /// Returns the pins with the users of their objects, even if these are not stored with them yet.
-    async fn read_pins(&self, cids: &[Vec<u8>], facts: &Facts) -> store::Result<HashMap<Vec<u8>, Arc<types::Pin>>> {
+    async fn read_pins(&self, cids: &[CidBytes], facts: &Facts) -> store::Result<HashMap<CidBytes, Arc<types::Pin>>> {
         let mut pins = HashMap::new();
         for (cid, pin) in self.cluster.state.get_many(cids).await? {
             let attributed = object_users::attributed(&self.cluster, facts, &pin).await?;
@@ -269,7 +270,7 @@ impl Decider {
                 Proposal::Put(mut draft) if draft.allocate.is_some() => {
                     match answers.next().and_then(|result| result.result) {
                         Some(monitor::result::Result::Peers(peers)) if !peers.peers.is_empty() => {
-                            draft.set_allocations(peers.peers);
+                            draft.set_allocations(PeerBytes::from_list(peers.peers));
                             allocated.push((item, Proposal::Put(draft)));
                         }
                         Some(monitor::result::Result::TooFew(_)) if scope == ReadScope::AssumeNew => to_read.push(item),
@@ -307,31 +308,31 @@ enum ReadScope {
 }
 
 /// The CIDs to read for these operations.
-fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<Vec<u8>> {
+fn cids(open: &[OpenJob], items: &[Item], scope: ReadScope) -> Vec<CidBytes> {
     let mut cids = Vec::with_capacity(items.len());
     for item in items {
         match &open[item.job].job.work {
             Work::Pin(requests) => {
                 let request = &requests[item.offset];
                 if scope == ReadScope::All {
-                    cids.push(request.cid.to_bytes());
+                    cids.push(request.cid.into());
                 }
                 cids.extend(rules::other_cids(request));
             }
-            Work::Unpin(call) => cids.push(call.cid.clone()),
+            Work::Unpin(call) => cids.push(call.cid().clone()),
         }
     }
     cids
 }
 
 /// The versions of names that these operations will replace.
-fn outgoing_versions(open: &[OpenJob], items: &[Item], facts: &Facts) -> Vec<Vec<u8>> {
+fn outgoing_versions(open: &[OpenJob], items: &[Item], facts: &Facts) -> Vec<CidBytes> {
     let requests = items.iter().filter_map(|item| match &open[item.job].job.work {
         Work::Pin(requests) => Some(&requests[item.offset]),
         Work::Unpin(_) => None,
     });
     let outgoing = |request: &PinRequest| {
-        quotas::outgoing_versions(&facts.names, owners::name_of(request.requester.as_ref()), &request.cid.to_bytes())
+        quotas::outgoing_versions(&facts.names, owners::name_of(request.requester.as_ref()), &request.cid.into())
     };
     requests.flat_map(outgoing).collect()
 }
@@ -361,7 +362,7 @@ fn saved_objects(open: &[OpenJob], items: &[Item]) -> Vec<(types::PinObject, u32
 /// become one of these results.
 async fn check_key(cluster: &Cluster, job: &Job, rows: Rows<'_>, now: Timestamp) -> Result<()> {
     let Work::Unpin(call) = &job.work else { return Ok(()) };
-    let is_large = rows.pins.get(&call.cid).is_some_and(|pin| pin.encoded_len() > SMALL_PIN_BYTES);
+    let is_large = rows.pins.get(call.cid()).is_some_and(|pin| pin.encoded_len() > SMALL_PIN_BYTES);
     if job.key.is_empty() || !is_large {
         return Ok(());
     }

@@ -6,6 +6,7 @@ use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::request::{Copies, NOBODY, Request};
 use pinfold_common::model::requests::{Requests, is_direct};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, storage, types};
 
 use super::holders;
@@ -28,13 +29,13 @@ pub struct Draft {
     /// Who has removed the requests that the pin no longer has.
     pub ending: Option<storage::Unpin>,
     /// Peers that hold the existing pin.
-    holders: Vec<Vec<u8>>,
+    holders: Vec<PeerBytes>,
     /// Members that have received the blocks of an upload.
-    pub receivers: Vec<Vec<u8>>,
+    pub receivers: Vec<PeerBytes>,
     /// Whether named peers are recorded only if they get a copy. For a tenant, that would reveal the requests of others.
     pub forgets_choices: bool,
     /// The allocations if the allocator finds too few peers.
-    pub fallback: Option<Vec<Vec<u8>>>,
+    pub fallback: Option<Vec<PeerBytes>>,
     /// Whether the pin is allocated to peers that cannot take it.
     pub keeps_absent_holders: bool,
 }
@@ -51,8 +52,8 @@ impl Draft {
     pub fn new(pin: types::Pin, existing: Option<Arc<types::Pin>>, peers: &PeerTable) -> Draft {
         let holders = match &existing {
             None => Vec::new(),
-            Some(existing) if is_everywhere(existing) => peers.storing().map(|row| row.peer_id.clone()).collect(),
-            Some(existing) => existing.allocations.clone(),
+            Some(existing) if is_everywhere(existing) => peers.storing().map(|row| row.peer_id().clone()).collect(),
+            Some(existing) => existing.allocations().to_vec(),
         };
         Draft {
             pin,
@@ -72,19 +73,19 @@ impl Draft {
 
     /// Makes the members that held a removed pin keep its blocks, even if they are not allocated again.
     pub fn add_former_holders(&mut self, removed: &types::Pin, peers: &PeerTable) {
-        let former = removed.allocations.iter().chain(&removed.leaving);
-        self.holders.extend(former.filter(|peer| peers.storing().any(|row| row.peer_id == **peer)).cloned());
+        let former = removed.allocations().iter().chain(removed.leaving());
+        self.holders.extend(former.filter(|peer| peers.storing().any(|row| row.peer_id() == *peer)).cloned());
     }
 
     /// Lets a restored pin have too few copies. Its `saved` holders then stand for the missing ones, as they would if
     /// they had failed, so that re-pinning finds the pin when there are more peers.
-    pub fn allow_too_few_peers(&mut self, saved: &[Vec<u8>], peers: &PeerTable) {
+    pub fn allow_too_few_peers(&mut self, saved: &[PeerBytes], peers: &PeerTable) {
         if let Some(existing) = &self.existing {
-            self.fallback = Some(existing.allocations.clone());
+            self.fallback = Some(existing.allocations().to_vec());
             return;
         }
         let Some((min, _)) = counts(factors_of(&self.pin)) else { return };
-        let mut allocations = self.pin.allocations.clone();
+        let mut allocations = self.pin.allocations().to_vec();
         for peer in saved {
             let is_refused = peers.member(peer).is_some_and(|row| row.removing || row.witness);
             if allocations.len() < min && !allocations.contains(peer) && !is_refused {
@@ -142,7 +143,7 @@ impl Draft {
 
     /// Places a pin that has several requests. Each keeps its holders, and `chosen` are added for the new one. `preset`
     /// are peers that have the blocks; without them, the allocator chooses further peers.
-    pub fn share(&mut self, requests: &Requests, chosen: &[Vec<u8>], preset: Vec<Vec<u8>>, peers: &PeerTable) {
+    pub fn share(&mut self, requests: &Requests, chosen: &[PeerBytes], preset: Vec<PeerBytes>, peers: &PeerTable) {
         let added = chosen.iter().filter(|peer| !self.holders.contains(peer));
         let candidates = eligible(self.holders.iter().chain(added).cloned().collect(), peers);
         let mut needed = holders::needed(requests, &candidates);
@@ -159,7 +160,7 @@ impl Draft {
         if self.existing.as_ref().is_some_and(|pin| is_direct(pin.max_depth)) {
             needed.retain(|peer| requests.0.iter().any(|request| request.chosen_peers.contains(peer)));
         }
-        let others: Vec<Vec<u8>> = preset.into_iter().filter(|peer| !needed.contains(peer)).collect();
+        let others: Vec<PeerBytes> = preset.into_iter().filter(|peer| !needed.contains(peer)).collect();
         self.use_preset([needed, others].concat(), Holders::Move, peers);
     }
 
@@ -167,7 +168,7 @@ impl Draft {
     pub fn be_content_with(&mut self, copies: Copies, peers: &PeerTable) {
         let available = eligible(self.holders.clone(), peers).len();
         if matches!(copies, Copies::Between { min, .. } if min as usize <= available) {
-            self.fallback = self.existing.as_ref().map(|pin| pin.allocations.clone());
+            self.fallback = self.existing.as_ref().map(|pin| pin.allocations().to_vec());
         }
     }
 
@@ -207,34 +208,34 @@ impl Draft {
 
     /// Sets the allocations. Other peers that have a copy are added to the pin's `leaving` list. They keep their copies
     /// until the new holders have the content.
-    pub fn set_allocations(&mut self, allocations: Vec<Vec<u8>>) {
-        self.pin.allocations = allocations;
+    pub fn set_allocations(&mut self, mut allocations: Vec<PeerBytes>) {
         if self.pin.owners.len() as u64 + self.pin.objects > 1 {
             // The oldest holders come first, because they stay when later requests end.
-            let age = |peer: &Vec<u8>| self.holders.iter().position(|holder| holder == peer).unwrap_or(usize::MAX);
-            self.pin.allocations.sort_by_key(age);
+            let age = |peer: &PeerBytes| self.holders.iter().position(|holder| holder == peer).unwrap_or(usize::MAX);
+            allocations.sort_by_key(age);
         }
+        self.pin.allocations = PeerBytes::into_list(allocations);
         self.pin.leaving = Vec::new();
         if is_everywhere(&self.pin) {
             return;
         }
-        let former = self.existing.iter().flat_map(|existing| &existing.leaving);
+        let former = self.existing.iter().flat_map(|existing| existing.leaving());
         for peer in former.chain(&self.holders).chain(&self.receivers) {
-            if !self.pin.allocations.contains(peer) && !self.pin.leaving.contains(peer) {
-                self.pin.leaving.push(peer.clone());
+            if !self.pin.allocations().contains(peer) && !self.pin.leaving().contains(peer) {
+                self.pin.leaving.push(peer.to_vec());
             }
         }
     }
 
     /// Lets the allocator choose the peers. It keeps the present ones, and prefers those in `priority` to all others.
-    pub fn ask_allocator(&mut self, priority: Vec<Vec<u8>>, peers: &PeerTable) {
-        let current = self.existing.as_ref().map(|pin| pin.allocations.clone()).unwrap_or_default();
+    pub fn ask_allocator(&mut self, priority: Vec<PeerBytes>, peers: &PeerTable) {
+        let current = self.existing.as_ref().map(|pin| pin.allocations().to_vec()).unwrap_or_default();
         self.allocate = Some(self.question(current, priority, monitor::item::Growth::ToMax, peers));
     }
 
     /// Uses peers that were chosen earlier, for an upload or for the pin that the request copies. An existing pin does
     /// not get fewer peers than it has, unless its maximum demands it. The allocator adds peers if there are too few.
-    pub fn use_preset(&mut self, preset: Vec<Vec<u8>>, holders: Holders, peers: &PeerTable) {
+    pub fn use_preset(&mut self, preset: Vec<PeerBytes>, holders: Holders, peers: &PeerTable) {
         let (min, max) = counts(factors_of(&self.pin)).unwrap_or_default();
         let chosen = eligible(preset, peers);
         let mut present = eligible(self.holders.clone(), peers);
@@ -249,7 +250,7 @@ impl Draft {
         // The holders of a direct pin have only the root block.
         let was_direct = existing.is_some_and(|pin| PinMode::of_depth(pin.max_depth) == PinMode::Direct);
         let (mut allocations, others) = if is_move || was_direct { (chosen, present) } else { (present, chosen) };
-        let others: Vec<Vec<u8>> = others.into_iter().filter(|peer| !allocations.contains(peer)).collect();
+        let others: Vec<PeerBytes> = others.into_iter().filter(|peer| !allocations.contains(peer)).collect();
         allocations.extend(others);
         allocations.truncate(copies);
 
@@ -262,25 +263,29 @@ impl Draft {
 
     fn question(
         &self,
-        current: Vec<Vec<u8>>,
-        priority: Vec<Vec<u8>>,
+        current: Vec<PeerBytes>,
+        priority: Vec<PeerBytes>,
         growth: monitor::item::Growth,
         peers: &PeerTable,
     ) -> monitor::Item {
         let factors = factors_of(&self.pin);
-        let former_holders = self.existing.iter().flat_map(|pin| &pin.leaving);
+        let former_holders = self.existing.iter().flat_map(|pin| pin.leaving());
         let with_blocks = former_holders.chain(&self.holders).chain(&self.receivers);
         monitor::Item {
             cid: self.pin.cid.clone(),
             replication_factor_min: factors.min,
             replication_factor_max: factors.max,
-            current,
-            priority,
+            current: PeerBytes::into_list(current),
+            priority: PeerBytes::into_list(priority),
             // `apply` would reject these members.
-            exclude: peers.members().map(|row| row.peer_id.clone()).filter(|peer| !peers.can_take(peer)).collect(),
+            exclude: peers
+                .members()
+                .filter(|row| !peers.can_take(row.peer_id()))
+                .map(|row| row.peer_id.clone())
+                .collect(),
             growth: growth as i32,
             size_bytes: self.pin.size_bytes,
-            stocked: with_blocks.cloned().collect(),
+            stocked: PeerBytes::into_list(with_blocks.cloned()),
         }
     }
 
@@ -307,19 +312,19 @@ impl Draft {
         let mut same = self.pin.clone();
         same.timestamp = existing.timestamp;
         same.revision = existing.revision;
-        if same_peers(&same.allocations, &existing.allocations) {
+        if same_peers(same.allocations(), existing.allocations()) {
             same.allocations = existing.allocations.clone();
         }
         (same == **existing).then_some(existing)
     }
 }
 
-fn same_peers(left: &[Vec<u8>], right: &[Vec<u8>]) -> bool {
+fn same_peers(left: &[PeerBytes], right: &[PeerBytes]) -> bool {
     left.len() == right.len() && left.iter().all(|peer| right.contains(peer))
 }
 
 /// Leaves out the peers that cannot take pins.
-fn eligible(mut list: Vec<Vec<u8>>, peers: &PeerTable) -> Vec<Vec<u8>> {
+fn eligible(mut list: Vec<PeerBytes>, peers: &PeerTable) -> Vec<PeerBytes> {
     list.retain(|peer| peers.can_take(peer));
     list
 }

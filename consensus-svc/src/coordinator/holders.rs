@@ -5,20 +5,21 @@ use std::collections::HashSet;
 
 use pinfold_common::model::request::Copies;
 use pinfold_common::model::requests::Requests;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::Pin;
 
 use crate::pinset::census::is_chosen;
 
 /// Returns the peers among `candidates` that some request needs. A request needs its chosen peers, and then the first
 /// candidates, which are the oldest holders.
-pub fn needed(requests: &Requests, candidates: &[Vec<u8>]) -> Vec<Vec<u8>> {
+pub fn needed(requests: &Requests, candidates: &[PeerBytes]) -> Vec<PeerBytes> {
     let mut needed = HashSet::new();
     for request in &requests.0 {
         let copies = match request.needs.copies {
             Copies::Between { max, .. } => max as usize,
             Copies::Everywhere => usize::MAX,
         };
-        let is_chosen = |peer: &&Vec<u8>| request.chosen_peers.contains(peer);
+        let is_chosen = |peer: &&PeerBytes| request.chosen_peers.contains(peer);
         let others = candidates.iter().filter(|peer| !is_chosen(peer));
         needed.extend(candidates.iter().filter(is_chosen).chain(others).take(copies));
     }
@@ -28,9 +29,9 @@ pub fn needed(requests: &Requests, candidates: &[Vec<u8>]) -> Vec<Vec<u8>> {
 /// A peer that is named for an existing pin gets no copy if the pin has enough. If it still counted as chosen, a copy that
 /// a repair places there later would never move to restore the spread.
 pub fn forget_choices_without_effect(pin: &mut Pin, existing: &Pin) {
-    let has_effect = |peer: &Vec<u8>| pin.allocations.contains(peer) || is_chosen(existing, peer);
+    let has_effect = |peer: &PeerBytes| pin.allocations().contains(peer) || is_chosen(existing, peer);
     let [request] = pin.owner_options.as_slice() else { return };
-    if pin.allocations.is_empty() || request.chosen_peers.iter().all(has_effect) {
+    if pin.allocations.is_empty() || request.chosen_peers().iter().all(has_effect) {
         return;
     }
     let mut requests = Requests::of(pin);
@@ -50,7 +51,7 @@ pub fn make_room(pin: &mut Pin, holders: usize) {
 pub fn derive(pin: &mut Pin, requests: &Requests) {
     requests.apply_to(pin);
     if requests.0.len() > 1 {
-        make_room(pin, needed(requests, &pin.allocations).len());
+        make_room(pin, needed(requests, pin.allocations()).len());
         requests.record_in(pin);
     }
 }
@@ -65,9 +66,10 @@ mod tests {
     fn a_named_peer_that_gets_no_copy_does_not_count_as_chosen() {
         let existing = Pin { allocations: vec![vec![1], vec![3]], ..Pin::default() };
         let mut pin = existing.clone();
-        let request = Request { chosen_peers: vec![vec![1], vec![2]], ..Request::of_pin(&pin, Owner::Anonymous) };
+        let request =
+            Request { chosen_peers: vec![vec![1].into(), vec![2].into()], ..Request::of_pin(&pin, Owner::Anonymous) };
         Requests(vec![request]).record_in(&mut pin);
         forget_choices_without_effect(&mut pin, &existing);
-        assert!(is_chosen(&pin, &[1]) && !is_chosen(&pin, &[2]));
+        assert!(is_chosen(&pin, &vec![1].into()) && !is_chosen(&pin, &vec![2].into()));
     }
 }

@@ -26,23 +26,23 @@ pub mod quotas;
 pub mod rules;
 mod upload;
 
-pub use draft::{Draft, is_everywhere};
-pub use upload::departing;
-
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use draft::{Draft, is_everywhere};
 use pinfold_common::model::pin::{MAX_REQUEST_KEY_BYTES, PinRequest, check_requester};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
 use pinfold_common::telemetry::trace::Cause;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::{consensus, types};
 use prost::Message as _;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
+pub use upload::departing;
 
 use self::decide::Decider;
 use self::job::Job;
@@ -109,13 +109,13 @@ impl Work {
     }
 
     /// CIDs whose pins the request reads or writes. Requests that share a CID never run at the same time.
-    fn cids(&self) -> Vec<Vec<u8>> {
+    fn cids(&self) -> Vec<CidBytes> {
         match self {
             Work::Pin(requests) => requests
                 .iter()
-                .flat_map(|request| std::iter::once(request.cid.to_bytes()).chain(rules::other_cids(request)))
+                .flat_map(|request| std::iter::once(request.cid.into()).chain(rules::other_cids(request)))
                 .collect(),
-            Work::Unpin(call) => vec![call.cid.clone()],
+            Work::Unpin(call) => vec![call.cid().clone()],
         }
     }
 }

@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use pinfold_proto::ids::CidBytes;
+
 use super::Work;
 use super::job::Job;
 
@@ -26,13 +28,13 @@ pub(super) struct PendingJobs {
     /// Requests that wait for earlier requests, by sequence number.
     blocked: HashMap<u64, PendingJob>,
     /// Sequence numbers of the requests about each CID, in order of arrival. The first one is ready or running.
-    queues: HashMap<Vec<u8>, VecDeque<u64>>,
+    queues: HashMap<CidBytes, VecDeque<u64>>,
 }
 
 struct PendingJob {
     job: Job,
     /// The CIDs of the request, without duplicates.
-    cids: Vec<Vec<u8>>,
+    cids: Vec<CidBytes>,
     /// Number of this request's CIDs for which an earlier request is still unfinished.
     blocked_cids: usize,
 }
@@ -42,7 +44,7 @@ struct PendingJob {
 pub(super) struct Batch {
     pub jobs: Vec<Job>,
     /// The CIDs of these requests. Other requests about them wait until [`PendingJobs::release`].
-    pub cids: Vec<Vec<u8>>,
+    pub cids: Vec<CidBytes>,
 }
 
 impl PendingJobs {
@@ -60,7 +62,7 @@ impl PendingJobs {
         self.next_number += 1;
         let mut cids = job.work.cids();
         if matches!(job.work, Work::Unpin(_)) && !job.key.is_empty() {
-            cids.push(job.stored_key());
+            cids.push(job.stored_key().into());
         }
         cids.sort_unstable();
         cids.dedup();
@@ -112,7 +114,7 @@ impl PendingJobs {
     }
 
     /// Marks the current requests about these CIDs as finished, so that the next ones can start.
-    pub fn release(&mut self, cids: &[Vec<u8>]) {
+    pub fn release(&mut self, cids: &[CidBytes]) {
         for cid in cids {
             let Some(queue) = self.queues.get_mut(cid) else { continue };
             queue.pop_front();

@@ -10,6 +10,7 @@ use pinfold_common::model::request::Request;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use prost::Message as _;
@@ -27,14 +28,14 @@ pub enum Proposal {
     /// Removes a pin or one of its objects. Sharded content has a second pin, which is removed too.
     Unpin {
         unpin: storage::Unpin,
-        cluster_dag: Option<Vec<u8>>,
+        cluster_dag: Option<CidBytes>,
     },
 }
 
 /// What was read for a batch.
 #[derive(Clone, Copy)]
 pub struct Rows<'a> {
-    pub pins: &'a HashMap<Vec<u8>, Arc<types::Pin>>,
+    pub pins: &'a HashMap<CidBytes, Arc<types::Pin>>,
     pub objects: &'a HashMap<i64, types::PinObject>,
     /// The IDs of the objects from a backup that the cluster has already.
     pub restored: &'a [i64],
@@ -46,7 +47,7 @@ impl Rows<'_> {
     fn object(
         &self,
         id: i64,
-        cid: &[u8],
+        cid: &CidBytes,
         requester: Option<&types::Requester>,
     ) -> Result<(&types::PinObject, &Arc<types::Pin>)> {
         owners::check_object(self.objects.get(&id), cid, requester)?;
@@ -115,7 +116,7 @@ fn unpin(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {
     if !call.successor.is_empty() || call.purge {
         check_members(facts, versions::CONTENT)?;
     }
-    let pin = rows.pins.get(&call.cid).ok_or_else(Error::not_in_pinset)?;
+    let pin = rows.pins.get(call.cid()).ok_or_else(Error::not_in_pinset)?;
     let cids = rules::unpin(pin)?;
     let mut requests = Requests::of(pin);
     owners::unpin(&mut requests, pin, call, &facts.names)?;
@@ -134,7 +135,7 @@ fn purge_removed(call: &UnpinCall, facts: &Facts) -> Result<Proposal> {
 }
 
 fn remove_object(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {
-    let (object, pin) = rows.object(call.object, &call.cid, call.requester.as_ref())?;
+    let (object, pin) = rows.object(call.object, call.cid(), call.requester.as_ref())?;
     let unpin = ending(call, pin, facts);
     let mut requests = Requests::of(pin);
     if requests.has_unattributed_objects() {
@@ -191,7 +192,7 @@ fn draft_pin(
     if is_restore(request) {
         check_members(facts, versions::CONTENT)?;
     }
-    let existing_pin = rows.pins.get(&request.cid.to_bytes()).cloned();
+    let existing_pin = rows.pins.get(&request.cid.into()).cloned();
     let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
     if let Some(saved) = request.object.as_ref().and_then(|object| object.saved.as_ref()) {
         let pin = existing_pin.clone().ok_or_else(Error::not_in_pinset)?;
@@ -203,12 +204,12 @@ fn draft_pin(
     let requester = request.requester.as_ref();
     let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
     if let Some(replacing) = request.object.as_ref().filter(|object| object.replaced_id != 0) {
-        let (old, pin) = rows.object(replacing.replaced_id, &replacing.replaced_cid, requester)?;
+        let (old, pin) = rows.object(replacing.replaced_id, replacing.replaced_cid(), requester)?;
         replace(&mut draft, old, pin, context.now.seconds);
     }
 
     if is_restore(request) && (draft.existing.is_some() || check_members(facts, versions::ABSENT_HOLDERS).is_ok()) {
-        let saved = request.saved.as_ref().map_or(&[][..], |pin| &pin.allocations);
+        let saved = request.saved.as_ref().map_or(&[][..], |pin| pin.allocations());
         draft.allow_too_few_peers(saved, &facts.peers);
     }
 
@@ -243,9 +244,9 @@ fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64)
         quotas::freed_bytes(pin, payer(owner), is_leaving, rows.object_users.of(pin), storing)
     };
     if let Some(predecessor) = &draft.predecessor {
-        return freed(predecessor, &|request| request.is_replaced_by(&draft.pin.cid));
+        return freed(predecessor, &|request| request.is_replaced_by(draft.pin.cid()));
     }
-    let versions = quotas::outgoing_versions(&facts.names, owner, &draft.pin.cid);
+    let versions = quotas::outgoing_versions(&facts.names, owner, draft.pin.cid());
     let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
     pins.map(|pin| freed(pin, &|request| request.owner.is(owner))).fold(0, u64::saturating_add)
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 
 use futures::future::join_all;
 use pinfold_common::Error;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use prost::Message as _;
@@ -101,7 +102,8 @@ fn log_entries(open: &[OpenJob], proposals: Vec<(Item, Proposal)>) -> (Vec<Puts>
             Proposal::Unpin { unpin, cluster_dag } => {
                 let unpin = storage::Unpin { request_key, ..unpin };
                 // Check only the revision of the requested pin, not that of its cluster DAG.
-                let second = cluster_dag.map(|cid| storage::Unpin { cid, expected_revision: 0, ..unpin.clone() });
+                let second =
+                    cluster_dag.map(|cid| storage::Unpin { cid: cid.into(), expected_revision: 0, ..unpin.clone() });
                 unpins.unpins.push(unpin);
                 unpins.items.push(Some(item));
                 if let Some(second) = second {
@@ -148,7 +150,7 @@ async fn settle_puts(
     // If a request key was used before, the result is the outcome of its first use.
     let is_repeated = |outcome: &ItemOutcome| matches!(outcome, ItemOutcome::Written(revision) if *revision != index);
     let repeated = items.iter().zip(&outcomes).filter(|(_, outcome)| is_repeated(outcome));
-    let stored = stored_pins(cluster, repeated.map(|((_, draft), _)| draft.pin.cid.clone()).collect()).await;
+    let stored = stored_pins(cluster, repeated.map(|((_, draft), _)| draft.pin.cid().clone()).collect()).await;
     for ((item, draft), outcome) in items.into_iter().zip(outcomes) {
         match outcome {
             ItemOutcome::Written(revision) if revision == index => {
@@ -194,7 +196,7 @@ async fn settle_unpins(
             // Other users or pin objects still need the pin, so it stays.
             ItemOutcome::Written(revision) => match cid_of_object {
                 Some(cid) => {
-                    let stored = stored_pins(cluster, vec![cid.clone()]).await;
+                    let stored = stored_pins(cluster, vec![cid.clone().into()]).await;
                     let pin = pin_of_first_use(&stored, types::Pin { cid, ..types::Pin::default() }, revision);
                     settle(open, &item, index, Ok(pin));
                 }
@@ -205,14 +207,14 @@ async fn settle_unpins(
 }
 
 /// Reads pins for [`pin_of_first_use`]. A failed read finds nothing, because a committed request must not fail.
-async fn stored_pins(cluster: &Cluster, cids: Vec<Vec<u8>>) -> HashMap<Vec<u8>, types::Pin> {
+async fn stored_pins(cluster: &Cluster, cids: Vec<CidBytes>) -> HashMap<CidBytes, types::Pin> {
     cluster.state.get_many(&cids).await.unwrap_or_default()
 }
 
 /// Returns the pin that the first request with this key wrote. If the pin has changed since, returns what this request
 /// would have written.
-fn pin_of_first_use(stored: &HashMap<Vec<u8>, types::Pin>, pin: types::Pin, revision: u64) -> types::Pin {
-    let unchanged = stored.get(&pin.cid).filter(|stored| stored.revision == revision);
+fn pin_of_first_use(stored: &HashMap<CidBytes, types::Pin>, pin: types::Pin, revision: u64) -> types::Pin {
+    let unchanged = stored.get(pin.cid()).filter(|stored| stored.revision == revision);
     unchanged.cloned().unwrap_or(types::Pin { revision, ..pin })
 }
 

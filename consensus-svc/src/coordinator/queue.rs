@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use pinfold_common::shutdown::Shutdown;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ pub(super) async fn run(
 ) {
     let mut pending = PendingJobs::default();
     let mut batches: JoinSet<()> = JoinSet::new();
-    let mut cids_of: HashMap<Id, Vec<Vec<u8>>> = HashMap::new();
+    let mut cids_of: HashMap<Id, Vec<CidBytes>> = HashMap::new();
     loop {
         // `pending` needs no limit of its own, because `Coordinator` limits the number of requests.
         while let Ok(job) = jobs.try_recv() {

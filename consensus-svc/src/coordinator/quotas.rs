@@ -6,6 +6,7 @@ use pinfold_common::model::request::{Depth, Request};
 use pinfold_common::model::requests::Requests;
 use pinfold_common::size::{number_text, size_text};
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::{Accounts, Name, Pin, User};
 
@@ -56,26 +57,26 @@ pub fn over_quota(user: &str, quota: u64, used: u64, needed: u64) -> Error {
 
 /// The versions that an owner lets go when its name moves to the CID `successor`, which is empty if it is not known yet.
 /// There are none unless the owner is a name.
-pub fn outgoing_versions(names: &Names, owner: &str, successor: &[u8]) -> Vec<Vec<u8>> {
+pub fn outgoing_versions(names: &Names, owner: &str, successor: &CidBytes) -> Vec<CidBytes> {
     let name = holding_name(owner).and_then(|label| names.get(label));
     name.filter(|name| holder(name).user == owner).map(|name| outgoing_of(name, successor)).unwrap_or_default()
 }
 
 /// Like [`outgoing_versions`], for one name. A preview takes the place of no version.
-pub fn outgoing_of(name: &Name, successor: &[u8]) -> Vec<Vec<u8>> {
-    let mut kept: Vec<&Vec<u8>> = Vec::new();
-    for version in name.versions.iter().filter(|version| version.kept && version.cid != successor) {
-        if !kept.contains(&&version.cid) {
-            kept.push(&version.cid);
+pub fn outgoing_of(name: &Name, successor: &CidBytes) -> Vec<CidBytes> {
+    let mut kept: Vec<&CidBytes> = Vec::new();
+    for version in name.versions.iter().filter(|version| version.kept && version.cid() != successor) {
+        if !kept.contains(&version.cid()) {
+            kept.push(version.cid());
         }
     }
-    let version = name.pending.as_ref().filter(|pending| pending.cid == successor);
-    let is_preview = version.is_none() && name.previews.iter().any(|preview| preview.cid == successor);
+    let version = name.pending.as_ref().filter(|pending| pending.cid() == successor);
+    let is_preview = version.is_none() && name.previews.iter().any(|preview| preview.cid() == successor);
     let keep = version.and_then(|version| version.settings.as_ref()?.keep).unwrap_or(name.keep);
     let staying = if is_preview { kept.len() } else { kept.len().min((keep as usize).saturating_sub(1)) };
-    let pending = name.pending.iter().filter(|_| !is_preview).map(|version| &version.cid);
+    let pending = name.pending.iter().filter(|_| !is_preview).map(|version| version.cid());
     // Earlier ones do not wait for their delay, if there is a quota.
-    let released = name.released.last().map(|version| &version.cid);
+    let released = name.released.last().map(|version| version.cid());
     let others = pending.chain(released).filter(|cid| *cid != successor && !kept.contains(cid));
     others.chain(kept[staying..].iter().copied()).cloned().collect()
 }

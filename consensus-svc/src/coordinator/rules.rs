@@ -7,7 +7,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use pinfold_common::formats::export::check_saved;
-use pinfold_common::ids::peers_to_bytes;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::names::holding_name;
 use pinfold_common::model::pin::{
@@ -17,6 +16,7 @@ use pinfold_common::model::request::{Copies, Depth, Expiry, Kind, NOBODY, Needs,
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
 use prost::Message as _;
 
@@ -37,14 +37,14 @@ pub struct RuleContext<'a> {
 }
 
 /// Returns the CID of the pin from which the request copies its options (`pin_update`).
-pub fn source_of(request: &PinRequest) -> Option<Vec<u8>> {
-    request.options.pin_update.filter(|from| *from != request.cid).map(|from| from.to_bytes())
+pub fn source_of(request: &PinRequest) -> Option<CidBytes> {
+    request.options.pin_update.filter(|from| *from != request.cid).map(CidBytes::from)
 }
 
 /// Returns the CIDs of other pins that the request reads or changes: the pin from which it copies options, and the pin
 /// of an object that it replaces.
-pub fn other_cids(request: &PinRequest) -> impl Iterator<Item = Vec<u8>> {
-    let replaced = request.object.as_ref().map(|object| object.replaced_cid.clone());
+pub fn other_cids(request: &PinRequest) -> impl Iterator<Item = CidBytes> {
+    let replaced = request.object.as_ref().map(|object| object.replaced_cid().clone());
     source_of(request).into_iter().chain(replaced.filter(|cid| !cid.is_empty()))
 }
 
@@ -246,7 +246,7 @@ fn own_request(request: &PinRequest, file_name: String, context: RuleContext) ->
         kind: Kind::Lasting,
         needs,
         labels: labels(options, file_name),
-        chosen_peers: if is_name { Vec::new() } else { peers_to_bytes(&request.user_allocations) },
+        chosen_peers: if is_name { Vec::new() } else { PeerBytes::from_parsed(&request.user_allocations) },
     })
 }
 
@@ -259,9 +259,12 @@ fn file_name(request: &PinRequest, earlier: Option<&Request>) -> String {
 
 /// Gives a pin the peers that were chosen for its upload, or leaves the choice to the allocator.
 fn choose_peers(draft: &mut Draft, request: &PinRequest, requests: &Requests, peers: &PeerTable) {
-    let chosen = peers_to_bytes(&request.user_allocations);
-    let preset =
-        if request.allocations.is_empty() { draft.receivers.clone() } else { peers_to_bytes(&request.allocations) };
+    let chosen = PeerBytes::from_parsed(&request.user_allocations);
+    let preset = if request.allocations.is_empty() {
+        draft.receivers.clone()
+    } else {
+        PeerBytes::from_parsed(&request.allocations)
+    };
     if is_everywhere(&draft.pin) || request.kind == PinType::Meta {
         draft.set_allocations(Vec::new());
     } else if requests.0.len() > 1 {
@@ -329,7 +332,7 @@ fn restore(
     for request in requests.0.iter_mut().filter(|request| request.succession().is_some()) {
         request.kind = Kind::Lasting;
     }
-    let chosen: Vec<Vec<u8>> = requests.0.iter().flat_map(|request| request.chosen_peers.clone()).collect();
+    let chosen: Vec<PeerBytes> = requests.0.iter().flat_map(|request| request.chosen_peers.clone()).collect();
 
     let mut pin = types::Pin { revision: 0, ..existing.as_deref().unwrap_or(&restored).clone() };
     let joins = existing.is_some() && request.is_undo;
@@ -355,12 +358,12 @@ fn restore(
         draft.use_preset(draft.receivers.clone(), Holders::Stay, context.peers);
     } else if joins {
         draft.add_former_holders(saved, context.peers);
-        draft.share(&requests, &chosen, peers_to_bytes(&request.user_allocations), context.peers);
+        draft.share(&requests, &chosen, PeerBytes::from_parsed(&request.user_allocations), context.peers);
     } else if draft.existing.is_some() {
         draft.use_preset(Vec::new(), Holders::Stay, context.peers);
     } else {
         draft.add_former_holders(saved, context.peers);
-        draft.use_preset(peers_to_bytes(&request.user_allocations), Holders::Move, context.peers);
+        draft.use_preset(PeerBytes::from_parsed(&request.user_allocations), Holders::Move, context.peers);
     }
     Ok(draft)
 }
@@ -381,13 +384,13 @@ fn keep_former_size(pin: &mut types::Pin, removed: &types::Pin) {
 }
 
 /// Returns the members that have received the blocks of an upload. Fails if all receivers have left the cluster.
-fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<Vec<u8>>> {
+fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<PeerBytes>> {
     // A gateway with an older release names them only in `allocations`.
     let named = match &request.upload {
-        Some(upload) => upload.receivers.clone(),
-        None => peers_to_bytes(&request.allocations),
+        Some(upload) => PeerBytes::from_list(upload.receivers.clone()),
+        None => PeerBytes::from_parsed(&request.allocations),
     };
-    let members: Vec<Vec<u8>> = named.into_iter().filter(|peer| peers.member(peer).is_some()).collect();
+    let members: Vec<PeerBytes> = named.into_iter().filter(|peer| peers.member(peer).is_some()).collect();
     if members.is_empty() && request.upload.is_some() {
         return Err(Error::unavailable("the peers that received the upload have left the cluster; upload it again"));
     }
@@ -399,7 +402,7 @@ fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<Vec<u8>>> {
 pub fn replace_object(pin: &mut types::Pin, old: &types::PinObject, new: &types::PinObject, now_seconds: i64) {
     let mut requests = Requests::of(pin);
     if new.cid != old.cid {
-        owners::keep_for_successor(&mut requests, &old.user, &new.user, &new.cid, now_seconds);
+        owners::keep_for_successor(&mut requests, &old.user, &new.user, new.cid(), now_seconds);
     }
     owners::remove_object(&mut requests, &old.user);
     let is_only_new =
@@ -466,7 +469,7 @@ fn update(
     let mut pin = types::Pin { r#type: source.r#type, reference, ..base(request, existing.as_deref(), context.now) };
     check_type(&pin, own.needs.depth.max_depth())?;
     check_size(&requests, &own)?;
-    let preset = holders::needed(&Requests(vec![own.clone()]), &source.allocations);
+    let preset = holders::needed(&Requests(vec![own.clone()]), source.allocations());
     let copies = own.needs.copies;
     let chosen = own.chosen_peers.clone();
     owners::set(&mut requests, own);
@@ -545,11 +548,11 @@ fn check_type(pin: &types::Pin, max_depth: i32) -> Result<()> {
 
 /// Returns the CIDs to remove when `existing` is unpinned: its own CID and, if the content is sharded, the CID of the
 /// cluster DAG.
-pub fn unpin(existing: &types::Pin) -> Result<Vec<Vec<u8>>> {
+pub fn unpin(existing: &types::Pin) -> Result<Vec<CidBytes>> {
     match PinType::from_proto(existing.r#type) {
-        PinType::Data => Ok(vec![existing.cid.clone()]),
-        PinType::Meta if existing.reference.is_empty() => Ok(vec![existing.cid.clone()]),
-        PinType::Meta => Ok(vec![existing.cid.clone(), existing.reference.clone()]),
+        PinType::Data => Ok(vec![existing.cid().clone()]),
+        PinType::Meta if existing.reference.is_empty() => Ok(vec![existing.cid().clone()]),
+        PinType::Meta => Ok(vec![existing.cid().clone(), existing.reference.clone().into()]),
         PinType::Shard => Err(Error::rejected("cannot unpin a shard directly. Unpin content root CID instead")),
         PinType::ClusterDag => {
             Err(Error::rejected("cannot unpin a Cluster DAG directly. Unpin content root CID instead"))

@@ -14,6 +14,7 @@ use pinfold_common::model::viewer::Viewer;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{monitor, storage, types};
@@ -130,7 +131,7 @@ impl World {
         let user = |name: &str, max_pins| types::User { name: name.to_owned(), max_pins, ..types::User::default() };
         let users = vec![user(TENANT, Some(2)), user(OTHER, None)];
         let view = View {
-            pins: (0..CIDS).map(|number| (cid(number).to_bytes(), None)).collect(),
+            pins: (0..CIDS).map(|number| (cid(number).into(), None)).collect(),
             peers: peers(&[State::Healthy; PEERS as usize]),
             accounts: Arc::new(types::Accounts { users, ..types::Accounts::default() }),
             ..View::default()
@@ -143,7 +144,7 @@ impl World {
     }
 
     fn pin(&self, number: u8) -> Option<Arc<types::Pin>> {
-        self.view.pins[&cid(number).to_bytes()].clone()
+        self.view.pins[&cid(number).to_bytes().into()].clone()
     }
 
     fn pins(&self) -> Vec<Arc<types::Pin>> {
@@ -229,7 +230,7 @@ impl World {
     fn run(&mut self, step: &Step) -> Result<()> {
         let work = self.work(step)?;
         let facts = self.facts();
-        let pins = self.pins().into_iter().map(|pin| (pin.cid.clone(), pin)).collect();
+        let pins = self.pins().into_iter().map(|pin| (pin.cid().clone(), pin)).collect();
         let objects: HashMap<i64, types::PinObject> = self.objects.clone().into_iter().collect();
         let rows = Rows { pins: &pins, objects: &objects, restored: &[], object_users: &ObjectUsers::default() };
         let before = self.tallies();
@@ -240,7 +241,7 @@ impl World {
         if let Proposal::Put(draft) = &mut proposal
             && let Some(question) = draft.allocate.take()
         {
-            draft.set_allocations(allocate(&question));
+            draft.set_allocations(PeerBytes::from_list(allocate(&question)));
         }
         self.commit(proposal);
         Ok(())
@@ -337,8 +338,9 @@ impl World {
         for pin in self.pins() {
             let requests = Requests::of(&pin);
             let chosen = requests.of_user(TENANT).flat_map(|request| &request.chosen_peers);
-            found
-                .extend(chosen.filter(|peer| holders(&pin).contains(peer)).map(|peer| (pin.cid.clone(), peer.clone())));
+            found.extend(
+                chosen.filter(|peer| holders(&pin).contains(peer)).map(|peer| (pin.cid.clone(), peer.to_vec())),
+            );
         }
         found
     }

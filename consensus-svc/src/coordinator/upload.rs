@@ -4,6 +4,7 @@ use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::PinRequest;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::{AllocateCall, AllocateReply};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, types};
 
 use crate::allocation::{Allocator, shortage};
@@ -78,8 +79,13 @@ pub(super) async fn adapt_to_older_members(cluster: &Cluster, request: &mut PinR
 /// Returns the receivers of an upload that were being removed when `pin` was committed at `index`. Their removal may
 /// have passed its last check before the pin existed. Peers in the pin's allocations are safe, because `apply` allocates
 /// nothing to a peer that is being removed.
-pub async fn departing(cluster: &Cluster, mut receivers: Vec<Vec<u8>>, pin: &types::Pin, index: u64) -> Vec<Vec<u8>> {
-    receivers.retain(|peer| !pin.allocations.contains(peer));
+pub async fn departing(
+    cluster: &Cluster,
+    mut receivers: Vec<PeerBytes>,
+    pin: &types::Pin,
+    index: u64,
+) -> Vec<PeerBytes> {
+    receivers.retain(|peer| !pin.allocations().contains(peer));
     if !receivers.is_empty() && cluster.wait_applied(index).await.is_ok() {
         let facts = cluster.state.facts();
         receivers.retain(|peer| facts.peers.member(peer).is_none_or(|row| row.removing));

@@ -10,6 +10,7 @@ use pinfold_common::model::requests::Requests;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
@@ -131,11 +132,11 @@ fn is_done(item: &ItemOutcome) -> bool {
 /// Returns the clocks of the voters. If the monitor does not answer, only the leader's clock is known.
 async fn clocks(cluster: &Cluster, leader: i64) -> Clocks {
     let facts = cluster.state.facts();
-    let voters: Vec<&[u8]> = facts
+    let voters: Vec<&PeerBytes> = facts
         .peers
         .members()
         .filter(|row| row.voter && row.node_id != cluster.node_id)
-        .map(|row| row.peer_id.as_slice())
+        .map(|row| row.peer_id())
         .collect();
     if voters.is_empty() {
         return Clocks { leader, others: Vec::new(), other_voters: 0 };
@@ -151,7 +152,7 @@ async fn clocks(cluster: &Cluster, leader: i64) -> Clocks {
     };
     let others = verdicts
         .iter()
-        .filter(|verdict| voters.contains(&verdict.peer_id.as_slice()))
+        .filter(|verdict| voters.contains(&verdict.peer_id()))
         .filter_map(|verdict| verdict.wall_clock.map(|clock| clock.seconds))
         .collect();
     Clocks { leader, others, other_voters: voters.len() }
@@ -182,7 +183,7 @@ mod tests {
         for kind in commands(expired) {
             let command = storage::Command { command: Some(kind), ..storage::Command::default() };
             assert!(command.encoded_len() < MAX_ENTRY_BYTES, "{} bytes", command.encoded_len());
-            cids.extend(cids_of(&command).into_iter().map(<[u8]>::to_vec));
+            cids.extend(cids_of(&command).into_iter().map(|cid| cid.to_vec()));
         }
         assert_eq!(cids, (0..=LARGE_PINS).map(|cid| vec![cid]).collect::<Vec<_>>());
     }

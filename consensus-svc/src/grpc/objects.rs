@@ -5,6 +5,7 @@ use pinfold_proto::consensus::pin_objects_server::PinObjects;
 use pinfold_proto::consensus::{
     Consistency, FindObjectsCall, FindObjectsReply, FoundObject, HeldByOthersCall, HeldByOthersReply,
 };
+use pinfold_proto::ids::CidBytes;
 use pinfold_sqlite::lists::owned_pieces;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
@@ -33,11 +34,11 @@ impl PinObjects for Services {
         let mut reply = FindObjectsReply { objects: Vec::new(), count: found.count, more: found.more };
         let mut bytes = 0;
         for objects in owned_pieces(found.objects) {
-            let cids: Vec<Vec<u8>> = objects.iter().map(|object| object.cid.clone()).collect();
+            let cids: Vec<CidBytes> = objects.iter().map(|object| object.cid().clone()).collect();
             let pins = self.cluster.state.get_many(&cids).await.map_err(unreadable)?;
             for object in objects {
                 // If the pin is missing, the object was removed after it was read.
-                let Some(pin) = pins.get(&object.cid) else { continue };
+                let Some(pin) = pins.get(object.cid()) else { continue };
                 bytes += object.encoded_len() + pin.encoded_len();
                 if bytes > REPLY_BYTES && !reply.objects.is_empty() {
                     reply.more = true;

@@ -38,7 +38,7 @@ impl Peers for Services {
         };
         let readiness = self.membership.readiness(&facts);
         Ok(Response::new(StatusReply {
-            peer_id: cluster.own_bytes.clone(),
+            peer_id: cluster.own_bytes.to_vec(),
             node_id: cluster.node_id,
             cluster_id: facts.cluster_id.clone(),
             lineage: facts.lineage,
@@ -109,7 +109,7 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
             let mut peerset = facts.peers.to_set(&facts.cluster_id, facts.lineage);
             if !facts.has_admitted(cluster.node_id) {
                 // This removal ended an earlier membership. The other services would stop because of it.
-                peerset.removed.retain(|row| row.peer_id != cluster.own_bytes);
+                peerset.removed.retain(|row| *row.peer_id() != cluster.own_bytes);
             }
             WatchReply {
                 peerset: Some(peerset),

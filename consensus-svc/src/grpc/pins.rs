@@ -12,6 +12,7 @@ use pinfold_proto::consensus::{
     PinCall, PinManyCall, PinManyReply, PinReply, PositionCall, RemovalsCall, RemovalsReply, ReplicationCall,
     ReplicationReply, UnpinCall,
 };
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -121,15 +122,15 @@ impl Pins for Services {
             awaiting_repair: counted.awaiting_repair,
             repair_stalled: counted.has_repair_stalled,
             stalled: counted.stalled.count,
-            stalled_cids: listed(&counted.stalled),
-            uncounted_peers: counted.uncounted_peers.clone(),
+            stalled_cids: CidBytes::into_list(listed(&counted.stalled)),
+            uncounted_peers: PeerBytes::into_list(counted.uncounted_peers.clone()),
             backups: Some(crate::content_backups::of(&self.cluster.state.facts())),
             partial: counted.is_partial,
             index: counted.index,
-            under_replicated_cids: listed(&counted.under_replicated),
-            lost_cids: listed(&counted.lost),
-            unavailable_cids: listed(&counted.unavailable),
-            damaged_cids: listed(&counted.damaged),
+            under_replicated_cids: CidBytes::into_list(listed(&counted.under_replicated)),
+            lost_cids: CidBytes::into_list(listed(&counted.lost)),
+            unavailable_cids: CidBytes::into_list(listed(&counted.unavailable)),
+            damaged_cids: CidBytes::into_list(listed(&counted.damaged)),
         }))
     }
 }
@@ -143,8 +144,9 @@ impl Services {
         let answer = self.coordinator.pin(vec![asked], call.request_key, Origin::Own).await?;
         let (pin, index) = single(answer)?;
         let object = if wants_object { Some(self.new_object(&pin, index).await?) } else { None };
-        let departing = crate::coordinator::departing(&self.cluster, receivers, &pin, index).await;
-        Ok(PinReply { pin: Some(pin), index, user_allocations, object, departing })
+        let departing =
+            crate::coordinator::departing(&self.cluster, PeerBytes::from_list(receivers), &pin, index).await;
+        Ok(PinReply { pin: Some(pin), index, user_allocations, object, departing: PeerBytes::into_list(departing) })
     }
 
     /// Returns the pin object that was added by the same log entry as this version of the pin.

@@ -171,7 +171,7 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
     // between.
     let _admitting = membership.admissions.lock().await;
     let facts = cluster.state.facts();
-    let existing = facts.peers.member(&joiner.to_bytes());
+    let existing = facts.peers.member(&joiner.into());
     if existing.is_none() {
         let is_changing = SecretChange::of(&facts.settings).is_some_and(|change| change.is_running());
         if is_changing || cluster.tls.secrets().accepted.len() > 1 {

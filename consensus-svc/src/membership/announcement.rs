@@ -110,7 +110,7 @@ async fn ask_members(cluster: &Cluster, request: JoinCall) -> Result<JoinReply> 
         cluster.config.known_peers.iter().filter(|known| cluster.config.init_peerset.contains(&known.peer_id));
     let known_before = founders.chain(&cluster.config.bootstrap);
     let facts = cluster.state.facts();
-    let others = facts.peers.members().filter(|row| row.peer_id != cluster.own_bytes);
+    let others = facts.peers.members().filter(|row| *row.peer_id() != cluster.own_bytes);
     let others: Vec<PeerId> = others.filter_map(|row| peer_from_bytes(&row.peer_id).ok()).collect();
     let targets: Vec<(PeerId, Channel)> = match others {
         none if none.is_empty() => known_before

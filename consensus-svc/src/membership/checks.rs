@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use pinfold_common::{Error, PeerId, Result};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::peer::State;
 
 use crate::cluster::{Cluster, unreadable};
@@ -91,7 +92,7 @@ pub async fn check_others_are_majority(cluster: &Cluster, node_id: u64) -> Resul
 /// then lose the pin.
 pub async fn check_no_only_copy(cluster: &Cluster, peer: &PeerId, peers: &PeerTable) -> Result<()> {
     let bytes = peer.to_bytes();
-    let holds = |other: &Vec<u8>| {
+    let holds = |other: &PeerBytes| {
         peers.member(other).is_some_and(|row| match row.state() {
             State::Healthy | State::Draining => !row.removing,
             State::Away | State::Removed => false,
@@ -103,7 +104,7 @@ pub async fn check_no_only_copy(cluster: &Cluster, peer: &PeerId, peers: &PeerTa
         let Some(last) = page.last() else { return Ok(()) };
         after = last.row;
         for held in &page {
-            let is_elsewhere = held.pin.allocations.iter().any(|other| *other != bytes && holds(other));
+            let is_elsewhere = held.pin.allocations().iter().any(|other| *other != bytes && holds(other));
             if !is_elsewhere {
                 let cid = pinfold_common::ids::cid_from_bytes(&held.pin.cid)?;
                 return Err(Error::rejected(format!(

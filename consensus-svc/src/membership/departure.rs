@@ -10,6 +10,7 @@ use std::time::Duration;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::{DrainPeerCall, DrainPeerReply, RemovePeerCall, RemovePeerReply};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::Departure;
 use pinfold_proto::types::departure::Phase;
@@ -51,7 +52,7 @@ pub async fn remove(membership: &Membership, request: RemovePeerCall, origin: Or
     let ordered = reply.departure.unwrap_or_default();
     match origin {
         Origin::Forwarded => Ok(ordered),
-        Origin::Own if ordered.node_id == 0 => match unfinished_removal(cluster, &ordered.peer_id) {
+        Origin::Own if ordered.node_id == 0 => match unfinished_removal(cluster, ordered.peer_id()) {
             Some(node_id) => wait_for_removal(membership, Departure { node_id, ..ordered }, wait).await,
             None => Ok(ordered),
         },
@@ -60,11 +61,11 @@ pub async fn remove(membership: &Membership, request: RemovePeerCall, origin: Or
 }
 
 /// Returns the node of a peer that has left the peerset, but not yet Raft's configuration.
-fn unfinished_removal(cluster: &Cluster, peer_id: &[u8]) -> Option<u64> {
+fn unfinished_removal(cluster: &Cluster, peer_id: &PeerBytes) -> Option<u64> {
     let facts = cluster.state.facts();
     let status = cluster.raft.status();
     let status = status.borrow();
-    let mut removed = facts.peers.rows.values().filter(|row| row.peer_id == peer_id && row.state() == State::Removed);
+    let mut removed = facts.peers.rows.values().filter(|row| row.peer_id() == peer_id && row.state() == State::Removed);
     removed.find(|row| status.is_member(row.node_id)).map(|row| row.node_id)
 }
 
@@ -87,13 +88,13 @@ async fn order_removal(
 ) -> Result<Departure> {
     let cluster = &membership.cluster;
     let facts = cluster.state.facts();
-    let Some(row) = facts.peers.member(&peer.to_bytes()) else {
+    let Some(row) = facts.peers.member(&peer.into()) else {
         // Check that this node still leads, because a newer leader may have admitted the peer.
         cluster.raft.read_index_in_term(term).await?;
         return Ok(Departure { peer_id: peer.to_bytes(), phase: Phase::Removed as i32, ..Departure::default() });
     };
     if request.only_wait {
-        return departure(membership, row.node_id, &row.peer_id).await;
+        return departure(membership, row.node_id, row.peer_id()).await;
     }
     let needs_second_voter = is_only_voter(cluster, row.node_id);
     if request.force {
@@ -101,7 +102,7 @@ async fn order_removal(
             add_second_voter(membership, row.node_id).await?;
         }
         remove_if_quorum_remains(membership, row, term, Condition::None).await?;
-        return departure(membership, row.node_id, &row.peer_id).await;
+        return departure(membership, row.node_id, row.peer_id()).await;
     }
     // The second voter is added later, when the peer's pins have moved. Until then, a second voter would only make it
     // harder to reach a majority.
@@ -117,7 +118,7 @@ async fn order_removal(
         Err(error) if error.code == Code::NotFound => {}
         marked => drop(marked?),
     }
-    departure(membership, row.node_id, &row.peer_id).await
+    departure(membership, row.node_id, row.peer_id()).await
 }
 
 /// What must still be true when a removal is applied. Otherwise, the removal changes nothing.
@@ -168,7 +169,7 @@ async fn wait_for_removal(membership: &Membership, ordered: Departure, wait: Dur
         let is_removed = facts.borrow_and_update().peers.is_removed(ordered.node_id);
         let is_out = !status.borrow_and_update().is_member(ordered.node_id) || ordered.node_id == cluster.node_id;
         if (is_removed && is_out) || Instant::now() >= deadline {
-            let mut seen = departure(membership, ordered.node_id, &ordered.peer_id).await?;
+            let mut seen = departure(membership, ordered.node_id, ordered.peer_id()).await?;
             if seen.phase() == Phase::Removed && !is_out {
                 // Its vote still counts as missing, so the caller must not stop another peer yet.
                 seen.set_phase(Phase::Drained);
@@ -197,7 +198,7 @@ pub async fn drain(membership: &Membership, request: DrainPeerCall, origin: Orig
     let as_leader = |term| async move {
         let mark = storage::Drain { peer_id: peer.to_bytes(), draining, removing: false };
         let row = propose(cluster, term, Kind::Drain(mark)).await?;
-        let departure = departure(membership, row.map_or(0, |row| row.node_id), &peer.to_bytes()).await?;
+        let departure = departure(membership, row.map_or(0, |row| row.node_id), &peer.into()).await?;
         Ok(DrainPeerReply { departure: Some(departure), index: cluster.state.applied_index() })
     };
     let reply = cluster.at_leader(origin, &request, Retry::Never, as_leader).await?;
@@ -214,7 +215,7 @@ pub async fn leave(membership: &Membership, timeout: Duration) -> Result<()> {
     let error = loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let wait_ms = LEAVE_LOG_INTERVAL.min(left).as_millis().max(1) as u32;
-        let call = RemovePeerCall { peer_id: cluster.own_bytes.clone(), force: false, wait_ms, only_wait: false };
+        let call = RemovePeerCall { peer_id: cluster.own_bytes.to_vec(), force: false, wait_ms, only_wait: false };
         let error = match tokio::time::timeout(left, remove(membership, call, Origin::Own)).await {
             Ok(Ok(departure)) if departure.phase() == Phase::Removed => return Ok(()),
             Ok(Ok(departure)) => {
@@ -255,7 +256,7 @@ fn may_succeed_later(peers: &PeerTable, own: u64, refusal: Code) -> bool {
 /// Cancels the removal of this peer by ending its draining. If the peer was being drained before the removal, starts
 /// draining it again.
 async fn cancel_removal(membership: &Membership, was_draining: bool) -> Result<()> {
-    let mark = |draining| DrainPeerCall { peer_id: membership.cluster.own_bytes.clone(), draining };
+    let mark = |draining| DrainPeerCall { peer_id: membership.cluster.own_bytes.to_vec(), draining };
     let work = async {
         drain(membership, mark(false), Origin::Own).await?;
         if was_draining {
@@ -272,14 +273,14 @@ pub async fn departures(membership: &Membership) -> Result<Vec<Departure>> {
     let facts = membership.cluster.state.facts();
     let mut found = Vec::new();
     for row in facts.peers.members().filter(|row| row.draining) {
-        found.push(departure(membership, row.node_id, &row.peer_id).await?);
+        found.push(departure(membership, row.node_id, row.peer_id()).await?);
     }
     Ok(found)
 }
 
 /// Returns the progress of draining or removing a peer, according to the local state. The phase is unspecified if the
 /// peer is not being drained.
-async fn departure(membership: &Membership, node_id: u64, peer_id: &[u8]) -> Result<Departure> {
+async fn departure(membership: &Membership, node_id: u64, peer_id: &PeerBytes) -> Result<Departure> {
     let cluster = &membership.cluster;
     let facts = cluster.state.facts();
     let row = facts.peers.node(node_id);

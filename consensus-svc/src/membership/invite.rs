@@ -27,7 +27,7 @@ const APPLY_DEADLINE: Duration = Duration::from_secs(5);
 pub async fn invite(cluster: &Cluster, request: AddPeerCall) -> Result<types::Peer> {
     let peer = peer_from_bytes(&request.peer_id)?;
     let known = cluster.state.facts();
-    if let Some(row) = known.peers.member(&request.peer_id) {
+    if let Some(row) = known.peers.member(request.peer_id()) {
         return Ok(row.clone());
     }
     let address = address_of(cluster, &peer, &request.address)?;
@@ -42,9 +42,9 @@ pub async fn invite(cluster: &Cluster, request: AddPeerCall) -> Result<types::Pe
     }
     ask_to_join(cluster, &peer, &address).await.map_err(|error| error.context(format!("add peer {peer}")))?;
     let mut facts = cluster.state.watch_facts();
-    let applied = facts.wait_for(|facts| facts.peers.member(&request.peer_id).is_some());
+    let applied = facts.wait_for(|facts| facts.peers.member(request.peer_id()).is_some());
     let row = match tokio::time::timeout(APPLY_DEADLINE, applied).await {
-        Ok(Ok(facts)) => facts.peers.member(&request.peer_id).cloned(),
+        Ok(Ok(facts)) => facts.peers.member(request.peer_id()).cloned(),
         Ok(Err(_)) | Err(_) => None,
     };
     row.ok_or_else(|| {

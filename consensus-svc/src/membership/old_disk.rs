@@ -21,7 +21,7 @@ const ASK_DEADLINE: Duration = Duration::from_secs(15);
 pub async fn only_copies(cluster: &Cluster, node_id: u64) -> Result<Vec<Vec<u8>>> {
     let facts = cluster.state.facts();
     match facts.peers.storing().find(|row| row.node_id == node_id) {
-        Some(row) => Ok(survival::only_copies(cluster, &row.peer_id).await?.unreadable_cids),
+        Some(row) => Ok(survival::only_copies(cluster, row.peer_id()).await?.unreadable_cids),
         None => Ok(Vec::new()),
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::holdings_reply::Answer;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
 
 use super::Membership;
@@ -32,7 +33,7 @@ const RESULT_TTL: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(super) struct EverywhereCheck {
     /// The last CID that was checked.
-    after: Vec<u8>,
+    after: CidBytes,
     checked: u64,
     /// The log index at which the check began. Copies count if they were hashed since then.
     began_at: Option<u64>,
@@ -94,7 +95,7 @@ impl EverywhereCheck {
             *self = EverywhereCheck::default();
             return Ok(false);
         };
-        let pins = cluster.state.get_many(&cids).await.map_err(unreadable)?;
+        let pins = cluster.state.get_many(CidBytes::of_list(&cids)).await.map_err(unreadable)?;
         self.check(membership, peers, removed, pins.into_values().collect()).await?;
         self.index = Some(to);
         if to < last {
@@ -112,7 +113,7 @@ impl EverywhereCheck {
         self.check(membership, peers, removed, pins).await?;
         self.checked += count;
         match chunk.next {
-            Some(next) => self.after = next,
+            Some(next) => self.after = next.into(),
             None => self.completed_at = Some(Instant::now()),
         }
         Ok(())
@@ -127,7 +128,7 @@ impl EverywhereCheck {
         mut pins: Vec<types::Pin>,
     ) -> Result<()> {
         let names_peer =
-            |pin: &types::Pin| pin.allocations.iter().chain(&pin.leaving).any(|peer| *peer == removed.peer_id);
+            |pin: &types::Pin| pin.allocations().iter().chain(pin.leaving()).any(|peer| *peer == removed.peer_id);
         pins.retain(|pin| (factors(pin).is_none() && !removed.witness) || names_peer(pin));
         let began_at = *self.began_at.get_or_insert(membership.cluster.state.applied_index());
         for page in pins.chunks(PAGE) {
@@ -152,9 +153,9 @@ async fn check_copies(
     let Membership { cluster, repin, .. } = membership;
     let holders = repin.holders(peers);
     let mut unconfirmed: Vec<&types::Pin> = pins.iter().collect();
-    let stays = |peer: &&Vec<u8>| **peer != removed.peer_id && peers.member(peer).is_some_and(|row| !row.removing);
+    let stays = |peer: &&PeerBytes| **peer != removed.peer_id && peers.member(peer).is_some_and(|row| !row.removing);
     // The copies of a failed peer could not replace damaged ones, so there is no need to look for damage.
-    let has_copies = holders.state_of(&removed.peer_id).has_copies();
+    let has_copies = holders.state_of(removed.peer_id()).has_copies();
     let proof = if has_copies { Proof::HashedSince(began_at) } else { Proof::Pinned };
     for peer in holders.live().filter(stays) {
         if unconfirmed.is_empty() {
@@ -189,8 +190,8 @@ async fn first_with_remains<'a>(
         return first;
     }
     let (answers, lacks) = tokio::join!(
-        holdings::ask(cluster, peers, &removed.peer_id, &pins, Proof::Pinned),
-        holdings::lacks(cluster, peers, &removed.peer_id, &pins),
+        holdings::ask(cluster, peers, removed.peer_id(), &pins, Proof::Pinned),
+        holdings::lacks(cluster, peers, removed.peer_id(), &pins),
     );
     let (Ok(answers), Ok(lacks)) = (answers, lacks) else { return first };
     let mut answered = pins.into_iter().zip(answers).zip(lacks);
@@ -202,7 +203,7 @@ async fn first_with_remains<'a>(
 async fn without_confirmed<'a>(
     cluster: &Cluster,
     peers: &PeerTable,
-    peer: &[u8],
+    peer: &PeerBytes,
     pins: Vec<&'a types::Pin>,
     proof: Proof,
 ) -> Result<Vec<&'a types::Pin>> {

@@ -110,7 +110,7 @@ impl Removal {
             return Err(Error::unavailable(format!(
                 "{obstacle}. If the machine is gone, a new one can take its place without room elsewhere: `ctl peers \
                  invite --replace {}`",
-                shell_word(&peers.name(&row.peer_id))
+                shell_word(&peers.name(row.peer_id()))
             )));
         }
         self.everywhere.advance(membership, peers, row).await

@@ -13,6 +13,7 @@ use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{ConnectCall, ConnectReply, Connected, IntroduceCall, MemberAddress};
+use pinfold_proto::ids::PeerBytes;
 
 use super::addresses::{self, Relocation};
 use super::{Membership, clones};
@@ -59,13 +60,13 @@ pub async fn connect(membership: &Membership, request: ConnectCall) -> Result<Co
 
     let peers = &cluster.state.facts().peers;
     let describe =
-        |member: KnownPeer| Connected { peername: peers.name(&member.peer_id.to_bytes()), address: member.host_port };
+        |member: KnownPeer| Connected { peername: peers.name(&member.peer_id.into()), address: member.host_port };
     Ok(ConnectReply { found: found.into_iter().map(describe).collect(), problems, missing })
 }
 
 pub async fn introduce(membership: &Membership, request: IntroduceCall, caller: PeerId) -> Result<()> {
     let cluster = &membership.cluster;
-    if cluster.state.facts().peers.member(&caller.to_bytes()).is_none() {
+    if cluster.state.facts().peers.member(&caller.into()).is_none() {
         return Err(Error::new(Code::UnknownMember, format!("peer {caller} is not a member of this cluster")));
     }
     let mut members = Vec::new();
@@ -91,7 +92,7 @@ pub(super) fn redirect(cluster: &Cluster, node_id: u64, member: &KnownPeer) {
 async fn take_addresses(cluster: &Cluster, members: &[KnownPeer]) -> Option<Relocation> {
     let facts = cluster.state.facts();
     for member in members {
-        if let Some(row) = facts.peers.member(&member.peer_id.to_bytes()) {
+        if let Some(row) = facts.peers.member(&member.peer_id.into()) {
             tracing::info!(
                 peer = row.name,
                 address = member.host_port,
@@ -114,7 +115,7 @@ async fn find(cluster: &Cluster, host: &str) -> Result<Vec<KnownPeer>> {
         multiaddr_of(&address)?;
         let peer_id = cluster.channels.discover(&address).await?;
         let theirs = clones::identify(&cluster.channels, &peer_id, &address).await?.cluster_id;
-        if theirs != cluster.raft.cluster_id() || facts.peers.member(&peer_id.to_bytes()).is_none() {
+        if theirs != cluster.raft.cluster_id() || facts.peers.member(&peer_id.into()).is_none() {
             return Err(Error::rejected(format!("the peer at {address} is not a member of this cluster")));
         }
         Ok(KnownPeer { peer_id, host_port: address })
@@ -144,7 +145,7 @@ async fn missing(cluster: &Cluster, found: &[KnownPeer]) -> Vec<String> {
         }
         let address = cluster.consensus_address(&peer).unwrap_or_default();
         let is_silent = cluster.channels.test_connection(ServiceKind::Consensus, &peer, &address).await.is_err();
-        is_silent.then(|| facts.peers.name(peer_id))
+        is_silent.then(|| facts.peers.name(PeerBytes::of(peer_id)))
     };
     join_all(facts.peers.members().map(|row| check(&row.peer_id))).await.into_iter().flatten().collect()
 }

@@ -26,7 +26,7 @@ pub async fn vet(cluster: &Cluster, caller: PeerId) -> Result<VetReply> {
         return Ok(VetReply { leader: Some(leader), ..VetReply::default() });
     }
     let facts = cluster.state.facts();
-    let Some(row) = facts.peers.member(&caller.to_bytes()) else { return Ok(VetReply::default()) };
+    let Some(row) = facts.peers.member(&caller.into()) else { return Ok(VetReply::default()) };
     let has_lost_entries =
         cluster.raft.status().borrow().stragglers.get(&row.node_id) == Some(&Straggling::LostEntries);
     let obstacle = check_others_are_majority(cluster, row.node_id).await.err();

@@ -9,6 +9,7 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::phrases::count;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::JoinCall;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 
@@ -28,7 +29,7 @@ pub(super) fn predecessor<'a>(
 ) -> Result<Option<&'a types::Peer>> {
     let peers = &facts.peers;
     let bytes = joiner.to_bytes();
-    if request.node_id != 0 || peers.member(&bytes).is_some() {
+    if request.node_id != 0 || peers.member(PeerBytes::of(&bytes)).is_some() {
         return Ok(None);
     }
     if request.renews != 0 {
@@ -40,7 +41,9 @@ pub(super) fn predecessor<'a>(
     match peers.node(request.replaces) {
         Some(old) if !peers.is_removed(old.node_id) => Ok(Some(old)),
         // A former member may still have the invitation with which it has once joined.
-        Some(old) if !heirs::is_heir(&facts.settings, old.node_id, joiner) && !peers.was_removed(&bytes) => {
+        Some(old)
+            if !heirs::is_heir(&facts.settings, old.node_id, joiner) && !peers.was_removed(PeerBytes::of(&bytes)) =>
+        {
             Err(Error::rejected(format!(
                 "join: {} has been replaced or removed already, so this invitation is used up; `ctl peers invite` \
                  prints a new one",
@@ -63,7 +66,7 @@ pub(super) async fn make_way(
     term: u64,
 ) -> Result<()> {
     let cluster = &membership.cluster;
-    let name = cluster.state.facts().peers.name(&old.peer_id);
+    let name = cluster.state.facts().peers.name(old.peer_id());
     let refused = |why: String| Error::rejected(format!("join: this peer cannot take the place of {name}: {why}"));
     if request.witness && !old.witness {
         return Err(refused("a witness stores no content".to_owned()));
@@ -73,7 +76,7 @@ pub(super) async fn make_way(
     }
     check_others_are_majority(cluster, old.node_id).await.map_err(|error| refused(error.message))?;
     if !request.may_give_up_copies && !old.witness && old.peer_id != joiner.to_bytes() {
-        let outage = survival::only_copies(cluster, &old.peer_id).await?;
+        let outage = survival::only_copies(cluster, old.peer_id()).await?;
         if outage.unreadable_pins > 0 {
             let example = outage.unreadable_cids.first().and_then(|cid| cid_from_bytes(cid).ok());
             return Err(refused(format!(

@@ -4,6 +4,7 @@
 use pinfold_common::model::names::current;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{MirrorPart, Name};
 
 /// Compares only what the change depends on, because each look-up of a followed name changes its revision.
@@ -41,8 +42,8 @@ fn holds(change: &Change, read: &Name, now: &Name) -> bool {
     }
 }
 
-fn pending(name: &Name) -> Option<&[u8]> {
-    name.pending.as_ref().map(|version| version.cid.as_slice())
+fn pending(name: &Name) -> Option<&CidBytes> {
+    name.pending.as_ref().map(|version| version.cid())
 }
 
 fn part(name: &Name) -> Option<&MirrorPart> {

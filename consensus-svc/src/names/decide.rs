@@ -7,6 +7,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{Checked, Outranked, TakeOver};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{MirrorPart, Name, NameVersion, PublishName, PublishSettings, ReleasedVersion, Requester};
 
@@ -291,20 +292,20 @@ pub fn moved(before: &Name, all: &Names, size_bytes: u64, now: Timestamp) -> Nam
 
 /// Stops keeping the versions beyond the newest ones, and notes the CIDs that the name no longer needs.
 fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
-    let mut kept: Vec<Vec<u8>> = Vec::new();
+    let mut kept: Vec<CidBytes> = Vec::new();
     name.versions.truncate(MAX_VERSIONS as usize);
     for version in &mut name.versions {
-        if version.kept && kept.len() < name.keep as usize && !kept.contains(&version.cid) {
-            kept.push(version.cid.clone());
+        if version.kept && kept.len() < name.keep as usize && !kept.contains(version.cid()) {
+            kept.push(version.cid().clone());
         }
-        version.kept = kept.contains(&version.cid);
+        version.kept = kept.contains(version.cid());
     }
-    kept.extend(name.pending.iter().chain(&name.previews).map(|version| version.cid.clone()));
+    kept.extend(name.pending.iter().chain(&name.previews).map(|version| version.cid().clone()));
 
-    name.released.retain(|released| !kept.contains(&released.cid));
+    name.released.retain(|released| !kept.contains(released.cid()));
     for cid in pinned(before).filter(|cid| !kept.contains(cid)) {
-        if name.released.iter().all(|released| released.cid != *cid) {
-            name.released.push(ReleasedVersion { cid: cid.clone(), since_seconds: now.seconds });
+        if name.released.iter().all(|released| released.cid() != cid) {
+            name.released.push(ReleasedVersion { cid: cid.to_vec(), since_seconds: now.seconds });
         }
     }
     name

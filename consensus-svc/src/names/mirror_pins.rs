@@ -5,6 +5,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::model::names::part_holder;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::{MirrorPins, UnpinCall};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Name, PinRequest};
 
 use super::condition;
@@ -19,7 +20,7 @@ pub async fn change(cluster: &Cluster, coordinator: &Coordinator, name: &Name, c
         return Err(Error::invalid(format!("unpins: {} given, at most {MAX_UNPINS} allowed", change.unpins.len())));
     }
     let holder = part_holder(name);
-    let mut pins = cluster.state.get_many(&change.unpins).await.map_err(unreadable)?;
+    let mut pins = cluster.state.get_many(CidBytes::of_list(&change.unpins)).await.map_err(unreadable)?;
     pins.retain(|_, pin| pin.owners.contains(&holder.user));
     if pins.values().any(|pin| pin.revision > change.read_index) {
         return Err(condition::outdated(&name.name));
@@ -29,8 +30,8 @@ pub async fn change(cluster: &Cluster, coordinator: &Coordinator, name: &Name, c
     let answer = coordinator.pin(change.pins.iter().map(as_holder).collect(), Vec::new(), Origin::Forwarded).await?;
     answer.results.into_iter().try_for_each(|result| result.map(drop))?;
 
-    let unpin = |cid: Vec<u8>| {
-        let call = UnpinCall { cid, requester: Some(holder.clone()), ..UnpinCall::default() };
+    let unpin = |cid: CidBytes| {
+        let call = UnpinCall { cid: cid.into(), requester: Some(holder.clone()), ..UnpinCall::default() };
         async move {
             match coordinator.unpin(call, Origin::Forwarded).await {
                 Err(error) if error.code != Code::NotFound => Err(error),

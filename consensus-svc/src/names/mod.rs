@@ -23,6 +23,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, Checked, ReadNamesCall, ReadNamesReply};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::SetName;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{Name, Requester};
@@ -211,7 +212,7 @@ impl Registry {
         if let Change::Publish(publish) = change {
             let keeps_more = publish.settings.as_ref().is_some_and(|settings| settings.keep > Some(after.keep));
             if publish.preview || keeps_more {
-                meter::check_version(&self.cluster, &after, &publish.cid).await?;
+                meter::check_version(&self.cluster, &after, publish.cid()).await?;
             }
         }
         // Restored pins keep the copies that they had, even if the default of this cluster is another one.
@@ -240,7 +241,7 @@ impl Registry {
     /// Pins the versions that are new, or all of them if the number of copies has changed.
     async fn pin_changes(&self, before: Option<&Name>, after: &Name) -> Result<()> {
         let factors = |name: &Name| (name.replication_factor_min, name.replication_factor_max);
-        let is_pinned = |cid: &Vec<u8>| {
+        let is_pinned = |cid: &CidBytes| {
             before.is_some_and(|before| factors(before) == factors(after) && pinned(before).any(|own| own == cid))
         };
         for cid in pinned(after).filter(|cid| !is_pinned(cid)) {
@@ -261,7 +262,7 @@ impl Registry {
     }
 
     /// The holders of the current version are preferred, because they have most of the blocks.
-    async fn pin(&self, name: &Name, cid: &[u8]) -> Result<()> {
+    async fn pin(&self, name: &Name, cid: &CidBytes) -> Result<()> {
         let previous = self.cluster.state.get(current(name)).await.map_err(unreadable)?;
         let options = PinOptions {
             name: name.name.clone(),

@@ -3,6 +3,7 @@
 use pinfold_common::model::names::{current, text};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Name, NameVersion, PublishName};
 
 /// Maximum number of versions that wait to be unpinned.
@@ -17,9 +18,9 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
         return Err(Error::invalid(format!("message: {bytes} bytes, at most {MAX_MESSAGE_BYTES} allowed")));
     }
     if let Some(expected) = &request.if_current
-        && !may_be_repetition(name, &request.cid, expected)
+        && !may_be_repetition(name, request.cid(), CidBytes::of(expected))
     {
-        check_current(name, expected)?;
+        check_current(name, CidBytes::of(expected))?;
     }
     if request.cid.is_empty() {
         return Ok(());
@@ -54,23 +55,23 @@ fn next_number(name: &Name) -> u64 {
 }
 
 /// The CID to which the name points when it has moved.
-fn newest(name: &Name) -> &[u8] {
-    name.pending.as_ref().map_or(current(name), |pending| &pending.cid)
+fn newest(name: &Name) -> &CidBytes {
+    name.pending.as_ref().or(name.versions.first()).map_or(CidBytes::EMPTY, |version| version.cid())
 }
 
 /// Whether the same request may have succeeded already, so that its condition no longer holds.
-fn may_be_repetition(name: &Name, cid: &[u8], expected: &[u8]) -> bool {
+fn may_be_repetition(name: &Name, cid: &CidBytes, expected: &CidBytes) -> bool {
     if !cid.is_empty() {
         return cid == newest(name);
     }
-    let mut history = name.pending.iter().chain(&name.versions).map(|version| version.cid.as_slice());
-    history.next().is_some() && history.next().unwrap_or_default() == expected
+    let mut history = name.pending.iter().chain(&name.versions).map(|version| version.cid());
+    history.next().is_some() && history.next().unwrap_or(CidBytes::EMPTY) == expected
 }
 
 /// Fails unless `expected` is the CID of the current version, and no other one is pending.
-fn check_current(name: &Name, expected: &[u8]) -> Result<()> {
+fn check_current(name: &Name, expected: &CidBytes) -> Result<()> {
     let state = match (&name.pending, current(name)) {
-        (None, current) if current == expected => return Ok(()),
+        (None, current) if current == expected.as_slice() => return Ok(()),
         (Some(pending), _) => format!("is about to point to {}", text::cid(&pending.cid)),
         (None, []) => "has no version".to_owned(),
         (None, current) => format!("points to {}", text::cid(current)),

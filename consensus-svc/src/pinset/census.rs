@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::Pin;
 
 /// Number of CIDs that a group remembers as examples.
@@ -32,23 +33,23 @@ pub struct Group {
     pub stored_pins: u64,
     pub bytes: u64,
     /// Some of the CIDs. May be empty after pins have left the group.
-    pub examples: Vec<Vec<u8>>,
+    pub examples: Vec<CidBytes>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Census {
-    peers: Vec<Vec<u8>>,
-    numbers: HashMap<Vec<u8>, PeerNumber>,
+    peers: Vec<PeerBytes>,
+    numbers: HashMap<PeerBytes, PeerNumber>,
     groups: HashMap<Placement, Group>,
     /// The pins after this CID have not been counted yet. `None`: all have been counted.
-    uncounted_after: Option<Vec<u8>>,
+    uncounted_after: Option<CidBytes>,
     /// Log index of the last change that the sums contain.
     pub index: u64,
 }
 
 /// Whether a user has named this peer as a holder of the pin.
-pub fn is_chosen(pin: &Pin, peer: &[u8]) -> bool {
-    pin.owner_options.iter().any(|request| request.chosen_peers.iter().any(|chosen| chosen == peer))
+pub fn is_chosen(pin: &Pin, peer: &PeerBytes) -> bool {
+    pin.owner_options.iter().any(|request| request.chosen_peers().contains(peer))
 }
 
 impl Census {
@@ -58,18 +59,18 @@ impl Census {
             peers: Vec::new(),
             numbers: HashMap::new(),
             groups: HashMap::new(),
-            uncounted_after: Some(Vec::new()),
+            uncounted_after: Some(CidBytes::default()),
             index,
         }
     }
 
     /// Where counting continues, or `None` if the census is complete.
-    pub fn uncounted_after(&self) -> Option<&[u8]> {
-        self.uncounted_after.as_deref()
+    pub fn uncounted_after(&self) -> Option<&CidBytes> {
+        self.uncounted_after.as_ref()
     }
 
     /// Counts the pins that follow [`Census::uncounted_after`]. `next` is the last of their CIDs, or `None` at the end.
-    pub fn count<'a>(&mut self, pins: impl IntoIterator<Item = &'a Pin>, next: Option<Vec<u8>>) {
+    pub fn count<'a>(&mut self, pins: impl IntoIterator<Item = &'a Pin>, next: Option<CidBytes>) {
         for pin in pins {
             self.add(pin);
         }
@@ -79,7 +80,7 @@ impl Census {
     /// Records that a pin was added, changed or removed.
     pub fn change(&mut self, before: Option<&Pin>, after: Option<&Pin>) {
         let Some(pin) = before.or(after) else { return };
-        if self.uncounted_after.as_ref().is_some_and(|counted| pin.cid > *counted) {
+        if self.uncounted_after.as_ref().is_some_and(|counted| pin.cid() > counted) {
             return;
         }
         if let Some(pin) = before {
@@ -91,7 +92,7 @@ impl Census {
     }
 
     /// The IDs of all peers that pins have named, including former members.
-    pub fn peers(&self) -> &[Vec<u8>] {
+    pub fn peers(&self) -> &[PeerBytes] {
         &self.peers
     }
 
@@ -99,7 +100,7 @@ impl Census {
         self.groups.iter()
     }
 
-    pub fn ids(&self, numbers: &[PeerNumber]) -> Vec<Vec<u8>> {
+    pub fn ids(&self, numbers: &[PeerNumber]) -> Vec<PeerBytes> {
         numbers.iter().map(|number| self.peers[*number as usize].clone()).collect()
     }
 
@@ -110,7 +111,7 @@ impl Census {
         group.stored_pins += u64::from(pin.stored);
         group.bytes = group.bytes.saturating_add(pin.size_bytes);
         if group.examples.len() < MAX_EXAMPLES {
-            group.examples.push(pin.cid.clone());
+            group.examples.push(pin.cid().clone());
         }
     }
 
@@ -130,25 +131,25 @@ impl Census {
         let min_copies = pin.options.as_ref().map_or(0, |options| options.replication_factor_min);
         Placement {
             min_copies: u32::try_from(min_copies).unwrap_or(0),
-            holders: self.sorted_numbers(pin.allocations.iter()),
-            chosen: self.sorted_numbers(pin.allocations.iter().filter(|peer| is_chosen(pin, peer))),
-            former_holders: self.sorted_numbers(pin.leaving.iter()),
+            holders: self.sorted_numbers(pin.allocations().iter()),
+            chosen: self.sorted_numbers(pin.allocations().iter().filter(|peer| is_chosen(pin, peer))),
+            former_holders: self.sorted_numbers(pin.leaving().iter()),
         }
     }
 
-    fn sorted_numbers<'a>(&mut self, peers: impl Iterator<Item = &'a Vec<u8>>) -> Box<[PeerNumber]> {
+    fn sorted_numbers<'a>(&mut self, peers: impl Iterator<Item = &'a PeerBytes>) -> Box<[PeerNumber]> {
         let mut numbers: Box<[PeerNumber]> = peers.map(|peer| self.number(peer)).collect();
         numbers.sort_unstable();
         numbers
     }
 
-    fn number(&mut self, peer: &[u8]) -> PeerNumber {
+    fn number(&mut self, peer: &PeerBytes) -> PeerNumber {
         if let Some(number) = self.numbers.get(peer) {
             return *number;
         }
         let number = self.peers.len() as PeerNumber;
-        self.peers.push(peer.to_vec());
-        self.numbers.insert(peer.to_vec(), number);
+        self.peers.push(peer.clone());
+        self.numbers.insert(peer.clone(), number);
         number
     }
 }
@@ -165,7 +166,7 @@ mod tests {
     /// The holders of each group, with its pins and bytes.
     fn sums(census: &Census) -> Vec<(Vec<u8>, u64, u64)> {
         let sum = |(placement, group): (&Placement, &Group)| {
-            let mut holders = census.ids(&placement.holders).concat();
+            let mut holders = PeerBytes::into_list(census.ids(&placement.holders)).concat();
             holders.sort_unstable();
             (holders, group.pins, group.bytes)
         };
@@ -177,11 +178,11 @@ mod tests {
     #[test]
     fn each_pin_is_counted_once_although_pins_change_during_the_count() {
         let mut census = Census::begin(0);
-        census.count(&[pin(1, &[1, 2]), pin(2, &[2, 1])], Some(vec![2]));
+        census.count(&[pin(1, &[1, 2]), pin(2, &[2, 1])], Some(vec![2].into()));
         census.change(Some(&pin(2, &[2, 1])), Some(&pin(2, &[2, 3])));
         census.change(None, Some(&pin(3, &[1, 2])));
         census.change(Some(&pin(4, &[1, 2])), None);
-        assert_eq!(census.uncounted_after(), Some(&[2][..]));
+        assert_eq!(census.uncounted_after(), Some(&vec![2].into()));
 
         census.count(&[pin(3, &[1, 2])], None);
         assert_eq!(sums(&census), [(vec![1, 2], 2, 20), (vec![2, 3], 1, 10)]);

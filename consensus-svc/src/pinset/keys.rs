@@ -5,6 +5,7 @@
 //! a clock. After a change of the leader, a command can have an earlier timestamp than the previous one. A key is
 //! therefore also valid for timestamps up to ten minutes before its first use.
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage;
 
 use super::{ItemOutcome, View};
@@ -66,14 +67,14 @@ pub(super) fn is_known(view: &View, key: &[u8], at_seconds: i64) -> bool {
 }
 
 /// Returns the outcome for this CID from the first request with this key.
-pub(super) fn item(view: &View, key: &[u8], cid: &[u8], at_seconds: i64) -> Option<ItemOutcome> {
+pub(super) fn item(view: &View, key: &[u8], cid: &CidBytes, at_seconds: i64) -> Option<ItemOutcome> {
     let items = &known(view, key, at_seconds)?.items.as_ref()?.items;
-    items.iter().find(|item| item.cid == cid).and_then(ItemOutcome::from_stored)
+    items.iter().find(|item| item.cid() == cid).and_then(ItemOutcome::from_stored)
 }
 
 /// Stores the outcome for one CID, unless it is stale. After a stale outcome, the coordinator tries again with the same
 /// key.
-pub(super) fn keep_item(view: &mut View, key: &[u8], cid: &[u8], at_seconds: i64, outcome: &ItemOutcome) {
+pub(super) fn keep_item(view: &mut View, key: &[u8], cid: &CidBytes, at_seconds: i64, outcome: &ItemOutcome) {
     if key.is_empty() || matches!(outcome, ItemOutcome::Stale(_)) {
         return;
     }

@@ -24,12 +24,12 @@ pub mod votes;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use pinfold_proto::storage::command::Command as Kind;
-use pinfold_proto::{storage, types};
-
 pub use keys::{KEY_LIFE_SECONDS, KeyRange};
 pub use outcome::{ItemOutcome, Outcome, Refusal, Stale};
 pub use peers::{JOINER_BIT, PeerTable, machine_of};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
+use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::{storage, types};
 
 /// An error that stops the process. The command must not be skipped, because the state of this peer would then differ
 /// from that of the other peers forever.
@@ -58,7 +58,7 @@ pub enum Change {
     },
     Removed {
         index: u64,
-        cid: Vec<u8>,
+        cid: CidBytes,
     },
 }
 
@@ -75,7 +75,7 @@ impl Change {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Dirty {
     /// CIDs of changed pins. If `View::pins` has `None` for a CID, its stored row must be deleted.
-    pub pins: BTreeSet<Vec<u8>>,
+    pub pins: BTreeSet<CidBytes>,
     /// Node IDs of changed rows in `View::peers`. Rows are never deleted, not even those of removed peers.
     pub peers: BTreeSet<u64>,
     /// Names of changed settings. If `View::settings` does not contain a name, its stored row must be deleted.
@@ -101,7 +101,7 @@ pub struct Dirty {
 #[derive(Clone, Debug, Default)]
 pub struct View {
     /// Loaded pins by CID. `None`: there is no such pin.
-    pub pins: HashMap<Vec<u8>, Option<Arc<types::Pin>>>,
+    pub pins: HashMap<CidBytes, Option<Arc<types::Pin>>>,
     /// All peers, including removed ones. Always loaded.
     pub peers: PeerTable,
     /// All settings. Always loaded.
@@ -141,36 +141,36 @@ impl View {
     fn put(&mut self, index: u64, mut pin: types::Pin, cause: &[u8]) {
         normalise(&mut pin, index);
         let pin = Arc::new(pin);
-        let before = self.pins.insert(pin.cid.clone(), Some(pin.clone()));
+        let before = self.pins.insert(pin.cid().clone(), Some(pin.clone()));
         if !matches!(before, Some(Some(_))) {
             self.pin_count += 1;
         }
-        self.dirty.pins.insert(pin.cid.clone());
+        self.dirty.pins.insert(pin.cid().clone());
         self.dirty.changes.push(Change::Put { index, pin, cause: cause.to_vec() });
     }
 
     fn remove(&mut self, entry: &Entry, unpin: &storage::Unpin) -> Option<Arc<types::Pin>> {
         let index = entry.index;
-        let cid = unpin.cid.as_slice();
-        let before = self.pins.insert(cid.to_vec(), None).flatten()?;
+        let cid = unpin.cid();
+        let before = self.pins.insert(cid.clone(), None).flatten()?;
         self.dirty.removals.extend(removals::between(&before, None, unpin, entry.moment()));
         self.pin_count = self.pin_count.saturating_sub(1);
-        self.dirty.pins.insert(cid.to_vec());
-        self.dirty.changes.push(Change::Removed { index, cid: cid.to_vec() });
+        self.dirty.pins.insert(cid.clone());
+        self.dirty.changes.push(Change::Removed { index, cid: cid.clone() });
         Some(before)
     }
 }
 
 /// CIDs whose pins must be loaded before `command` is applied. May contain duplicates.
-pub fn cids_of(command: &storage::Command) -> Vec<&[u8]> {
+pub fn cids_of(command: &storage::Command) -> Vec<&CidBytes> {
     match &command.command {
         Some(Kind::PutMany(many) | Kind::PutObjects(many)) => many.puts.iter().flat_map(put_cids).collect(),
         Some(Kind::UnpinMany(many) | Kind::RemoveObjects(many)) => {
-            many.unpins.iter().map(|unpin| unpin.cid.as_slice()).collect()
+            many.unpins.iter().map(|unpin| unpin.cid()).collect()
         }
-        Some(Kind::Reallocate(many)) => many.moves.iter().map(|change| change.cid.as_slice()).collect(),
-        Some(Kind::SettleMany(many)) => many.settles.iter().map(|settle| settle.cid.as_slice()).collect(),
-        Some(Kind::MarkStored(many)) => many.pins.iter().map(|pin| pin.cid.as_slice()).collect(),
+        Some(Kind::Reallocate(many)) => many.moves.iter().map(|change| change.cid()).collect(),
+        Some(Kind::SettleMany(many)) => many.settles.iter().map(|settle| settle.cid()).collect(),
+        Some(Kind::MarkStored(many)) => many.pins.iter().map(|pin| pin.cid()).collect(),
         Some(
             Kind::PeerJoin(_)
             | Kind::PeerAway(_)
@@ -187,13 +187,13 @@ pub fn cids_of(command: &storage::Command) -> Vec<&[u8]> {
     }
 }
 
-fn put_cid(put: &storage::Put) -> Option<&[u8]> {
-    put.pin.as_ref().map(|pin| pin.cid.as_slice())
+fn put_cid(put: &storage::Put) -> Option<&CidBytes> {
+    put.pin.as_ref().map(|pin| pin.cid())
 }
 
 /// The CIDs that a put changes.
-fn put_cids(put: &storage::Put) -> impl Iterator<Item = &[u8]> {
-    put_cid(put).into_iter().chain(put.replaced.iter().map(|replaced| replaced.cid.as_slice()))
+fn put_cids(put: &storage::Put) -> impl Iterator<Item = &CidBytes> {
+    put_cid(put).into_iter().chain(put.replaced.iter().map(|replaced| replaced.cid()))
 }
 
 /// Request keys that must be loaded before `command` is applied.
@@ -295,7 +295,7 @@ fn apply_keyed_items<T>(
     view: &mut View,
     entry: &Entry,
     items: &[T],
-    name: impl Fn(&T) -> (&[u8], &[u8]),
+    name: impl Fn(&T) -> (&CidBytes, &[u8]),
     apply_item: impl Fn(&mut View, &Entry, &T) -> Result<ItemOutcome, Halt>,
 ) -> Result<Outcome, Halt> {
     let mut outcomes = Vec::with_capacity(items.len());
@@ -318,30 +318,30 @@ fn apply_keyed_items<T>(
     Ok(Outcome::Items(outcomes))
 }
 
-fn name_of_put(put: &storage::Put) -> (&[u8], &[u8]) {
-    (put_cid(put).unwrap_or_default(), &put.request_key)
+fn name_of_put(put: &storage::Put) -> (&CidBytes, &[u8]) {
+    (put_cid(put).unwrap_or(CidBytes::EMPTY), &put.request_key)
 }
 
-fn name_of_unpin(unpin: &storage::Unpin) -> (&[u8], &[u8]) {
-    (&unpin.cid, &unpin.request_key)
+fn name_of_unpin(unpin: &storage::Unpin) -> (&CidBytes, &[u8]) {
+    (unpin.cid(), &unpin.request_key)
 }
 
 /// Returns the pin with this CID, which must be loaded.
-fn row(view: &View, cid: &[u8]) -> Option<Arc<types::Pin>> {
+fn row(view: &View, cid: &CidBytes) -> Option<Arc<types::Pin>> {
     view.pins.get(cid).cloned().flatten()
 }
 
 fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome, Halt> {
     let pin = checked_pin(put, entry.index)?;
-    let existing = row(view, &pin.cid);
+    let existing = row(view, pin.cid());
     if existing.as_ref().map_or(0, |pin| pin.revision) != put.expected_revision {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     }
     let are_holders_allowed = if put.keeps_absent_holders {
         // The removal of a peer may have passed its last check.
-        !pin.allocations.iter().any(|peer| view.peers.member(peer).is_some_and(|row| row.removing))
+        !pin.allocations().iter().any(|peer| view.peers.member(peer).is_some_and(|row| row.removing))
     } else {
-        new_holders_can_take(view, existing.as_deref(), &pin.allocations)
+        new_holders_can_take(view, existing.as_deref(), pin.allocations())
     };
     if !are_holders_allowed {
         return Ok(ItemOutcome::Stale(Stale::Peer));
@@ -370,7 +370,7 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
 
 /// Whether the pin has changed since the leader decided to remove the pin or one of its objects.
 fn has_moved(view: &View, unpin: &storage::Unpin) -> bool {
-    let revision = row(view, &unpin.cid).map_or(0, |pin| pin.revision);
+    let revision = row(view, unpin.cid()).map_or(0, |pin| pin.revision);
     unpin.expected_revision != 0 && revision != unpin.expected_revision
 }
 
@@ -384,10 +384,10 @@ fn checked_pin(put: &storage::Put, index: u64) -> Result<&types::Pin, Halt> {
 
 /// Whether all newly allocated peers can take pins. Existing holders are not checked, because a pin can be changed even
 /// while one of them is away. Re-pinning later replaces that holder.
-fn new_holders_can_take(view: &View, existing: Option<&types::Pin>, allocations: &[Vec<u8>]) -> bool {
+fn new_holders_can_take(view: &View, existing: Option<&types::Pin>, allocations: &[PeerBytes]) -> bool {
     allocations
         .iter()
-        .filter(|peer| !existing.is_some_and(|pin| pin.allocations.contains(peer)))
+        .filter(|peer| !existing.is_some_and(|pin| pin.allocations().contains(peer)))
         .all(|peer| view.peers.can_take(peer))
 }
 
@@ -395,7 +395,7 @@ fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> Result<Item
     if let Some(owner) = &unpin.removed_owner {
         return Ok(purge_removed(view, entry, unpin, owner));
     }
-    let Some(existing) = row(view, &unpin.cid) else { return Ok(ItemOutcome::Absent) };
+    let Some(existing) = row(view, unpin.cid()) else { return Ok(ItemOutcome::Absent) };
     if has_moved(view, unpin) {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     }
@@ -413,19 +413,19 @@ fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> Result<Item
 fn purge_removed(view: &mut View, entry: &Entry, unpin: &storage::Unpin, owner: &str) -> ItemOutcome {
     let former = types::Pin { cid: unpin.cid.clone(), owners: vec![owner.to_owned()], ..types::Pin::default() };
     view.dirty.removals.extend(removals::between(&former, None, unpin, entry.moment()));
-    if row(view, &unpin.cid).is_none() {
+    if row(view, unpin.cid()).is_none() {
         // Connectors look for purges after each change.
-        view.dirty.changes.push(Change::Removed { index: entry.index, cid: unpin.cid.clone() });
+        view.dirty.changes.push(Change::Removed { index: entry.index, cid: unpin.cid().clone() });
     }
     let options = Some(types::PinOptions::default());
     ItemOutcome::Removed(Arc::new(types::Pin { r#type: types::PinType::Data.into(), max_depth: -1, options, ..former }))
 }
 
 fn reallocate(view: &mut View, entry: &Entry, change: &storage::Move) -> Result<ItemOutcome, Halt> {
-    let Some(existing) = row(view, &change.cid).filter(|pin| pin.revision == change.expected_revision) else {
+    let Some(existing) = row(view, change.cid()).filter(|pin| pin.revision == change.expected_revision) else {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     };
-    if !new_holders_can_take(view, Some(&existing), &change.allocations) {
+    if !new_holders_can_take(view, Some(&existing), change.allocations()) {
         return Ok(ItemOutcome::Stale(Stale::Peer));
     }
     let mut pin = existing.as_ref().clone();
@@ -436,7 +436,7 @@ fn reallocate(view: &mut View, entry: &Entry, change: &storage::Move) -> Result<
 }
 
 fn settle(view: &mut View, entry: &Entry, change: &storage::Settle) -> Result<ItemOutcome, Halt> {
-    let Some(existing) = row(view, &change.cid).filter(|pin| pin.revision == change.expected_revision) else {
+    let Some(existing) = row(view, change.cid()).filter(|pin| pin.revision == change.expected_revision) else {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     };
     let mut pin = existing.as_ref().clone();
@@ -448,7 +448,7 @@ fn settle(view: &mut View, entry: &Entry, change: &storage::Settle) -> Result<It
 /// Unlike all other changes of a pin, this one keeps the revision. It does not concern any holder, and a decision that
 /// overwrites it does no harm, because the leader sets it again.
 fn mark_stored(view: &mut View, entry: &Entry, change: &storage::Stored) -> Result<ItemOutcome, Halt> {
-    let Some(existing) = row(view, &change.cid).filter(|pin| pin.revision == change.expected_revision) else {
+    let Some(existing) = row(view, change.cid()).filter(|pin| pin.revision == change.expected_revision) else {
         return Ok(ItemOutcome::Stale(Stale::Moved));
     };
     let mut pin = existing.as_ref().clone();
@@ -465,8 +465,8 @@ fn mark_stored(view: &mut View, entry: &Entry, change: &storage::Stored) -> Resu
     if pin.measured != existing.measured || pin.root_bytes != existing.root_bytes {
         view.dirty.changes.push(Change::Put { index: entry.index, pin: pin.clone(), cause: Vec::new() });
     }
-    view.pins.insert(change.cid.clone(), Some(pin));
-    view.dirty.pins.insert(change.cid.clone());
+    view.pins.insert(change.cid().clone(), Some(pin));
+    view.dirty.pins.insert(change.cid().clone());
     Ok(ItemOutcome::Written(existing.revision))
 }
 

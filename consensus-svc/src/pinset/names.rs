@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pinfold_common::model::names::{holder, holding_name, pinned};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::SetName;
 use pinfold_proto::types::Name;
 
@@ -42,7 +43,7 @@ pub(super) fn orphan(view: &mut View, index: u64, user: &str) {
 }
 
 /// Returns the name behind the owner of a pin, if it needs the pin as one of its versions.
-pub fn needing<'a>(names: &'a Names, owner: &str, cid: &[u8]) -> Option<&'a Name> {
+pub fn needing<'a>(names: &'a Names, owner: &str, cid: &CidBytes) -> Option<&'a Name> {
     let name = names.get(holding_name(owner)?)?;
     (holder(name).user == owner && pinned(name).any(|own| own == cid)).then_some(name)
 }

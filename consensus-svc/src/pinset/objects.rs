@@ -29,7 +29,7 @@ pub(super) fn delete(view: &mut View, id: i64) {
 
 /// Removes an object. Also removes its pin if nobody else needs the pin.
 pub(super) fn remove(view: &mut View, entry: &Entry, unpin: &storage::Unpin) -> ItemOutcome {
-    let Some(existing) = row(view, &unpin.cid) else { return ItemOutcome::Absent };
+    let Some(existing) = row(view, unpin.cid()) else { return ItemOutcome::Absent };
     delete(view, unpin.object);
     let pin = types::Pin { objects: existing.objects.saturating_sub(1), ..existing.as_ref().clone() };
     if pin.objects == 0 && pin.owners.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::{self, item_outcome::Result as Stored};
 use pinfold_proto::types;
 
@@ -68,7 +69,7 @@ impl Stale {
 }
 
 impl ItemOutcome {
-    pub(super) fn to_stored(&self, cid: &[u8]) -> storage::ItemOutcome {
+    pub(super) fn to_stored(&self, cid: &CidBytes) -> storage::ItemOutcome {
         let result = match self {
             ItemOutcome::Written(revision) => Stored::Written(*revision),
             ItemOutcome::Removed(pin) => Stored::Removed(pin.as_ref().clone()),

@@ -10,6 +10,7 @@ use pinfold_common::model::request::{Copies, Expiry, Kind, NOBODY, Needs, Owner,
 use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Labels, Name, NameVersion, OwnerOptions, Pin, PinObject, Requester};
 
 use super::names::{Names, needing};
@@ -169,13 +170,13 @@ pub fn unpin(requests: &mut Requests, pin: &Pin, call: &UnpinCall, names: &Names
     let is_own = |request: &Request| {
         !request.is_for_objects() && user.is_none_or(|user| request.owner.is(user) || request.owner.payer() == user)
     };
-    let is_removed = |request: &Request| is_own(request) && needing(names, request.owner.as_str(), &pin.cid).is_none();
+    let is_removed = |request: &Request| is_own(request) && needing(names, request.owner.as_str(), pin.cid()).is_none();
     if !requests.0.iter().any(is_removed) {
         let mut own_requests = requests.0.iter().filter(|request| is_own(request));
-        let Some(needed_by) = own_requests.find_map(|request| needing(names, request.owner.as_str(), &pin.cid)) else {
+        let Some(needed_by) = own_requests.find_map(|request| needing(names, request.owner.as_str(), pin.cid())) else {
             return Err(nothing_to_unpin(requests, pin, call));
         };
-        return Err(needed_by_name(needed_by, &pin.cid));
+        return Err(needed_by_name(needed_by, pin.cid()));
     }
 
     if call.successor.is_empty() {
@@ -185,7 +186,7 @@ pub fn unpin(requests: &mut Requests, pin: &Pin, call: &UnpinCall, names: &Names
     for request in &mut requests.0 {
         if is_removed(request) {
             request.kind = Kind::Replaced(Succession {
-                successor: call.successor.clone(),
+                successor: call.successor().clone(),
                 needs_own_request: user.is_some(),
                 was_object: request.succession().is_some_and(|earlier| earlier.was_object),
             });
@@ -195,9 +196,9 @@ pub fn unpin(requests: &mut Requests, pin: &Pin, call: &UnpinCall, names: &Names
 }
 
 /// Says how a name can do without this pin.
-fn needed_by_name(needing: &Name, cid: &[u8]) -> Error {
+fn needed_by_name(needing: &Name, cid: &CidBytes) -> Error {
     let name = &needing.name;
-    let is_this = |version: &NameVersion| version.cid == cid;
+    let is_this = |version: &NameVersion| version.cid() == cid;
     let advice = if needing.versions.first().is_some_and(is_this) {
         format!("publish another one first, or remove the name with `ctl name rm {name}`")
     } else if needing.pending.as_ref().is_some_and(is_this) {
@@ -231,15 +232,14 @@ fn nothing_to_unpin(requests: &Requests, pin: &Pin, call: &UnpinCall) -> Error {
 
 /// Makes `user`, who replaces a pin object, an owner until the pin `successor` is complete. Does nothing if the user
 /// keeps the pin anyway. `replacer` is the user of the new object.
-pub fn keep_for_successor(requests: &mut Requests, user: &str, replacer: &str, successor: &[u8], now_seconds: i64) {
+pub fn keep_for_successor(requests: &mut Requests, user: &str, replacer: &str, successor: &CidBytes, now_seconds: i64) {
     let lasts = |request: &Request| request.needs.expiry >= Expiry::At(now_seconds + LASTING_SECONDS);
     if requests.of_owner(user).is_some_and(|request| request.kind == Kind::Lasting && lasts(request)) {
         return;
     }
     let at = position_of_objects(requests, user).or_else(|| requests.0.iter().position(Request::is_unattributed));
     let Some(objects) = at.map(|at| requests.0[at].clone()) else { return };
-    let succession =
-        Succession { successor: successor.to_vec(), needs_own_request: user == replacer, was_object: true };
+    let succession = Succession { successor: successor.clone(), needs_own_request: user == replacer, was_object: true };
     set(requests, Request { owner: Owner::of(user), kind: Kind::Replaced(succession), ..objects });
 }
 
@@ -270,10 +270,10 @@ pub fn follow_successors(requests: &mut Requests, state_of: impl Fn(&Owner, &Suc
 
 /// Checks that a pin object exists and that the requester may remove it. For objects of other users, the error is the
 /// same as for objects that do not exist.
-pub fn check_object(object: Option<&PinObject>, cid: &[u8], requester: Option<&Requester>) -> Result<()> {
+pub fn check_object(object: Option<&PinObject>, cid: &CidBytes, requester: Option<&Requester>) -> Result<()> {
     let may_remove = |object: &PinObject| restricted_user(requester).is_none_or(|user| user == object.user);
     match object {
-        Some(object) if object.cid == cid && may_remove(object) => Ok(()),
+        Some(object) if object.cid() == cid && may_remove(object) => Ok(()),
         Some(_) | None => Err(no_such_object()),
     }
 }

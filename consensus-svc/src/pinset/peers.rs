@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pinfold_common::ids::{peer_from_bytes, shorten};
 use pinfold_common::model::spread;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{storage, types};
 
@@ -29,8 +30,8 @@ pub fn machine_of(row: &types::Peer) -> &str {
 
 impl PeerTable {
     /// Returns the row of a member. A peer may have several rows, but all others belong to removed nodes.
-    pub fn member(&self, peer_id: &[u8]) -> Option<&types::Peer> {
-        self.members().find(|row| row.peer_id == peer_id)
+    pub fn member(&self, peer_id: &PeerBytes) -> Option<&types::Peer> {
+        self.members().find(|row| row.peer_id() == peer_id)
     }
 
     /// The rows of all members, ordered by node ID.
@@ -52,12 +53,12 @@ impl PeerTable {
     }
 
     /// Whether the peer was a member and was removed.
-    pub fn was_removed(&self, peer_id: &[u8]) -> bool {
-        self.member(peer_id).is_none() && self.rows.values().any(|row| row.peer_id == peer_id)
+    pub fn was_removed(&self, peer_id: &PeerBytes) -> bool {
+        self.member(peer_id).is_none() && self.rows.values().any(|row| row.peer_id() == peer_id)
     }
 
     /// Returns the name of a peer for messages, or its ID if it has no name.
-    pub fn name(&self, peer_id: &[u8]) -> String {
+    pub fn name(&self, peer_id: &PeerBytes) -> String {
         match self.member(peer_id) {
             Some(row) if !row.name.is_empty() => shorten(&row.name),
             Some(_) | None => peer_from_bytes(peer_id).map_or_else(|_| "unknown".to_owned(), |peer| peer.to_string()),
@@ -65,7 +66,7 @@ impl PeerTable {
     }
 
     /// Whether new pins may be allocated to the peer.
-    pub fn can_take(&self, peer_id: &[u8]) -> bool {
+    pub fn can_take(&self, peer_id: &PeerBytes) -> bool {
         self.member(peer_id).is_some_and(|row| match row.state() {
             State::Healthy => !row.witness,
             State::Away | State::Draining | State::Removed => false,
@@ -91,10 +92,10 @@ fn write(view: &mut View, index: u64, row: types::Peer) {
 }
 
 /// Finds the row of a member. If `node_id` is 0, finds the row of the peer's current node.
-fn find(view: &View, peer_id: &[u8], node_id: u64) -> Result<types::Peer, Refusal> {
+fn find(view: &View, peer_id: &PeerBytes, node_id: u64) -> Result<types::Peer, Refusal> {
     let row = match node_id {
         0 => view.peers.member(peer_id),
-        id => view.peers.node(id).filter(|row| row.peer_id == peer_id),
+        id => view.peers.node(id).filter(|row| row.peer_id() == peer_id),
     };
     match row {
         None => Err(Refusal::NotAMember),
@@ -106,7 +107,7 @@ fn find(view: &View, peer_id: &[u8], node_id: u64) -> Result<types::Peer, Refusa
 /// Adds a row for a new member, or updates what an existing member announces about itself.
 pub(super) fn join(view: &mut View, index: u64, join: &storage::PeerJoin) -> Result<Outcome, Halt> {
     let announced = join.peer.as_ref().ok_or(Halt::Malformed { index, what: "a join without a peer" })?;
-    let existing = match find(view, &announced.peer_id, announced.node_id) {
+    let existing = match find(view, announced.peer_id(), announced.node_id) {
         Ok(row) => Some(row),
         Err(Refusal::NotAMember) if announced.node_id == 0 => None,
         Err(refusal) => return Ok(Outcome::Refused(refusal)),
@@ -134,7 +135,7 @@ pub(super) fn join(view: &mut View, index: u64, join: &storage::PeerJoin) -> Res
 fn update_member(
     view: &mut View,
     index: u64,
-    peer_id: &[u8],
+    peer_id: &PeerBytes,
     node_id: u64,
     change: impl FnOnce(&mut types::Peer),
 ) -> Outcome {
@@ -148,11 +149,11 @@ fn update_member(
 }
 
 pub(super) fn away(view: &mut View, index: u64, away: &storage::PeerAway) -> Outcome {
-    update_member(view, index, &away.peer_id, away.node_id, |row| row.set_state(State::Away))
+    update_member(view, index, away.peer_id(), away.node_id, |row| row.set_state(State::Away))
 }
 
 pub(super) fn back(view: &mut View, index: u64, back: &storage::PeerBack) -> Outcome {
-    update_member(view, index, &back.peer_id, back.node_id, |row| {
+    update_member(view, index, back.peer_id(), back.node_id, |row| {
         if row.state() == State::Away {
             row.back_index = index;
         }
@@ -164,10 +165,10 @@ pub(super) fn back(view: &mut View, index: u64, back: &storage::PeerBack) -> Out
 /// least one member must remain that stores content and is not being removed.
 pub(super) fn drain(view: &mut View, index: u64, drain: &storage::Drain) -> Outcome {
     let stays = |row: &types::Peer| row.peer_id != drain.peer_id && !row.removing && !row.witness;
-    if drain.draining && drain.removing && !view.peers.members().any(stays) && find(view, &drain.peer_id, 0).is_ok() {
+    if drain.draining && drain.removing && !view.peers.members().any(stays) && find(view, drain.peer_id(), 0).is_ok() {
         return Outcome::Refused(Refusal::LastPeer);
     }
-    update_member(view, index, &drain.peer_id, 0, |row| {
+    update_member(view, index, drain.peer_id(), 0, |row| {
         row.draining = drain.draining;
         row.removing = drain.draining && (drain.removing || row.removing);
         if row.state() != State::Away {
@@ -183,17 +184,17 @@ fn state_when_present(row: &types::Peer) -> State {
 
 pub(super) fn remove(view: &mut View, index: u64, remove: &storage::Remove) -> Outcome {
     // The last member cannot be removed, because the cluster would end with it.
-    if view.peers.members().count() <= 1 && find(view, &remove.peer_id, remove.node_id).is_ok() {
+    if view.peers.members().count() <= 1 && find(view, remove.peer_id(), remove.node_id).is_ok() {
         return Outcome::Refused(Refusal::LastPeer);
     }
-    if remove.only_if_removing && find(view, &remove.peer_id, remove.node_id).is_ok_and(|row| !row.removing) {
+    if remove.only_if_removing && find(view, remove.peer_id(), remove.node_id).is_ok_and(|row| !row.removing) {
         return Outcome::Refused(Refusal::NotRemoving);
     }
     let is_pending = |row: types::Peer| row.pending_since == remove.pending_since;
-    if remove.pending_since != 0 && !find(view, &remove.peer_id, remove.node_id).is_ok_and(is_pending) {
+    if remove.pending_since != 0 && !find(view, remove.peer_id(), remove.node_id).is_ok_and(is_pending) {
         return Outcome::Refused(Refusal::NotPending);
     }
-    update_member(view, index, &remove.peer_id, remove.node_id, |row| {
+    update_member(view, index, remove.peer_id(), remove.node_id, |row| {
         row.set_state(State::Removed);
         row.voter = false;
         row.draining = false;

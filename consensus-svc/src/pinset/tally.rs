@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::requests::{Requests, is_direct};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::Pin;
 
@@ -19,7 +20,7 @@ pub enum Subject {
     /// The pins of a user, with the maximum number of copies that this user has asked for.
     User(String),
     /// The pins that are allocated to a peer.
-    Peer(Vec<u8>),
+    Peer(PeerBytes),
     /// The pins that are allocated to this many peers.
     Copies(u32),
 }
@@ -38,7 +39,7 @@ impl Subject {
         match bytes.split_first()? {
             (b'a', []) => Some(Subject::All),
             (b'u', name) => String::from_utf8(name.to_vec()).ok().map(Subject::User),
-            (b'p', peer) => Some(Subject::Peer(peer.to_vec())),
+            (b'p', peer) => Some(Subject::Peer(peer.into())),
             (b'c', count) => Some(Subject::Copies(u32::from_be_bytes(count.try_into().ok()?))),
             _ => None,
         }
@@ -68,7 +69,7 @@ impl Tallies {
         if copies > 0 {
             self.change(Subject::Copies(copies.unsigned_abs()), sign, tally(pin, copies));
             for peer in &pin.allocations {
-                self.change(Subject::Peer(peer.clone()), sign, tally(pin, 1));
+                self.change(Subject::Peer(PeerBytes::from(peer.clone())), sign, tally(pin, 1));
             }
         }
         for (user, charge) in charges(pin, &Requests::without_labels(pin), object_users) {

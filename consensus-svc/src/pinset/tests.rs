@@ -5,6 +5,7 @@ mod properties;
 
 use std::collections::BTreeSet;
 
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::{Command, command::Command as Kind};
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{storage, types};
@@ -37,7 +38,7 @@ fn command(kind: Kind) -> Command {
 /// Applies a command to a view that already has all existing rows.
 fn run_command(view: &mut View, index: u64, command: &Command) -> Outcome {
     for cid in cids_of(command) {
-        view.pins.entry(cid.to_vec()).or_default();
+        view.pins.entry(cid.clone()).or_default();
     }
     for key in keys_of(command) {
         view.keys.entry(key.to_vec()).or_default();
@@ -86,7 +87,7 @@ fn written(revision: u64) -> Outcome {
 }
 
 fn loaded(view: &View, cid: u8) -> types::Pin {
-    view.pins[[cid].as_slice()].as_deref().cloned().unwrap()
+    view.pins[&CidBytes::from(vec![cid])].as_deref().cloned().unwrap()
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn request_keys_make_a_retry_harmless() {
     assert_eq!(run(&mut view, 5, puts(vec![keyed(0)])), written(5));
     run(&mut view, 6, unpin(storage::Unpin { cid: vec![1], ..storage::Unpin::default() }));
     assert_eq!(run(&mut view, 7, puts(vec![keyed(0)])), written(5));
-    assert_eq!(view.pins[[1].as_slice()], None, "the retry must not restore a pin that was removed since");
+    assert_eq!(view.pins[&CidBytes::from(vec![1])], None, "the retry must not restore a pin that was removed since");
 
     let batch = || {
         let keyed = |pin| storage::Put { request_key: b"batch".to_vec(), ..put(pin, 0) };
@@ -244,15 +245,15 @@ fn a_removed_peer_that_joins_again_is_a_new_node() {
     let Outcome::Peer(row) = run(&mut view, 3, join(0)) else { panic!("not a row") };
     assert_eq!((row.node_id, row.joined_index, row.voter), (3 | JOINER_BIT, 3, false));
     apply_membership(&mut view, 4, &BTreeSet::from([1, 3 | JOINER_BIT]));
-    assert!(view.peers.member(&peer_id(5)).unwrap().voter);
+    assert!(view.peers.member(&peer_id(5).into()).unwrap().voter);
     let Outcome::Peer(again) = run(&mut view, 5, join(0)) else { panic!("not a row") };
     assert_eq!((again.node_id, again.voter), (row.node_id, true));
     run(&mut view, 6, remove(5, row.node_id));
-    assert!(view.peers.was_removed(&peer_id(5)) && view.peers.is_removed(row.node_id));
+    assert!(view.peers.was_removed(&peer_id(5).into()) && view.peers.is_removed(row.node_id));
     assert_eq!(run(&mut view, 7, join(row.node_id)), Outcome::Refused(Refusal::NodeRemoved));
     let Outcome::Peer(new) = run(&mut view, 8, join(0)) else { panic!("not a row") };
     assert_eq!(new.node_id, 8 | JOINER_BIT);
-    assert!(!view.peers.was_removed(&peer_id(5)));
+    assert!(!view.peers.was_removed(&peer_id(5).into()));
     assert_eq!(run(&mut view, 9, Kind::Found(storage::Found::default())), Outcome::Refused(Refusal::AlreadyFounded));
 }
 
@@ -262,9 +263,9 @@ fn a_draining_peer_that_was_away_is_still_draining() {
     let peer = peer_id(2);
     run(&mut view, 2, Kind::Drain(storage::Drain { peer_id: peer.clone(), draining: true, removing: false }));
     run(&mut view, 3, Kind::PeerAway(storage::PeerAway { peer_id: peer.clone(), node_id: 2 }));
-    assert_eq!(view.peers.member(&peer).unwrap().state(), State::Away);
+    assert_eq!(view.peers.member(PeerBytes::of(&peer)).unwrap().state(), State::Away);
     run(&mut view, 4, Kind::PeerBack(storage::PeerBack { peer_id: peer.clone(), node_id: 2 }));
-    assert_eq!(view.peers.member(&peer).unwrap().state(), State::Draining);
+    assert_eq!(view.peers.member(PeerBytes::of(&peer)).unwrap().state(), State::Draining);
 }
 
 /// A peer cannot be removed if all other members are being removed. Ending the draining of a peer cancels its removal.
@@ -282,11 +283,11 @@ fn one_member_that_is_not_being_removed_always_remains() {
     assert_eq!(run(&mut view, 4, order(3, true)), Outcome::Refused(Refusal::LastPeer));
     // Draining the peer again does not cancel its removal.
     run(&mut view, 5, order(2, false));
-    assert!(view.peers.member(&peer_id(2)).unwrap().removing);
+    assert!(view.peers.member(&peer_id(2).into()).unwrap().removing);
     let undrain = storage::Drain { peer_id: peer_id(2), draining: false, removing: false };
     run(&mut view, 6, Kind::Drain(undrain));
     assert_eq!(run(&mut view, 7, carry_out(2)), Outcome::Refused(Refusal::NotRemoving));
-    assert_eq!(view.peers.member(&peer_id(2)).unwrap().state(), State::Healthy);
+    assert_eq!(view.peers.member(&peer_id(2).into()).unwrap().state(), State::Healthy);
     let Outcome::Peer(gone) = run(&mut view, 8, carry_out(1)) else { panic!("not a row") };
     assert!(gone.addresses.is_none() && gone.multiaddresses.is_empty() && !gone.removing);
     run(&mut view, 9, order(3, true));
@@ -363,7 +364,7 @@ fn the_same_log_gives_the_same_state_in_batches_of_any_size() {
             view.forget_rows();
             for (_, command) in batch {
                 for cid in cids_of(command) {
-                    view.pins.insert(cid.to_vec(), pins.get(cid).cloned());
+                    view.pins.insert(cid.clone(), pins.get(cid).cloned());
                 }
                 for key in keys_of(command) {
                     view.keys.insert(key.to_vec(), keys.get(key).cloned());
@@ -406,7 +407,7 @@ fn outcomes_can_be_stored_and_loaded() {
         ItemOutcome::Stale(Stale::Moved),
         ItemOutcome::Stale(Stale::Peer),
     ] {
-        assert_eq!(ItemOutcome::from_stored(&outcome.to_stored(&[1])), Some(outcome));
+        assert_eq!(ItemOutcome::from_stored(&outcome.to_stored(&vec![1].into())), Some(outcome));
     }
 }
 

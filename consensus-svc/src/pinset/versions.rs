@@ -201,7 +201,7 @@ pub fn check_members(settings: &BTreeMap<String, String>, peers: &PeerTable, nee
     if older.is_empty() {
         return Ok(());
     }
-    let name = |row: &&types::Peer| format!("{} ({})", peers.name(&row.peer_id), shorten(&row.version));
+    let name = |row: &&types::Peer| format!("{} ({})", peers.name(row.peer_id()), shorten(&row.version));
     let mut names: Vec<String> = older.iter().take(MAX_NAMES).map(name).collect();
     if older.len() > MAX_NAMES {
         names.push(format!("{} more", older.len() - MAX_NAMES));

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{PeerLoad, Pin};
@@ -63,7 +64,7 @@ struct Round {
     goal: Goal,
     began: Instant,
     /// Pins that stay where they are, because they lack copies.
-    skipped: HashSet<Vec<u8>>,
+    skipped: HashSet<CidBytes>,
     holders: Holders,
     sites: Arc<Sites>,
     loads: Loads,
@@ -71,15 +72,15 @@ struct Round {
     /// The first one is that of the current pass.
     phases: VecDeque<Phase>,
     /// Where the next page of the pass begins. `None`: the last page has been read.
-    after: Option<Vec<u8>>,
+    after: Option<CidBytes>,
     unseen: VecDeque<Pin>,
     has_moved: bool,
 }
 
 /// Returns the peers that take part in rebalancing: those that can get pins and are not in maintenance.
-fn taking_part(facts: &Facts, holders: &Holders) -> Vec<Vec<u8>> {
+fn taking_part(facts: &Facts, holders: &Holders) -> Vec<PeerBytes> {
     let now = Timestamp::now().seconds;
-    let is_at_work = |peer: &&Vec<u8>| {
+    let is_at_work = |peer: &&PeerBytes| {
         let row = facts.peers.member(peer);
         row.is_some_and(|row| maintained_until(&facts.settings, row.node_id).is_none_or(|until| until <= now))
     };
@@ -186,7 +187,7 @@ impl Round {
             loads,
             phases,
             versions: Versions::new(&repin.cluster.state.facts().names),
-            after: Some(Vec::new()),
+            after: Some(CidBytes::default()),
             unseen: VecDeque::new(),
             has_moved: false,
         })
@@ -198,12 +199,12 @@ impl Round {
         while self.phases.front().is_some_and(|phase| !self.loads.needs(*phase)) {
             self.phases.pop_front();
         }
-        self.after = Some(Vec::new());
+        self.after = Some(CidBytes::default());
     }
 
     /// Returns the pins that move with this one. `None` if another one of them stands for the group.
     async fn group_of(&self, repin: &Repin, pin: &Pin) -> Result<Option<Group>> {
-        let pins = match self.versions.beside(&pin.cid) {
+        let pins = match self.versions.beside(pin.cid()) {
             [] | [_] => vec![pin.clone()],
             cids => {
                 let mut found = repin.cluster.state.get_many(cids).await.map_err(unreadable)?;
@@ -222,7 +223,7 @@ impl Round {
             };
             let chunk = repin.cluster.state.list(after, PAGE, &[]).await.map_err(unreadable)?;
             self.unseen = changes::decode(&chunk).map_err(unreadable)?.into();
-            self.after = chunk.next;
+            self.after = chunk.next.map(CidBytes::from);
         }
 
         let saturated = repin.saturated();
@@ -234,7 +235,7 @@ impl Round {
             && let Some(pin) = self.unseen.pop_front()
         {
             let Some(Group { merged, pins }) = self.group_of(repin, &pin).await? else { continue };
-            let lacks_copies = !merged.stored || pins.iter().any(|pin| self.skipped.contains(&pin.cid));
+            let lacks_copies = !merged.stored || pins.iter().any(|pin| self.skipped.contains(pin.cid()));
             if self.goal == Goal::Spread && lacks_copies {
                 continue;
             }
@@ -256,7 +257,7 @@ impl Round {
             allowance.spend(size);
             bytes += size;
             given.extend(new);
-            planned.extend(pins.iter().filter_map(|pin| moves::to(pin, change.allocations.clone(), &self.holders)));
+            planned.extend(pins.iter().filter_map(|pin| moves::to(pin, change.allocations().to_vec(), &self.holders)));
         }
         if planned.is_empty() {
             return Ok(if is_waiting { Progress::Idle } else { Progress::Moved { pins: 0, bytes: 0 } });
@@ -295,14 +296,14 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
     let mut loads = loads(repin, &holders, sites.clone()).await?;
 
     let all = tallies.of(&Subject::All);
-    let present = |peer: &Vec<u8>| {
+    let present = |peer: &PeerBytes| {
         let tally = tallies.of(&Subject::Peer(peer.clone()));
         let bytes = tally.bytes.saturating_add(all.everywhere_bytes);
         let takes_part = loads.excess(peer).is_some();
         let capacity_bytes = sites.disk(peer).map_or(0, |disk| disk.capacity_bytes);
         let share = if takes_part { tally.pins } else { 0 };
         PeerLoad {
-            peer_id: peer.clone(),
+            peer_id: peer.to_vec(),
             pins: tally.pins,
             share,
             takes_part,
@@ -312,7 +313,7 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
             ..PeerLoad::default()
         }
     };
-    let mut peers: Vec<PeerLoad> = facts.peers.storing().map(|row| present(&row.peer_id)).collect();
+    let mut peers: Vec<PeerLoad> = facts.peers.storing().map(|row| present(row.peer_id())).collect();
     peers.sort_by(|left, right| left.peer_id.cmp(&right.peer_id));
 
     if all.pins > MAX_PLANNED_PINS {
@@ -327,8 +328,8 @@ pub(super) async fn plan(repin: &Repin) -> Result<Vec<PeerLoad>> {
         for (at, change) in loads.plan_all(&pins, &sites, &holders) {
             let pin = &pins[at];
             for peer in &mut peers {
-                let had_copy = pin.allocations.contains(&peer.peer_id);
-                let will_have_copy = change.allocations.contains(&peer.peer_id);
+                let had_copy = pin.allocations().contains(peer.peer_id());
+                let will_have_copy = change.allocations().contains(peer.peer_id());
                 if had_copy && !will_have_copy {
                     record_sent(peer, counts[at], pin.size_bytes);
                 } else if will_have_copy && !had_copy {
@@ -347,7 +348,7 @@ fn estimate_moves(peers: &mut [PeerLoad], loads: &Loads, mean_bytes: u64) {
         return;
     }
     for peer in peers {
-        let excess_pins = loads.excess(&peer.peer_id).unwrap_or(0.0) / loads.mean_weight();
+        let excess_pins = loads.excess(peer.peer_id()).unwrap_or(0.0) / loads.mean_weight();
         let pins = excess_pins.abs() as u64;
         let bytes = (excess_pins.abs() * mean_bytes as f64) as u64;
         if excess_pins > 0.0 {
@@ -361,12 +362,12 @@ fn estimate_moves(peers: &mut [PeerLoad], loads: &Loads, mean_bytes: u64) {
 /// Reads all pins that have allocations.
 async fn allocated_pins(repin: &Repin) -> Result<Vec<Pin>> {
     let mut pins = Vec::new();
-    let mut next = Some(Vec::new());
+    let mut next = Some(CidBytes::default());
     while let Some(after) = next {
         let chunk = repin.cluster.state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
         let page = changes::decode(&chunk).map_err(unreadable)?;
         pins.extend(page.into_iter().filter(|pin| !pin.allocations.is_empty()).map(without_labels));
-        next = chunk.next;
+        next = chunk.next.map(CidBytes::from);
     }
     Ok(pins)
 }

@@ -6,6 +6,7 @@ use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, PeerId, Result};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
@@ -79,12 +80,12 @@ fn peers(repin: &Repin) -> Vec<PeerRepin> {
     let assessment = repin.assessment();
     let now = Timestamp::now().seconds;
     let notable = facts.peers.members().filter_map(|row| {
-        let suspected = assessment.suspected.get(&row.peer_id);
+        let suspected = assessment.suspected.get(row.peer_id());
         let state = match row.state() {
             State::Away => peer_repin::State::Away,
             _ if suspected.is_some() => peer_repin::State::Doubted,
             State::Draining => peer_repin::State::Draining,
-            State::Healthy if assessment.ipfs_down.contains(&row.peer_id) => peer_repin::State::IpfsDown,
+            State::Healthy if assessment.ipfs_down.contains(row.peer_id()) => peer_repin::State::IpfsDown,
             State::Healthy | State::Removed => peer_repin::State::Healthy,
         };
         let until = maintained_until(&facts.settings, row.node_id).filter(|until| *until > now).unwrap_or(0);
@@ -164,7 +165,7 @@ pub async fn maintain(repin: &Repin, request: MaintainCall, origin: Origin) -> R
 }
 
 async fn maintain_as_leader(repin: &Repin, term: u64, peer: PeerId, request: &MaintainCall) -> Result<MaintainReply> {
-    let node_id = match repin.cluster.state.facts().peers.member(&request.peer_id) {
+    let node_id = match repin.cluster.state.facts().peers.member(request.peer_id()) {
         Some(row) => row.node_id,
         None => return Err(Error::not_found(format!("peer {peer} is not a member of this cluster"))),
     };
@@ -189,10 +190,10 @@ fn local_unsatisfied(repin: &Repin, request: &UnsatisfiedCall) -> UnsatisfiedRep
     };
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let status = repin.status.lock();
-    let after = (std::ops::Bound::Excluded(request.after.clone()), std::ops::Bound::Unbounded);
+    let after = (std::ops::Bound::Excluded(CidBytes::from(request.after.clone())), std::ops::Bound::Unbounded);
     let mut rest = status.unsatisfied.listed.range(after);
     let listed = rest.by_ref().take(limit).map(|(cid, why)| UnsatisfiedItem {
-        cid: cid.clone(),
+        cid: cid.to_vec(),
         live: number(why.live),
         needed: number(why.needed),
         candidates: number(why.candidates),
@@ -219,15 +220,16 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
     let sites = repin.read_sites().await?;
     let pin = read().await?;
     let holders = repin.holders(&facts.peers);
-    for peer in request.peers.iter().filter(|peer| !pin.allocations.contains(peer)) {
+    let named = PeerBytes::of_list(&request.peers);
+    for peer in named.iter().filter(|peer| !pin.allocations().contains(peer)) {
         check_target(peer, &pin, &facts.peers, &holders, &sites)?;
     }
 
-    let allocations = moves::named(&pin, request.peers.clone(), &holders, &sites).map_err(Error::rejected)?;
+    let allocations = moves::named(&pin, named.to_vec(), &holders, &sites).map_err(Error::rejected)?;
     let change = moves::to(&pin, allocations, &holders);
     let changed = if repin.restores_spread() {
         // The pin records the choice, because its copies would otherwise move back to restore the spread.
-        let chosen = moves::with_choice(&pin, change, &request.peers);
+        let chosen = moves::with_choice(&pin, change, named);
         let put = storage::Put { pin: Some(chosen.clone()), expected_revision: pin.revision, ..Default::default() };
         let put = (chosen != pin).then_some(put);
         commit_one(repin, term, put, |puts| Kind::PutMany(storage::PutMany { puts })).await?
@@ -255,7 +257,7 @@ async fn commit_one<T: prost::Message>(
 }
 
 /// Fails if a peer cannot take a new copy of the pin.
-fn check_target(peer: &[u8], pin: &Pin, peers: &PeerTable, holders: &Holders, sites: &Sites) -> Result<()> {
+fn check_target(peer: &PeerBytes, pin: &Pin, peers: &PeerTable, holders: &Holders, sites: &Sites) -> Result<()> {
     let name = peers.name(peer);
     let Some(row) = peers.member(peer) else {
         return Err(Error::not_found(format!("peer {name} is not a member of this cluster")));
@@ -267,7 +269,7 @@ fn check_target(peer: &[u8], pin: &Pin, peers: &PeerTable, holders: &Holders, si
         return Err(Error::rejected(format!("{name} is away or draining, or its IPFS node is down")));
     }
 
-    let has_blocks = pin.leaving.iter().any(|former| former == peer);
+    let has_blocks = pin.leaving().iter().any(|former| former == peer);
     let free_bytes = sites.free_bytes(peer);
     let is_full = sites.disk(peer).is_some_and(|disk| disk.full);
     if !has_blocks && (free_bytes < pin.size_bytes || is_full) {

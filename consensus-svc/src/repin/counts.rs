@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::{monitor, types};
 use tokio::time::Instant;
 
@@ -42,14 +43,14 @@ const MAX_STUCK: usize = 500;
 pub struct Group {
     pub count: u64,
     /// The CIDs of the first [`MAX_LISTED`] pins.
-    pub cids: Vec<Vec<u8>>,
+    pub cids: Vec<CidBytes>,
 }
 
 impl Group {
     fn add(&mut self, pin: &types::Pin) {
         self.count += 1;
         if self.cids.len() < MAX_LISTED {
-            self.cids.push(pin.cid.clone());
+            self.cids.push(pin.cid().clone());
         }
     }
 }
@@ -79,7 +80,7 @@ pub struct Counted {
     /// low.
     pub is_partial: bool,
     /// The peers whose connectors did not answer, or not in full.
-    pub uncounted_peers: Vec<Vec<u8>>,
+    pub uncounted_peers: Vec<PeerBytes>,
     /// Index of the last log entry that these numbers include.
     pub index: u64,
 }
@@ -138,7 +139,7 @@ pub(super) struct Counter {
     /// The last result, and the time until which it is reused.
     latest: Option<(Instant, Arc<Counted>)>,
     /// The last answer of each connector. A copy does not count again just because its peer has become silent.
-    answers: HashMap<Vec<u8>, Answered>,
+    answers: HashMap<PeerBytes, Answered>,
     repairs: Backlog,
     spreading: Backlog,
 }
@@ -151,8 +152,8 @@ struct Answered {
 
 impl Counter {
     /// The incomplete copies by CID.
-    fn reports(&self) -> HashMap<Vec<u8>, Vec<Report>> {
-        let mut reports: HashMap<Vec<u8>, Vec<Report>> = HashMap::new();
+    fn reports(&self) -> HashMap<CidBytes, Vec<Report>> {
+        let mut reports: HashMap<CidBytes, Vec<Report>> = HashMap::new();
         for (peer, answered) in &self.answers {
             let has_peer_stalled = answered.advance.has_stalled(Instant::now().into_std());
             for copy in &answered.reply.copies {
@@ -163,14 +164,14 @@ impl Counter {
                     bytes: copy.bytes,
                     has_peer_stalled,
                 };
-                reports.entry(copy.cid.clone()).or_default().push(report);
+                reports.entry(copy.cid().clone()).or_default().push(report);
             }
         }
         reports
     }
 
-    fn record(&mut self, peer: &[u8], reply: IncompleteReply) {
-        let answered = self.answers.entry(peer.to_vec()).or_default();
+    fn record(&mut self, peer: &PeerBytes, reply: IncompleteReply) {
+        let answered = self.answers.entry(peer.clone()).or_default();
         // A node that is down is a problem of its own.
         let has_advanced = reply.node_down || progress::has_advanced(&answered.reply, &reply);
         answered.advance.observe(has_advanced, Instant::now().into_std());
@@ -215,13 +216,13 @@ impl Repin {
         peers: &PeerTable,
         holders: &Holders,
         index: u64,
-    ) -> Vec<Vec<u8>> {
+    ) -> Vec<PeerBytes> {
         counter.answers.retain(|peer, _| holders.state_of(peer).has_copies());
         if self.cluster.state.pin_count() == 0 {
             counter.answers.clear();
             return Vec::new();
         }
-        let available = peers.members().map(|row| &row.peer_id).filter(|peer| holders.state_of(peer).has_copies());
+        let available = peers.members().map(|row| row.peer_id()).filter(|peer| holders.state_of(peer).has_copies());
         let asked =
             available.map(|peer| async move { (peer, holdings::incomplete(&self.cluster, peers, peer, index).await) });
         let mut uncounted = Vec::new();
@@ -241,11 +242,11 @@ impl Repin {
         &self,
         counted: &mut Counted,
         holders: &Holders,
-        reports: &HashMap<Vec<u8>, Vec<Report>>,
+        reports: &HashMap<CidBytes, Vec<Report>>,
     ) -> Result<()> {
         let state = &self.cluster.state;
-        let reports_of = |pin: &types::Pin| reports.get(&pin.cid).map_or(&[][..], Vec::as_slice);
-        let cids: Vec<Vec<u8>> = reports.keys().cloned().collect();
+        let reports_of = |pin: &types::Pin| reports.get(pin.cid()).map_or(&[][..], Vec::as_slice);
+        let cids: Vec<CidBytes> = reports.keys().cloned().collect();
         let mut reported = cids.chunks(PAGE);
         let named = state.holders().await?;
         let not_counting = named.iter().filter(|peer| !holders.state_of(peer).counts()).cloned();

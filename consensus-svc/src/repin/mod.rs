@@ -34,6 +34,7 @@ use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::model::phrases::count;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use prost::Message;
@@ -180,7 +181,7 @@ impl Repin {
     }
 
     /// Returns the peers that get no further pins until they have confirmed some.
-    fn saturated(&self) -> Vec<Vec<u8>> {
+    fn saturated(&self) -> Vec<PeerBytes> {
         let config = &self.cluster.config.repin;
         let limit = Incoming { pins: config.max_unconfirmed_per_peer, bytes: config.max_unconfirmed_bytes_per_peer };
         self.status.lock().saturated(limit)

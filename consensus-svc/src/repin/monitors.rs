@@ -8,6 +8,7 @@ use futures::future::join_all;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::security::tls::ServiceKind;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::monitor::witness_client::WitnessClient;
 use pinfold_proto::types;
@@ -43,7 +44,7 @@ pub(super) async fn ask(cluster: &Cluster, peers: &PeerTable) -> Reports {
             None
         }
     };
-    let suspects: BTreeSet<&Vec<u8>> = match &own {
+    let suspects: BTreeSet<&PeerBytes> = match &own {
         Some(report) => report.iter().filter(|(_, member)| member.is_suspect).map(|(peer, _)| peer).collect(),
         None => BTreeSet::new(),
     };
@@ -51,7 +52,7 @@ pub(super) async fn ask(cluster: &Cluster, peers: &PeerTable) -> Reports {
         return Reports { own, others: Vec::new(), mean_item_bytes };
     }
     let is_witness = |row: &&types::Peer| {
-        row.voter && row.node_id != cluster.node_id && row.state() != State::Away && !suspects.contains(&row.peer_id)
+        row.voter && row.node_id != cluster.node_id && row.state() != State::Away && !suspects.contains(row.peer_id())
     };
     let asked = peers.members().filter(is_witness).map(|row| ask_voter(cluster, row));
     let others = join_all(asked).await.into_iter().flatten().collect();

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use pinfold_common::model::pin::known_size;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::result::Result as Chosen;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{monitor, storage, types};
@@ -229,12 +230,12 @@ impl Mover {
                 Need::Nothing => None,
                 Need::Vacate => moves::vacated(pin, &scan.holders),
                 Need::Refill { live } => match answers.next().and_then(|answer| answer.result) {
-                    Some(Chosen::Peers(peers)) => moves::to(pin, peers.peers, &scan.holders),
+                    Some(Chosen::Peers(peers)) => moves::to(pin, PeerBytes::from_list(peers.peers), &scan.holders),
                     Some(Chosen::TooFew(too_few)) => {
                         scan.is_incomplete = true;
                         if saturated.is_empty() {
                             self.unsatisfied.add(
-                                pin.cid.clone(),
+                                pin.cid().clone(),
                                 unsatisfied(pin, live, &too_few, &repin.cluster.state.facts().peers),
                             );
                         }
@@ -289,14 +290,14 @@ fn log_failure(what: &str, error: &dyn std::fmt::Display) -> Duration {
 
 /// Returns one request to the allocator for each pin that needs more copies, in order. Peers in `saturated` get no
 /// further pins, because they have not confirmed enough of the previous ones.
-fn questions(pins: &[types::Pin], holders: &Holders, saturated: &[Vec<u8>]) -> Vec<monitor::Item> {
+fn questions(pins: &[types::Pin], holders: &Holders, saturated: &[PeerBytes]) -> Vec<monitor::Item> {
     let needy = pins.iter().filter(|pin| matches!(moves::need(pin, holders), Need::Refill { .. }));
     needy
         .map(|pin| {
             let mut item = moves::question(pin, holders);
-            let known: HashSet<&Vec<u8>> = item.exclude.iter().chain(&pin.allocations).collect();
-            let more: Vec<Vec<u8>> = saturated.iter().filter(|peer| !known.contains(peer)).cloned().collect();
-            item.exclude.extend(more);
+            let known: HashSet<&PeerBytes> = item.exclude().iter().chain(pin.allocations()).collect();
+            let more: Vec<PeerBytes> = saturated.iter().filter(|peer| !known.contains(peer)).cloned().collect();
+            item.exclude.extend(PeerBytes::into_list(more));
             item
         })
         .collect()
@@ -324,7 +325,7 @@ pub(super) async fn exclude_overbooked(repin: &Repin, questions: &mut [monitor::
         for (peer, incoming) in &incoming {
             let has_copy = question.current.contains(peer) || question.stocked.contains(peer);
             if !has_copy && sites.free_bytes(peer).saturating_sub(incoming.bytes) < question.size_bytes {
-                question.exclude.push(peer.clone());
+                question.exclude.push(peer.to_vec());
             }
         }
     }

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use pinfold_common::Result;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::result::Result as Chosen;
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
@@ -31,7 +32,9 @@ pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> R
     let mut questions = Vec::with_capacity(counted.stuck.len());
     for (pin, question) in &counted.stuck {
         let mut question = question.clone();
-        question.exclude.extend(saturated.iter().filter(|peer| !pin.allocations.contains(peer)).cloned());
+        question
+            .exclude
+            .extend(PeerBytes::into_list(saturated.iter().filter(|peer| !pin.allocations().contains(peer)).cloned()));
         questions.push(question);
     }
     exclude_overbooked(repin, &mut questions).await;
@@ -41,14 +44,14 @@ pub(super) async fn move_batch(repin: &Repin, term: u64, counted: &Counted) -> R
     let mut given = Vec::new();
     for ((pin, _), answer) in counted.stuck.iter().zip(answers) {
         let Some(Chosen::Peers(chosen)) = answer.result else { continue };
-        let Some(change) = moves::to(pin, chosen.peers, &holders) else { continue };
+        let Some(change) = moves::to(pin, PeerBytes::from_list(chosen.peers), &holders) else { continue };
         let new = moves::new_copies(pin, &change, repin.mean_item_bytes());
         // If no other peer can take the pin, its holder keeps trying.
         if !new.is_empty() && allowance.is_left() {
             let bytes = new.iter().map(|(_, bytes)| bytes).sum();
             allowance.spend(bytes);
             repin.debt.lock().add(bytes);
-            let replaced = pin.allocations.iter().filter(|peer| !change.allocations.contains(peer));
+            let replaced = pin.allocations().iter().filter(|peer| !change.allocations().contains(peer));
             let stuck = replaced.filter(|peer| holders.state_of(peer).counts());
             repin.status.lock().stuck_at.extend(stuck.map(|peer| (peer.clone(), Instant::now())));
             planned.push(change);

@@ -15,6 +15,7 @@ use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::known_size;
 use pinfold_proto::connector::holdings_reply::Answer;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use prost::Message;
@@ -116,13 +117,13 @@ struct Round<'a> {
     /// Number of pins that only wait for the return of their former holders.
     waiting: u64,
     /// Peers whose connectors did not answer. They are not asked again in this round.
-    silent: HashSet<Vec<u8>>,
+    silent: HashSet<PeerBytes>,
     /// Whether this round must look for pins whose content no peer has.
     is_search_due: bool,
     /// Whether this round has already looked for pins whose content no peer has.
     has_searched: bool,
     /// For each new holder, the pins whose content it has not confirmed yet.
-    unconfirmed: BTreeMap<Vec<u8>, Incoming>,
+    unconfirmed: BTreeMap<PeerBytes, Incoming>,
     /// Number of pins whose former holders must keep their copies for now.
     leaving: u64,
     /// Number of pins that this round has changed.
@@ -132,7 +133,7 @@ struct Round<'a> {
 impl Round<'_> {
     async fn run(&mut self) -> store::Result<()> {
         let state = &self.repin.cluster.state;
-        let is_skipped = |peer: &[u8]| self.skips_absent_peers && settle::is_absent(peer, &self.holders);
+        let is_skipped = |peer: &PeerBytes| self.skips_absent_peers && settle::is_absent(peer, &self.holders);
         let named = state.holders().await?.into_iter().filter(|peer| !is_skipped(peer));
         let mut walk = PinWalk::new(named, Relation::Leaving);
         while let Some(pins) = walk.next(state).await? {
@@ -162,26 +163,26 @@ impl Round<'_> {
         let mut moves = Vec::new();
         let mut without_copy = Vec::new();
         for pin in &pins {
-            let answer = |peer: &[u8]| answers.get(&(pin.cid.as_slice(), peer)).copied().unwrap_or(Answer::Unknown);
+            let answer = |peer: &PeerBytes| answers.get(&(pin.cid(), peer)).copied().unwrap_or(Answer::Unknown);
             let is_complete = pin
-                .allocations
+                .allocations()
                 .iter()
                 .all(|peer| answer(peer) == Answer::Held || !self.holders.state_of(peer).counts());
             if is_complete && settle::awaits_return(pin, &self.holders, &sites) {
                 self.waiting += 1;
                 continue;
             }
-            self.has_work_for_absent_peers |= pin.leaving.iter().any(|peer| settle::is_absent(peer, &self.holders));
+            self.has_work_for_absent_peers |= pin.leaving().iter().any(|peer| settle::is_absent(peer, &self.holders));
             match settle::next_change(pin, &self.holders, &sites, answer) {
                 Some(HolderChange::Release(settle)) => settles.push(settle),
                 Some(HolderChange::TakeBack(change)) => moves.push(change),
                 None => {
                     self.leaving += 1;
-                    for peer in pin.allocations.iter().filter(|peer| answer(peer) != Answer::Held) {
+                    for peer in pin.allocations().iter().filter(|peer| answer(peer) != Answer::Held) {
                         let bytes = known_size(pin).unwrap_or_else(|| self.repin.mean_item_bytes());
                         self.unconfirmed.entry(peer.clone()).or_default().add(1, bytes);
                     }
-                    if !pin.allocations.iter().any(|peer| matches!(answer(peer), Answer::Held | Answer::Verifying)) {
+                    if !pin.allocations().iter().any(|peer| matches!(answer(peer), Answer::Held | Answer::Verifying)) {
                         without_copy.push(pin);
                     }
                 }
@@ -242,12 +243,12 @@ impl Round<'_> {
         pins: &[&'a types::Pin],
         sites: &Sites,
         proof: Proof,
-    ) -> HashMap<(&'a [u8], &'a [u8]), Answer> {
-        let mut wanted: BTreeMap<&'a [u8], Vec<&'a types::Pin>> = BTreeMap::new();
+    ) -> HashMap<(&'a CidBytes, &'a PeerBytes), Answer> {
+        let mut wanted: BTreeMap<&'a PeerBytes, Vec<&'a types::Pin>> = BTreeMap::new();
         for pin in pins.iter().copied() {
             let asked = settle::to_ask(pin, &self.holders, sites).filter(|peer| !self.silent.contains(*peer));
-            for peer in asked.map(Vec::as_slice) {
-                let name = pin.allocations.iter().chain(&pin.leaving).find(|known| known.as_slice() == peer);
+            for peer in asked {
+                let name = pin.allocations().iter().chain(pin.leaving()).find(|known| *known == peer);
                 if let Some(name) = name {
                     wanted.entry(name).or_default().push(pin);
                 }
@@ -263,11 +264,11 @@ impl Round<'_> {
         for (peer, answer, about) in answers {
             match answer {
                 Ok(answers) => {
-                    known.extend(about.iter().zip(answers).map(|(pin, answer)| ((pin.cid.as_slice(), peer), answer)));
+                    known.extend(about.iter().zip(answers).map(|(pin, answer)| ((pin.cid(), peer), answer)));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot ask a connector which pins it holds");
-                    silent.push(peer.to_vec());
+                    silent.push(peer.clone());
                 }
             }
         }

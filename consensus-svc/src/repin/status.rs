@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::repin_status_reply::Phase;
 
 use super::plan::gate::Gate;
@@ -29,12 +30,12 @@ pub(super) struct Unsatisfied {
 /// Pins that cannot get enough copies, by CID, as found by one scan.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnsatisfiedPins {
-    pub listed: BTreeMap<Vec<u8>, Unsatisfied>,
+    pub listed: BTreeMap<CidBytes, Unsatisfied>,
     pub total: u64,
 }
 
 impl UnsatisfiedPins {
-    pub fn add(&mut self, cid: Vec<u8>, why: Unsatisfied) {
+    pub fn add(&mut self, cid: CidBytes, why: Unsatisfied) {
         self.total += 1;
         if self.listed.len() < MAX_LISTED {
             self.listed.insert(cid, why);
@@ -66,9 +67,9 @@ pub(super) struct Status {
     pub unsatisfied: UnsatisfiedPins,
     /// For each new holder, the pins whose content it had not confirmed in the last round of the settling
     /// loop.
-    pub unconfirmed: BTreeMap<Vec<u8>, Incoming>,
+    pub unconfirmed: BTreeMap<PeerBytes, Incoming>,
     /// For each new holder, the pins that were moved to it since that round began.
-    pub unconfirmed_since: BTreeMap<Vec<u8>, Incoming>,
+    pub unconfirmed_since: BTreeMap<PeerBytes, Incoming>,
     /// Number of pins whose former holders may still have copies. The real number can be lower.
     pub leaving: u64,
     /// Number of pins moved since the settling loop began its current round.
@@ -83,7 +84,7 @@ pub(super) struct Status {
     pub left_to_balance: u64,
     pub rebalanced_bytes: u64,
     /// When each peer was last replaced as a holder, because it could not complete a copy.
-    pub stuck_at: BTreeMap<Vec<u8>, Instant>,
+    pub stuck_at: BTreeMap<PeerBytes, Instant>,
 }
 
 impl Status {
@@ -114,7 +115,7 @@ impl Status {
         }
     }
 
-    pub fn incoming(&self) -> BTreeMap<Vec<u8>, Incoming> {
+    pub fn incoming(&self) -> BTreeMap<PeerBytes, Incoming> {
         let mut all = self.unconfirmed.clone();
         for (peer, more) in &self.unconfirmed_since {
             all.entry(peer.clone()).or_default().add(more.pins, more.bytes);
@@ -123,13 +124,13 @@ impl Status {
     }
 
     /// Returns the peers that have reached one of these limits. They get no further pins until they have confirmed some.
-    pub fn saturated(&self, most: Incoming) -> Vec<Vec<u8>> {
+    pub fn saturated(&self, most: Incoming) -> Vec<PeerBytes> {
         let is_saturated =
-            |(_, incoming): &(Vec<u8>, Incoming)| incoming.pins >= most.pins || incoming.bytes >= most.bytes;
+            |(_, incoming): &(PeerBytes, Incoming)| incoming.pins >= most.pins || incoming.bytes >= most.bytes;
         self.incoming().into_iter().filter(is_saturated).map(|(peer, _)| peer).collect()
     }
 
-    pub fn recently_stuck(&mut self, now: Instant) -> Vec<Vec<u8>> {
+    pub fn recently_stuck(&mut self, now: Instant) -> Vec<PeerBytes> {
         self.stuck_at.retain(|_, at| now.saturating_duration_since(*at) < STUCK_MEMORY);
         self.stuck_at.keys().cloned().collect()
     }
@@ -141,14 +142,14 @@ impl Status {
     }
 
     /// Stores the numbers that the settling loop has counted in one round.
-    pub fn end_round(&mut self, unconfirmed: BTreeMap<Vec<u8>, Incoming>, leaving: u64) {
+    pub fn end_round(&mut self, unconfirmed: BTreeMap<PeerBytes, Incoming>, leaving: u64) {
         self.unconfirmed = unconfirmed;
         self.leaving = leaving + self.moved_since;
         self.report();
     }
 
     /// Records that a number of pins was moved, and the new copies with their sizes.
-    pub fn moved_to(&mut self, items: usize, copies: Vec<(Vec<u8>, u64)>) {
+    pub fn moved_to(&mut self, items: usize, copies: Vec<(PeerBytes, u64)>) {
         self.leaving += items as u64;
         self.moved_since += items as u64;
         for (peer, bytes) in copies {
@@ -175,10 +176,10 @@ mod tests {
     fn items_moved_during_a_round_are_counted() {
         let mut status = Status::default();
         let holder = b"peer".to_vec();
-        status.moved_to(2, vec![(holder.clone(), 1)]);
+        status.moved_to(2, vec![(holder.clone().into(), 1)]);
         assert_eq!(status.leaving, 2, "before any round");
         status.begin_round();
-        status.moved_to(3, vec![(holder.clone(), 1)]);
+        status.moved_to(3, vec![(holder.clone().into(), 1)]);
         status.end_round(BTreeMap::new(), 2);
         assert_eq!(status.leaving, 5);
         status.begin_round();

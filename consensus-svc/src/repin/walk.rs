@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 
 use crate::store::{self, State};
@@ -20,16 +21,16 @@ pub enum Relation {
 
 #[derive(Debug)]
 pub struct PinWalk {
-    peers: BTreeSet<Vec<u8>>,
+    peers: BTreeSet<PeerBytes>,
     relation: Relation,
     /// The current peer, and the row of its last pin that was read. `None`: all peers have been read.
-    peer: Option<Vec<u8>>,
+    peer: Option<PeerBytes>,
     after: i64,
 }
 
 impl PinWalk {
-    pub fn new(peers: impl IntoIterator<Item = Vec<u8>>, relation: Relation) -> PinWalk {
-        let peers: BTreeSet<Vec<u8>> = peers.into_iter().collect();
+    pub fn new(peers: impl IntoIterator<Item = PeerBytes>, relation: Relation) -> PinWalk {
+        let peers: BTreeSet<PeerBytes> = peers.into_iter().collect();
         PinWalk { peer: peers.first().cloned(), peers, relation, after: 0 }
     }
 
@@ -50,7 +51,7 @@ impl PinWalk {
             Some(last) if page.len() == PAGE => self.after = last.row,
             Some(_) | None => {
                 let rest = (std::ops::Bound::Excluded(&peer), std::ops::Bound::Unbounded);
-                self.peer = self.peers.range::<Vec<u8>, _>(rest).next().cloned();
+                self.peer = self.peers.range::<PeerBytes, _>(rest).next().cloned();
                 self.after = 0;
             }
         }
@@ -60,7 +61,7 @@ impl PinWalk {
                 Relation::Allocated => &pin.allocations,
                 Relation::Leaving => &pin.leaving,
             };
-            named.iter().find(|named| self.peers.contains(*named)) == Some(&peer)
+            named.iter().find(|named| self.peers.contains(PeerBytes::of(named))) == Some(&peer)
         };
         Ok(Some(page.into_iter().map(|held| held.pin).filter(is_first).collect()))
     }

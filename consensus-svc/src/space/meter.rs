@@ -7,16 +7,16 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pinfold_common::size::size_text;
-use pinfold_common::{Code, Error, Result};
-
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::names::{holder, payer};
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::request::Request;
 use pinfold_common::model::requests::Requests;
+use pinfold_common::size::size_text;
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::uploaded_call::State;
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{MarkStored, Stored};
 use pinfold_proto::types::Name;
@@ -122,7 +122,7 @@ fn within_limit(allowed: AllowanceReply, bytes: u64, limit: u64) -> Result<Allow
 /// How much less a user is charged for these pins when the owners leave that satisfy `is_leaving`.
 async fn freed(
     cluster: &Cluster,
-    cids: Vec<Vec<u8>>,
+    cids: Vec<CidBytes>,
     user: &str,
     is_leaving: impl Fn(&Request) -> bool,
 ) -> Result<u64> {
@@ -138,7 +138,7 @@ async fn freed(
 
 /// Fails if the owner of a name cannot afford the version `cid`, which `name` has already. Its pin is admitted as the
 /// successor of an older version. That does not hold for a preview, or if the name is to keep more versions.
-pub async fn check_version(cluster: &Cluster, name: &Name, cid: &[u8]) -> Result<()> {
+pub async fn check_version(cluster: &Cluster, name: &Name, cid: &CidBytes) -> Result<()> {
     let facts = cluster.state.facts();
     let Some(quota) = limited(&facts.accounts, &name.owner).and_then(|user| user.quota_bytes) else { return Ok(()) };
     let storing = facts.peers.storing().count() as u64;
@@ -170,7 +170,7 @@ impl Meter {
         let as_leader = |_term| async {
             let facts = cluster.state.facts();
             let owner = facts.names.get(&report.name).map(|name| holder(name).user).unwrap_or_default();
-            let versions = outgoing_versions(&facts.names, &owner, &[]);
+            let versions = outgoing_versions(&facts.names, &owner, CidBytes::EMPTY);
             let freed = freed(cluster, versions, &report.user, |request| request.owner.is(&owner)).await?;
             self.uploaded_as_leader(cluster, &report, freed)
         };
@@ -268,9 +268,9 @@ impl Meter {
             let quota = limited(&facts.accounts, &name).and_then(|user| user.quota_bytes).unwrap_or(u64::MAX);
             let charged = charged_bytes(tallies.of(&Subject::User(name.clone())), storing);
             let own_names = || pin.owners.iter().filter(|owner| payer(owner) == name);
-            let waiting = cluster.successions.predecessors(&pin.cid);
-            let predecessors = freed(cluster, waiting, &name, |request| request.is_replaced_by(&pin.cid)).await?;
-            let outgoing = own_names().flat_map(|owner| outgoing_versions(&facts.names, owner, &pin.cid)).collect();
+            let waiting = cluster.successions.predecessors(pin.cid());
+            let predecessors = freed(cluster, waiting, &name, |request| request.is_replaced_by(pin.cid())).await?;
+            let outgoing = own_names().flat_map(|owner| outgoing_versions(&facts.names, owner, pin.cid())).collect();
             let versions =
                 freed(cluster, outgoing, &name, |request| pin.owners.iter().any(|owner| request.owner.is(owner)))
                     .await?;

@@ -57,22 +57,22 @@ async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageR
         .peers
         .members()
         .map(|row| {
-            let tally = tallies.of(&Subject::Peer(row.peer_id.clone()));
+            let tally = tallies.of(&Subject::Peer(row.peer_id().clone()));
             let (pins, bytes) = if row.witness { (0, 0) } else { (all.everywhere_pins, all.everywhere_bytes) };
             PeerUsage {
                 peer_id: row.peer_id.clone(),
                 peername: row.name.clone(),
                 pins: tally.pins + pins,
                 pinned_bytes: tally.bytes.saturating_add(bytes),
-                disk: sites.disk(&row.peer_id),
+                disk: sites.disk(row.peer_id()),
                 witness: row.witness,
             }
         })
         .collect();
     peers.sort_by(|left, right| left.peer_id.cmp(&right.peer_id));
 
-    let with_known_disk = facts.peers.storing().filter(|row| sites.disk(&row.peer_id).is_some());
-    let free_per_peer = with_known_disk.map(|row| sites.free_bytes(&row.peer_id));
+    let with_known_disk = facts.peers.storing().filter(|row| sites.disk(row.peer_id()).is_some());
+    let free_per_peer = with_known_disk.map(|row| sites.free_bytes(row.peer_id()));
     // Pins on all peers stop fitting when the first disk is full.
     let is_mostly_everywhere = all.everywhere_bytes.saturating_mul(storing) > all.copy_bytes;
     let free_bytes = if is_mostly_everywhere {

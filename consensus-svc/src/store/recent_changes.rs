@@ -40,7 +40,7 @@ impl BufferedChange {
                 let pin = types::Pin::decode(pin.as_ref()).expect("encoded here");
                 Change::Put { index: *index, pin: Arc::new(pin), cause: cause.to_vec() }
             }
-            BufferedChange::Removed { index, cid } => Change::Removed { index: *index, cid: cid.to_vec() },
+            BufferedChange::Removed { index, cid } => Change::Removed { index: *index, cid: cid.as_ref().into() },
         }
     }
 
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     fn removed(index: u64, cid: u8) -> Change {
-        Change::Removed { index, cid: vec![cid] }
+        Change::Removed { index, cid: vec![cid].into() }
     }
 
     fn indexes(changes: &[Change]) -> Vec<u64> {

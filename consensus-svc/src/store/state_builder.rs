@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pinfold_common::files::sync_folder;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types;
 
 use super::error::{Error, Result};
@@ -39,7 +40,7 @@ pub struct StateBuilder {
     folder: PathBuf,
     writer: BulkWriter,
     /// The highest CID so far. A pin with a higher CID must be new, so there is no need to look for it.
-    highest: Vec<u8>,
+    highest: CidBytes,
     /// ID of the newest pin object so far.
     last_object: i64,
     uncommitted: usize,
@@ -50,14 +51,20 @@ impl StateBuilder {
     pub async fn new(folder: &Path) -> Result<StateBuilder> {
         sqlite::check_version().await?;
         let writer = BulkWriter::create(folder).await?;
-        Ok(StateBuilder { folder: folder.to_owned(), writer, highest: Vec::new(), last_object: 0, uncommitted: 0 })
+        Ok(StateBuilder {
+            folder: folder.to_owned(),
+            writer,
+            highest: CidBytes::default(),
+            last_object: 0,
+            uncommitted: 0,
+        })
     }
 
     /// Adds pins. If a CID occurs twice, the later pin replaces the earlier one. The given values of `Pin.objects` are
     /// ignored, because [`StateBuilder::put_objects`] counts the objects of each pin.
     pub async fn put(&mut self, pins: Vec<types::Pin>) -> Result<()> {
-        let mut pins: BTreeMap<Vec<u8>, Arc<types::Pin>> =
-            pins.into_iter().map(|pin| (pin.cid.clone(), Arc::new(pin))).collect();
+        let mut pins: BTreeMap<CidBytes, Arc<types::Pin>> =
+            pins.into_iter().map(|pin| (pin.cid().clone(), Arc::new(pin))).collect();
         let Some((last, _)) = pins.last_key_value() else { return Ok(()) };
         let last = last.clone();
         let maybe_existing = pins.keys().filter(|cid| **cid <= self.highest).cloned().collect();
@@ -76,18 +83,18 @@ impl StateBuilder {
 
     /// Adds pin objects, oldest first. Their pins must have been added before.
     pub async fn put_objects(&mut self, objects: Vec<types::PinObject>) -> Result<()> {
-        let cids: BTreeSet<Vec<u8>> = objects.iter().map(|object| object.cid.clone()).collect();
+        let cids: BTreeSet<CidBytes> = objects.iter().map(|object| object.cid().clone()).collect();
         let mut view = View::default();
         let mut loaded = HashMap::new();
         self.writer.rows.load_pins(&mut view, &mut loaded, cids.into_iter().collect()).await?;
-        let mut pins: BTreeMap<Vec<u8>, Arc<types::Pin>> =
+        let mut pins: BTreeMap<CidBytes, Arc<types::Pin>> =
             view.pins.into_iter().filter_map(|(cid, pin)| Some((cid, pin?))).collect();
         for object in &objects {
             if object.id <= self.last_object {
                 return Err(Error::Refused("pin objects must be in the order of their creation times".to_owned()));
             }
             self.last_object = object.id;
-            let pin = pins.get_mut(&object.cid);
+            let pin = pins.get_mut(object.cid());
             let pin = pin.ok_or_else(|| Error::Refused("there is a pin object without a pin".to_owned()))?;
             Arc::make_mut(pin).objects += 1;
         }
@@ -148,7 +155,7 @@ mod tests {
         builder.put_objects(vec![object]).await.unwrap();
         builder.put(vec![pin]).await.unwrap();
         let (mut view, mut loaded) = (View::default(), HashMap::new());
-        builder.writer.rows.load_pins(&mut view, &mut loaded, vec![vec![1]]).await.unwrap();
-        assert_eq!(view.pins[[1_u8].as_slice()].as_ref().unwrap().objects, 1);
+        builder.writer.rows.load_pins(&mut view, &mut loaded, vec![vec![1].into()]).await.unwrap();
+        assert_eq!(view.pins[&CidBytes::from(vec![1_u8])].as_ref().unwrap().objects, 1);
     }
 }

@@ -20,6 +20,7 @@ use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
 use pinfold_proto::consensus::standing_client::StandingClient;
 use pinfold_proto::consensus::{ReadinessCall, ReadinessReply};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::types::outage::Scope;
 use pinfold_proto::types::peer::State;
@@ -57,7 +58,7 @@ pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) ->
     let placed = members.iter().map(|member| member.placed.clone()).collect();
     for at in &stopped {
         let member = &mut members[*at];
-        if peers.member(&member.placed.peer_id).is_some_and(|row| row.state() != State::Away) {
+        if peers.member(member.placed.peer_id()).is_some_and(|row| row.state() != State::Away) {
             member.assume_serving();
         }
     }
@@ -89,11 +90,11 @@ pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) ->
 }
 
 /// What is lost if a member that does not answer never returns.
-pub async fn only_copies(cluster: &Cluster, peer_id: &[u8]) -> Result<Outage> {
+pub async fn only_copies(cluster: &Cluster, peer_id: &PeerBytes) -> Result<Outage> {
     let census = census(cluster).await?;
     let (mut members, answers) = ask_members(cluster, &cluster.state.facts().peers, true, census.index).await?;
     let incomplete = incomplete_pins(cluster, answers).await?;
-    let position = members.iter().position(|member| member.placed.peer_id == peer_id);
+    let position = members.iter().position(|member| *peer_id == member.placed.peer_id);
     let position = position.ok_or_else(|| Error::unavailable("the members have changed; try again"))?;
     members[position].assume_serving();
     let computing = tokio::task::spawn_blocking(move || {
@@ -122,7 +123,7 @@ async fn ask_members(
     peers: &PeerTable,
     is_ready: bool,
     index: u64,
-) -> Result<(Vec<Member>, Vec<(Vec<u8>, IncompleteReply)>)> {
+) -> Result<(Vec<Member>, Vec<(PeerBytes, IncompleteReply)>)> {
     let ask = async |row: &Peer| {
         let is_own = row.node_id == cluster.node_id;
         if row.state() == State::Away && !is_own {
@@ -130,7 +131,7 @@ async fn ask_members(
         }
         let follows = async { if is_own { standing(cluster, is_ready) } else { ask_standing(cluster, row).await } };
         let copies = async {
-            if row.witness { None } else { holdings::incomplete(cluster, peers, &row.peer_id, index).await.ok() }
+            if row.witness { None } else { holdings::incomplete(cluster, peers, row.peer_id(), index).await.ok() }
         };
         tokio::join!(follows, copies)
     };
@@ -142,16 +143,17 @@ async fn ask_members(
     let sites: Sites = monitored.sites.into_iter().collect();
     let zone_tag = zone::tag_or_default(&cluster.config.repin.failure_domain);
 
-    let stragglers: Vec<Vec<u8>> = answers.iter().flat_map(|(standing, _)| standing.stragglers.clone()).collect();
+    let stragglers: Vec<PeerBytes> =
+        answers.iter().flat_map(|(standing, _)| PeerBytes::from_list(standing.stragglers.clone())).collect();
     let mut members = Vec::new();
     let mut lists = Vec::new();
     for (row, (standing, copies)) in peers.members().zip(answers) {
-        let follows = standing.ready && !stragglers.contains(&row.peer_id);
+        let follows = standing.ready && !stragglers.contains(row.peer_id());
         let verdict = monitored.verdicts.iter().find(|verdict| verdict.peer_id == row.peer_id);
         let copies = copies.filter(|copies| !copies.node_down && !verdict.is_some_and(|verdict| verdict.ipfs_down));
         let placed = Placed {
             peer_id: row.peer_id.clone(),
-            peername: peers.name(&row.peer_id),
+            peername: peers.name(row.peer_id()),
             machine: machine_of(row).to_owned(),
             zone: verdict.and_then(|verdict| zone::in_tags(&verdict.tags, zone_tag)).unwrap_or_default().to_owned(),
             voter: row.voter,
@@ -162,9 +164,9 @@ async fn ask_members(
         members.push(Member {
             placed,
             has_confirmed: copies.as_ref().is_some_and(|copies| !copies.more),
-            room_bytes: peers.can_take(&row.peer_id).then(|| sites.room_bytes(&row.peer_id)),
+            room_bytes: peers.can_take(row.peer_id()).then(|| sites.room_bytes(row.peer_id())),
         });
-        lists.extend(copies.map(|copies| (row.peer_id.clone(), copies)));
+        lists.extend(copies.map(|copies| (row.peer_id().clone(), copies)));
     }
     members.sort_by_cached_key(|Member { placed, .. }| {
         (placed.zone.clone(), placed.machine.clone(), placed.peername.clone())
@@ -188,15 +190,15 @@ async fn ask_standing(cluster: &Cluster, row: &Peer) -> ReadinessReply {
     asked.unwrap_or_else(|error| ReadinessReply { ready: error.code == Code::Incompatible, stragglers: Vec::new() })
 }
 
-async fn incomplete_pins(cluster: &Cluster, lists: Vec<(Vec<u8>, IncompleteReply)>) -> Result<Vec<IncompletePin>> {
-    let mut reports: HashMap<Vec<u8>, Vec<(Vec<u8>, CopyState)>> = HashMap::new();
+async fn incomplete_pins(cluster: &Cluster, lists: Vec<(PeerBytes, IncompleteReply)>) -> Result<Vec<IncompletePin>> {
+    let mut reports: HashMap<CidBytes, Vec<(PeerBytes, CopyState)>> = HashMap::new();
     for (peer, list) in lists {
         for copy in list.copies {
             let state = copy.state();
-            reports.entry(copy.cid).or_default().push((peer.clone(), state));
+            reports.entry(copy.cid.into()).or_default().push((peer.clone(), state));
         }
     }
-    let cids: Vec<Vec<u8>> = reports.keys().cloned().collect();
+    let cids: Vec<CidBytes> = reports.keys().cloned().collect();
     let mut pins = Vec::with_capacity(cids.len());
     for page in cids.chunks(PAGE) {
         for (cid, pin) in cluster.state.get_many(page).await.map_err(unreadable)? {

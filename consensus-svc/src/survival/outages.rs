@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use pinfold_proto::connector::incomplete_copy::State;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::outage::Scope;
 use pinfold_proto::types::{Outage, Pin, Placed};
 
@@ -35,14 +36,14 @@ impl Member {
 /// A pin, with the peers that have reported their copies as incomplete.
 pub struct IncompletePin {
     pub pin: Pin,
-    pub reports: Vec<(Vec<u8>, State)>,
+    pub reports: Vec<(PeerBytes, State)>,
 }
 
 /// Pins that have their copies on the same peers. Peers are positions in [`Situation::members`].
 struct Copies {
     pins: u64,
     bytes: u64,
-    examples: Vec<Vec<u8>>,
+    examples: Vec<CidBytes>,
     /// 0 for pins on all peers.
     min_copies: usize,
     /// The serving peers that have confirmed their copies.
@@ -58,7 +59,7 @@ struct Copies {
 /// Where the copies and the votes are at one moment.
 pub struct Situation {
     members: Vec<Member>,
-    positions: HashMap<Vec<u8>, usize>,
+    positions: HashMap<PeerBytes, usize>,
     copies: Vec<Copies>,
     /// For each member, the positions in `copies` in which it is involved.
     by_member: Vec<Vec<usize>>,
@@ -68,7 +69,8 @@ pub struct Situation {
 impl Situation {
     /// The copies of the pins in `census` count as complete, so it must not contain the `incomplete` ones.
     pub fn new(members: Vec<Member>, census: &Census, incomplete: &[IncompletePin]) -> Situation {
-        let positions = members.iter().enumerate().map(|(at, member)| (member.placed.peer_id.clone(), at)).collect();
+        let positions =
+            members.iter().enumerate().map(|(at, member)| (member.placed.peer_id.clone().into(), at)).collect();
         let by_member = vec![Vec::new(); members.len()];
         let mut situation = Situation { members, positions, copies: Vec::new(), by_member, unreadable_pins: 0 };
 
@@ -143,7 +145,7 @@ impl Situation {
             }
             if scope == Scope::Chosen {
                 let wanted = MAX_NAMED - outage.unreadable_cids.len();
-                outage.unreadable_cids.extend(copies.examples.iter().take(wanted).cloned());
+                outage.unreadable_cids.extend(CidBytes::into_list(copies.examples.iter().take(wanted).cloned()));
             }
         }
         outage.repair_bytes = demand.bytes();
@@ -171,7 +173,7 @@ impl Situation {
         2 * working.count() > voters().count()
     }
 
-    fn serving(&self, peer: &[u8]) -> Option<usize> {
+    fn serving(&self, peer: &PeerBytes) -> Option<usize> {
         self.positions.get(peer).copied().filter(|at| self.members[*at].placed.serves)
     }
 
@@ -188,11 +190,11 @@ impl Situation {
     }
 
     fn copies_of(&self, pin: &Pin) -> Copies {
-        let among = |peers: &[Vec<u8>]| peers.iter().filter_map(|peer| self.serving(peer)).collect();
+        let among = |peers: &[PeerBytes]| peers.iter().filter_map(|peer| self.serving(peer)).collect();
         let min_copies = pin.options.as_ref().map_or(0, |options| options.replication_factor_min);
         let copies =
-            self.copies_on(usize::try_from(min_copies).unwrap_or(0), among(&pin.allocations), among(&pin.leaving));
-        Copies { pins: 1, bytes: pin.size_bytes, examples: vec![pin.cid.clone()], ..copies }
+            self.copies_on(usize::try_from(min_copies).unwrap_or(0), among(pin.allocations()), among(pin.leaving()));
+        Copies { pins: 1, bytes: pin.size_bytes, examples: vec![pin.cid().clone()], ..copies }
     }
 
     /// `None` for content that the cluster has never had, and cannot fetch.
@@ -210,7 +212,7 @@ impl Situation {
             return None;
         }
         // A pending copy may be an upload that is being checked. After a failure, it is more likely to wait for a source.
-        let has_absent_peer = pin.allocations.iter().chain(&pin.leaving).any(|peer| self.serving(peer).is_none());
+        let has_absent_peer = pin.allocations().iter().chain(pin.leaving()).any(|peer| self.serving(peer).is_none());
         let has_damage = reports.iter().any(|(_, state)| *state == State::Damaged);
         let may_be_complete = |at: &usize| match state_of(at) {
             None => true,

@@ -41,7 +41,7 @@ fn pin(holders: &str) -> Pin {
 }
 
 fn incomplete(pin: Pin, reports: &[(&str, CopyState)]) -> IncompletePin {
-    IncompletePin { pin, reports: reports.iter().map(|(peer, state)| (peer.as_bytes().to_vec(), *state)).collect() }
+    IncompletePin { pin, reports: reports.iter().map(|(peer, state)| (peer.as_bytes().into(), *state)).collect() }
 }
 
 fn situation(members: Vec<Member>, pins: &[Pin], incomplete: &[IncompletePin]) -> Situation {

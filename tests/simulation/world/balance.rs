@@ -6,6 +6,7 @@ use consensus_svc::repin::plan::balance::{Loads, Phase};
 use consensus_svc::repin::plan::sites::Sites;
 use consensus_svc::repin::plan::{Holders, REBALANCE, spread};
 use monitor_svc::allocator::Availability;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 
@@ -42,7 +43,7 @@ impl World {
         let pins: Vec<types::Pin> = self.pins.iter().map(|pin| pin.as_ref().clone()).collect();
         let mut tallies = Tallies::default();
         pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
-        let (peers, sites): (Vec<Vec<u8>>, _) = (holders.live().cloned().collect(), self.sites(leader));
+        let (peers, sites): (Vec<PeerBytes>, _) = (holders.live().cloned().collect(), self.sites(leader));
         let planned = Loads::new(&peers, &sites, &tallies).plan_all(&pins, &sites, holders);
         if planned.is_empty() {
             let counts = || peers.iter().map(|peer| tallies.of(&Subject::Peer(peer.clone())).pins);
@@ -78,7 +79,10 @@ impl World {
             if let Some(step) = loads.plan(pin, Phase::Spread, &sites, holders) {
                 self.check_balance(leader, pin, &step);
                 let mut gone = pin.allocations.iter().filter(|peer| !step.allocations.contains(peer));
-                assert!(!gone.any(|peer| is_chosen(pin, peer)), "a chosen peer lost its replica: {step:?}");
+                assert!(
+                    !gone.any(|peer| is_chosen(pin, PeerBytes::of(peer))),
+                    "a chosen peer lost its replica: {step:?}"
+                );
                 moves.push(step);
             }
         }

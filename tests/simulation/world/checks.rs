@@ -10,6 +10,7 @@ use consensus_svc::repin::plan::moves::{self, Need};
 use consensus_svc::repin::plan::{HolderState, Holders, factors};
 use monitor_svc::allocator;
 use pinfold_common::model::pin::PinRequest;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{storage, types};
@@ -85,9 +86,9 @@ impl World {
 
     /// Checks that the changed pins match the user requests: no pin is missing or unexpected, all options are correct,
     /// and the number of allocations is between the minimum and the maximum.
-    pub(super) fn check_entries(&self, changed: &BTreeSet<Vec<u8>>) {
+    pub(super) fn check_entries(&self, changed: &BTreeSet<CidBytes>) {
         assert_eq!(self.pins.len(), self.requested.len(), "number of pins, stored and requested");
-        for cid in changed {
+        for cid in changed.iter().map(|cid| &**cid) {
             let Some(pin) = self.stored_pin(cid) else {
                 assert!(!self.requested.contains_key(cid), "a pin disappeared without an unpin");
                 continue;
@@ -182,7 +183,8 @@ impl World {
     /// Counts the pins on peers that have just failed or left. Re-pinning may have to move these pins.
     pub(super) fn count_losses(&mut self, holders: &Holders) {
         for peer in &self.peers {
-            let (before, after) = (self.holders.state_of(&peer.bytes), holders.state_of(&peer.bytes));
+            let (before, after) =
+                (self.holders.state_of(PeerBytes::of(&peer.bytes)), holders.state_of(PeerBytes::of(&peer.bytes)));
             if after != before && after != HolderState::Live {
                 let named = |pin: &&Arc<types::Pin>| pin.allocations.contains(&peer.bytes);
                 self.losses += self.pins.iter().filter(named).count() as u64;
@@ -201,10 +203,10 @@ impl World {
         let (min, max) = factors(&pin).expect("pins that are replicated everywhere never move");
         let counts = |bytes: &&Vec<u8>| {
             let peer = self.index_of(bytes);
-            self.state(peer) == State::Healthy && !assessment.ipfs_down.contains(*bytes)
+            self.state(peer) == State::Healthy && !assessment.ipfs_down.contains(PeerBytes::of(bytes))
         };
         let is_leaving = |bytes: &&Vec<u8>| {
-            let row = self.view.peers.member(bytes);
+            let row = self.view.peers.member(PeerBytes::of(bytes));
             row.is_none_or(|row| row.draining)
         };
         let live = pin.allocations.iter().filter(counts).count();
@@ -228,7 +230,7 @@ impl World {
 
     /// Checks that former holders keep their replicas until the new holders have the whole content.
     fn check_leaving(&self, pin: &types::Pin, step: &storage::Move) {
-        let is_member = |peer: &&Vec<u8>| self.view.peers.member(peer).is_some();
+        let is_member = |peer: &&Vec<u8>| self.view.peers.member(PeerBytes::of(peer)).is_some();
         let goes = pin.allocations.iter().chain(&pin.leaving).filter(|peer| !step.allocations.contains(peer));
         let mut forgotten = goes.filter(is_member).filter(|peer| !step.leaving.contains(peer));
         assert!(forgotten.next().is_none(), "a replica is removed too early: {pin:?}: {step:?}");
@@ -279,7 +281,7 @@ impl World {
                 None => self.check_new_holder(leader, holder),
                 // With `pin_update`, the new pin gets the holders of the old one, except for peers that are away or
                 // removed.
-                Some(_) => assert!(self.view.peers.can_take(holder), "{draft:?}"),
+                Some(_) => assert!(self.view.peers.can_take(PeerBytes::of(holder)), "{draft:?}"),
             }
         }
         if let Some(existing) = &draft.existing {

@@ -7,6 +7,7 @@ use consensus_svc::coordinator::is_everywhere;
 use consensus_svc::repin::plan::away::AwayDetector;
 use consensus_svc::repin::plan::gate::VerdictWait;
 use pinfold_common::PeerId;
+use pinfold_proto::ids::CidBytes;
 
 use super::{Leader, World};
 
@@ -61,7 +62,7 @@ impl World {
 
     fn follow_one(&mut self, peer: usize) {
         let (pins, bytes) = (self.pins.clone(), self.peers[peer].bytes.clone());
-        let is_known = |cid: &Vec<u8>| self.view.pins.get(cid).is_some_and(Option::is_some);
+        let is_known = |cid: &Vec<u8>| self.view.pins.get(CidBytes::of(cid)).is_some_and(Option::is_some);
         let this = &self.peers[peer];
         let unpinned: Vec<Vec<u8>> =
             this.copies.iter().chain(this.fetching.keys()).filter(|cid| !is_known(cid)).cloned().collect();

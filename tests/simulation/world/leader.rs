@@ -16,6 +16,7 @@ use monitor_svc::allocator::{self, Availability, Factors, MemberMetrics, Ranking
 use monitor_svc::failure_detector::MemberState;
 use pinfold_common::model::peerset::PeerState;
 use pinfold_proto::connector::holdings_reply::Answer;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{monitor, storage, types};
@@ -95,7 +96,7 @@ impl World {
             // reported the node as down.
             let down = this.heard_ipfs_down.get(&row.node_id).map_or(0, |(since, last)| last - since);
             word.ipfs_down_for = Duration::from_secs(down);
-            Some((other.bytes.clone(), word))
+            Some((other.id.into(), word))
         };
         self.view.peers.members().filter_map(word).collect()
     }
@@ -134,7 +135,7 @@ impl World {
                 Need::Vacate => moves::vacated(&pin, &holders),
                 Need::Refill { .. } => {
                     let answer = answers.next().expect("an answer for each pin");
-                    answer.and_then(|peers| moves::to(&pin, peers, &holders))
+                    answer.and_then(|peers| moves::to(&pin, PeerBytes::from_list(peers), &holders))
                 }
             };
             if let Some(step) = step {
@@ -224,7 +225,7 @@ impl World {
                 };
                 reported.insert(bytes, copy);
             }
-            let copy = |peer: &[u8]| reported.get(&peer.to_vec()).copied().unwrap_or(Answer::Unknown);
+            let copy = |peer: &PeerBytes| reported.get(&peer.to_vec()).copied().unwrap_or(Answer::Unknown);
             match settle::next_change(pin, holders, &sites, copy) {
                 Some(HolderChange::Release(settle)) => {
                     let keeps = |peer: &&Vec<u8>| !settle.drop.contains(peer);
@@ -275,10 +276,10 @@ impl World {
         let stays = |peer: &usize| {
             let bytes = &self.peers[*peer].bytes;
             *peer != going
-                && holders.state_of(bytes).counts()
-                && self.view.peers.member(bytes).is_some_and(|row| !row.removing)
+                && holders.state_of(PeerBytes::of(bytes)).counts()
+                && self.view.peers.member(PeerBytes::of(bytes)).is_some_and(|row| !row.removing)
         };
-        let own = match holders.state_of(&self.peers[going].bytes) {
+        let own = match holders.state_of(PeerBytes::of(&self.peers[going].bytes)) {
             plan::HolderState::Away | plan::HolderState::Gone => Answer::Unknown,
             plan::HolderState::Live | plan::HolderState::IpfsDown | plan::HolderState::Draining => copy(going),
         };

@@ -288,7 +288,7 @@ impl World {
     }
 
     fn stored_pin(&self, cid: &[u8]) -> Option<Arc<types::Pin>> {
-        self.view.pins.get(cid).cloned().flatten()
+        self.view.pins.get(&cid.into()).cloned().flatten()
     }
 
     fn state(&self, peer: usize) -> types::peer::State {
@@ -351,7 +351,7 @@ impl World {
     fn apply(&mut self, command: &storage::Command) -> pinset::Outcome {
         self.index += 1;
         for cid in pinset::cids_of(command) {
-            self.view.pins.entry(cid.to_vec()).or_insert(None);
+            self.view.pins.entry(cid.clone()).or_insert(None);
         }
         for key in pinset::keys_of(command) {
             self.view.keys.entry(key.to_vec()).or_insert(None);

@@ -11,6 +11,7 @@ use consensus_svc::survival::outages::{IncompletePin, Member, Situation};
 use consensus_svc::survival::selection::select;
 use monitor_svc::failure_detector::FailureDetector;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::outage::Scope;
 use pinfold_proto::types::peer::State;
@@ -148,11 +149,11 @@ impl World {
             has_confirmed: true,
             room_bytes: Some(u64::MAX),
         };
-        let reports = |pin: &types::Pin| -> Vec<(Vec<u8>, CopyState)> {
+        let reports = |pin: &types::Pin| -> Vec<(PeerBytes, CopyState)> {
             let answering = members.iter().filter(|peer| self.serves(**peer)).map(|peer| &self.peers[*peer]);
             let wanted = answering.filter(|peer| is_everywhere(pin) || pin.allocations.contains(&peer.bytes));
             let lacking = wanted.filter(|peer| !peer.copies.contains(&pin.cid));
-            lacking.map(|peer| (peer.bytes.clone(), CopyState::Pending)).collect()
+            lacking.map(|peer| (peer.id.into(), CopyState::Pending)).collect()
         };
         let incomplete = self.pins.iter().map(|pin| IncompletePin { pin: pin.as_ref().clone(), reports: reports(pin) });
         let incomplete: Vec<IncompletePin> = incomplete.filter(|pin| !pin.reports.is_empty()).collect();
@@ -209,7 +210,7 @@ impl World {
 
     /// Whether the replicas could be in more zones, or on more machines of their zones. Does not use the product's logic.
     pub(super) fn is_badly_spread(&self, pin: &types::Pin) -> bool {
-        if !self.has_places() || pin.allocations.iter().any(|holder| is_chosen(pin, holder)) {
+        if !self.has_places() || pin.allocations.iter().any(|holder| is_chosen(pin, PeerBytes::of(holder))) {
             return false;
         }
         let staying: Vec<Vec<u8>> =

@@ -9,6 +9,7 @@ use consensus_svc::repin::plan::factors;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::{PinRequest, PinType};
 use pinfold_common::{Cid, ids};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 
@@ -138,7 +139,7 @@ impl World {
                 self.totals.refused += 1;
                 return;
             };
-            draft.set_allocations(peers);
+            draft.set_allocations(PeerBytes::from_list(peers));
         }
         if draft.unchanged().is_some() {
             return;
@@ -163,8 +164,8 @@ impl World {
             return;
         };
         let request_key = self.key();
-        let unpin = |cid| storage::Unpin {
-            cid,
+        let unpin = |cid: CidBytes| storage::Unpin {
+            cid: cid.into(),
             expected_revision: existing.revision,
             request_key: request_key.clone(),
             ..Default::default()

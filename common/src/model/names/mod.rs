@@ -4,14 +4,14 @@ mod follow;
 pub mod key;
 pub mod text;
 
+pub use follow::{NamesView, follow};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{ConfigureName, Name, NameVersion, PublishSettings, Requester};
 
 use crate::ids::{parse_peer_id, peer_id_base36, shorten};
 use crate::model::pin_owner::{PART_SUFFIX, of_name};
-use crate::{Error, Result, content_address, domain};
-
 pub use crate::model::pin_owner::{holding_name, payer};
-pub use follow::{NamesView, follow};
+use crate::{Error, Result, content_address, domain};
 
 /// Maximum length of a name, which is that of a DNS label.
 pub const MAX_NAME_BYTES: usize = 63;
@@ -100,9 +100,9 @@ pub fn part_holder(name: &Name) -> Requester {
 }
 
 /// The CIDs that a name keeps pinned. Some may be listed twice.
-pub fn pinned(name: &Name) -> impl Iterator<Item = &Vec<u8>> {
+pub fn pinned(name: &Name) -> impl Iterator<Item = &CidBytes> {
     let kept = name.versions.iter().filter(|version| version.kept);
-    name.pending.iter().chain(kept).chain(&name.previews).map(|version| &version.cid)
+    name.pending.iter().chain(kept).chain(&name.previews).map(|version| version.cid())
 }
 
 /// The request that changes these settings by itself.

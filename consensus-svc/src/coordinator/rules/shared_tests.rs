@@ -1,8 +1,10 @@
 //! Tests the rules for pins that several users share, and for uploads of content that is pinned already.
 
 use pinfold_common::PeerId;
+use pinfold_common::ids::peers_to_bytes;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_proto::consensus::UnpinCall;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::types::{Kept, ObjectRequest, PinObject, Requester, Upload};
 
@@ -79,7 +81,7 @@ fn decided(request: &PinRequest, existing: Option<types::Pin>, source: Option<&t
     if let Some(item) = draft.allocate.take() {
         let others = (1..=4).map(|number| peer(number).to_bytes()).filter(|peer| !item.current.contains(peer));
         let all = item.current.iter().cloned().chain(others);
-        draft.set_allocations(all.take(item.replication_factor_max as usize).collect());
+        draft.set_allocations(all.take(item.replication_factor_max as usize).map(PeerBytes::from).collect());
     }
     Ok(draft.pin)
 }
@@ -236,9 +238,15 @@ fn a_pin_with_objects_outlives_its_owners() {
 #[test]
 fn users_remove_only_their_own_objects() {
     let object = PinObject { user: "ann".to_owned(), cid: vec![1], ..PinObject::default() };
-    let may = |cid: u8, asking: Option<Requester>| owners::check_object(Some(&object), &[cid], asking.as_ref()).is_ok();
+    let may = |cid: u8, asking: Option<Requester>| {
+        owners::check_object(Some(&object), &vec![cid].into(), asking.as_ref()).is_ok()
+    };
     assert!(may(1, requester("ann")) && may(1, requester("admin")) && may(1, None));
-    assert!(!may(1, requester("bob")) && !may(2, requester("ann")) && owners::check_object(None, &[1], None).is_err());
+    assert!(
+        !may(1, requester("bob"))
+            && !may(2, requester("ann"))
+            && owners::check_object(None, &vec![1].into(), None).is_err()
+    );
 }
 
 #[test]

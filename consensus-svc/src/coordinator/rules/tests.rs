@@ -192,12 +192,12 @@ fn an_identical_repin_is_recognised() {
     });
     let there = stored(&asked, &[peer(1), peer(2)]);
     let mut draft = decide(&asked, Some(&there), None).unwrap();
-    draft.set_allocations(vec![peer(2).to_bytes(), peer(1).to_bytes()]);
+    draft.set_allocations(vec![peer(2).into(), peer(1).into()]);
     assert!(draft.unchanged().is_some());
-    draft.set_allocations(vec![peer(2).to_bytes()]);
+    draft.set_allocations(vec![peer(2).into()]);
     assert!(draft.unchanged().is_none(), "other allocations count as a change");
     let mut nameless = decide(&with_factors(1, 2), Some(&there), None).unwrap();
-    nameless.set_allocations(there.allocations.clone());
+    nameless.set_allocations(there.allocations().to_vec());
     assert!(nameless.unchanged().is_none());
     assert_eq!(nameless.pin.options.unwrap().metadata, vec![], "options that the request omits are erased");
 }
@@ -230,7 +230,7 @@ fn a_request_can_change_only_the_options_it_names() {
     };
 
     let mut nothing = decide(&asked(|_| {}), Some(&there), None).unwrap();
-    nothing.set_allocations(there.allocations.clone());
+    nothing.set_allocations(there.allocations().to_vec());
     assert!(nothing.unchanged().is_some());
     let more = changed(|request| request.replication_factor_max = Some(3));
     assert_eq!((more.options, more.max_depth), (expected(|options| options.replication_factor_max = 3), 0));
@@ -255,13 +255,13 @@ fn a_request_can_change_only_the_options_it_names() {
 fn a_replaced_holder_keeps_its_copy_for_now() {
     let there = stored(&with_factors(1, 2), &[peer(1), peer(3)]);
     let mut draft = decide(&with_factors(1, 2), Some(&there), None).unwrap();
-    draft.set_allocations(vec![peer(1).to_bytes(), peer(2).to_bytes()]);
+    draft.set_allocations(vec![peer(1).into(), peer(2).into()]);
     assert_eq!(draft.pin.leaving, vec![peer(3).to_bytes()]);
-    draft.set_allocations(vec![peer(1).to_bytes()]);
+    draft.set_allocations(vec![peer(1).into()]);
     assert_eq!(draft.pin.leaving, vec![peer(3).to_bytes()]);
     let there = stored(&with_factors(-1, -1), &[]);
     let mut draft = decide(&with_factors(1, 1), Some(&there), None).unwrap();
-    draft.set_allocations(vec![peer(2).to_bytes()]);
+    draft.set_allocations(vec![peer(2).into()]);
     assert_eq!(draft.pin.leaving, vec![peer(1).to_bytes(), peer(3).to_bytes()]);
     let mut draft = decide(&with_factors(-1, -1), Some(&draft.pin), None).unwrap();
     draft.set_allocations(Vec::new());

@@ -150,7 +150,7 @@ fn a_failed_look_up_or_an_older_record_unpins_nothing() {
     world.complete();
     for (cid_found, sequence, problem) in [(Vec::new(), 5, "no record"), (cid(2), 4, "sequence number 4")] {
         let name = world.check(cid_found, sequence);
-        assert_eq!((pinned(&name).collect::<Vec<_>>(), name.released.len()), (vec![&cid(1)], 0));
+        assert_eq!((pinned(&name).collect::<Vec<_>>(), name.released.len()), (vec![&cid(1).into()], 0));
         assert!(name.following.unwrap().problem.contains(problem));
     }
     assert!(world.check(cid(2), 6).released.is_empty());
@@ -223,7 +223,7 @@ fn previews_stay_pinned_until_newer_ones_replace_them() {
 
     world.publish(11, None).unwrap();
     let name = world.configure(ConfigureName { remove_previews: true, ..ConfigureName::default() }).unwrap();
-    assert_eq!((pinned(&name).collect::<Vec<_>>(), name.released.len()), (vec![&cid(11)], 10));
+    assert_eq!((pinned(&name).collect::<Vec<_>>(), name.released.len()), (vec![&cid(11).into()], 10));
 }
 
 fn share() -> ConfigureName {

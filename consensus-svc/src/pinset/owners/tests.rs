@@ -100,8 +100,8 @@ fn replacing_an_object_leaves_a_lasting_request_of_the_same_user() {
     let mut requests = Requests::default();
     set(&mut requests, own.clone());
     add_object(&mut requests, own.clone());
-    keep_for_successor(&mut requests, "ann", "ann", b"new", 0);
+    keep_for_successor(&mut requests, "ann", "ann", &b"new".to_vec().into(), 0);
     assert_eq!(requests.of_owner("ann"), Some(&own));
-    keep_for_successor(&mut requests, "ann", "ann", b"new", YEAR - 60);
-    assert_eq!(requests.of_owner("ann").and_then(Request::succession).unwrap().successor, b"new");
+    keep_for_successor(&mut requests, "ann", "ann", &b"new".to_vec().into(), YEAR - 60);
+    assert_eq!(requests.of_owner("ann").and_then(Request::succession).unwrap().successor, b"new".to_vec());
 }

@@ -1,5 +1,7 @@
 //! Tests how pin objects are added and removed, and how they keep a pin in the pinset.
 
+use pinfold_proto::ids::CidBytes;
+
 use super::*;
 
 const FIRST_ID: i64 = NOW * 1000;
@@ -47,10 +49,10 @@ fn an_object_is_replaced_in_one_step() {
         Kind::PutObjects(storage::PutMany { puts: vec![put] })
     };
     assert_eq!(run(&mut view, 6, replace(2, 0, 0, without(1, 4, FIRST_ID))), stale(Stale::Moved));
-    assert!(view.take_dirty().objects.is_empty() && view.pins[[2_u8].as_slice()].is_none());
+    assert!(view.take_dirty().objects.is_empty() && view.pins[&CidBytes::from(vec![2_u8])].is_none());
 
     assert_eq!(run(&mut view, 7, replace(2, 0, 0, without(1, 5, FIRST_ID))), written(7));
-    assert!(view.pins[[1_u8].as_slice()].is_none());
+    assert!(view.pins[&CidBytes::from(vec![1_u8])].is_none());
     let changed: Vec<(i64, bool)> =
         view.take_dirty().objects.into_iter().map(|(id, object)| (id, object.is_some())).collect();
     assert_eq!(changed, [(FIRST_ID, false), (FIRST_ID + 1, true)]);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -35,7 +36,8 @@ fn wishes() -> impl Strategy<Value = Vec<Wish>> {
 
 fn command_of(wish: &Wish, view: &View, index: u64) -> Command {
     // No pin has the revision 1, because that entry has founded the cluster.
-    let revision = |cid: u8, is_current| if is_current { row(view, &[cid]).map_or(0, |pin| pin.revision) } else { 1 };
+    let revision =
+        |cid: u8, is_current| if is_current { row(view, &vec![cid].into()).map_or(0, |pin| pin.revision) } else { 1 };
     let request_key = index.to_be_bytes().repeat(2);
     command(match *wish {
         Wish::Put { cid, holder, is_current } => {
@@ -56,7 +58,7 @@ fn command_of(wish: &Wish, view: &View, index: u64) -> Command {
     })
 }
 
-fn pinset(view: &View) -> BTreeMap<Vec<u8>, Arc<types::Pin>> {
+fn pinset(view: &View) -> BTreeMap<CidBytes, Arc<types::Pin>> {
     view.pins.iter().filter_map(|(cid, pin)| Some((cid.clone(), pin.clone()?))).collect()
 }
 
@@ -85,7 +87,7 @@ proptest! {
             for change in dirty.changes {
                 prop_assert_eq!(change.index(), index);
                 match change {
-                    Change::Put { pin, .. } => follower.insert(pin.cid.clone(), pin),
+                    Change::Put { pin, .. } => follower.insert(pin.cid().clone(), pin),
                     Change::Removed { cid, .. } => follower.remove(&cid),
                 };
             }
@@ -104,14 +106,14 @@ proptest! {
             match *wish {
                 Wish::Put { cid, holder, is_current: true } => {
                     let holders = [peer_id(holder)];
-                    let holds = expected.get(&vec![cid]).is_some_and(|pin| pin.allocations == holders);
-                    if holds || view.peers.can_take(&holders[0]) {
-                        let pin = row(&view, &[cid]).unwrap();
+                    let holds = expected.get(&vec![cid].into()).is_some_and(|pin| pin.allocations == holders);
+                    if holds || view.peers.can_take(PeerBytes::of(&holders[0])) {
+                        let pin = row(&view, &vec![cid].into()).unwrap();
                         prop_assert_eq!((pin.revision, &pin.allocations[..]), (index, &holders[..]));
-                        expected.insert(vec![cid], pin);
+                        expected.insert(vec![cid].into(), pin);
                     }
                 }
-                Wish::Unpin { cid, is_current: true } => drop(expected.remove(&vec![cid])),
+                Wish::Unpin { cid, is_current: true } => drop(expected.remove(&vec![cid].into())),
                 _ => {}
             }
             prop_assert_eq!(pinset(&view), expected);

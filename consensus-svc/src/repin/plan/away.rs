@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::peer::State;
 use pinfold_proto::{monitor, storage, types};
@@ -36,7 +37,7 @@ pub struct PeerReport {
 }
 
 /// The report of one monitor about all members, by peer ID.
-pub type MonitorReport = BTreeMap<Vec<u8>, PeerReport>;
+pub type MonitorReport = BTreeMap<PeerBytes, PeerReport>;
 
 /// Decodes the answer of a monitor.
 pub fn decode_report(verdicts: Vec<monitor::Verdict>) -> MonitorReport {
@@ -50,7 +51,7 @@ pub fn decode_report(verdicts: Vec<monitor::Verdict>) -> MonitorReport {
         };
         let tags = verdict.tags.into_iter().map(|tag| (tag.key, tag.value)).collect();
         let ipfs_down_for = Duration::from_millis(verdict.ipfs_down_for_ms);
-        (verdict.peer_id, PeerReport { is_alive: verdict.alive, is_suspect, ipfs_down_for, tags })
+        (verdict.peer_id.into(), PeerReport { is_alive: verdict.alive, is_suspect, ipfs_down_for, tags })
     };
     verdicts.into_iter().map(report).collect()
 }
@@ -91,11 +92,11 @@ pub struct Assessment {
     /// Commands to commit.
     pub commands: Vec<Kind>,
     /// Suspected members, and the time left until they are marked as away. Does not include members in maintenance.
-    pub suspected: BTreeMap<Vec<u8>, Duration>,
+    pub suspected: BTreeMap<PeerBytes, Duration>,
     /// Members whose IPFS nodes have been down for so long that their copies no longer count.
-    pub ipfs_down: BTreeSet<Vec<u8>>,
+    pub ipfs_down: BTreeSet<PeerBytes>,
     /// The last known tags of each member, by peer ID.
-    pub tags: BTreeMap<Vec<u8>, BTreeMap<String, String>>,
+    pub tags: BTreeMap<PeerBytes, BTreeMap<String, String>>,
 }
 
 /// The failure detector of one leader. It keeps suspicions by node ID, because a peer that returns without its data is
@@ -106,8 +107,8 @@ pub struct AwayDetector {
     last_check: Option<Instant>,
     /// The time at which each suspicion began, by node ID.
     suspected_since: BTreeMap<u64, Instant>,
-    ipfs_down: BTreeSet<Vec<u8>>,
-    tags: BTreeMap<Vec<u8>, BTreeMap<String, String>>,
+    ipfs_down: BTreeSet<PeerBytes>,
+    tags: BTreeMap<PeerBytes, BTreeMap<String, String>>,
 }
 
 impl AwayDetector {
@@ -154,7 +155,7 @@ impl AwayDetector {
         is_maintained: bool,
         assessment: &mut Assessment,
     ) {
-        let own_report = observed.own.and_then(|report| report.get(&row.peer_id));
+        let own_report = observed.own.and_then(|report| report.get(row.peer_id()));
         let is_heard = observed.in_contact.contains(&row.node_id) || own_report.is_some_and(|peer| peer.is_alive);
         match row.state() {
             State::Away => {
@@ -173,7 +174,7 @@ impl AwayDetector {
                 if is_maintained {
                     return;
                 }
-                assessment.suspected.insert(row.peer_id.clone(), left);
+                assessment.suspected.insert(row.peer_id().clone(), left);
                 if left.is_zero() {
                     let away = storage::PeerAway { peer_id: row.peer_id.clone(), node_id: row.node_id };
                     assessment.commands.push(Kind::PeerAway(away));
@@ -217,7 +218,7 @@ fn back(row: &types::Peer) -> Kind {
 
 /// Whether enough monitors suspect the member: two, or one if there is no other voter that could confirm the suspicion.
 fn is_suspected(observed: &Observations, row: &types::Peer) -> bool {
-    let suspects = |report: &MonitorReport| report.get(&row.peer_id).is_some_and(|peer| peer.is_suspect);
+    let suspects = |report: &MonitorReport| report.get(row.peer_id()).is_some_and(|peer| peer.is_suspect);
     if observed.own.is_some_and(|report| !suspects(report)) {
         return false;
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::spread::Crowding;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::{self, Tally};
 use pinfold_proto::types::Pin;
 
@@ -84,7 +85,7 @@ fn move_helps(phase: Phase, weight: f64, from: &Load, to: &Load) -> bool {
 /// The peers that take part in rebalancing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Loads {
-    peers: BTreeMap<Vec<u8>, Load>,
+    peers: BTreeMap<PeerBytes, Load>,
     /// The assumed size of a pin that has not been measured.
     mean_bytes: f64,
     large_bytes: f64,
@@ -97,7 +98,7 @@ pub fn mean_bytes(all: Tally) -> u64 {
 }
 
 impl Loads {
-    pub fn new(peers: &[Vec<u8>], sites: &Sites, tallies: &Tallies) -> Loads {
+    pub fn new(peers: &[PeerBytes], sites: &Sites, tallies: &Tallies) -> Loads {
         let all = tallies.of(&Subject::All);
         let mean_bytes = mean_bytes(all) as f64;
         let weigh =
@@ -107,7 +108,7 @@ impl Loads {
         let mean_capacity =
             if known.is_empty() { u64::MAX as f64 } else { known.iter().sum::<f64>() / known.len() as f64 };
         let capacity =
-            |peer: &Vec<u8>| sites.disk(peer).map_or(mean_capacity, |disk| disk.capacity_bytes as f64).max(1.0);
+            |peer: &PeerBytes| sites.disk(peer).map_or(mean_capacity, |disk| disk.capacity_bytes as f64).max(1.0);
         let fixed = all.everywhere_bytes as f64;
         let spaces: Vec<PeerSpace> = peers
             .iter()
@@ -126,7 +127,7 @@ impl Loads {
         let shares = shares(&spaces, &classes);
         // Copies on other peers do not move.
         let scale = loads.iter().sum::<f64>() / shares.iter().sum::<f64>().max(f64::MIN_POSITIVE);
-        let entry = |(at, peer): (usize, &Vec<u8>)| {
+        let entry = |(at, peer): (usize, &PeerBytes)| {
             let free_bytes = sites.takes_pins(peer).then(|| sites.free_bytes(peer));
             (peer.clone(), Load { capacity: capacity(peer), load: loads[at], share: shares[at] * scale, free_bytes })
         };
@@ -151,25 +152,25 @@ impl Loads {
     }
 
     /// How many bytes the peer holds beyond its share.
-    pub fn excess(&self, peer: &[u8]) -> Option<f64> {
+    pub fn excess(&self, peer: &PeerBytes) -> Option<f64> {
         self.peers.get(peer).map(Load::excess)
     }
 
     /// Whether a peer that is not in `without` could get copies in this phase.
-    pub fn has_target(&self, phase: Phase, without: &[Vec<u8>]) -> bool {
+    pub fn has_target(&self, phase: Phase, without: &[PeerBytes]) -> bool {
         let is_wanting = |load: &Load| load.free_bytes.is_some() && (phase == Phase::Spread || load.excess() < 0.0);
         self.peers.iter().any(|(peer, load)| is_wanting(load) && !without.contains(peer))
     }
 
     /// Subtracts the space that earlier moves still need from the free space of a peer.
-    pub fn reserve(&mut self, peer: &[u8], bytes: u64) {
+    pub fn reserve(&mut self, peer: &PeerBytes, bytes: u64) {
         if let Some(load) = self.peers.get_mut(peer) {
             load.free_bytes = load.free_bytes.map(|free| free.saturating_sub(bytes));
         }
     }
 
     /// Gives no copies to this peer.
-    pub fn exclude(&mut self, peer: &[u8]) {
+    pub fn exclude(&mut self, peer: &PeerBytes) {
         if let Some(load) = self.peers.get_mut(peer) {
             load.free_bytes = None;
         }
@@ -187,7 +188,7 @@ impl Loads {
     /// Returns the command that moves copies of this pin, if any should move. Call [`Loads::record`] if it is used. A
     /// pin moves only if all its holders are available, and no former holder is.
     pub fn plan(&self, pin: &Pin, phase: Phase, sites: &Sites, holders: &Holders) -> Option<storage::Move> {
-        let is_moving = pin.leaving.iter().any(|peer| holders.state_of(peer).counts())
+        let is_moving = pin.leaving().iter().any(|peer| holders.state_of(peer).counts())
             || phase != Phase::Spread && !pin.leaving.is_empty();
         if factors(pin).is_none() || is_moving || moves::live(pin, holders) < pin.allocations.len() {
             return None;
@@ -197,10 +198,10 @@ impl Loads {
             return None;
         }
 
-        let mut sources: Vec<(&Vec<u8>, &Load)> =
-            pin.allocations.iter().filter_map(|peer| self.peers.get_key_value(peer)).collect();
+        let mut sources: Vec<(&PeerBytes, &Load)> =
+            pin.allocations().iter().filter_map(|peer| self.peers.get_key_value(peer)).collect();
         sources.sort_by(|(_, a), (_, b)| b.excess_fill().total_cmp(&a.excess_fill()));
-        let mut allocations = pin.allocations.clone();
+        let mut allocations = pin.allocations().to_vec();
         for (source, from) in sources {
             let crowded = sites.crowding(source, &allocations, source);
             let may_give = match phase {
@@ -216,7 +217,7 @@ impl Loads {
                 to.free_bytes.is_some_and(|free| free >= pin.size_bytes)
                     && move_helps(phase, weight, from, to)
                     && !allocations.contains(peer)
-                    && !pin.allocations.contains(peer)
+                    && !pin.allocations().contains(peer)
             });
             let scored = candidates.map(|(peer, to)| {
                 let crowding = sites.crowding(peer, &allocations, source);
@@ -237,7 +238,7 @@ impl Loads {
     pub fn record(&mut self, pin: &Pin, change: &storage::Move) {
         let weight = self.weight(pin);
         for (peer, load) in &mut self.peers {
-            match (pin.allocations.contains(peer), change.allocations.contains(peer)) {
+            match (pin.allocations().contains(peer), change.allocations().contains(peer)) {
                 (true, false) => load.load -= weight,
                 (false, true) => {
                     load.load += weight;
@@ -303,7 +304,9 @@ mod tests {
         };
         let (sites, mut tallies): (Sites, _) = (peers.iter().zip(disks).map(site).collect(), Tallies::default());
         pins.iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
-        Loads::new(&peers, &sites, &tallies).plan_all(pins, &sites, &Holders::new(&table, &BTreeSet::new())).len()
+        Loads::new(PeerBytes::of_list(&peers), &sites, &tallies)
+            .plan_all(pins, &sites, &Holders::new(&table, &BTreeSet::new()))
+            .len()
     }
 
     const EMPTY: (u64, u64) = (10_000_000, 0);

@@ -3,6 +3,7 @@
 //! Connectors report only the copies that are not complete. Every other copy on an available peer therefore counts.
 
 use pinfold_proto::connector::incomplete_copy::State;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, types};
 
 use super::{HolderState, Holders, factors, moves};
@@ -10,7 +11,7 @@ use super::{HolderState, Holders, factors, moves};
 /// What one peer has reported about its copy of a pin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    pub peer: Vec<u8>,
+    pub peer: PeerBytes,
     pub state: State,
     /// Whether the peer cannot repair the copy, or has no space for it.
     pub is_stuck: bool,
@@ -43,12 +44,12 @@ pub struct Judgement {
 /// `reports` contains the incomplete copies of this pin.
 pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgement {
     let minimum = factors(pin).map(|(min, _)| min);
-    let named: Vec<&Vec<u8>> = match minimum {
-        Some(_) => pin.allocations.iter().chain(&pin.leaving).collect(),
+    let named: Vec<&PeerBytes> = match minimum {
+        Some(_) => pin.allocations().iter().chain(pin.leaving()).collect(),
         None => holders.members.keys().collect(),
     };
     let available = || named.iter().copied().filter(|peer| holders.state_of(peer).has_copies());
-    let state_of = |peer: &Vec<u8>| reports.iter().find(|report| report.peer == *peer).map(|report| report.state);
+    let state_of = |peer: &PeerBytes| reports.iter().find(|report| report.peer == *peer).map(|report| report.state);
     let any_is = |state: State| available().any(|peer| state_of(peer) == Some(state));
     let copies = available().filter(|peer| state_of(peer).is_none()).count();
 
@@ -88,7 +89,7 @@ pub fn has_stalled(pin: &types::Pin, judged: &Judgement, reports: &[Report]) -> 
     let is_hidden = !pin.leaving.is_empty() && judged.shortage.is_none();
     reports.iter().any(|report| match report.state {
         State::Pending => report.has_peer_stalled,
-        State::Failed => is_hidden && pin.allocations.contains(&report.peer),
+        State::Failed => is_hidden && pin.allocations().contains(&report.peer),
         State::Damaged => false,
     })
 }
@@ -98,14 +99,14 @@ pub fn has_stalled(pin: &types::Pin, judged: &Judgement, reports: &[Report]) -> 
 pub fn replacement(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Option<monitor::Item> {
     let stuck = || reports.iter().filter(|report| report.is_stuck).map(|report| &report.peer);
     let judged = judge(pin, holders, reports);
-    let has_stuck_holder = stuck().any(|peer| pin.allocations.contains(peer));
+    let has_stuck_holder = stuck().any(|peer| pin.allocations().contains(peer));
     let lacks_source = judged.copies == 0 && (judged.has_damaged_copy || pin.stored);
     if !has_stuck_holder || lacks_source {
         return None;
     }
 
     let mut question = moves::question(pin, holders);
-    question.exclude.extend(stuck().cloned());
+    question.exclude.extend(PeerBytes::into_list(stuck().cloned()));
     question.priority.retain(|peer| !question.exclude.contains(peer));
     if !pin.measured {
         question.size_bytes = reports.iter().map(|report| report.bytes).fold(pin.size_bytes, u64::max);
@@ -122,7 +123,9 @@ mod tests {
     /// Peers 1 to 3 are live, and peer 4 is away.
     fn holders() -> Holders {
         let state = |peer| if peer == 4 { HolderState::Away } else { HolderState::Live };
-        Holders { members: (1..=4).map(|peer| (vec![peer], Member { state: state(peer), back_index: 0 })).collect() }
+        Holders {
+            members: (1..=4).map(|peer| (vec![peer].into(), Member { state: state(peer), back_index: 0 })).collect(),
+        }
     }
 
     fn pin(factor: i32, allocations: &[u8], leaving: &[u8]) -> types::Pin {
@@ -136,7 +139,7 @@ mod tests {
     fn reports(list: &[(u8, State)]) -> Vec<Report> {
         let report = |(peer, state): &(u8, State)| Report {
             has_peer_stalled: false,
-            peer: vec![*peer],
+            peer: vec![*peer].into(),
             state: *state,
             is_stuck: *state == State::Damaged,
             bytes: 0,

@@ -105,7 +105,7 @@ fn too_much_away(rules: &Rules, peers: &PeerTable, assessment: &Assessment) -> O
     }
     let mut domains: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for row in peers.members() {
-        let domain = assessment.tags.get(&row.peer_id).and_then(|tags| tags.get(&rules.failure_domain));
+        let domain = assessment.tags.get(row.peer_id()).and_then(|tags| tags.get(&rules.failure_domain));
         let Some(domain) = domain else { continue };
         let (count, gone) = domains.entry(domain).or_default();
         *count += 1;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pinfold_common::PeerId;
 use pinfold_common::ids::parse_peer_id;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{storage, types};
 
 use crate::pinset::PeerTable;
@@ -24,7 +25,7 @@ pub fn is_heir(settings: &BTreeMap<String, String>, node_id: u64, peer: &PeerId)
 pub struct Inheritance {
     pub key: String,
     /// The IDs of the replaced peer and of its heir. `None` if there is nothing to hand over.
-    pub peers: Option<(Vec<u8>, Vec<u8>)>,
+    pub peers: Option<(PeerBytes, PeerBytes)>,
 }
 
 fn records(settings: &BTreeMap<String, String>) -> impl Iterator<Item = (&String, &String)> {
@@ -36,9 +37,9 @@ fn old_node<'a>(peers: &'a PeerTable, key: &str) -> Option<&'a types::Peer> {
 }
 
 /// The replaced peers whose pins have not been handed over. Their copies may return with the heir.
-pub fn replaced(peers: &PeerTable, settings: &BTreeMap<String, String>) -> Vec<Vec<u8>> {
+pub fn replaced(peers: &PeerTable, settings: &BTreeMap<String, String>) -> Vec<PeerBytes> {
     let nodes = records(settings).filter_map(|(key, _)| old_node(peers, key));
-    nodes.filter(|old| !old.witness).map(|old| old.peer_id.clone()).collect()
+    nodes.filter(|old| !old.witness).map(|old| old.peer_id().clone()).collect()
 }
 
 /// Leaves out the records of joins that are not complete, and of heirs that take no pins at the moment.
@@ -46,35 +47,40 @@ pub fn due(peers: &PeerTable, settings: &BTreeMap<String, String>) -> Vec<Inheri
     let judge = |(key, heir): (&String, &String)| {
         let settled = |peers| Some(Inheritance { key: key.clone(), peers });
         let old = old_node(peers, key);
-        let (Some(old), Ok(heir)) = (old, parse_peer_id(heir).map(|heir| heir.to_bytes())) else {
+        let (Some(old), Ok(heir)) = (old, parse_peer_id(heir).map(PeerBytes::from)) else {
             return settled(None);
         };
         if !peers.is_removed(old.node_id) {
             None
-        } else if old.witness || peers.member(&old.peer_id).is_some() {
+        } else if old.witness || peers.member(old.peer_id()).is_some() {
             peers.member(&heir).and_then(|_| settled(None))
         } else {
-            peers.can_take(&heir).then(|| Inheritance { key: key.clone(), peers: Some((old.peer_id.clone(), heir)) })
+            peers.can_take(&heir).then(|| Inheritance { key: key.clone(), peers: Some((old.peer_id().clone(), heir)) })
         }
     };
     records(settings).filter_map(judge).collect()
 }
 
 /// Puts the heir in each place of the old peer. If the heir holds the pin already, the pin has one holder less.
-pub fn handed_over(pin: &types::Pin, old: &[u8], heir: &[u8]) -> storage::Move {
-    let replace = |peers: &[Vec<u8>]| {
-        let mut replaced: Vec<Vec<u8>> = Vec::new();
+pub fn handed_over(pin: &types::Pin, old: &PeerBytes, heir: &PeerBytes) -> storage::Move {
+    let replace = |peers: &[PeerBytes]| {
+        let mut replaced: Vec<PeerBytes> = Vec::new();
         for peer in peers.iter().map(|peer| if peer == old { heir } else { peer }) {
             if !replaced.iter().any(|known| known == peer) {
-                replaced.push(peer.to_vec());
+                replaced.push(peer.clone());
             }
         }
         replaced
     };
-    let allocations = replace(&pin.allocations);
-    let mut leaving = replace(&pin.leaving);
+    let allocations = replace(pin.allocations());
+    let mut leaving = replace(pin.leaving());
     leaving.retain(|peer| !allocations.contains(peer));
-    storage::Move { cid: pin.cid.clone(), expected_revision: pin.revision, allocations, leaving }
+    storage::Move {
+        cid: pin.cid.clone(),
+        expected_revision: pin.revision,
+        allocations: PeerBytes::into_list(allocations),
+        leaving: PeerBytes::into_list(leaving),
+    }
 }
 
 #[cfg(test)]
@@ -92,7 +98,7 @@ mod tests {
         let after = |allocations: &[u8], leaving: &[u8]| {
             let peers = |numbers: &[u8]| numbers.iter().map(|number| vec![*number]).collect();
             let pin = types::Pin { allocations: peers(allocations), leaving: peers(leaving), ..types::Pin::default() };
-            let change = handed_over(&pin, &[1], &[9]);
+            let change = handed_over(&pin, &vec![1].into(), &vec![9].into());
             (change.allocations.concat(), change.leaving.concat())
         };
         assert_eq!(after(&[2, 1], &[]), (vec![2, 9], vec![]));
@@ -111,7 +117,7 @@ mod tests {
         let former_holders = |settings: &BTreeMap<String, String>| {
             let holders = Holders::new(&peers, &BTreeSet::new()).awaiting(replaced(&peers, settings));
             let pin = types::Pin { allocations: vec![vec![1]], ..types::Pin::default() };
-            moves::to(&pin, vec![vec![2]], &holders).unwrap().leaving
+            moves::to(&pin, vec![vec![2].into()], &holders).unwrap().leaving
         };
         assert_eq!(former_holders(&BTreeMap::from([(key(1), "heir".to_owned())])), [[1]]);
         assert!(former_holders(&BTreeMap::new()).is_empty());
@@ -130,7 +136,7 @@ mod tests {
         };
         assert_eq!(set(1, vec![1], State::Away), []);
         assert_eq!(set(1, vec![1], State::Removed), []);
-        assert_eq!(set(2, heir.to_bytes(), State::Healthy), [Some((vec![1], heir.to_bytes()))]);
+        assert_eq!(set(2, heir.to_bytes(), State::Healthy), [Some((vec![1].into(), heir.into()))]);
         assert_eq!(set(3, vec![1], State::Healthy), [None], "the old peer has rejoined, and keeps its pins");
     }
 }

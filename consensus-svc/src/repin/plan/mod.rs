@@ -31,6 +31,7 @@ pub mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 use pinfold_proto::types::peer::State;
 
@@ -98,7 +99,7 @@ impl HolderState {
 /// For every member except witnesses, whether its copies count and whether it can get more pins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holders {
-    members: BTreeMap<Vec<u8>, Member>,
+    members: BTreeMap<PeerBytes, Member>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,51 +110,51 @@ struct Member {
 
 impl Holders {
     /// `ipfs_down` contains the peers whose IPFS nodes have been down for too long.
-    pub fn new(peers: &PeerTable, ipfs_down: &BTreeSet<Vec<u8>>) -> Holders {
+    pub fn new(peers: &PeerTable, ipfs_down: &BTreeSet<PeerBytes>) -> Holders {
         let member = |row: &types::Peer| {
             let state = match row.state() {
                 State::Away if row.draining => HolderState::Gone,
                 State::Away => HolderState::Away,
                 State::Draining => HolderState::Draining,
                 State::Removed => HolderState::Gone,
-                State::Healthy if ipfs_down.contains(&row.peer_id) => HolderState::IpfsDown,
+                State::Healthy if ipfs_down.contains(row.peer_id()) => HolderState::IpfsDown,
                 State::Healthy => HolderState::Live,
             };
-            (row.peer_id.clone(), Member { state, back_index: row.back_index })
+            (row.peer_id().clone(), Member { state, back_index: row.back_index })
         };
         Holders { members: peers.storing().map(member).collect() }
     }
 
     /// Treats these peers as away if they are no members.
-    pub fn awaiting(mut self, peers: Vec<Vec<u8>>) -> Holders {
+    pub fn awaiting(mut self, peers: Vec<PeerBytes>) -> Holders {
         for peer in peers {
             self.members.entry(peer).or_insert(Member { state: HolderState::Away, back_index: 0 });
         }
         self
     }
 
-    pub fn state_of(&self, peer: &[u8]) -> HolderState {
+    pub fn state_of(&self, peer: &PeerBytes) -> HolderState {
         self.members.get(peer).map_or(HolderState::Gone, |member| member.state)
     }
 
     /// Whether the peer was marked as away, and has returned since the pin was last changed.
-    pub fn has_returned(&self, peer: &[u8], pin: &types::Pin) -> bool {
+    pub fn has_returned(&self, peer: &PeerBytes, pin: &types::Pin) -> bool {
         self.members
             .get(peer)
             .is_some_and(|member| member.state == HolderState::Live && member.back_index > pin.revision)
     }
 
-    pub fn is_member(&self, peer: &[u8]) -> bool {
+    pub fn is_member(&self, peer: &PeerBytes) -> bool {
         self.members.contains_key(peer)
     }
 
     /// Returns the members whose copies count. They can also get more pins.
-    pub fn live(&self) -> impl Iterator<Item = &Vec<u8>> {
+    pub fn live(&self) -> impl Iterator<Item = &PeerBytes> {
         self.members.iter().filter(|(_, member)| member.state.counts()).map(|(peer, _)| peer)
     }
 
     /// Returns the members that cannot get pins now.
-    pub fn unavailable(&self) -> Vec<Vec<u8>> {
+    pub fn unavailable(&self) -> Vec<PeerBytes> {
         self.members.iter().filter(|(_, member)| !member.state.counts()).map(|(peer, _)| peer.clone()).collect()
     }
 }

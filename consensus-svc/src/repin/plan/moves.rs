@@ -6,6 +6,7 @@
 use pinfold_common::model::phrases::count;
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::requests::Requests;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, storage, types};
 
 use super::sites::Sites;
@@ -30,18 +31,18 @@ pub fn need(pin: &types::Pin, holders: &Holders) -> Need {
     if live < min {
         return Need::Refill { live };
     }
-    let vacates = pin.allocations.iter().any(|peer| holders.state_of(peer).leaves_for_good());
+    let vacates = pin.allocations().iter().any(|peer| holders.state_of(peer).leaves_for_good());
     if vacates { Need::Vacate } else { Need::Nothing }
 }
 
 /// Returns how many of the pin's holders are available.
 pub fn live(pin: &types::Pin, holders: &Holders) -> usize {
-    pin.allocations.iter().filter(|peer| holders.state_of(peer).counts()).count()
+    pin.allocations().iter().filter(|peer| holders.state_of(peer).counts()).count()
 }
 
 /// Whether no available peer has a copy of the pin.
 pub fn is_lost(pin: &types::Pin, holders: &Holders) -> bool {
-    !pin.allocations.iter().chain(&pin.leaving).any(|peer| holders.state_of(peer).has_copies())
+    !pin.allocations().iter().chain(pin.leaving()).any(|peer| holders.state_of(peer).has_copies())
 }
 
 /// Returns the request to the allocator for a pin with too few copies. It asks for the maximum number of copies,
@@ -53,8 +54,8 @@ pub fn question(pin: &types::Pin, holders: &Holders) -> monitor::Item {
         replication_factor_min: i32::try_from(min).unwrap_or(i32::MAX),
         replication_factor_max: i32::try_from(max).unwrap_or(i32::MAX),
         current: pin.allocations.clone(),
-        priority: pin.leaving.iter().filter(|peer| holders.state_of(peer).counts()).cloned().collect(),
-        exclude: holders.unavailable(),
+        priority: PeerBytes::into_list(pin.leaving().iter().filter(|peer| holders.state_of(peer).counts()).cloned()),
+        exclude: PeerBytes::into_list(holders.unavailable()),
         growth: monitor::item::Growth::IfBelowMin as i32,
         size_bytes: pin.size_bytes,
         stocked: pin.leaving.clone(),
@@ -62,39 +63,49 @@ pub fn question(pin: &types::Pin, holders: &Holders) -> monitor::Item {
 }
 
 /// Returns the command that changes the allocations of a pin. `None` if they stay the same.
-pub fn to(pin: &types::Pin, allocations: Vec<Vec<u8>>, holders: &Holders) -> Option<storage::Move> {
+pub fn to(pin: &types::Pin, allocations: Vec<PeerBytes>, holders: &Holders) -> Option<storage::Move> {
     let same =
-        allocations.len() == pin.allocations.len() && allocations.iter().all(|peer| pin.allocations.contains(peer));
+        allocations.len() == pin.allocations.len() && allocations.iter().all(|peer| pin.allocations().contains(peer));
     if same || allocations.is_empty() {
         return None;
     }
     // Peers that are no longer members are not listed as former holders, because they keep no copy for this cluster.
-    let keeps = |peer: &&Vec<u8>| !allocations.contains(peer) && holders.is_member(peer);
-    let leaving = pin.leaving.iter().chain(&pin.allocations).filter(keeps).cloned().collect();
-    Some(storage::Move { cid: pin.cid.clone(), expected_revision: pin.revision, allocations, leaving })
+    let keeps = |peer: &&PeerBytes| !allocations.contains(peer) && holders.is_member(peer);
+    let leaving = PeerBytes::into_list(pin.leaving().iter().chain(pin.allocations()).filter(keeps).cloned());
+    Some(storage::Move {
+        cid: pin.cid.clone(),
+        expected_revision: pin.revision,
+        allocations: PeerBytes::into_list(allocations),
+        leaving,
+    })
 }
 
 /// Returns the command that removes a pin from peers that are being drained or will not return. The pin must have
 /// enough copies without them.
 pub fn vacated(pin: &types::Pin, holders: &Holders) -> Option<storage::Move> {
-    let stays = |peer: &&Vec<u8>| !holders.state_of(peer).leaves_for_good();
-    to(pin, pin.allocations.iter().filter(stays).cloned().collect(), holders)
+    let stays = |peer: &&PeerBytes| !holders.state_of(peer).leaves_for_good();
+    to(pin, pin.allocations().iter().filter(stays).cloned().collect(), holders)
 }
 
 /// Returns the peers that get a copy by this move, each with its size. A pin of unknown size counts as `mean_bytes`.
-pub fn new_copies(pin: &types::Pin, change: &storage::Move, mean_bytes: u64) -> Vec<(Vec<u8>, u64)> {
+pub fn new_copies(pin: &types::Pin, change: &storage::Move, mean_bytes: u64) -> Vec<(PeerBytes, u64)> {
     let bytes = known_size(pin).unwrap_or(mean_bytes.max(pin.size_bytes));
-    change.allocations.iter().filter(|peer| !pin.allocations.contains(peer)).map(|peer| (peer.clone(), bytes)).collect()
+    change
+        .allocations()
+        .iter()
+        .filter(|peer| !pin.allocations().contains(peer))
+        .map(|peer| (peer.clone(), bytes))
+        .collect()
 }
 
 /// Returns the holders after `ctl pin move`. If fewer peers are named than the pin needs, the present holders that
 /// spread it best stay.
 pub fn named(
     pin: &types::Pin,
-    mut peers: Vec<Vec<u8>>,
+    mut peers: Vec<PeerBytes>,
     holders: &Holders,
     sites: &Sites,
-) -> Result<Vec<Vec<u8>>, String> {
+) -> Result<Vec<PeerBytes>, String> {
     let Some((min, max)) = factors(pin) else {
         return Err(
             "the pin is on all peers; first choose a number of copies with `ctl pin set --replication`".to_owned()
@@ -103,8 +114,8 @@ pub fn named(
     if peers.len() > max {
         return Err(format!("{} peers are named, but the pin has at most {}", peers.len(), count(max, "copy")));
     }
-    let mut staying: Vec<Vec<u8>> = pin
-        .allocations
+    let mut staying: Vec<PeerBytes> = pin
+        .allocations()
         .iter()
         .filter(|peer| !peers.contains(peer) && holders.state_of(peer).counts())
         .cloned()
@@ -121,7 +132,7 @@ pub fn named(
 
 /// Returns the pin after `ctl pin move`. The named peers count as the choice of its oldest request, in place of the
 /// chosen peers that no longer hold it.
-pub fn with_choice(pin: &types::Pin, change: Option<storage::Move>, named: &[Vec<u8>]) -> types::Pin {
+pub fn with_choice(pin: &types::Pin, change: Option<storage::Move>, named: &[PeerBytes]) -> types::Pin {
     let mut moved = pin.clone();
     if let Some(change) = change {
         moved.allocations = change.allocations;
@@ -129,7 +140,7 @@ pub fn with_choice(pin: &types::Pin, change: Option<storage::Move>, named: &[Vec
     }
     let mut requests = Requests::of(pin);
     if let Some(oldest) = requests.0.first_mut() {
-        oldest.chosen_peers.retain(|peer| moved.allocations.contains(peer) && !named.contains(peer));
+        oldest.chosen_peers.retain(|peer| moved.allocations().contains(peer) && !named.contains(peer));
         oldest.chosen_peers.extend(named.iter().cloned());
     }
     requests.record_in(&mut moved);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use pinfold_proto::connector::incomplete_copy::State;
 use pinfold_proto::connector::{IncompleteCopy, IncompleteReply};
+use pinfold_proto::ids::CidBytes;
 
 /// Work has stalled if it has not advanced for this time. It is longer than the default grace period, for which repairs
 /// may wait on purpose.
@@ -46,12 +47,12 @@ impl Backlog {
 /// Whether a peer had nothing to fetch, or has got further with one of its pending copies. New work is no progress.
 pub fn has_advanced(before: &IncompleteReply, now: &IncompleteReply) -> bool {
     let is_pending = |copy: &&IncompleteCopy| copy.state() == State::Pending;
-    let pending: HashMap<&[u8], &IncompleteCopy> =
-        now.copies.iter().filter(is_pending).map(|copy| (copy.cid.as_slice(), copy)).collect();
+    let pending: HashMap<&CidBytes, &IncompleteCopy> =
+        now.copies.iter().filter(is_pending).map(|copy| (copy.cid(), copy)).collect();
     let mut earlier = before.copies.iter().filter(is_pending).peekable();
     // An older release does not say how far its running attempts are.
     let is_further = |copy: &IncompleteCopy| {
-        copy.running_blocks.is_none() || pending.get(copy.cid.as_slice()).is_none_or(|later| *later != copy)
+        copy.running_blocks.is_none() || pending.get(copy.cid()).is_none_or(|later| *later != copy)
     };
     earlier.peek().is_none() || earlier.any(is_further)
 }

@@ -1,6 +1,7 @@
 //! Counts the pins whose copies share a failure domain without need. Contains only pure functions.
 
 use pinfold_common::model::spread::Crowding;
+use pinfold_proto::ids::PeerBytes;
 
 use super::Holders;
 use super::sites::Sites;
@@ -35,11 +36,11 @@ pub fn count(census: &Census, sites: &Sites, holders: &Holders) -> Spread {
 }
 
 /// The available peers that would spread these copies better.
-fn better_peers<'a>(census: &Census, placement: &Placement, sites: &Sites, holders: &'a Holders) -> Vec<&'a Vec<u8>> {
+fn better_peers<'a>(census: &Census, placement: &Placement, sites: &Sites, holders: &'a Holders) -> Vec<&'a PeerBytes> {
     let allocations = census.ids(&placement.holders);
     let chosen = census.ids(&placement.chosen);
-    let is_crowded = |holder: &Vec<u8>| sites.crowding(holder, &allocations, holder) != Crowding::default();
-    let movable: Vec<&Vec<u8>> =
+    let is_crowded = |holder: &PeerBytes| sites.crowding(holder, &allocations, holder) != Crowding::default();
+    let movable: Vec<&PeerBytes> =
         allocations.iter().filter(|holder| !chosen.contains(holder) && is_crowded(holder)).collect();
     if movable.is_empty() {
         return Vec::new();

@@ -57,7 +57,7 @@ fn report(suspects: &[u64]) -> MonitorReport {
         is_suspect: suspects.contains(&node),
         ..PeerReport::default()
     };
-    (1..=5).map(|node| (peer(node), report(node))).collect()
+    (1..=5).map(|node| (peer(node).into(), report(node))).collect()
 }
 
 fn cluster() -> Cluster {
@@ -203,15 +203,15 @@ fn a_member_in_maintenance_is_not_declared_away_until_it_ends() {
 fn a_member_whose_ipfs_node_is_down_is_not_away() {
     let mut cluster = cluster();
     let down_for = |cluster: &mut Cluster, seconds| {
-        cluster.own.as_mut().unwrap().get_mut(&peer(4)).unwrap().ipfs_down_for = Duration::from_secs(seconds);
+        cluster.own.as_mut().unwrap().get_mut(&peer(4).into()).unwrap().ipfs_down_for = Duration::from_secs(seconds);
     };
     down_for(&mut cluster, 59);
     assert!(cluster.check().ipfs_down.is_empty());
     down_for(&mut cluster, 60);
     let assessment = cluster.check();
-    assert_eq!((assessment.ipfs_down, assessment.commands), ([peer(4)].into(), vec![]));
+    assert_eq!((assessment.ipfs_down, assessment.commands), ([peer(4).into()].into(), vec![]));
     cluster.own = None;
-    assert_eq!(cluster.check().ipfs_down, [peer(4)].into(), "without a report, nothing changes");
+    assert_eq!(cluster.check().ipfs_down, [peer(4).into()].into(), "without a report, nothing changes");
     cluster.own = Some(report(&[]));
     assert!(cluster.check().ipfs_down.is_empty());
 }
@@ -242,7 +242,7 @@ fn repinning_stops_when_half_of_the_members_or_two_failure_domains_are_away() {
     let groups = ["a", "b", "c", "c", "c"];
     let tags = |group: &str| BTreeMap::from([("group".to_owned(), group.to_owned())]);
     let assessment = Assessment {
-        tags: (1..).zip(groups).map(|(node, group)| (peer(node), tags(group))).collect(),
+        tags: (1..).zip(groups).map(|(node, group)| (peer(node).into(), tags(group))).collect(),
         ..Assessment::default()
     };
     assert!(
@@ -258,7 +258,7 @@ fn repinning_stops_when_half_of_the_members_or_two_failure_domains_are_away() {
 #[test]
 fn moves_wait_for_new_suspicions_and_stop_when_paused_or_disabled() {
     let (now, peers) = (Instant::now(), table(&[State::Healthy; 5]));
-    let doubts = Assessment { suspected: [(peer(4), GRACE)].into(), ..Assessment::default() };
+    let doubts = Assessment { suspected: [(peer(4).into(), GRACE)].into(), ..Assessment::default() };
     let mut wait = VerdictWait::default();
     let none = BTreeMap::new();
     let at = |wait: &mut VerdictWait, seconds, assessment: &Assessment| {
@@ -334,7 +334,7 @@ fn only_pins_below_their_minimum_or_on_departing_peers_move() {
     assert_eq!(need(pin(-1, -1, &[], &[])), Need::Nothing);
     assert_eq!(need(pin(2, 3, &[1, 2, 5], &[])), Need::Vacate);
     assert_eq!(need(pin(1, 2, &[1, 6], &[])), Need::Vacate);
-    let down = Holders::new(&table(&[State::Healthy; 3]), &[peer(2)].into());
+    let down = Holders::new(&table(&[State::Healthy; 3]), &[peer(2).into()].into());
     assert_eq!(moves::need(&pin(2, 2, &[1, 2], &[]), &down), Need::Refill { live: 1 });
 }
 
@@ -373,10 +373,10 @@ fn an_old_holder_keeps_its_copy_until_the_new_one_has_it() {
     assert_eq!(nodes(&question.current), vec![1, 4, 6]);
     assert_eq!(nodes(&question.priority), vec![3], "it still has a copy");
     assert_eq!(nodes(&question.exclude), vec![4, 5]);
-    let moved = moves::to(&entry, vec![peer(1), peer(2), peer(3)], &holders).unwrap();
+    let moved = moves::to(&entry, vec![peer(1).into(), peer(2).into(), peer(3).into()], &holders).unwrap();
     assert_eq!((nodes(&moved.allocations), nodes(&moved.leaving)), (vec![1, 2, 3], vec![4]));
     assert_eq!(moved.expected_revision, 7);
-    assert_eq!(moves::to(&entry, vec![peer(6), peer(4), peer(1)], &holders), None);
+    assert_eq!(moves::to(&entry, vec![peer(6).into(), peer(4).into(), peer(1).into()], &holders), None);
     let vacated = moves::vacated(&pin(1, 3, &[1, 5, 6], &[]), &holders).unwrap();
     assert_eq!((nodes(&vacated.allocations), nodes(&vacated.leaving)), (vec![1], vec![5]));
 }

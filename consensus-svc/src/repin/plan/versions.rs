@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use pinfold_common::model::names::pinned;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::Pin;
 
 use crate::pinset::names::Names;
 
 /// For each version of a name, the CIDs of all its versions.
 #[derive(Debug, Default)]
-pub struct Versions(HashMap<Vec<u8>, Arc<[Vec<u8>]>>);
+pub struct Versions(HashMap<CidBytes, Arc<[CidBytes]>>);
 
 /// Pins that move together.
 pub struct Group {
@@ -24,25 +25,24 @@ impl Versions {
     pub fn new(names: &Names) -> Versions {
         let mut versions = HashMap::new();
         for name in names.values() {
-            let cids: BTreeSet<&Vec<u8>> = pinned(name).filter(|cid| !versions.contains_key(*cid)).collect();
-            let cids: Arc<[Vec<u8>]> = cids.into_iter().cloned().collect();
+            let cids: BTreeSet<&CidBytes> = pinned(name).filter(|cid| !versions.contains_key(*cid)).collect();
+            let cids: Arc<[CidBytes]> = cids.into_iter().cloned().collect();
             versions.extend(cids.iter().map(|cid| (cid.clone(), cids.clone())));
         }
         Versions(versions)
     }
 
     /// Includes this CID, unless it is no version.
-    pub fn beside(&self, cid: &[u8]) -> &[Vec<u8>] {
+    pub fn beside(&self, cid: &CidBytes) -> &[CidBytes] {
         self.0.get(cid).map_or(&[], |cids| cids)
     }
 
     /// Each group has the CID of its first pin.
     pub fn group(&self, pins: Vec<Pin>) -> Vec<Group> {
         let mut groups: Vec<Group> = Vec::new();
-        let mut positions: BTreeMap<(&[u8], BTreeSet<Vec<u8>>), usize> = BTreeMap::new();
+        let mut positions: BTreeMap<(&CidBytes, BTreeSet<PeerBytes>), usize> = BTreeMap::new();
         for pin in pins {
-            let key =
-                self.beside(&pin.cid).first().map(|name| (name.as_slice(), pin.allocations.iter().cloned().collect()));
+            let key = self.beside(pin.cid()).first().map(|name| (name, pin.allocations().iter().cloned().collect()));
             let position = key.map_or(groups.len(), |key| *positions.entry(key).or_insert(groups.len()));
             let Some(group) = groups.get_mut(position) else {
                 groups.push(Group { merged: pin.clone(), pins: vec![pin] });

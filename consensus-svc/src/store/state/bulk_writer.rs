@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types;
 use sqlx::{Connection, Row};
 
@@ -42,8 +43,8 @@ impl BulkWriter {
     /// Writes pins. `loaded` contains the rows that some of these pins already have.
     pub async fn put(
         &mut self,
-        pins: BTreeMap<Vec<u8>, Arc<types::Pin>>,
-        mut loaded: HashMap<Vec<u8>, ExistingRow>,
+        pins: BTreeMap<CidBytes, Arc<types::Pin>>,
+        mut loaded: HashMap<CidBytes, ExistingRow>,
     ) -> Result<()> {
         let mut inserts = Vec::new();
         let mut updates = Vec::new();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
 use tokio::sync::oneshot;
 
@@ -36,10 +37,10 @@ impl State {
 
 impl Writer {
     pub(super) async fn count_next_pins(&mut self) -> Result<()> {
-        let Some(after) = self.shared.census.lock().uncounted_after().map(<[u8]>::to_vec) else { return Ok(()) };
+        let Some(after) = self.shared.census.lock().uncounted_after().cloned() else { return Ok(()) };
         let chunk = read::chunk(&mut self.rows.connection, &after, CHUNK_ROWS, 0).await?;
         let pins = chunk.pins.iter().map(|bytes| decode_pin(bytes)).collect::<Result<Vec<Pin>>>()?;
-        Arc::make_mut(&mut self.shared.census.lock()).count(&pins, chunk.next);
+        Arc::make_mut(&mut self.shared.census.lock()).count(&pins, chunk.next.map(CidBytes::from));
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::{storage, types};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -83,9 +84,8 @@ pub fn commands(records: &[Record]) -> impl Iterator<Item = &storage::Command> {
 }
 
 /// Returns the CIDs and request keys whose rows are needed to apply these commands, sorted and without duplicates.
-pub fn rows_named_by(commands: &[&storage::Command]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let cids: BTreeSet<&[u8]> = commands.iter().copied().flat_map(pinset::cids_of).collect();
+pub fn rows_named_by(commands: &[&storage::Command]) -> (Vec<CidBytes>, Vec<Vec<u8>>) {
+    let cids: BTreeSet<&CidBytes> = commands.iter().copied().flat_map(pinset::cids_of).collect();
     let keys: BTreeSet<&[u8]> = commands.iter().copied().flat_map(pinset::keys_of).collect();
-    let owned = |set: BTreeSet<&[u8]>| set.into_iter().map(<[u8]>::to_vec).collect();
-    (owned(cids), owned(keys))
+    (cids.into_iter().cloned().collect(), keys.into_iter().map(<[u8]>::to_vec).collect())
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::{storage, types};
 use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Connection as _, Row};
@@ -102,7 +103,7 @@ impl State {
     }
 
     /// Returns the pins with these CIDs, by CID. CIDs that are not pinned are left out.
-    pub async fn get_many(&self, cids: &[Vec<u8>]) -> Result<HashMap<Vec<u8>, types::Pin>> {
+    pub async fn get_many(&self, cids: &[CidBytes]) -> Result<HashMap<CidBytes, types::Pin>> {
         if cids.is_empty() {
             return Ok(HashMap::new());
         }
@@ -116,7 +117,7 @@ impl State {
             let rows = query.fetch_all(&mut *reader).await.map_err(|error| self.unreadable(error))?;
             for row in &rows {
                 let pin = pin_in(row)?;
-                pins.insert(pin.cid.clone(), pin);
+                pins.insert(pin.cid().clone(), pin);
             }
         }
         Ok(pins)
@@ -214,10 +215,13 @@ impl State {
     }
 
     /// Returns every peer that has ever held a pin, including former members.
-    pub async fn holders(&self) -> Result<Vec<Vec<u8>>> {
+    pub async fn holders(&self) -> Result<Vec<PeerBytes>> {
         let mut reader = self.reader().await?;
         let rows = sqlx::query("SELECT peer FROM holders ORDER BY slot").fetch_all(&mut *reader).await;
-        rows.map_err(|error| self.unreadable(error))?.iter().map(|row| field(row, 0)).collect()
+        rows.map_err(|error| self.unreadable(error))?
+            .iter()
+            .map(|row| field::<Vec<u8>>(row, 0).map(PeerBytes::from))
+            .collect()
     }
 
     /// Returns the CIDs of at most `limit` pins that are not allocated to any of `peers`. Leaves out pins that belong

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use pinfold_common::model::requests::Requests;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::{storage, types};
 use pinfold_sqlite::{IN_HEADER, Schema, Step};
 use prost::Message;
@@ -424,8 +425,8 @@ impl Rows {
     pub async fn load_pins(
         &mut self,
         view: &mut View,
-        loaded: &mut HashMap<Vec<u8>, ExistingRow>,
-        cids: Vec<Vec<u8>>,
+        loaded: &mut HashMap<CidBytes, ExistingRow>,
+        cids: Vec<CidBytes>,
     ) -> Result<()> {
         for chunk in cids.chunks(MAX_ROWS) {
             let mut query = sqlx::query(self.statements.load_pins.rows(chunk.len()));
@@ -435,7 +436,7 @@ impl Rows {
             for row in query.fetch_all(&mut self.connection).await.map_err(Error::sqlite(LOADING))? {
                 let pin = Arc::new(pin_in(&row)?);
                 let allocations = self.known_allocations(&pin)?;
-                let cid: Vec<u8> = field(&row, 1)?;
+                let cid = CidBytes::from(field::<Vec<u8>>(&row, 1)?);
                 let sum = field::<Option<i64>>(&row, 3)?.unwrap_or(0);
                 loaded.insert(cid.clone(), ExistingRow { id: field(&row, 0)?, pin: pin.clone(), allocations, sum });
                 view.pins.insert(cid, Some(pin));

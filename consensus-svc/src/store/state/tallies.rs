@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::Pin;
 use prost::Message as _;
@@ -60,7 +61,7 @@ pub struct Recount {
 
 impl Recount {
     /// Subtracts the old versions of the changed pins. Must be called before anything is written.
-    pub async fn begin(rows: &mut Rows, dirty: &Dirty, loaded: &HashMap<Vec<u8>, ExistingRow>) -> Result<Recount> {
+    pub async fn begin(rows: &mut Rows, dirty: &Dirty, loaded: &HashMap<CidBytes, ExistingRow>) -> Result<Recount> {
         let old: Vec<&Pin> = dirty.pins.iter().filter_map(|cid| Some(loaded.get(cid)?.pin.as_ref())).collect();
         let users = ObjectUsers::read(&mut rows.connection, old.clone()).await?;
         let mut changes = Tallies::default();

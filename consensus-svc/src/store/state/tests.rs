@@ -91,8 +91,7 @@ async fn allocated(state: &State, holder: usize) -> Vec<Vec<u8>> {
         after = last.row;
         cids.extend(found.into_iter().map(|holding| holding.pin.cid));
     }
-    let (peer, counted) =
-        (crate::pinset::tally::Subject::Peer(PEERS[holder].to_vec()), state.count_all().await.unwrap());
+    let (peer, counted) = (crate::pinset::tally::Subject::Peer(PEERS[holder].into()), state.count_all().await.unwrap());
     assert_eq!(state.tallies().of(&peer).pins as usize, cids.len());
     for subject in state.tallies().0.keys().chain(counted.0.keys()) {
         assert_eq!(state.tallies().of(subject), counted.of(subject), "{subject:?}");
@@ -237,7 +236,7 @@ async fn the_state_matches_the_applied_commands() {
         assert_eq!(state.get(&cid(0)).await.unwrap().unwrap().revision, 3);
         assert_eq!(state.get(&cid(101)).await.unwrap().unwrap().revision, 6);
         assert_eq!(state.get(&cid(999)).await.unwrap(), None);
-        assert_eq!(state.get_many(&[cid(0), cid(999), cid(150)]).await.unwrap().len(), 2);
+        assert_eq!(state.get_many(&[cid(0).into(), cid(999).into(), cid(150).into()]).await.unwrap().len(), 2);
         for (holder, peer) in PEERS.iter().enumerate() {
             let peer = peer.to_vec();
             let expected: Vec<Vec<u8>> =

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use sqlx::Connection;
@@ -215,12 +216,12 @@ impl Writer {
         let View { pin_count, pruned_minute, last_object, .. } = self.view;
         let counters = self.rows.save_counters();
         for cid in commands(records).flat_map(pinset::cids_of) {
-            self.view.pins.insert(cid.to_vec(), None);
+            self.view.pins.insert(cid.clone(), None);
         }
         let count = self.view.pins.len();
         let (outcomes, _) = self.apply_each(records)?;
         let dirty = self.view.take_dirty();
-        let is_row = |cid: &Vec<u8>| self.view.pins.get(cid).is_some_and(Option::is_some);
+        let is_row = |cid: &CidBytes| self.view.pins.get(cid).is_some_and(Option::is_some);
         if dirty.pins.len() == count && dirty.pins.iter().all(is_row) {
             let writing = async {
                 self.rows.begin().await?;
@@ -279,7 +280,7 @@ impl Writer {
         self.publish(dirty);
     }
 
-    async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<Vec<u8>, ExistingRow>) -> Result<Written> {
+    async fn write(&mut self, dirty: &Dirty, mut loaded: HashMap<CidBytes, ExistingRow>) -> Result<Written> {
         let recount = Recount::begin(&mut self.rows, dirty, &loaded).await?;
         let mut pins = Vec::with_capacity(dirty.pins.len());
         let mut inserts = Vec::new();

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use pinfold_common::Cid;
 use pinfold_common::model::names::pinned;
 use pinfold_proto::api::{ListNamesRequest, NameRequest, RestoreRecordsRequest};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Name;
 
 use crate::client::{Client, Outcome};
@@ -93,7 +94,7 @@ impl SavedNames {
 
 /// The versions that a name will unpin.
 fn released(name: &Name) -> BTreeSet<Cid> {
-    cids(name.released.iter().map(|version| &version.cid))
+    cids(name.released.iter().map(|version| version.cid()))
 }
 
 fn labelled<'a>(name: &Name, versions: impl Iterator<Item = &'a Cid>) -> Vec<(String, Cid)> {
@@ -101,6 +102,6 @@ fn labelled<'a>(name: &Name, versions: impl Iterator<Item = &'a Cid>) -> Vec<(St
 }
 
 /// Returns the distinct valid CIDs.
-fn cids<'a>(versions: impl Iterator<Item = &'a Vec<u8>>) -> BTreeSet<Cid> {
+fn cids<'a>(versions: impl Iterator<Item = &'a CidBytes>) -> BTreeSet<Cid> {
     versions.filter_map(|bytes| Cid::try_from(bytes.as_slice()).ok()).collect()
 }

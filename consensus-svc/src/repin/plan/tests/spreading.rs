@@ -1,5 +1,6 @@
 //! Tests how the spread of copies is restored. Peers 1 and 2 are in the attic, and peers 3 and 4 in the cellar.
 
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{Disk, OwnerOptions, Pin, Site};
 
 use super::*;
@@ -39,7 +40,7 @@ fn chosen(pin: Pin, peers: &[u64]) -> Pin {
 
 /// The next change if the peers in `held` have the content, those in `lacking` do not, and the others are silent.
 fn next(pin: &Pin, states: &[State], held: &[u64], lacking: &[u64]) -> Option<HolderChange> {
-    let answer = |peer: &[u8]| match u64::from(peer[0]) {
+    let answer = |peer: &PeerBytes| match u64::from(peer[0]) {
         number if held.contains(&number) => Answer::Held,
         number if lacking.contains(&number) => Answer::No,
         _ => Answer::Unknown,
@@ -79,7 +80,7 @@ fn a_returned_peer_replaces_a_complete_copy_in_the_other_zone_which_stays_until_
 fn a_returned_peer_does_not_replace_an_unfinished_copy_that_spreads_the_pin_better() {
     let mut table = table(&PRESENT);
     table.rows.get_mut(&2).unwrap().back_index = 9;
-    let answer = |asked: &[u8]| if asked == peer(3) { Answer::Unfinished } else { Answer::Held };
+    let answer = |asked: &PeerBytes| if *asked == peer(3) { Answer::Unfinished } else { Answer::Held };
     let holders = Holders::new(&table, &BTreeSet::new());
     assert_eq!(settle::next_change(&stored(&[1, 3], &[2]), &holders, &sites(0), answer), None);
 }
@@ -94,7 +95,7 @@ fn a_draining_peer_is_released_although_an_absent_one_is_kept() {
 fn a_copy_moves_to_the_other_zone_unless_a_user_has_chosen_its_peer() {
     let plan = |pin: &Pin, states: &[State]| {
         let holders = holders_in(states);
-        let live: Vec<Vec<u8>> = holders.live().cloned().collect();
+        let live: Vec<PeerBytes> = holders.live().cloned().collect();
         let change = Loads::new(&live, &sites(0), &Tallies::default()).plan(pin, Phase::Spread, &sites(0), &holders);
         change.map(|change| nodes(&change.allocations))
     };
@@ -121,14 +122,14 @@ fn badly_spread_pins_are_counted_and_can_move_only_where_there_is_room() {
 #[test]
 fn a_move_by_hand_is_recorded_as_a_choice() {
     let before = chosen(stored(&[1, 3], &[]), &[3]);
-    let change = moves::to(&before, vec![peer(2), peer(1)], &holders_in(&PRESENT));
-    let after = moves::with_choice(&before, change, &[peer(2)]);
+    let change = moves::to(&before, vec![peer(2).into(), peer(1).into()], &holders_in(&PRESENT));
+    let after = moves::with_choice(&before, change, &[peer(2).into()]);
     assert_eq!((nodes(&after.allocations), nodes(&after.leaving)), (vec![2, 1], vec![3]));
     assert_eq!(nodes(&after.owner_options[0].chosen_peers), [2]);
 }
 
 #[test]
 fn a_move_to_one_peer_keeps_the_copy_in_the_other_room() {
-    let holders = moves::named(&stored(&[1, 3], &[]), vec![peer(2)], &holders_in(&PRESENT), &sites(0)).unwrap();
-    assert_eq!(nodes(&holders), [2, 3]);
+    let holders = moves::named(&stored(&[1, 3], &[]), vec![peer(2).into()], &holders_in(&PRESENT), &sites(0)).unwrap();
+    assert_eq!(nodes(PeerBytes::as_list(&holders)), [2, 3]);
 }
