@@ -15,6 +15,7 @@ use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Consistency, Cursor, PositionCall};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Reason;
 use tokio::time::sleep;
 use tonic::transport::Channel;
@@ -49,7 +50,7 @@ enum Rows {
 }
 
 impl Rows {
-    async fn page(self, store: &Store, after: &[u8]) -> Result<Vec<Item>> {
+    async fn page(self, store: &Store, after: &CidBytes) -> Result<Vec<Item>> {
         match self {
             Rows::Unfinished => store.page(after, UNFINISHED, PAGE).await,
             Rows::Held(reason) => store.held(reason, after, PAGE).await,
@@ -104,17 +105,17 @@ impl Collector {
         let leases = self.leases.clone();
         let leased = stream::once(async move { leases.select(|_| true) })
             .flat_map(stream::iter)
-            .flat_map(|lease| stream::iter(lease.roots.to_vec()))
+            .flat_map(|lease| stream::iter(CidBytes::of_list(&lease.roots).to_vec()))
             .map(Ok);
         let pages = stream::iter(KEPT_ROWS).flat_map(move |rows| {
-            stream::try_unfold((store.clone(), Vec::new()), move |(store, after)| async move {
+            stream::try_unfold((store.clone(), CidBytes::default()), move |(store, after)| async move {
                 let items = rows.page(&store, &after).await?;
                 let Some(last) = items.last().map(|item| item.cid.clone()) else { return Result::<_>::Ok(None) };
                 let cids = items.into_iter().filter(|item| !is_over_quota(item)).map(|item| item.cid);
                 Ok(Some((stream::iter(cids).map(Ok), (store, last))))
             })
         });
-        let roots = leased.chain(pages.try_flatten()).map(|cid: Result<Vec<u8>>| {
+        let roots = leased.chain(pages.try_flatten()).map(|cid: Result<CidBytes>| {
             let cid = cid.and_then(|bytes| Ok(cid_from_bytes(&bytes)?));
             cid.map_err(|error| NodeError::Other(format!("cannot list the unfinished pins: {error}")))
         });
@@ -133,7 +134,7 @@ impl Collector {
             return Ok(Rescued::Expire);
         }
 
-        let mut after = Vec::new();
+        let mut after = CidBytes::default();
         loop {
             let items = store.page(&after, UNFINISHED | TrackerStatus::Pinned.bit(), PAGE).await?;
             let Some(last) = items.last() else { break };
@@ -145,7 +146,7 @@ impl Collector {
             }
         }
         for rows in KEPT_ROWS {
-            if !rows.page(store, &[]).await?.is_empty() {
+            if !rows.page(store, CidBytes::EMPTY).await?.is_empty() {
                 return Ok(Rescued::Expire);
             }
         }
@@ -190,9 +191,12 @@ impl Collector {
     async fn end_unless_pending(&self, leases: Vec<Lease>) -> Result<()> {
         for group in leases.chunks(PAGE) {
             let roots: Vec<Vec<u8>> = group.iter().flat_map(|lease| lease.roots.iter().cloned()).collect();
-            let items = self.tracker.store.get(&roots).await?;
-            let is_pending =
-                |root| items.get(root).is_some_and(|item| item.pending == Some(Operation::Pin) && !is_over_quota(item));
+            let items = self.tracker.store.get(CidBytes::of_list(&roots)).await?;
+            let is_pending = |root| {
+                items
+                    .get(CidBytes::of(root))
+                    .is_some_and(|item| item.pending == Some(Operation::Pin) && !is_over_quota(item))
+            };
             let ended = group.iter().filter(|lease| !lease.roots.iter().any(is_pending)).map(|lease| lease.id);
             self.leases.end(ended.collect()).await;
         }

@@ -9,6 +9,7 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinMode;
 use pinfold_proto::connector::{OfferCall, OfferReply};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
 use prost::Message as _;
 
@@ -74,8 +75,8 @@ async fn select(tracker: &Tracker, pins: Vec<Cid>, is_wanted: impl Fn(&Item) -> 
     let mut selected = HashSet::new();
     for some in pins.chunks(PAGE) {
         let keys: Vec<Vec<u8>> = some.iter().map(Cid::to_bytes).collect();
-        let items = tracker.store.get(&keys).await?;
-        let wanted = some.iter().zip(&keys).filter(|(_, key)| items.get(*key).is_some_and(&is_wanted));
+        let items = tracker.store.get(CidBytes::of_list(&keys)).await?;
+        let wanted = some.iter().zip(&keys).filter(|(_, key)| items.get(CidBytes::of(key)).is_some_and(&is_wanted));
         selected.extend(wanted.map(|(pin, _)| *pin));
     }
     Ok(selected)

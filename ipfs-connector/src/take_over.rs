@@ -12,6 +12,7 @@ use pinfold_common::formats::export::Pins;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, PeerId, Result, files};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 
 use crate::tracker::adoption::{BATCH_PINS, inherit};
@@ -42,7 +43,7 @@ async fn fill(store: &Store, own: &PeerId, export: &Path, defaults: Factors) -> 
     let mut batch = Vec::with_capacity(BATCH_PINS);
     let mut taken = 0;
     for pin in Pins::new(BufReader::new(file), defaults) {
-        let entry = PinsetEntry::of(&types::Pin::from(pin.map_err(|error| error.context(&name))?), &own);
+        let entry = PinsetEntry::of(&types::Pin::from(pin.map_err(|error| error.context(&name))?), PeerBytes::of(&own));
         match entry.assignment {
             Assignment::Local => batch.push(entry),
             Assignment::Removed | Assignment::Leaving | Assignment::Remote | Assignment::Meta => {}

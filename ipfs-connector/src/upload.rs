@@ -11,6 +11,7 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::PutBlocks;
 use pinfold_proto::connector::put_blocks::Ending;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::Semaphore;
 
 use crate::leases::Leases;
@@ -34,7 +35,7 @@ struct Received {
     ending: Ending,
     last_block: Option<Cid>,
     /// Damaged copies that need one of the blocks.
-    repairable: Vec<Vec<u8>>,
+    repairable: Vec<CidBytes>,
 }
 
 pub struct Stored {
@@ -77,7 +78,7 @@ impl Uploads {
             if roots.is_empty() {
                 return None;
             }
-            queue.uploaded(roots.clone()).await;
+            queue.uploaded(CidBytes::from_list(roots.clone())).await;
             leases.add(lease, roots).await.err().map(Err)
         });
         let lease_error = leasing.filter_map(std::future::ready);
@@ -91,7 +92,7 @@ impl Uploads {
             self.leases.end(vec![lease]).await;
         }
         let repairable = std::mem::take(&mut received.lock().repairable);
-        self.retry(repairable).await;
+        self.retry(CidBytes::into_list(repairable)).await;
         stored.map(|(report, verdict)| Stored { report, lease, verdict })
     }
 
@@ -110,7 +111,7 @@ impl Uploads {
     }
 
     async fn retry(&self, pins: Vec<Vec<u8>>) {
-        let running = self.tracker.retry_failed(pins).await.unwrap_or_else(|error| {
+        let running = self.tracker.retry_failed(CidBytes::from_list(pins)).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot retry pins after an upload; they wait for their next attempt");
             Vec::new()
         });

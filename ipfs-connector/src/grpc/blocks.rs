@@ -13,6 +13,7 @@ use pinfold_proto::connector::{
     BlockReply, GetBlocks, OfferCall, OfferReply, PinnedCall, PinnedReply, PutBlocks, PutBlocksReply,
     UnfinishedUploadCall, UnfinishedUploadReply,
 };
+use pinfold_proto::ids::CidBytes;
 use pinfold_transfer::MAX_CIDS;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -135,7 +136,7 @@ async fn serve(
             is_allowed
         });
         if run.contains(&None) && !root.is_empty() {
-            shared.tracker.verifier.suspect(&root);
+            shared.tracker.verifier.suspect(CidBytes::of(&root));
         }
         let reply = |(cid, data): (Cid, Option<Bytes>)| {
             Ok(BlockReply { cid: cid.to_bytes(), found: data.is_some(), data: data.unwrap_or_default() })

@@ -15,6 +15,7 @@ use std::time::Duration;
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::pace::Pace;
 use pinfold_proto::connector::{FollowStatusReply, StatusCursor, StatusPage};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::PinInfo;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
@@ -201,10 +202,10 @@ impl Follower<'_> {
     /// Sends all pins. Returns the number of the change after which the client needs the next ones.
     async fn send_all(&self) -> Result<u64, Ended> {
         let mut position = *self.changes.latest().borrow();
-        let mut after = Vec::new();
+        let mut after = CidBytes::default();
         loop {
             let page = self.tracker.page(&after, REPORTED).await?;
-            let range = StatusPage { after, last: page.next.clone().unwrap_or_default() };
+            let range = StatusPage { after: after.into(), last: page.next.clone().unwrap_or_default().into() };
             let (cursor, more) = match page.next {
                 Some(_) => (None, false),
                 None => (self.cursor(position), *self.changes.latest().borrow() != position),
@@ -277,7 +278,7 @@ mod tests {
         let store = Store::open(folder, Policy::UNLIMITED, Shutdown::new()).await.unwrap();
         let put = |cid: u32| {
             let (cid, allocations) = (cid.to_be_bytes().to_vec(), vec![OWN.to_vec()]);
-            Change::Put(PinsetEntry::of(&Pin { cid, allocations, revision: 1, ..Pin::default() }, OWN))
+            Change::Put(PinsetEntry::of(&Pin { cid, allocations, revision: 1, ..Pin::default() }, &OWN.into()))
         };
         store.follow((0..pins).map(put).collect(), None, ChangeOrigin::Log).await.unwrap();
         let health = Health::default();
@@ -313,7 +314,7 @@ mod tests {
                 let first = received.recv().await.unwrap().unwrap();
                 assert!(first.cursor.is_none() && !first.more);
                 if is_changed {
-                    changes.record([b"changed".to_vec()]);
+                    changes.record([b"changed".to_vec().into()]);
                 }
                 loop {
                     let reply = received.recv().await.unwrap().unwrap();
@@ -340,7 +341,7 @@ mod tests {
         let before = *changes.latest().borrow();
         let receiving = async {
             received.recv().await.unwrap().unwrap();
-            changes.record((0..=2 * MAX_WAITING_CHANGES).map(|number| number.to_be_bytes().to_vec()));
+            changes.record((0..=2 * MAX_WAITING_CHANGES).map(|number| number.to_be_bytes().to_vec().into()));
             let mut changed = 0;
             loop {
                 let reply = received.recv().await.unwrap().unwrap();

@@ -11,6 +11,7 @@ use pinfold_proto::connector::{
     HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply, MeasureCall, MeasureReply,
     ProvidesCall, ProvidesReply, RemaindersCall, RemaindersReply, VerifyCall,
 };
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -77,7 +78,7 @@ impl Holdings for HoldingsService {
             let work = async {
                 shared.tracker.wait_for_index(min_index).await;
                 tokio::select! {
-                    result = shared.tracker.verify(&cid, &replies) => {
+                    result = shared.tracker.verify(CidBytes::of(&cid), &replies) => {
                         // Sending fails only if the caller has disconnected.
                         let _ = replies.send(result.map_err(Status::from)).await;
                     }
@@ -96,7 +97,7 @@ impl Holdings for HoldingsService {
             .into_iter()
             .map(|cid| {
                 let tracker = self.0.tracker.clone();
-                async move { tracker.lacks(&cid).await }
+                async move { tracker.lacks(CidBytes::of(&cid)).await }
             })
             .collect();
         Ok(Response::new(LacksReply { lacks: stream::iter(asked).buffered(PARALLEL).collect().await }))

@@ -67,7 +67,7 @@ impl Node for NodeService {
     async fn find_providers(&self, request: Request<FindProvidersCall>) -> Result<Response<Providers>, Status> {
         let FindProvidersCall { cid: key, discreet } = request.into_inner();
         let cid = cid_from_bytes(&key)?;
-        let is_secret = discreet && !self.0.tracker.store.get(&[key]).await?.is_empty();
+        let is_secret = discreet && !self.0.tracker.store.get(&[key.into()]).await?.is_empty();
         let network = self.network().filter(|network| !is_secret || network.config().mode == Mode::Public);
         Ok(Response::new(providers::find(self.0.routers.as_ref(), network, &cid).await))
     }

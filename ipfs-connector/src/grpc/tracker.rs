@@ -15,6 +15,7 @@ use pinfold_proto::connector::{
     StatusAllCall, StatusAllReply, SwarmPeersCall, SwarmPeersReply, TrackerStatusCall, TrackerStatusReply,
     UnfinishedCall, UnfinishedReply,
 };
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::held_unpin::Cause;
 use pinfold_proto::types::{self, HeldUnpin, PinInfo};
 use prost::Message as _;
@@ -62,7 +63,7 @@ impl Tracker for TrackerService {
             cid_from_bytes(cid)?;
         }
         self.0.tracker.wait_for_index(min_index).await;
-        let mut infos = self.0.tracker.status(&cids).await?;
+        let mut infos = self.0.tracker.status(CidBytes::of_list(&cids)).await?;
         if with_verified
             && let Some(node) = self.0.node.embedded()
             && let Some(info) = infos.first_mut()
@@ -112,7 +113,7 @@ impl Tracker for TrackerService {
     async fn recover(&self, request: Request<RecoverCall>) -> Result<Response<RecoverReply>, Status> {
         let cid = request.into_inner().cid;
         cid_from_bytes(&cid)?;
-        let (info, requeued) = self.0.tracker.recover(&cid).await?;
+        let (info, requeued) = self.0.tracker.recover(CidBytes::of(&cid)).await?;
         Ok(Response::new(RecoverReply { info: Some(info), requeued }))
     }
 
@@ -213,13 +214,13 @@ impl Tracker for TrackerService {
         for cid in &cids {
             cid_from_bytes(cid)?;
         }
-        Ok(Response::new(ApproveReply { approved: self.0.tracker.approve(&cids).await? }))
+        Ok(Response::new(ApproveReply { approved: self.0.tracker.approve(CidBytes::of_list(&cids)).await? }))
     }
 }
 
 async fn list_held(shared: &Shared, replies: &mpsc::Sender<Result<HeldReply, Status>>) {
     for (reason, cause) in [(HoldReason::Guarded, Cause::Guard), (HoldReason::Adopted, Cause::Adopted)] {
-        let mut after = Vec::new();
+        let mut after = CidBytes::default();
         loop {
             let items = match shared.tracker.held(reason, &after).await {
                 Ok(items) => items,
@@ -242,7 +243,7 @@ async fn list_held(shared: &Shared, replies: &mpsc::Sender<Result<HeldReply, Sta
 fn held_unpin(item: &Item, cause: Cause) -> HeldUnpin {
     let options = types::Pin::decode(item.pin.as_slice()).ok().and_then(|pin| pin.options);
     HeldUnpin {
-        cid: item.cid.clone(),
+        cid: item.cid.to_vec(),
         name: options.unwrap_or_default().name,
         cause: cause as i32,
         why: item.error.clone(),
@@ -255,7 +256,7 @@ async fn list(shared: &Shared, call: StatusAllCall, replies: &Replies) {
     let mut left = if call.limit == 0 { u64::MAX } else { call.limit };
     let mut after = Some(call.after);
     while let Some(from) = after.filter(|_| left > 0) {
-        let mut page = match shared.tracker.page(&from, filter).await {
+        let mut page = match shared.tracker.page(CidBytes::of(&from), filter).await {
             Ok(page) => page,
             Err(error) => return fail(replies, error).await,
         };
@@ -264,12 +265,12 @@ async fn list(shared: &Shared, call: StatusAllCall, replies: &Replies) {
         if send(replies, page.infos).await.is_err() {
             return;
         }
-        after = page.next;
+        after = page.next.map(Vec::from);
     }
 }
 
 async fn recover_all(shared: &Shared, replies: &Replies) {
-    let mut after = Some(Vec::new());
+    let mut after = Some(CidBytes::default());
     while let Some(from) = after {
         let page = match shared.tracker.recover_page(&from).await {
             Ok(page) => page,

@@ -2,6 +2,7 @@
 //! is replicated. This module does no I/O.
 
 use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
 use prost::Message as _;
 
@@ -13,9 +14,9 @@ const ANNOUNCERS: usize = 2;
 /// The peers that can announce.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidates {
-    pub own: Vec<u8>,
+    pub own: PeerBytes,
     /// The IDs of the other peers that are public, and neither cut off, away nor draining.
-    pub others: Vec<Vec<u8>>,
+    pub others: Vec<PeerBytes>,
 }
 
 impl Candidates {
@@ -35,8 +36,8 @@ impl Candidates {
     }
 
     /// Rendezvous hashing: when a peer goes, only its own pins get another announcer.
-    fn is_among_first<'a>(&self, cid: &[u8], rivals: impl Iterator<Item = &'a Vec<u8>>) -> bool {
-        let rank = |peer: &[u8]| Code::Sha2_256.digest(&[peer, cid].concat());
+    fn is_among_first<'a>(&self, cid: &CidBytes, rivals: impl Iterator<Item = &'a PeerBytes>) -> bool {
+        let rank = |peer: &PeerBytes| Code::Sha2_256.digest(&[peer.as_slice(), cid.as_slice()].concat());
         let own = rank(&self.own);
         let ahead = rivals.filter(|rival| rank(rival) < own);
         ahead.take(ANNOUNCERS).count() < ANNOUNCERS
@@ -56,7 +57,7 @@ mod tests {
         let pin = types::Pin { allocations: holders.iter().map(|peer| vec![*peer]).collect(), ..types::Pin::default() };
         Item {
             id: 0,
-            cid: number.to_be_bytes().to_vec(),
+            cid: number.to_be_bytes().to_vec().into(),
             revision: 1,
             assignment,
             status: TrackerStatus::Pinned,
@@ -77,10 +78,10 @@ mod tests {
 
     fn announcers(number: u16, holders: &[u8], public: &[u8]) -> Vec<u8> {
         let announces = |own: &u8| {
-            let others = public.iter().filter(|peer| *peer != own).map(|peer| vec![*peer]).collect();
+            let others = public.iter().filter(|peer| *peer != own).map(|peer| vec![*peer].into()).collect();
             let assignment =
                 if holders.is_empty() || holders.contains(own) { Assignment::Local } else { Assignment::Remote };
-            Candidates { own: vec![*own], others }.announces(&item(number, holders, assignment))
+            Candidates { own: vec![*own].into(), others }.announces(&item(number, holders, assignment))
         };
         public.iter().copied().filter(announces).collect()
     }

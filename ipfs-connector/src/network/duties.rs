@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipfs_network::announce::Announcer;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -66,7 +67,7 @@ impl Duties {
         loop {
             match changes.since(seen, PAGE) {
                 Some((cids, next)) => {
-                    self.update(candidates, &cids, true).await?;
+                    self.update(candidates, CidBytes::as_list(&cids), true).await?;
                     seen = next;
                 }
                 None => {
@@ -77,9 +78,9 @@ impl Duties {
 
             comparison = match comparison {
                 Comparison::Table(after) => {
-                    let items = self.store.page(&after, 0, PAGE).await?;
-                    self.set(candidates, items.iter().map(|item| (&item.cid, Some(item))), false).await?;
-                    items.last().map_or(Comparison::Announced(Vec::new()), |last| Comparison::Table(last.cid.clone()))
+                    let items = self.store.page(CidBytes::of(&after), 0, PAGE).await?;
+                    self.set(candidates, items.iter().map(|item| (&*item.cid, Some(item))), false).await?;
+                    items.last().map_or(Comparison::Announced(Vec::new()), |last| Comparison::Table(last.cid.to_vec()))
                 }
                 Comparison::Announced(after) => {
                     let mut cids = self.announcer.pins_after(&after, PAGE as u32).await?;
@@ -103,8 +104,8 @@ impl Duties {
     }
 
     async fn update(&self, candidates: &Candidates, cids: &[Vec<u8>], have_changed: bool) -> Result<()> {
-        let items = self.store.get(cids).await?;
-        self.set(candidates, cids.iter().map(|cid| (cid, items.get(cid))), have_changed).await
+        let items = self.store.get(CidBytes::of_list(cids)).await?;
+        self.set(candidates, cids.iter().map(|cid| (cid, items.get(CidBytes::of(cid)))), have_changed).await
     }
 
     async fn set(

@@ -8,6 +8,7 @@ use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::model::peerset::{PeerState, PeersHandle};
 use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::security::tls::ServiceKind;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use tokio::sync::watch;
@@ -61,7 +62,7 @@ pub async fn follow(channels: Channels, monitor: String, peers: PeersHandle, mem
         let others: Vec<PeerId> = healthy.map(|row| row.peer_id).filter(|peer| *peer != own).collect();
         let is_known = known.contains_key(&own) && others.iter().all(|peer| known.contains_key(peer));
         let public = others.iter().filter(|peer| known.get(peer).is_some_and(|node| node.can_announce));
-        let candidates = Candidates { own: own.to_bytes(), others: public.map(|peer| peer.to_bytes()).collect() };
+        let candidates = Candidates { own: own.into(), others: public.map(PeerBytes::from).collect() };
 
         members.send_if_modified(|members| {
             let is_ready = is_known || members.candidates.is_some() || started.elapsed() > START_PATIENCE;

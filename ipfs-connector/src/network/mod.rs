@@ -26,6 +26,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{NetworkState, TrackerStatusCall};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
 use prost::Message as _;
 use tokio::sync::watch;
@@ -104,8 +105,8 @@ struct ClusterContent {
 }
 
 impl ClusterContent {
-    async fn rows(&self, cids: &[Vec<u8>]) -> Result<HashMap<Vec<u8>, Item>> {
-        self.store.get(cids).await.map_err(|error| Error::internal(error.to_string()))
+    async fn rows(&self, cids: &[Vec<u8>]) -> Result<HashMap<CidBytes, Item>> {
+        self.store.get(CidBytes::of_list(cids)).await.map_err(|error| Error::internal(error.to_string()))
     }
 
     /// The CIDs of the pins of which a peer has a complete copy. Empty if it does not answer.
@@ -113,9 +114,9 @@ impl ClusterContent {
         let id = peer.peer_id.to_bytes();
         let is_held = |item: &&Item| {
             let Ok(pin) = types::Pin::decode(item.pin.as_slice()) else { return false };
-            matches!(PinsetEntry::of(&pin, &id).assignment, Assignment::Local | Assignment::Leaving)
+            matches!(PinsetEntry::of(&pin, PeerBytes::of(&id)).assignment, Assignment::Local | Assignment::Leaving)
         };
-        let cids: Vec<Vec<u8>> = pins.iter().filter(is_held).map(|item| item.cid.clone()).collect();
+        let cids: Vec<Vec<u8>> = pins.iter().filter(is_held).map(|item| item.cid.to_vec()).collect();
         if cids.is_empty() {
             return cids;
         }
@@ -155,7 +156,7 @@ impl Content for ClusterContent {
         let items = self.rows(&keys).await?;
         let needed = self.parts.node.needed(cids).await?;
         let mode = |(cid, (is_needed, _)): (&Cid, (bool, _))| {
-            let pins = equivalent_cids(cid).filter_map(|cid| items.get(&cid.to_bytes()));
+            let pins = equivalent_cids(cid).filter_map(|cid| items.get(&cid.to_bytes().into()));
             let modes = pins.filter(|item| item.assignment != Assignment::Removed).map(|item| item.mode);
             match modes.max_by_key(|mode| *mode == PinMode::Recursive) {
                 None if is_needed => Some(PinMode::Recursive),
@@ -174,7 +175,7 @@ impl Content for ClusterContent {
         let others = view.peerset.peers.iter().filter(|peer| peer.peer_id != own && peer.state != PeerState::Away);
         let answers = join_all(others.map(|peer| self.complete_on(peer, &open))).await;
         let complete: HashSet<Vec<u8>> =
-            complete.into_iter().map(|item| item.cid).chain(answers.into_iter().flatten()).collect();
+            complete.into_iter().map(|item| item.cid.into()).chain(answers.into_iter().flatten()).collect();
         Ok(keys.iter().map(|key| complete.contains(key)).collect())
     }
 

@@ -15,6 +15,7 @@ use pinfold_common::model::pin::PinMode;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Cursor, RemovalsCall, RemovalsReply};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Removal;
 use tokio::time::sleep;
 
@@ -138,7 +139,7 @@ impl Purger {
             let Some(last_index) = purged.last().map(|removal| removal.index) else { return Ok(true) };
 
             let cids: Vec<Vec<u8>> = purged.iter().map(cid_of).collect();
-            let rows = self.collector.tracker.store.get(&cids).await?;
+            let rows = self.collector.tracker.store.get(CidBytes::of_list(&cids)).await?;
             if rows.values().any(is_about_to_run) {
                 return Ok(false);
             }
@@ -146,7 +147,7 @@ impl Purger {
             let mut purges = Vec::new();
             for (bytes, purge) in cids.iter().zip(&purged) {
                 let cid = cid_from_bytes(bytes)?;
-                if rows.get(bytes).is_some_and(awaits_unpin) {
+                if rows.get(CidBytes::of(bytes)).is_some_and(awaits_unpin) {
                     progress.postponed.insert(cid);
                 } else if self.node.pin_state(&cid).await? == PinState::NotPinned {
                     purges.push(Purge::new(cid, purge));
@@ -174,12 +175,12 @@ impl Purger {
             return Ok(());
         }
         let cids: Vec<Vec<u8>> = progress.postponed.iter().map(Cid::to_bytes).collect();
-        let rows = self.collector.tracker.store.get(&cids).await?;
+        let rows = self.collector.tracker.store.get(CidBytes::of_list(&cids)).await?;
         let leased = self.leased_roots();
         let mut waiting = HashSet::new();
         let mut purges = Vec::new();
         for root in progress.postponed.iter().copied() {
-            if rows.get(&root.to_bytes()).is_some_and(awaits_unpin) {
+            if rows.get(&root.into()).is_some_and(awaits_unpin) {
                 waiting.insert(root);
             } else if self.node.pin_state(&root).await? != PinState::NotPinned {
                 continue;

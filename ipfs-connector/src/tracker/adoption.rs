@@ -3,6 +3,7 @@
 
 use futures::StreamExt as _;
 use pinfold_common::model::pin::PinMode;
+use pinfold_proto::ids::CidBytes;
 
 use super::plan::item::{Assignment, Item, Ownership, PinsetEntry};
 use super::plan::operation;
@@ -21,7 +22,7 @@ pub async fn adopt(store: &Store, node: &dyn IpfsNode) -> Result<()> {
     for mode in [PinMode::Recursive, PinMode::Direct] {
         let mut batches = node.pin_ls(mode).chunks(BATCH_PINS);
         while let Some(batch) = batches.next().await {
-            let cids: Vec<Vec<u8>> = batch.into_iter().map(|pin| Ok(pin?.0.to_bytes())).collect::<Result<_>>()?;
+            let cids: Vec<CidBytes> = batch.into_iter().map(|pin| Ok(pin?.0.into())).collect::<Result<_>>()?;
             let rows = store.get(&cids).await?;
             let is_unclaimed = |row: &Item| row.ownership == Ownership::Unknown && row.pending.is_none();
             let entry = |cid| PinsetEntry {
@@ -41,7 +42,7 @@ pub async fn adopt(store: &Store, node: &dyn IpfsNode) -> Result<()> {
 
 /// Records that these pins exist on the node, and belong to the cluster. Returns their number.
 pub async fn inherit(store: &Store, entries: Vec<PinsetEntry>) -> Result<u64> {
-    let cids: Vec<Vec<u8>> = entries.iter().map(|entry| entry.cid.clone()).collect();
+    let cids: Vec<CidBytes> = entries.iter().map(|entry| entry.cid.clone()).collect();
     store.follow(entries.into_iter().map(Change::Put).collect(), None, ChangeOrigin::Comparison).await?;
     let items = store.get(&cids).await?;
     let updates = items.values().map(|item| RowUpdate::new(item, operation::inherit(item))).collect();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pinfold_common::telemetry::trace::Cause;
+use pinfold_proto::ids::CidBytes;
 
 /// Maximum number of pins whose requests are remembered.
 const MAX_CAUSES: usize = 10_000;
@@ -16,19 +17,19 @@ pub struct Causes(Arc<Mutex<Known>>);
 
 #[derive(Default)]
 struct Known {
-    by_cid: HashMap<Vec<u8>, Cause>,
+    by_cid: HashMap<CidBytes, Cause>,
     /// The keys of `by_cid`, oldest first.
-    order: VecDeque<Vec<u8>>,
+    order: VecDeque<CidBytes>,
 }
 
 impl Causes {
-    pub fn add(&self, cid: &[u8], cause: Cause) {
+    pub fn add(&self, cid: &CidBytes, cause: Cause) {
         if !cause.is_known() {
             return;
         }
         let mut known = self.0.lock();
-        if known.by_cid.insert(cid.to_vec(), cause).is_none() {
-            known.order.push_back(cid.to_vec());
+        if known.by_cid.insert(cid.clone(), cause).is_none() {
+            known.order.push_back(cid.clone());
         }
         if known.order.len() > MAX_CAUSES
             && let Some(oldest) = known.order.pop_front()
@@ -37,7 +38,7 @@ impl Causes {
         }
     }
 
-    pub fn of(&self, cid: &[u8]) -> Cause {
+    pub fn of(&self, cid: &CidBytes) -> Cause {
         self.0.lock().by_cid.get(cid).copied().unwrap_or_default()
     }
 }
@@ -51,12 +52,12 @@ mod tests {
         let causes = Causes::default();
         let cause = Cause::from_bytes(&[1; 24]);
         for number in 0..=MAX_CAUSES {
-            causes.add(&number.to_be_bytes(), cause);
-            causes.add(&number.to_be_bytes(), cause);
+            causes.add(&number.to_be_bytes().to_vec().into(), cause);
+            causes.add(&number.to_be_bytes().to_vec().into(), cause);
         }
-        assert_eq!(causes.of(&0_usize.to_be_bytes()), Cause::default());
-        assert_eq!(causes.of(&1_usize.to_be_bytes()), cause);
-        causes.add(b"untraced", Cause::default());
+        assert_eq!(causes.of(&0_usize.to_be_bytes().to_vec().into()), Cause::default());
+        assert_eq!(causes.of(&1_usize.to_be_bytes().to_vec().into()), cause);
+        causes.add(&b"untraced".to_vec().into(), Cause::default());
         assert_eq!(causes.0.lock().by_cid.len(), MAX_CAUSES);
     }
 }

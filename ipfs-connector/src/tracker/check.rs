@@ -12,6 +12,7 @@ use futures::StreamExt as _;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::watch;
 
 use super::queue::Queue;
@@ -116,7 +117,7 @@ impl Check {
             | TrackerStatus::PinQueued.bit()
             | TrackerStatus::PinError.bit()
             | TrackerStatus::UnexpectedlyUnpinned.bit();
-        let mut after = Vec::new();
+        let mut after = CidBytes::default();
         loop {
             let items = self.store.page(&after, statuses, PAGE).await?;
             let Some(last) = items.last() else { return Ok(found) };

@@ -24,6 +24,7 @@ use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Changes, Cursor, FollowCall, FollowReply, Page, StatusCall, change};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
 use tokio::sync::watch;
 
@@ -75,7 +76,7 @@ struct Comparison {
     /// Number of pins on this peer before the comparison.
     pinned: u64,
     /// Last CID of the previous page.
-    after: Vec<u8>,
+    after: CidBytes,
     is_empty: bool,
 }
 
@@ -130,7 +131,7 @@ impl Follower {
                     Message::Changes(changes) => {
                         for change in &changes.changes {
                             if let Some(change::Change::Put(pin)) = &change.change {
-                                self.causes.add(&pin.cid, Cause::from_bytes(&change.cause));
+                                self.causes.add(pin.cid(), Cause::from_bytes(&change.cause));
                             }
                         }
                         batch.add(changes, &self.own, self.is_witness);
@@ -225,7 +226,7 @@ impl Follower {
             tracker_rebuilt: known.is_none(),
             has_rejoined,
             pinned: self.store.counts().of(TrackerStatus::Pinned),
-            after: Vec::new(),
+            after: CidBytes::default(),
             is_empty: true,
         })
     }
@@ -233,23 +234,29 @@ impl Follower {
     async fn apply_page(&self, comparison: &mut Comparison, page: Page) -> Result<()> {
         let own = self.own.to_bytes();
         comparison.is_empty &= page.pins.is_empty();
-        let mut keep: Vec<Vec<u8>> = page.pins.iter().map(|pin| pin.cid.clone()).collect();
+        let mut keep: Vec<CidBytes> = page.pins.iter().map(|pin| pin.cid().clone()).collect();
         keep.sort_unstable();
-        let changes =
-            page.pins.iter().map(|pin| Change::Put(PinsetEntry::for_role(pin, &own, self.is_witness))).collect();
+        let changes = page
+            .pins
+            .iter()
+            .map(|pin| Change::Put(PinsetEntry::for_role(pin, PeerBytes::of(&own), self.is_witness)))
+            .collect();
         let changed_rows = self.store.follow(changes, None, ChangeOrigin::Comparison).await?;
         self.queue.rows_changed(changed_rows).await;
         let through = (!page.last.is_empty()).then_some(page.last);
         let mut after = std::mem::take(&mut comparison.after);
         loop {
-            let swept = self.store.sweep(after, through.clone(), keep.clone(), comparison.cursor.index).await?;
+            let swept = self
+                .store
+                .sweep(after, through.clone().map(CidBytes::from), keep.clone(), comparison.cursor.index)
+                .await?;
             self.queue.rows_changed(swept.changed_rows).await;
             match swept.next {
                 Some(next) => after = next,
                 None => break,
             }
         }
-        comparison.after = through.unwrap_or_default();
+        comparison.after = through.unwrap_or_default().into();
         Ok(())
     }
 
@@ -298,9 +305,9 @@ impl Batch {
             let index = entry.index;
             entry.change.map(|change| match change {
                 change::Change::Put(pin) => {
-                    Change::Put(PinsetEntry::for_role(&with_revision(pin, index), &own, is_witness))
+                    Change::Put(PinsetEntry::for_role(&with_revision(pin, index), PeerBytes::of(&own), is_witness))
                 }
-                change::Change::Removed(cid) => Change::Removed { cid, index },
+                change::Change::Removed(cid) => Change::Removed { cid: cid.into(), index },
             })
         }));
         self.cursor = message.cursor.or_else(|| self.cursor.take());

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use moka::sync::Cache;
+use pinfold_proto::ids::CidBytes;
 
 /// Maximum number of copies that are remembered.
 const MAX_COPIES: u64 = 50_000;
@@ -14,7 +15,7 @@ const IDLE_TIME: Duration = Duration::from_secs(600);
 
 /// Maps a CID to the log index that the tracker had reached when the hashing began. Clones share the map.
 #[derive(Clone)]
-pub struct Hashed(Cache<Vec<u8>, u64>);
+pub struct Hashed(Cache<CidBytes, u64>);
 
 impl Default for Hashed {
     fn default() -> Hashed {
@@ -23,12 +24,12 @@ impl Default for Hashed {
 }
 
 impl Hashed {
-    pub fn record(&self, cid: &[u8], index: u64) {
-        self.0.insert(cid.to_vec(), index);
+    pub fn record(&self, cid: &CidBytes, index: u64) {
+        self.0.insert(cid.clone(), index);
     }
 
     /// Whether the copy was found to be complete after the log index `since`.
-    pub fn is_since(&self, cid: &[u8], since: u64) -> bool {
+    pub fn is_since(&self, cid: &CidBytes, since: u64) -> bool {
         self.0.get(cid).is_some_and(|index| index >= since)
     }
 

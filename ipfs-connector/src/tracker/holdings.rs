@@ -7,6 +7,7 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::connector::incomplete_copy::State;
 use pinfold_proto::connector::{Held, IncompleteCopy, IncompleteReply};
+use pinfold_proto::ids::CidBytes;
 
 use super::queue::update_rows;
 use super::{ASK_DEADLINE, Tracker};
@@ -41,7 +42,7 @@ impl Tracker {
         }
         // Small copies are hashed quickly, so the caller need not ask again.
         let again: Vec<Held> = open.iter().map(|at| asked[*at].clone()).collect();
-        let cids: Vec<Vec<u8>> = again.iter().map(|held| held.cid.clone()).collect();
+        let cids: Vec<CidBytes> = again.iter().map(|held| held.cid().clone()).collect();
         self.verifier.wait_for(&cids, HASH_DEADLINE).await;
         for (at, answer) in open.into_iter().zip(self.answer_all(&again).await?) {
             answers[at] = answer;
@@ -50,9 +51,9 @@ impl Tracker {
     }
 
     async fn answer_all(&self, asked: &[Held]) -> Result<Vec<Answer>> {
-        let cids: Vec<Vec<u8>> = asked.iter().map(|held| held.cid.clone()).collect();
+        let cids: Vec<CidBytes> = asked.iter().map(|held| held.cid().clone()).collect();
         let items = self.store.get(&cids).await?;
-        let answers: Vec<_> = asked.iter().map(|held| self.holds(items.get(&held.cid), held)).collect();
+        let answers: Vec<_> = asked.iter().map(|held| self.holds(items.get(held.cid()), held)).collect();
         Ok(stream::iter(answers).buffered(PARALLEL).collect().await)
     }
 
@@ -96,8 +97,8 @@ impl Tracker {
     }
 
     /// Whether this peer has nothing of a pin. A copy whose root block is lost may still have all the others.
-    pub async fn lacks(&self, cid: &[u8]) -> bool {
-        let Ok(rows) = self.store.get(&[cid.to_vec()]).await else { return false };
+    pub async fn lacks(&self, cid: &CidBytes) -> bool {
+        let Ok(rows) = self.store.get(std::slice::from_ref(cid)).await else { return false };
         let has_had_copy = rows.get(cid).is_some_and(|item| item.is_complete() || item.is_damaged());
         !has_had_copy && self.lacks_root(cid).await
     }
@@ -111,7 +112,7 @@ impl Tracker {
     }
 
     /// Whether the root block is missing on the node. Returns false if the node does not answer.
-    async fn lacks_root(&self, cid: &[u8]) -> bool {
+    async fn lacks_root(&self, cid: &CidBytes) -> bool {
         let Ok(cid) = cid_from_bytes(cid) else { return false };
         let asked = tokio::time::timeout(ASK_DEADLINE, self.node.get_block_local(&cid));
         matches!(asked.await, Ok(Ok(None)))
@@ -123,7 +124,7 @@ impl Tracker {
         let (caught_up, is_marked) = tokio::join!(catching_up, self.mark_recorded_damage());
         let is_current = caught_up.is_ok() && is_marked;
         let rows = self.store.incomplete(MAX_INCOMPLETE).await?;
-        let running = self.queue.running().get(rows.iter().map(|row| row.cid.as_slice()));
+        let running = self.queue.running().get(rows.iter().map(|row| &row.cid));
         let more = !is_current || rows.len() == MAX_INCOMPLETE;
 
         let copies = rows.into_iter().zip(running).map(|(row, attempt)| {
@@ -134,7 +135,7 @@ impl Tracker {
                 Condition::Failed | Condition::Pending => State::Pending,
             };
             IncompleteCopy {
-                cid: row.cid,
+                cid: row.cid.into(),
                 state: state.into(),
                 stuck: copy::is_stuck(row.attempts, row.reason),
                 bytes: row.bytes,

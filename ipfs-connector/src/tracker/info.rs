@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::model::viewer::has_several_labels;
 use pinfold_common::time::Timestamp;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{self, PinInfo, Reason, Time};
 use prost::Message as _;
 
@@ -60,7 +61,7 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
     let options = pin.options.unwrap_or_default();
     let created = pin.timestamp.unwrap_or_default();
     let mut info = PinInfo {
-        cid: item.cid.clone(),
+        cid: item.cid.to_vec(),
         peer: context.own.to_vec(),
         status: status.bit() as i32,
         error: item.error.clone(),
@@ -112,7 +113,7 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
 }
 
 /// Returns the status of a CID that has no row in the tracker's table.
-pub fn unpinned(cid: &[u8], context: &Context) -> PinInfo {
+pub fn unpinned(cid: &CidBytes, context: &Context) -> PinInfo {
     PinInfo {
         cid: cid.to_vec(),
         peer: context.own.to_vec(),

@@ -18,7 +18,7 @@ pub async fn read(node: &dyn IpfsNode, max_pins: usize) -> Result<Listing> {
             if listing.len() >= max_pins {
                 return Err(NodeError::Other(format!("the node lists more than {max_pins} pins")).into());
             }
-            listing.add(&cid.to_bytes(), mode);
+            listing.add(&cid.into(), mode);
         }
     }
     listing.sort();

@@ -38,7 +38,10 @@ use std::time::Duration;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_proto::connector::UnfinishedPin;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::PinInfo;
+pub use unfinished::UnfinishedPins;
+use verifier::Verifier;
 
 use self::info::Context;
 use self::queue::{Queue, update_rows};
@@ -48,8 +51,6 @@ use crate::node::{IpfsNode, PinState};
 use crate::tracker::plan::item::{HoldReason, Item};
 use crate::tracker::plan::operation::{self, Outcome};
 use crate::tracker::store::{RowUpdate, Store};
-pub use unfinished::UnfinishedPins;
-use verifier::Verifier;
 
 /// Maximum time that a status request waits until the table has reached the requested log index.
 const FOLLOW_DEADLINE: Duration = Duration::from_secs(5);
@@ -79,7 +80,7 @@ pub struct Tracker {
 pub struct Page {
     pub infos: Vec<PinInfo>,
     /// CID after which the next page starts; `None` if this is the last page.
-    pub next: Option<Vec<u8>>,
+    pub next: Option<CidBytes>,
 }
 
 impl Tracker {
@@ -97,10 +98,10 @@ impl Tracker {
     }
 
     /// Returns the status of each CID, in the order of `cids`.
-    pub async fn status(&self, cids: &[Vec<u8>]) -> Result<Vec<PinInfo>> {
+    pub async fn status(&self, cids: &[CidBytes]) -> Result<Vec<PinInfo>> {
         let items = self.store.get(cids).await?;
         let context = self.context();
-        let running = self.queue.running().get(cids.iter().map(Vec::as_slice));
+        let running = self.queue.running().get(cids.iter());
         Ok(cids
             .iter()
             .zip(running)
@@ -113,7 +114,7 @@ impl Tracker {
 
     /// Returns the statuses of the pins that follow the CID `after`, ordered by CID. Even an empty page may be followed
     /// by others.
-    pub async fn page(&self, after: &[u8], filter: Filter) -> Result<Page> {
+    pub async fn page(&self, after: &CidBytes, filter: Filter) -> Result<Page> {
         let in_flight = TrackerStatus::Pinning.bit() | TrackerStatus::Unpinning.bit();
         if filter.0 != 0 && filter.0 & !in_flight == 0 {
             return self.page_of_running(after, filter).await;
@@ -125,9 +126,9 @@ impl Tracker {
 
     /// Like [`Tracker::page`], but for filters that match only running operations. Reads only the rows of these
     /// operations, because there are few.
-    async fn page_of_running(&self, after: &[u8], filter: Filter) -> Result<Page> {
+    async fn page_of_running(&self, after: &CidBytes, filter: Filter) -> Result<Page> {
         let mut cids = self.queue.running().cids();
-        cids.retain(|cid| cid.as_slice() > after);
+        cids.retain(|cid| cid > after);
         let items = self.store.get(&cids).await?;
         let items: Vec<Item> = cids.iter().filter_map(|cid| items.get(cid).cloned()).collect();
         Ok(Page { infos: self.infos(&items, filter), next: None })
@@ -135,7 +136,7 @@ impl Tracker {
 
     fn infos(&self, items: &[Item], filter: Filter) -> Vec<PinInfo> {
         let context = self.context();
-        let running = self.queue.running().get(items.iter().map(|item| item.cid.as_slice()));
+        let running = self.queue.running().get(items.iter().map(|item| &item.cid));
         items
             .iter()
             .zip(running)
@@ -150,8 +151,8 @@ impl Tracker {
 
     /// Retries a failed operation, or restores a pin that the node has lost. Returns the new status, and whether
     /// anything was queued.
-    pub async fn recover(&self, cid: &[u8]) -> Result<(PinInfo, bool)> {
-        let item = self.store.get(&[cid.to_vec()]).await?.remove(cid);
+    pub async fn recover(&self, cid: &CidBytes) -> Result<(PinInfo, bool)> {
+        let item = self.store.get(std::slice::from_ref(cid)).await?.remove(cid);
         let again = match &item {
             Some(item) if !self.queue.running().contains(cid) => {
                 let rules = self.store.rules();
@@ -169,7 +170,7 @@ impl Tracker {
             Some(update) => update_rows(&self.store, &self.queue, vec![update]).await? == [true],
             None => false,
         };
-        let mut infos = self.status(&[cid.to_vec()]).await?;
+        let mut infos = self.status(std::slice::from_ref(cid)).await?;
         Ok((infos.swap_remove(0), requeued))
     }
 
@@ -189,25 +190,25 @@ impl Tracker {
     }
 
     /// Retries the failed operations on one page of the list, and returns the pins that were queued again.
-    pub async fn recover_page(&self, after: &[u8]) -> Result<Page> {
+    pub async fn recover_page(&self, after: &CidBytes) -> Result<Page> {
         let items = self.store.in_error(after, PAGE).await?;
         let next = if items.len() == PAGE { items.last().map(|item| item.cid.clone()) } else { None };
         let rules = self.store.rules();
-        let again: Vec<(RowUpdate, Vec<u8>)> = items
+        let again: Vec<(RowUpdate, CidBytes)> = items
             .iter()
             .filter(|item| !self.queue.running().contains(&item.cid))
             .filter_map(|item| {
                 operation::recover(item, &rules).map(|again| (RowUpdate::new(item, again), item.cid.clone()))
             })
             .collect();
-        let (updates, cids): (Vec<RowUpdate>, Vec<Vec<u8>>) = again.into_iter().unzip();
+        let (updates, cids): (Vec<RowUpdate>, Vec<CidBytes>) = again.into_iter().unzip();
         let done = update_rows(&self.store, &self.queue, updates).await?;
-        let queued: Vec<Vec<u8>> = cids.into_iter().zip(done).filter_map(|(cid, done)| done.then_some(cid)).collect();
+        let queued: Vec<CidBytes> = cids.into_iter().zip(done).filter_map(|(cid, done)| done.then_some(cid)).collect();
         Ok(Page { infos: self.status(&queued).await?, next })
     }
 
     /// Returns one page of the unpin operations that are on hold for the given reason, starting after the CID `after`.
-    pub async fn held(&self, reason: HoldReason, after: &[u8]) -> Result<Vec<Item>> {
+    pub async fn held(&self, reason: HoldReason, after: &CidBytes) -> Result<Vec<Item>> {
         self.store.held(reason, after, PAGE).await
     }
 
@@ -222,11 +223,11 @@ impl Tracker {
 
     /// Approves the unpin operations of these CIDs, or all that wait for approval if `cids` is empty. Returns their
     /// number.
-    pub async fn approve(&self, cids: &[Vec<u8>]) -> Result<u64> {
+    pub async fn approve(&self, cids: &[CidBytes]) -> Result<u64> {
         let mut approved = 0;
         if cids.is_empty() {
             for reason in NEEDS_APPROVAL {
-                let mut after = Vec::new();
+                let mut after = CidBytes::default();
                 loop {
                     let items = self.held(reason, &after).await?;
                     let Some(last) = items.last() else { break };

@@ -47,7 +47,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), Policy::UNLIMITED, Shutdown::new()).await.unwrap();
         let pin = Pin { cid: b"cid".to_vec(), allocations: vec![OWN.to_vec()], revision: 1, ..Pin::default() };
-        store.follow(vec![Change::Put(PinsetEntry::of(&pin, OWN))], None, ChangeOrigin::Log).await.unwrap();
+        store.follow(vec![Change::Put(PinsetEntry::of(&pin, &OWN.into()))], None, ChangeOrigin::Log).await.unwrap();
         let (health, changes) = (Health::default(), store.status_changes());
         let peer_id = Identity::generate().peer_id;
         let node =

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pinfold_common::model::status::TrackerStatus;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ struct CachedList {
 
 impl CachedList {
     /// Whether this list proves that the CID is not pinned in any mode.
-    fn proves_absence(&self, cid: &[u8], reconnects: u64) -> bool {
+    fn proves_absence(&self, cid: &CidBytes, reconnects: u64) -> bool {
         self.reconnects == reconnects && self.began.elapsed() < MAX_AGE && self.listing.lacks(cid)
     }
 }
@@ -83,7 +84,7 @@ impl PinListCache {
     }
 
     /// Whether a current list proves that the CID is not pinned in any mode.
-    pub fn is_not_pinned(&self, cid: &[u8], reconnects: u64) -> bool {
+    pub fn is_not_pinned(&self, cid: &CidBytes, reconnects: u64) -> bool {
         let list = self.latest.lock().clone();
         list.is_some_and(|list| list.proves_absence(cid, reconnects))
     }
@@ -115,7 +116,7 @@ impl PinListCache {
         let since_ms = now_ms();
         let reconnects = *self.health.reconnects().borrow();
         let pinned_before = self.store.counts().of(TrackerStatus::Pinned);
-        let sample = self.store.page(&[], TrackerStatus::Pinned.bit(), SAMPLE_SIZE).await?;
+        let sample = self.store.page(CidBytes::EMPTY, TrackerStatus::Pinned.bit(), SAMPLE_SIZE).await?;
         let listing = listing::read(self.node.as_ref(), MAX_LISTED).await?;
         let pinned_after = self.store.counts().of(TrackerStatus::Pinned);
         let known = KnownPins { pinned: pinned_before.min(pinned_after), recent_ms: since_ms..=now_ms() };
@@ -133,14 +134,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_fresh_list_of_the_same_node_proves_that_a_cid_is_not_pinned() {
         let mut listing = Listing::default();
-        listing.add(b"a", PinMode::Recursive);
-        listing.add(b"b", PinMode::Direct);
+        listing.add(&b"a".to_vec().into(), PinMode::Recursive);
+        listing.add(&b"b".to_vec().into(), PinMode::Direct);
         listing.sort();
         let list = CachedList { listing, began: Instant::now(), reconnects: 1 };
-        assert!(list.proves_absence(b"c", 1));
-        assert!(!list.proves_absence(b"a", 1) && !list.proves_absence(b"b", 1));
-        assert!(!list.proves_absence(b"c", 2), "the node has reconnected since");
+        assert!(list.proves_absence(&b"c".to_vec().into(), 1));
+        assert!(!list.proves_absence(&b"a".to_vec().into(), 1) && !list.proves_absence(&b"b".to_vec().into(), 1));
+        assert!(!list.proves_absence(&b"c".to_vec().into(), 2), "the node has reconnected since");
         tokio::time::advance(MAX_AGE).await;
-        assert!(!list.proves_absence(b"c", 1), "the list is too old");
+        assert!(!list.proves_absence(&b"c".to_vec().into(), 1), "the list is too old");
     }
 }

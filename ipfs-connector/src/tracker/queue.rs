@@ -8,6 +8,7 @@ use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -97,7 +98,7 @@ impl Queue {
     }
 
     /// Says that these pins need no transfer, because an upload has brought their blocks.
-    pub async fn uploaded(&self, roots: Vec<Vec<u8>>) {
+    pub async fn uploaded(&self, roots: Vec<CidBytes>) {
         let _ = self.messages.send(Message::Event(Event::Uploaded(roots))).await;
     }
 

@@ -6,6 +6,7 @@ use futures::StreamExt as _;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::{Cid, Error};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -28,7 +29,7 @@ impl Tracker {
     /// progress to `progress`, unless that channel is full.
     pub async fn verify<E>(
         &self,
-        cid: &[u8],
+        cid: &CidBytes,
         progress: &mpsc::Sender<Result<Verification, E>>,
     ) -> Result<Verification> {
         let item =
@@ -71,12 +72,12 @@ impl Tracker {
         Ok(())
     }
 
-    async fn row(&self, cid: &[u8]) -> Result<Option<Item>> {
-        Ok(self.store.get(&[cid.to_vec()]).await?.remove(cid))
+    async fn row(&self, cid: &CidBytes) -> Result<Option<Item>> {
+        Ok(self.store.get(std::slice::from_ref(cid)).await?.remove(cid))
     }
 
     /// Starts the next attempt of those pins whose last one has failed. Returns the pins whose attempt is still running.
-    pub async fn retry_failed(&self, cids: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+    pub async fn retry_failed(&self, cids: Vec<CidBytes>) -> Result<Vec<CidBytes>> {
         let (running, idle): (Vec<_>, Vec<_>) = cids.into_iter().partition(|cid| self.queue.running().contains(cid));
         if idle.is_empty() {
             return Ok(running);
@@ -93,7 +94,7 @@ impl Tracker {
     }
 
     /// Waits for running attempts, and repeats those that fail. They may have looked for a block before it arrived.
-    pub async fn retry_after_attempts(&self, mut running: Vec<Vec<u8>>) {
+    pub async fn retry_after_attempts(&self, mut running: Vec<CidBytes>) {
         let work = async {
             while !running.is_empty() {
                 sleep(POLL_INTERVAL).await;

@@ -79,7 +79,7 @@ impl RepairAttempts {
 
     fn result(&self, pin: Cid, findings: &Findings) -> Result<PinEvent, NodeError> {
         let Some(block) = &findings.first_missing else { return Ok(PinEvent::Done(findings.progress)) };
-        self.wanted.add(&block.cid, &pin.to_bytes());
+        self.wanted.add(&block.cid, &pin.to_bytes().into());
         let missing = count(findings.missing, "block");
         Err(NodeError::Damaged(format!("{missing} of this copy cannot be repaired: {}", block.why)))
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::oneshot;
 
 use crate::node::PinProgress;
@@ -38,7 +39,7 @@ struct Shared {
     /// Records each start and end of an attempt as a status change, because the status shows whether an attempt is
     /// running.
     changes: StatusChanges,
-    attempts: Mutex<HashMap<Vec<u8>, Entry>>,
+    attempts: Mutex<HashMap<CidBytes, Entry>>,
     pin_slots: AtomicUsize,
     without_slot: AtomicUsize,
 }
@@ -58,7 +59,7 @@ impl RunningAttempts {
     }
 
     /// Adds an attempt. The attempt must end when the returned receiver gets a reason.
-    pub(super) fn add(&self, cid: Vec<u8>, operation: Operation) -> oneshot::Receiver<StopReason> {
+    pub(super) fn add(&self, cid: CidBytes, operation: Operation) -> oneshot::Receiver<StopReason> {
         let attempt = Attempt { operation, started_ms: now_ms(), fetched: Fetched::default() };
         let (stop, stopped) = oneshot::channel();
         self.0.attempts.lock().insert(cid.clone(), Entry { attempt, stop: Some(stop) });
@@ -66,20 +67,20 @@ impl RunningAttempts {
         stopped
     }
 
-    pub(super) fn remove(&self, cid: &[u8]) {
+    pub(super) fn remove(&self, cid: &CidBytes) {
         let removed = self.0.attempts.lock().remove(cid);
-        self.0.changes.record(removed.map(|_| cid.to_vec()));
+        self.0.changes.record(removed.map(|_| cid.clone()));
     }
 
     /// Tells an attempt to end early.
-    pub(super) fn stop(&self, cid: &[u8], reason: StopReason) {
+    pub(super) fn stop(&self, cid: &CidBytes, reason: StopReason) {
         let stop = self.0.attempts.lock().get_mut(cid).and_then(|entry| entry.stop.take());
         // Sending fails only if the attempt has just ended.
         let _ = stop.map(|stop| stop.send(reason));
     }
 
     /// Records the progress of an attempt, and returns the total amount of fetched data.
-    pub(super) fn record(&self, cid: &[u8], progress: PinProgress) -> Fetched {
+    pub(super) fn record(&self, cid: &CidBytes, progress: PinProgress) -> Fetched {
         let mut attempts = self.0.attempts.lock();
         let Some(entry) = attempts.get_mut(cid) else { return Fetched::default() };
         let fetched = &mut entry.attempt.fetched;
@@ -107,19 +108,19 @@ impl RunningAttempts {
         self.0.without_slot.load(Ordering::Relaxed)
     }
 
-    pub fn contains(&self, cid: &[u8]) -> bool {
+    pub fn contains(&self, cid: &CidBytes) -> bool {
         self.0.attempts.lock().contains_key(cid)
     }
 
     /// Returns the running attempt of each CID, or `None` for CIDs without one.
-    pub fn get<'a>(&self, cids: impl Iterator<Item = &'a [u8]>) -> Vec<Option<Attempt>> {
+    pub fn get<'a>(&self, cids: impl Iterator<Item = &'a CidBytes>) -> Vec<Option<Attempt>> {
         let attempts = self.0.attempts.lock();
         cids.map(|cid| attempts.get(cid).map(|entry| entry.attempt)).collect()
     }
 
     /// Returns the CIDs of all running attempts, sorted.
-    pub fn cids(&self) -> Vec<Vec<u8>> {
-        let mut cids: Vec<Vec<u8>> = self.0.attempts.lock().keys().cloned().collect();
+    pub fn cids(&self) -> Vec<CidBytes> {
+        let mut cids: Vec<CidBytes> = self.0.attempts.lock().keys().cloned().collect();
         cids.sort_unstable();
         cids
     }

@@ -14,6 +14,7 @@ use pinfold_common::model::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::Held;
 use pinfold_proto::connector::measure_reply::Size;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
@@ -110,10 +111,10 @@ impl Tracker {
 
     /// Returns the size of each pin that this peer has, in order.
     pub async fn measure(&self, asked: &[Held]) -> Result<Vec<Size>> {
-        let cids: Vec<Vec<u8>> = asked.iter().map(|held| held.cid.clone()).collect();
+        let cids: Vec<CidBytes> = asked.iter().map(|held| held.cid().clone()).collect();
         let items = self.store.get(&cids).await?;
         let copy = |held: &Held| {
-            let item = items.get(&held.cid).filter(|item| item.is_complete() && item.revision >= held.revision)?;
+            let item = items.get(held.cid()).filter(|item| item.is_complete() && item.revision >= held.revision)?;
             Some((cid_from_bytes(&item.cid).ok()?, item.mode))
         };
         let copies: Vec<Option<(Cid, PinMode)>> = asked.iter().map(copy).collect();

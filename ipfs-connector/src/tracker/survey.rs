@@ -8,6 +8,7 @@ use futures::stream::{self, StreamExt as _};
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_proto::ids::CidBytes;
 use tokio::time::{Instant, sleep};
 
 use super::PAGE;
@@ -43,7 +44,7 @@ impl Survey {
         let work = async {
             let mut reconnects = self.health.reconnects();
             reconnects.mark_changed();
-            let mut sampled = Vec::new();
+            let mut sampled = CidBytes::default();
             loop {
                 let is_reported = tokio::select! {
                     () = self.node.damage_found() => true,
@@ -71,7 +72,7 @@ impl Survey {
 
     /// Reads the roots of the copies that follow the CID `after`. This notices a node that has lost all of its blocks,
     /// for example because their disk is not mounted.
-    async fn sample_has_gap(&self, after: &mut Vec<u8>) -> bool {
+    async fn sample_has_gap(&self, after: &mut CidBytes) -> bool {
         let items = self.store.page(after, TrackerStatus::Pinned.bit(), SAMPLE_SIZE).await.unwrap_or_default();
         // After the last page, the next sample starts from the beginning.
         *after = items.get(SAMPLE_SIZE - 1).map(|item| item.cid.clone()).unwrap_or_default();
@@ -110,7 +111,7 @@ impl Survey {
 
     /// Checks every copy, even if some checks fail. Returns one of these errors.
     async fn check_all(&self) -> Result<()> {
-        let mut after = Vec::new();
+        let mut after = CidBytes::default();
         let mut outcome = Ok(());
         loop {
             let items = self.store.page(&after, TrackerStatus::Pinned.bit(), PAGE).await?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_proto::connector::UnfinishedPin;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Pin, PinOptions};
 use prost::Message as _;
 use tokio::sync::Mutex;
@@ -30,7 +31,7 @@ pub struct UnfinishedPins(Arc<Mutex<Option<Kept>>>);
 struct Kept {
     /// Number of the last status change that `pins` contains.
     change: u64,
-    pins: HashMap<Vec<u8>, UnfinishedPin>,
+    pins: HashMap<CidBytes, UnfinishedPin>,
 }
 
 impl UnfinishedPins {
@@ -54,7 +55,7 @@ impl UnfinishedPins {
         // Read the pins in parts, because their options can be large.
         for cids in cids.chunks(PAGE) {
             let items = store.get(cids).await?;
-            for (cid, attempt) in cids.iter().zip(running.get(cids.iter().map(Vec::as_slice))) {
+            for (cid, attempt) in cids.iter().zip(running.get(cids.iter())) {
                 match items.get(cid).filter(|item| item.pending == Some(Operation::Pin)) {
                     Some(item) => drop(pins.insert(cid.clone(), unfinished_pin(item, attempt.as_ref()))),
                     None => drop(pins.remove(cid)),
@@ -76,7 +77,7 @@ fn unfinished_pin(item: &Item, running: Option<&Attempt>) -> UnfinishedPin {
     let Pin { allocations, leaving, options, .. } = Pin::decode(item.pin.as_slice()).unwrap_or_default();
     let replication_factor_min = options.map_or(0, |options| options.replication_factor_min);
     let options = Some(PinOptions { replication_factor_min, ..PinOptions::default() });
-    let pin = Pin { cid: item.cid.clone(), revision: item.revision, allocations, leaving, options, ..Pin::default() };
+    let pin = Pin { cid: item.cid.to_vec(), revision: item.revision, allocations, leaving, options, ..Pin::default() };
     UnfinishedPin {
         pin: Some(pin),
         status: info::status(item, running).to_proto().into(),
@@ -97,7 +98,7 @@ mod tests {
     fn put(cids: std::ops::Range<u32>, revision: u64) -> Vec<Change> {
         let pin = |cid: u32| {
             let (cid, allocations) = (cid.to_be_bytes().to_vec(), vec![OWN.to_vec()]);
-            Change::Put(PinsetEntry::of(&Pin { cid, allocations, revision, ..Pin::default() }, OWN))
+            Change::Put(PinsetEntry::of(&Pin { cid, allocations, revision, ..Pin::default() }, &OWN.into()))
         };
         cids.map(pin).collect()
     }
@@ -124,16 +125,21 @@ mod tests {
         use TrackerStatus::{PinQueued, Pinning};
         assert!(listed().await.unwrap().is_empty());
         store.follow(put(0..3, 1), None, ChangeOrigin::Log).await.unwrap();
-        let _stop = running.add(1_u32.to_be_bytes().to_vec(), Operation::Pin);
+        let _stop = running.add(1_u32.to_be_bytes().to_vec().into(), Operation::Pin);
         assert_eq!(listed().await.unwrap(), [(0, PinQueued), (1, Pinning), (2, PinQueued)]);
 
         let first = 0_u32.to_be_bytes().to_vec();
-        let before = store.get(std::slice::from_ref(&first)).await.unwrap().remove(&first).unwrap();
+        let before =
+            store.get(std::slice::from_ref(CidBytes::of(&first))).await.unwrap().remove(CidBytes::of(&first)).unwrap();
         let pinned = Item { pending: None, next_try_ms: None, status: TrackerStatus::Pinned, ..before.clone() };
         store.update(vec![RowUpdate::new(&before, pinned)]).await.unwrap();
-        running.remove(&1_u32.to_be_bytes());
+        running.remove(&1_u32.to_be_bytes().to_vec().into());
         store
-            .follow(vec![Change::Removed { cid: 2_u32.to_be_bytes().to_vec(), index: 2 }], None, ChangeOrigin::Log)
+            .follow(
+                vec![Change::Removed { cid: 2_u32.to_be_bytes().to_vec().into(), index: 2 }],
+                None,
+                ChangeOrigin::Log,
+            )
             .await
             .unwrap();
         assert_eq!(listed().await.unwrap(), [(1, PinQueued)]);
@@ -155,7 +161,7 @@ mod tests {
                 let allocations = vec![OWN.to_vec(), vec![0; MAX_MESSAGE_BYTES / 4]];
                 Pin { cid: cid.to_be_bytes().to_vec(), allocations, revision: 1, ..Pin::default() }
             };
-            let changes = cids.map(|cid| Change::Put(PinsetEntry::of(&pin(cid), OWN))).collect();
+            let changes = cids.map(|cid| Change::Put(PinsetEntry::of(&pin(cid), &OWN.into()))).collect();
             store.follow(changes, None, ChangeOrigin::Log).await.unwrap();
             unfinished.list(&store, &running).await.unwrap().map(|pins| pins.len())
         };

@@ -12,6 +12,7 @@ use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -39,18 +40,18 @@ pub struct Verifier {
     store: Store,
     queue: Queue,
     node: Arc<dyn IpfsNode>,
-    requests: mpsc::Sender<Vec<u8>>,
+    requests: mpsc::Sender<CidBytes>,
     /// The copies that wait or are being hashed.
-    requested: Arc<Mutex<HashSet<Vec<u8>>>>,
+    requested: Arc<Mutex<HashSet<CidBytes>>>,
     /// Signals that a copy has left `requested`.
     finished: watch::Sender<()>,
     /// The times until which suspicions about copies are ignored.
-    trusted_until: Cache<Vec<u8>, Instant>,
+    trusted_until: Cache<CidBytes, Instant>,
 }
 
 pub struct VerifierTask {
     verifier: Verifier,
-    requests: mpsc::Receiver<Vec<u8>>,
+    requests: mpsc::Receiver<CidBytes>,
 }
 
 /// Creates the task and its handle.
@@ -71,7 +72,7 @@ pub fn create(store: Store, queue: Queue, node: Arc<dyn IpfsNode>) -> (Verifier,
 impl VerifierTask {
     pub async fn run(self, shutdown: Shutdown) {
         let verifier = &self.verifier;
-        let finish = |cid: &[u8], hashed: Result<()>| {
+        let finish = |cid: &CidBytes, hashed: Result<()>| {
             if let Err(error) = hashed {
                 tracing::debug!(%error, "cannot verify a copy");
             }
@@ -80,7 +81,7 @@ impl VerifierTask {
         };
         let large_turns = &Semaphore::new(PARALLEL_COPIES);
         let small_turns = &Semaphore::new(PARALLEL_COPIES);
-        let work = ReceiverStream::new(self.requests).for_each_concurrent(MAX_WAITING, |cid: Vec<u8>| async move {
+        let work = ReceiverStream::new(self.requests).for_each_concurrent(MAX_WAITING, |cid: CidBytes| async move {
             let small_turn = small_turns.acquire().await;
             let mut hashing = verifier.hash(&cid).boxed();
             if let Ok(hashed) = tokio::time::timeout(SMALL_COPY_TIME, &mut hashing).await {
@@ -103,22 +104,22 @@ impl VerifierTask {
 
 impl Verifier {
     /// Has a copy hashed soon.
-    pub fn request(&self, cid: &[u8]) {
+    pub fn request(&self, cid: &CidBytes) {
         let mut requested = self.requested.lock();
-        if !requested.contains(cid) && self.requests.try_send(cid.to_vec()).is_ok() {
-            requested.insert(cid.to_vec());
+        if !requested.contains(cid) && self.requests.try_send(cid.clone()).is_ok() {
+            requested.insert(cid.clone());
         }
     }
 
     /// Has a copy hashed, because a reader says that it needs a block which the node lacks. The reader may be wrong.
-    pub fn suspect(&self, cid: &[u8]) {
+    pub fn suspect(&self, cid: &CidBytes) {
         if self.trusted_until.get(cid).is_none_or(|until| until <= Instant::now()) {
             self.request(cid);
         }
     }
 
     /// Waits until none of these copies waits or is being hashed, but at most for `limit`.
-    pub async fn wait_for(&self, cids: &[Vec<u8>], limit: Duration) {
+    pub async fn wait_for(&self, cids: &[CidBytes], limit: Duration) {
         let is_done = |(): &()| {
             let requested = self.requested.lock();
             !cids.iter().any(|cid| requested.contains(cid))
@@ -127,10 +128,10 @@ impl Verifier {
         let _ = tokio::time::timeout(limit, self.finished.subscribe().wait_for(is_done)).await;
     }
 
-    async fn hash(&self, cid: &[u8]) -> Result<()> {
+    async fn hash(&self, cid: &CidBytes) -> Result<()> {
         let started = Instant::now();
         let index = *self.store.position().borrow();
-        let item = self.store.get(&[cid.to_vec()]).await?.remove(cid);
+        let item = self.store.get(std::slice::from_ref(cid)).await?.remove(cid);
         let Some(item) = item.filter(Item::is_complete) else {
             return Ok(());
         };
@@ -169,7 +170,7 @@ impl Verifier {
     /// Marks those of these copies as damaged that still count.
     pub async fn mark_all_damaged(&self, pins: &[Cid]) -> Result<()> {
         for pins in pins.chunks(PAGE) {
-            let cids: Vec<Vec<u8>> = pins.iter().map(Cid::to_bytes).collect();
+            let cids = CidBytes::from_parsed(pins);
             let items = self.store.get(&cids).await?;
             for item in items.values().filter(|item| item.is_complete()) {
                 self.mark_damaged(item, "a block is missing or damaged".to_owned()).await?;

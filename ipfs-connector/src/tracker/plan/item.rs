@@ -4,6 +4,7 @@ use ipfs_unixfs::is_leaf;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{self, Reason};
 use prost::Message as _;
 
@@ -77,7 +78,7 @@ pub struct Fetched {
 pub struct Item {
     /// Primary key; 0 before the row is stored.
     pub id: i64,
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     /// Log index of the last change of this CID in the pinset.
     pub revision: u64,
     pub assignment: Assignment,
@@ -121,7 +122,7 @@ impl Item {
 /// The parts of a pinset entry that matter to the tracker.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PinsetEntry {
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     pub revision: u64,
     pub assignment: Assignment,
     pub mode: PinMode,
@@ -132,7 +133,7 @@ pub struct PinsetEntry {
 
 impl PinsetEntry {
     /// Like [`PinsetEntry::of`], for a peer that may be a witness.
-    pub fn for_role(pin: &types::Pin, own: &[u8], is_witness: bool) -> PinsetEntry {
+    pub fn for_role(pin: &types::Pin, own: &PeerBytes, is_witness: bool) -> PinsetEntry {
         let mut entry = PinsetEntry::of(pin, own);
         if is_witness && entry.assignment == Assignment::Local && pin.allocations.is_empty() {
             entry.assignment = Assignment::Remote;
@@ -141,23 +142,23 @@ impl PinsetEntry {
     }
 
     /// Extracts the entry from `pin`, for the peer with the ID `own`.
-    pub fn of(pin: &types::Pin, own: &[u8]) -> PinsetEntry {
+    pub fn of(pin: &types::Pin, own: &PeerBytes) -> PinsetEntry {
         let everywhere = pin
             .options
             .as_ref()
             .is_some_and(|options| options.replication_factor_min == -1 && options.replication_factor_max == -1);
-        let names = |list: &[Vec<u8>]| list.iter().any(|peer| peer == own);
+        let names = |list: &[PeerBytes]| list.iter().any(|peer| peer == own);
         let assignment = if pin.r#type == types::PinType::Meta as i32 {
             Assignment::Meta
-        } else if everywhere || names(&pin.allocations) {
+        } else if everywhere || names(pin.allocations()) {
             Assignment::Local
-        } else if names(&pin.leaving) {
+        } else if names(pin.leaving()) {
             Assignment::Leaving
         } else {
             Assignment::Remote
         };
         PinsetEntry {
-            cid: pin.cid.clone(),
+            cid: pin.cid().clone(),
             revision: pin.revision,
             assignment,
             mode: PinMode::of_depth(pin.max_depth),
@@ -203,7 +204,7 @@ impl PriorityClass {
 /// A changed row, as reported to the scheduler.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChangedRow {
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     pub revision: u64,
     pub assignment: Assignment,
     pub pending: Option<Operation>,

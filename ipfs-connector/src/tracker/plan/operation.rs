@@ -10,6 +10,7 @@ use std::time::Duration;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{self, Reason};
 
 use super::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PinsetEntry};
@@ -110,7 +111,7 @@ pub fn is_obsolete(item: &Item) -> bool {
     item.assignment == Assignment::Removed && item.pending.is_none()
 }
 
-fn new_item(cid: Vec<u8>) -> Item {
+fn new_item(cid: CidBytes) -> Item {
     Item {
         id: 0,
         cid,

@@ -125,6 +125,7 @@ pub fn is_complete(listing: &Listing, sample: &[Item], known: KnownPins) -> bool
 #[cfg(test)]
 mod tests {
     use pinfold_common::model::pin::PinMode;
+    use pinfold_proto::ids::CidBytes;
     use pinfold_proto::types::Reason;
 
     use super::*;
@@ -150,7 +151,7 @@ mod tests {
     fn item(status: TrackerStatus, pending: Option<Operation>, ownership: Ownership) -> Item {
         Item {
             id: 1,
-            cid: b"cid".to_vec(),
+            cid: b"cid".to_vec().into(),
             revision: 7,
             assignment: Assignment::Local,
             status,
@@ -171,10 +172,10 @@ mod tests {
 
     #[test]
     fn incomplete_pin_lists_are_rejected() {
-        let pinned = |cid: &[u8]| Item { cid: cid.to_vec(), ..item(TrackerStatus::Pinned, None, Ownership::Claimed) };
+        let pinned = |cid: &[u8]| Item { cid: cid.into(), ..item(TrackerStatus::Pinned, None, Ownership::Claimed) };
         let listing = |cids: &[&[u8]]| {
             let mut listing = Listing::default();
-            cids.iter().for_each(|cid| listing.add(cid, PinMode::Recursive));
+            cids.iter().for_each(|cid| listing.add(&CidBytes::from(*cid), PinMode::Recursive));
             listing.sort();
             listing
         };

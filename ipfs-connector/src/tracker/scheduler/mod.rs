@@ -14,6 +14,8 @@ mod slots;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
+use pinfold_proto::ids::CidBytes;
+
 use self::ready_queues::{ReadyQueue, ReadyQueues};
 use self::recent::RecentCids;
 use self::slots::Slots;
@@ -42,11 +44,11 @@ pub enum Event {
     /// Results of [`Action::Prepare`].
     Prepared(Vec<Prepared>),
     /// An upload has stored the DAGs with these roots on this peer.
-    Uploaded(Vec<Vec<u8>>),
+    Uploaded(Vec<CidBytes>),
     /// A pin attempt has received no blocks for some time.
-    Stalled(Vec<u8>),
+    Stalled(CidBytes),
     /// A stalled pin attempt receives blocks again.
-    Continued(Vec<u8>),
+    Continued(CidBytes),
     AttemptEnded(EndedAttempt),
     /// The results of attempts were written.
     Written(Vec<Written>),
@@ -63,7 +65,7 @@ pub enum Latency {
 /// The result of preparing one pin.
 #[derive(Clone, Debug)]
 pub struct Prepared {
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     /// The item to attempt, with its updated ownership. `None` if no attempt may start now.
     pub ready: Option<Item>,
     /// The latency of the look-up, if the node was asked.
@@ -72,7 +74,7 @@ pub struct Prepared {
 
 #[derive(Clone, Debug)]
 pub struct EndedAttempt {
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     /// The result of the attempt. `None` if the attempt was cancelled.
     pub outcome: Option<Outcome>,
     pub fetched: Fetched,
@@ -81,7 +83,7 @@ pub struct EndedAttempt {
 
 #[derive(Clone, Debug)]
 pub struct Written {
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     /// Whether the result was discarded, because the row had changed.
     pub is_outdated: bool,
 }
@@ -110,11 +112,11 @@ pub enum Action {
     /// Stop preparing pins. The remaining pins are reported as not ready.
     CancelPreparation,
     /// Cancel an attempt, because its row has changed.
-    Cancel(Vec<u8>),
+    Cancel(CidBytes),
     /// End an attempt as failed, because too many have stalled.
-    GiveUp(Vec<u8>),
+    GiveUp(CidBytes),
     /// Remove an ended attempt from the list of running attempts.
-    Forget(Vec<u8>),
+    Forget(CidBytes),
 }
 
 /// Which rows to read.
@@ -160,7 +162,7 @@ struct InFlight {
 }
 
 pub struct Scheduler {
-    in_flight: HashMap<Vec<u8>, InFlight>,
+    in_flight: HashMap<CidBytes, InFlight>,
     queues: ReadyQueues,
     slots: Slots,
     pins_permitted: bool,
@@ -174,7 +176,7 @@ pub struct Scheduler {
     /// The roots of recent uploads to this peer.
     uploaded: RecentCids,
     /// Pins that need no long transfer, oldest first. Some of them may have started since.
-    quick: VecDeque<Vec<u8>>,
+    quick: VecDeque<CidBytes>,
     /// When a pin last got a normal slot.
     slot_given_at: Duration,
     results: Vec<(Item, Outcome)>,
@@ -275,7 +277,7 @@ impl Scheduler {
         std::mem::take(&mut self.actions)
     }
 
-    fn is_running(&self, cid: &[u8]) -> bool {
+    fn is_running(&self, cid: &CidBytes) -> bool {
         self.in_flight.get(cid).is_some_and(|current| current.phase == Phase::Running)
     }
 
@@ -309,7 +311,7 @@ impl Scheduler {
     }
 
     fn rows_read(&mut self, operation: Operation, rows: Option<Vec<Item>>) {
-        let is_in_flight = |cid: &[u8]| self.in_flight.contains_key(cid);
+        let is_in_flight = |cid: &CidBytes| self.in_flight.contains_key(cid);
         let is_quick = |item: &Item| self.uploaded.contains(&item.cid) || item.is_one_block();
         let Some((queue, items)) = self.queues.end_read(operation, rows, is_in_flight, is_quick) else { return };
         let mut unprepared = Vec::new();
@@ -331,7 +333,7 @@ impl Scheduler {
         }
     }
 
-    fn prepared(&mut self, cid: Vec<u8>, ready: Option<Item>) {
+    fn prepared(&mut self, cid: CidBytes, ready: Option<Item>) {
         let Some(current) = self.in_flight.get_mut(&cid) else { return };
         let Phase::Preparing { is_outdated } = current.phase else { return };
         match ready {
@@ -345,7 +347,7 @@ impl Scheduler {
         }
     }
 
-    fn note_if_quick(&mut self, cid: Vec<u8>) {
+    fn note_if_quick(&mut self, cid: CidBytes) {
         let Some(current) = self.in_flight.get(&cid) else { return };
         let is_ready_pin = current.operation == Operation::Pin && current.phase == Phase::Ready;
         if is_ready_pin && (self.uploaded.contains(&cid) || current.item.is_one_block()) {
@@ -357,7 +359,7 @@ impl Scheduler {
     }
 
     /// Removes an operation that has not started. If its row in the database has changed, the row is read again.
-    fn drop_waiting(&mut self, cid: &[u8], is_outdated: bool) {
+    fn drop_waiting(&mut self, cid: &CidBytes, is_outdated: bool) {
         let Some(dropped) = self.in_flight.remove(cid) else { return };
         self.queues.remove_waiting(dropped.queue, cid);
         if is_outdated {
@@ -395,7 +397,7 @@ impl Scheduler {
     }
 
     /// Removes an operation that has ended. If its row has changed, the row is read again.
-    fn forget(&mut self, cid: Vec<u8>, is_outdated: bool) {
+    fn forget(&mut self, cid: CidBytes, is_outdated: bool) {
         if let Some(ended) = self.in_flight.remove(&cid) {
             self.queues.remove_started(ended.queue, &cid);
         }
@@ -457,7 +459,7 @@ impl Scheduler {
         true
     }
 
-    fn run(&mut self, cid: &[u8]) {
+    fn run(&mut self, cid: &CidBytes) {
         let Some(current) = self.in_flight.get_mut(cid) else { return };
         current.phase = Phase::Running;
         let is_uncertain = self.uncertain.remove(cid);

@@ -4,6 +4,8 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
+use pinfold_proto::ids::CidBytes;
+
 use super::{Position, Read};
 use crate::tracker::plan::item::{ChangedRow, Item, Operation, PriorityClass};
 
@@ -67,7 +69,7 @@ impl ReadyQueue {
 
 struct QueueState {
     /// CIDs whose operations can start now. The first one starts next.
-    ready: VecDeque<Vec<u8>>,
+    ready: VecDeque<CidBytes>,
     /// Number of CIDs whose operations have not started, including those that are not ready yet.
     waiting: usize,
     /// Number of CIDs in flight, including running operations.
@@ -83,7 +85,7 @@ struct PendingRead {
     queue: ReadyQueue,
     read: Read,
     /// CIDs with changes since the read began. For these CIDs, the read may return outdated rows.
-    changed: HashSet<Vec<u8>>,
+    changed: HashSet<CidBytes>,
     /// Whether more rows may have become due since the read began.
     is_incomplete: bool,
     /// Whether the result must be ignored.
@@ -145,7 +147,7 @@ impl ReadyQueues {
         state.in_flight += 1;
     }
 
-    pub fn make_ready(&mut self, queue: ReadyQueue, cid: Vec<u8>) {
+    pub fn make_ready(&mut self, queue: ReadyQueue, cid: CidBytes) {
         let state = self.state(queue);
         match queue {
             ReadyQueue::Newest => state.ready.push_front(cid),
@@ -154,7 +156,7 @@ impl ReadyQueues {
     }
 
     /// Removes a CID whose operation has not started.
-    pub fn remove_waiting(&mut self, queue: ReadyQueue, cid: &[u8]) {
+    pub fn remove_waiting(&mut self, queue: ReadyQueue, cid: &CidBytes) {
         let state = self.state(queue);
         state.ready.retain(|known| known != cid);
         state.waiting -= 1;
@@ -162,15 +164,15 @@ impl ReadyQueues {
     }
 
     /// Counts the end of an operation that was taken from `queue`. Pending reads may have seen its row as it was before.
-    pub fn remove_started(&mut self, queue: ReadyQueue, cid: &[u8]) {
+    pub fn remove_started(&mut self, queue: ReadyQueue, cid: &CidBytes) {
         self.state(queue).in_flight -= 1;
         for read in [&mut self.pins.pending, &mut self.unpins.pending].into_iter().flatten() {
-            read.changed.insert(cid.to_vec());
+            read.changed.insert(cid.clone());
         }
     }
 
     /// Returns the next CID to start. If the next queue in `START_ORDER` is empty, takes the CID from another queue.
-    pub fn start_next(&mut self, operation: Operation) -> Option<Vec<u8>> {
+    pub fn start_next(&mut self, operation: Operation) -> Option<CidBytes> {
         let turn = match operation {
             Operation::Pin => Some(START_ORDER[self.next_start]),
             Operation::Unpin => None,
@@ -187,7 +189,7 @@ impl ReadyQueues {
     }
 
     /// Takes a ready CID out of its queue, so that it can start before its turn.
-    pub fn start_early(&mut self, queue: ReadyQueue, cid: &[u8]) {
+    pub fn start_early(&mut self, queue: ReadyQueue, cid: &CidBytes) {
         let state = self.state(queue);
         state.ready.retain(|known| known != cid);
         state.waiting -= 1;
@@ -279,7 +281,7 @@ impl ReadyQueues {
         &mut self,
         operation: Operation,
         rows: Option<Vec<Item>>,
-        is_in_flight: impl Fn(&[u8]) -> bool,
+        is_in_flight: impl Fn(&CidBytes) -> bool,
         is_quick: impl Fn(&Item) -> bool,
     ) -> Option<(ReadyQueue, Vec<Item>)> {
         let read = self.reader(operation).pending.take()?;

@@ -2,18 +2,20 @@
 
 use std::collections::{HashSet, VecDeque};
 
+use pinfold_proto::ids::CidBytes;
+
 pub const MAX_CIDS: usize = 4096;
 
 #[derive(Default)]
 pub struct RecentCids {
-    cids: HashSet<Vec<u8>>,
-    oldest_first: VecDeque<Vec<u8>>,
+    cids: HashSet<CidBytes>,
+    oldest_first: VecDeque<CidBytes>,
 }
 
 impl RecentCids {
-    pub fn insert(&mut self, cid: &[u8]) {
-        if self.cids.insert(cid.to_vec()) {
-            self.oldest_first.push_back(cid.to_vec());
+    pub fn insert(&mut self, cid: &CidBytes) {
+        if self.cids.insert(cid.clone()) {
+            self.oldest_first.push_back(cid.clone());
             if self.oldest_first.len() > MAX_CIDS
                 && let Some(oldest) = self.oldest_first.pop_front()
             {
@@ -22,11 +24,11 @@ impl RecentCids {
         }
     }
 
-    pub fn contains(&self, cid: &[u8]) -> bool {
+    pub fn contains(&self, cid: &CidBytes) -> bool {
         self.cids.contains(cid)
     }
 
-    pub fn remove(&mut self, cid: &[u8]) -> bool {
+    pub fn remove(&mut self, cid: &CidBytes) -> bool {
         let was_known = self.cids.remove(cid);
         if was_known {
             self.oldest_first.retain(|known| known != cid);

@@ -5,6 +5,8 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
+use pinfold_proto::ids::CidBytes;
+
 use super::Latency;
 use super::limit::ConcurrencyLimit;
 use crate::tracker::plan::item::Operation;
@@ -19,13 +21,13 @@ pub const EXTRA_SLOTS: usize = 2;
 pub struct Slots {
     pin_limit: ConcurrencyLimit,
     /// CIDs of the operations that have a concurrency slot.
-    pins: HashSet<Vec<u8>>,
-    unpins: HashSet<Vec<u8>>,
-    extra: HashSet<Vec<u8>>,
+    pins: HashSet<CidBytes>,
+    unpins: HashSet<CidBytes>,
+    extra: HashSet<CidBytes>,
     /// Pin attempts that receive no blocks, longest wait first.
-    stalled: VecDeque<Vec<u8>>,
+    stalled: VecDeque<CidBytes>,
     /// Pin attempts that receive blocks again, but have no concurrency slot yet.
-    continued: VecDeque<Vec<u8>>,
+    continued: VecDeque<CidBytes>,
 }
 
 impl Slots {
@@ -65,7 +67,7 @@ impl Slots {
         }
     }
 
-    pub fn take(&mut self, operation: Operation, cid: Vec<u8>) {
+    pub fn take(&mut self, operation: Operation, cid: CidBytes) {
         match operation {
             Operation::Pin => self.pins.insert(cid),
             Operation::Unpin => self.unpins.insert(cid),
@@ -76,13 +78,13 @@ impl Slots {
         self.extra.len() < EXTRA_SLOTS
     }
 
-    pub fn take_extra(&mut self, cid: Vec<u8>) {
+    pub fn take_extra(&mut self, cid: CidBytes) {
         self.extra.insert(cid);
     }
 
     /// Frees the concurrency slot of a pin attempt that receives no blocks. If too many attempts now run without a
     /// slot, returns the CID of the attempt that must end.
-    pub fn stalled(&mut self, cid: Vec<u8>) -> Option<Vec<u8>> {
+    pub fn stalled(&mut self, cid: CidBytes) -> Option<CidBytes> {
         self.release(&cid);
         self.stalled.push_back(cid);
         if self.without_slot() > MAX_WITHOUT_SLOT { self.stalled.pop_front() } else { None }
@@ -90,7 +92,7 @@ impl Slots {
 
     /// Records that a stalled attempt receives blocks again. The attempt continues even if no slot is free, because the
     /// node does not stop fetching.
-    pub fn continued(&mut self, cid: &[u8]) {
+    pub fn continued(&mut self, cid: &CidBytes) {
         if let Some(position) = self.stalled.iter().position(|stalled| stalled == cid) {
             self.continued.extend(self.stalled.remove(position));
         }
@@ -103,7 +105,7 @@ impl Slots {
     }
 
     /// Frees the concurrency slot of an operation. Must be called when the operation has ended.
-    pub fn release(&mut self, cid: &[u8]) {
+    pub fn release(&mut self, cid: &CidBytes) {
         if !self.pins.remove(cid) && !self.unpins.remove(cid) && !self.extra.remove(cid) {
             self.stalled.retain(|known| known != cid);
             self.continued.retain(|known| known != cid);

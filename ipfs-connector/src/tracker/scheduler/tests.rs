@@ -30,7 +30,7 @@ fn item(number: u32) -> Item {
         queue_has_capacity: true,
         comparing: false,
     };
-    Item { id: i64::from(number), ..apply_entry(None, PinsetEntry::of(&pin, b"own"), &rules).unwrap() }
+    Item { id: i64::from(number), ..apply_entry(None, PinsetEntry::of(&pin, &b"own".to_vec().into()), &rules).unwrap() }
 }
 
 fn claimed(number: u32) -> Item {
@@ -141,8 +141,8 @@ impl Simulation {
                 let prepared = std::mem::take(&mut self.preparing);
                 self.handle(Event::Prepared(prepared.iter().map(|item| not_ready(&item.cid)).collect()));
             }
-            Action::Cancel(cid) => self.cancelled.push(cid),
-            Action::GiveUp(cid) => self.given_up.push(cid),
+            Action::Cancel(cid) => self.cancelled.push(cid.into()),
+            Action::GiveUp(cid) => self.given_up.push(cid.into()),
             Action::Forget(_) => {}
         }
     }
@@ -158,19 +158,20 @@ impl Simulation {
     }
 
     fn end(&mut self, cid: &[u8], outcome: Option<Outcome>) {
-        let position = self.running.iter().position(|start| start.item.cid == cid).expect("the attempt is running");
+        let position =
+            self.running.iter().position(|start| start.item.cid.as_slice() == cid).expect("the attempt is running");
         self.running.remove(position);
         let (fetched, took) = (Fetched::default(), Duration::from_secs(60));
-        self.handle(Event::AttemptEnded(EndedAttempt { cid: cid.to_vec(), outcome, fetched, took }));
+        self.handle(Event::AttemptEnded(EndedAttempt { cid: cid.into(), outcome, fetched, took }));
     }
 
     fn running(&self) -> Vec<u32> {
-        self.running.iter().map(|start| u32::from_be_bytes(start.item.cid.clone().try_into().unwrap())).collect()
+        self.running.iter().map(|start| u32::from_be_bytes(start.item.cid.to_vec().try_into().unwrap())).collect()
     }
 }
 
 fn not_ready(cid: &[u8]) -> Prepared {
-    Prepared { cid: cid.to_vec(), ready: None, latency: None }
+    Prepared { cid: cid.into(), ready: None, latency: None }
 }
 
 fn changed(item: &Item) -> Event {
@@ -394,17 +395,17 @@ fn stalled_attempts_hold_no_slot_and_too_many_of_them_are_given_up() {
     simulation.handle(Event::Continued(simulation.running[0].item.cid.clone()));
     simulation.handle(Event::Stalled(simulation.running[MAX_WITHOUT_SLOT].item.cid.clone()));
     simulation.run();
-    assert_eq!(simulation.given_up, [simulation.running[1].item.cid.clone()]);
+    assert_eq!(simulation.given_up, [simulation.running[1].item.cid.to_vec()]);
 }
 
 #[test]
 fn attempts_that_continue_get_every_other_free_slot() {
     let mut simulation = Simulation::with(PriorityClass::Repin, (0..1000).map(claimed));
     simulation.run();
-    let first: Vec<Vec<u8>> = simulation.running.iter().map(|start| start.item.cid.clone()).collect();
-    first.iter().for_each(|cid| simulation.handle(Event::Stalled(cid.clone())));
+    let first: Vec<Vec<u8>> = simulation.running.iter().map(|start| start.item.cid.to_vec()).collect();
+    first.iter().for_each(|cid| simulation.handle(Event::Stalled(cid.clone().into())));
     simulation.run();
-    first.iter().for_each(|cid| simulation.handle(Event::Continued(cid.clone())));
+    first.iter().for_each(|cid| simulation.handle(Event::Continued(cid.clone().into())));
     simulation.run();
     assert_eq!((simulation.running.len(), simulation.scheduler.without_slot()), (2 * MAX_PINS, MAX_PINS));
     for _ in 0..MAX_PINS {
@@ -448,7 +449,7 @@ fn a_pause_cancels_everything_and_starts_nothing_until_the_last_reason_is_gone()
     }
     let first = simulation.running[0].item.cid.clone();
     simulation.end(&first, Some(Outcome::Pinned));
-    for cid in std::mem::take(&mut simulation.cancelled).into_iter().filter(|cid| *cid != first) {
+    for cid in std::mem::take(&mut simulation.cancelled).into_iter().filter(|cid| first != *cid) {
         simulation.end(&cid, None);
     }
     simulation.run();
@@ -483,11 +484,11 @@ fn an_attempt_after_an_unreachable_node_checks_first() {
 fn only_the_latest_uncertain_cids_are_remembered() {
     let mut uncertain = RecentCids::default();
     for number in 0..=recent::MAX_CIDS as u32 {
-        uncertain.insert(&cid(number));
+        uncertain.insert(&cid(number).into());
     }
-    assert!(!uncertain.remove(&cid(0)), "the oldest CID is forgotten");
-    assert!(uncertain.remove(&cid(1)));
-    assert!(!uncertain.remove(&cid(1)));
+    assert!(!uncertain.remove(&cid(0).into()), "the oldest CID is forgotten");
+    assert!(uncertain.remove(&cid(1).into()));
+    assert!(!uncertain.remove(&cid(1).into()));
 }
 
 #[test]
@@ -497,7 +498,7 @@ fn uploaded_and_small_pins_pass_long_transfers() {
     assert_eq!(simulation.running.len(), MAX_PINS);
 
     let (large, uploaded, direct) = (claimed(20), claimed(21), Item { mode: PinMode::Direct, ..claimed(22) });
-    simulation.handle(Event::Uploaded(vec![cid(21)]));
+    simulation.handle(Event::Uploaded(vec![cid(21).into()]));
     for item in [large, uploaded, direct] {
         simulation.handle(changed(&item));
         simulation.table.get_mut("new").unwrap().push(item);

@@ -26,8 +26,10 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::Cursor;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Reason;
 use sqlx::SqlitePool;
+pub use status_changes::StatusChanges;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +37,6 @@ use self::rows::Statements;
 use crate::error::{ConnectorError, Result};
 use crate::tracker::plan::item::{ChangedRow, HoldReason, Item, Operation, PinsetEntry, PriorityClass};
 use crate::tracker::plan::operation::Rules;
-pub use status_changes::StatusChanges;
 
 pub const DATABASE: &str = "tracker.db";
 /// Maximum number of commands that wait for the writer.
@@ -77,7 +78,7 @@ impl Policy {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     Put(PinsetEntry),
-    Removed { cid: Vec<u8>, index: u64 },
+    Removed { cid: CidBytes, index: u64 },
 }
 
 /// Where a batch of changes comes from.
@@ -93,7 +94,7 @@ pub enum ChangeOrigin {
 /// The columns of an [`Item`] that tell why its copy is not complete.
 #[derive(Debug)]
 pub struct IncompleteRow {
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     pub attempts: u32,
     pub reason: Reason,
     pub blocks: u64,
@@ -105,7 +106,7 @@ pub struct IncompleteRow {
 pub struct SweepResult {
     pub changed_rows: Vec<ChangedRow>,
     /// CID after which the next call must continue; `None` if the whole range has been processed.
-    pub next: Option<Vec<u8>>,
+    pub next: Option<CidBytes>,
 }
 
 /// A conditional update of a row. It has no effect if the revision, the status or the pending operation of the row has
@@ -150,9 +151,9 @@ enum Command {
         reply: Reply<Vec<ChangedRow>>,
     },
     Sweep {
-        after: Vec<u8>,
-        through: Option<Vec<u8>>,
-        keep: Vec<Vec<u8>>,
+        after: CidBytes,
+        through: Option<CidBytes>,
+        keep: Vec<CidBytes>,
         index: u64,
         reply: Reply<SweepResult>,
     },
@@ -336,9 +337,9 @@ impl Store {
     /// `SWEEP_CHUNK` rows.
     pub async fn sweep(
         &self,
-        after: Vec<u8>,
-        through: Option<Vec<u8>>,
-        keep: Vec<Vec<u8>>,
+        after: CidBytes,
+        through: Option<CidBytes>,
+        keep: Vec<CidBytes>,
         index: u64,
     ) -> Result<SweepResult> {
         self.ask(|reply| Command::Sweep { after, through, keep, index, reply }).await
@@ -386,7 +387,7 @@ impl Store {
     }
 
     /// Returns the rows of these CIDs. CIDs without a row are left out.
-    pub async fn get(&self, cids: &[Vec<u8>]) -> Result<HashMap<Vec<u8>, Item>> {
+    pub async fn get(&self, cids: &[CidBytes]) -> Result<HashMap<CidBytes, Item>> {
         let mut connection = self.reader().await?;
         let items = rows::by_cids(&mut connection, &self.statements, cids).await?;
         Ok(items.into_iter().map(|item| (item.cid.clone(), item)).collect())
@@ -394,14 +395,14 @@ impl Store {
 
     /// Returns the rows that follow the CID `after`, ordered by CID. `statuses` is a set of status bits; 0 selects all
     /// rows.
-    pub async fn page(&self, after: &[u8], statuses: u32, limit: usize) -> Result<Vec<Item>> {
+    pub async fn page(&self, after: &CidBytes, statuses: u32, limit: usize) -> Result<Vec<Item>> {
         let mut connection = self.reader().await?;
         rows::page(&mut connection, after, statuses, limit).await
     }
 
     /// Returns the failed rows that follow the CID `after`, ordered by CID. This includes pins that have moved to other
     /// peers, if unpinning them has failed.
-    pub async fn in_error(&self, after: &[u8], limit: usize) -> Result<Vec<Item>> {
+    pub async fn in_error(&self, after: &CidBytes, limit: usize) -> Result<Vec<Item>> {
         let mut connection = self.reader().await?;
         rows::in_error(&mut connection, after, limit).await
     }
@@ -420,7 +421,7 @@ impl Store {
     }
 
     /// Returns CIDs that the IPFS node must pin but has not pinned yet, in no particular order.
-    pub async fn unfinished(&self, limit: usize) -> Result<Vec<Vec<u8>>> {
+    pub async fn unfinished(&self, limit: usize) -> Result<Vec<CidBytes>> {
         let mut connection = self.reader().await?;
         rows::unfinished(&mut connection, limit).await
     }
@@ -443,7 +444,7 @@ impl Store {
     }
 
     /// Returns the unpin operations that are on hold for the given reason and follow the CID `after`, ordered by CID.
-    pub async fn held(&self, reason: HoldReason, after: &[u8], limit: usize) -> Result<Vec<Item>> {
+    pub async fn held(&self, reason: HoldReason, after: &CidBytes, limit: usize) -> Result<Vec<Item>> {
         let mut connection = self.reader().await?;
         rows::held(&mut connection, reason, after, limit).await
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Reason;
 use pinfold_sqlite::lists::{LENGTHS, pieces};
 use sqlx::query::QueryScalar;
@@ -136,7 +137,7 @@ fn sql(text: &Arc<str>) -> AssertSqlSafe<Arc<str>> {
 pub(super) async fn by_cids(
     connection: &mut SqliteConnection,
     statements: &Statements,
-    cids: &[Vec<u8>],
+    cids: &[CidBytes],
 ) -> Result<Vec<Item>> {
     let mut items = Vec::with_capacity(cids.len());
     for (index, piece) in pieces(cids) {
@@ -154,7 +155,7 @@ pub(super) async fn by_cids(
 
 pub(super) async fn page(
     connection: &mut SqliteConnection,
-    after: &[u8],
+    after: &CidBytes,
     statuses: u32,
     limit: usize,
 ) -> Result<Vec<Item>> {
@@ -166,24 +167,24 @@ pub(super) async fn page(
          WHERE status & 4108 <> 0 AND cid > ? AND status & ? ORDER BY cid LIMIT +?"
     );
     let query = if statuses == 0 {
-        sqlx::query(ALL).bind(after)
+        sqlx::query(ALL).bind(after.as_slice())
     } else if statuses & !ERROR_STATUSES == 0 {
-        sqlx::query(IN_ERROR).bind(after).bind(i64::from(statuses))
+        sqlx::query(IN_ERROR).bind(after.as_slice()).bind(i64::from(statuses))
     } else {
-        sqlx::query(SOME).bind(after).bind(i64::from(statuses))
+        sqlx::query(SOME).bind(after.as_slice()).bind(i64::from(statuses))
     };
     let rows = query.bind(limit as i64).fetch_all(connection).await.map_err(store_error("read a page of rows"))?;
     rows.iter().map(item).collect()
 }
 
-pub(super) async fn in_error(connection: &mut SqliteConnection, after: &[u8], limit: usize) -> Result<Vec<Item>> {
+pub(super) async fn in_error(connection: &mut SqliteConnection, after: &CidBytes, limit: usize) -> Result<Vec<Item>> {
     // SQLite uses the index only if the first condition is the same as that of the index.
     let rows = sqlx::query(select!(
         "INDEXED BY items_in_error \
          WHERE (status & 4108 <> 0 OR (status & 2304 <> 0 AND error <> '' AND hold = 0)) \
          AND cid > ? ORDER BY cid LIMIT +?"
     ))
-    .bind(after)
+    .bind(after.as_slice())
     .bind(limit as i64)
     .fetch_all(connection)
     .await
@@ -194,16 +195,16 @@ pub(super) async fn in_error(connection: &mut SqliteConnection, after: &[u8], li
 /// Returns rows in a range of CIDs.
 pub(super) async fn range(
     connection: &mut SqliteConnection,
-    after: &[u8],
-    through: Option<&[u8]>,
+    after: &CidBytes,
+    through: Option<&CidBytes>,
     limit: usize,
 ) -> Result<Vec<Item>> {
     match through {
         None => page(connection, after, 0, limit).await,
         Some(through) => {
             let rows = sqlx::query(select!("WHERE cid > ? AND cid <= ? ORDER BY cid LIMIT +?"))
-                .bind(after)
-                .bind(through)
+                .bind(after.as_slice())
+                .bind(through.as_slice())
                 .bind(limit as i64)
                 .fetch_all(connection)
                 .await
@@ -257,12 +258,12 @@ pub(super) async fn newest_due(
 
 /// Returns CIDs that the IPFS node must pin but has not pinned yet: scheduled pins, and failed pins without a further
 /// attempt.
-pub(super) async fn unfinished(connection: &mut SqliteConnection, limit: usize) -> Result<Vec<Vec<u8>>> {
+pub(super) async fn unfinished(connection: &mut SqliteConnection, limit: usize) -> Result<Vec<CidBytes>> {
     let sql = "SELECT cid FROM items INDEXED BY items_planned WHERE next_try IS NOT NULL AND todo = ?1 \
                UNION ALL SELECT cid FROM items INDEXED BY items_in_error \
                WHERE status & 4108 <> 0 AND status <> 8 AND next_try IS NULL LIMIT +?2";
     let query = sqlx::query_scalar(sql).bind(Operation::Pin.number()).bind(limit as i64);
-    query.fetch_all(connection).await.map_err(store_error("read unfinished pins"))
+    query.fetch_all(connection).await.map(CidBytes::from_list).map_err(store_error("read unfinished pins"))
 }
 
 /// Returns the failed pins, followed by the queued ones (status 512).
@@ -274,7 +275,7 @@ pub(super) async fn incomplete(connection: &mut SqliteConnection, limit: usize) 
     let query = sqlx::query(sql).bind(Operation::Pin.number()).bind(limit as i64);
     let rows = query.fetch_all(connection).await.map_err(store_error("read incomplete copies"))?;
     let incomplete = |row: &SqliteRow| IncompleteRow {
-        cid: row.get(0),
+        cid: row.get::<Vec<u8>, _>(0).into(),
         attempts: u32::try_from(row.get::<i64, _>(1)).unwrap_or(u32::MAX),
         reason: reason(row.get(2)),
         blocks: unsigned(row.get(3)),
@@ -304,7 +305,7 @@ pub(super) async fn count_held(connection: &mut SqliteConnection, reason: HoldRe
 pub(super) async fn held(
     connection: &mut SqliteConnection,
     reason: HoldReason,
-    after: &[u8],
+    after: &CidBytes,
     limit: usize,
 ) -> Result<Vec<Item>> {
     let rows = sqlx::query(select!(
@@ -312,7 +313,7 @@ pub(super) async fn held(
          WHERE hold = ? AND hold > 0 AND cid > ? ORDER BY cid LIMIT +?"
     ))
     .bind(reason.number())
-    .bind(after)
+    .bind(after.as_slice())
     .bind(limit as i64)
     .fetch_all(connection)
     .await
@@ -478,7 +479,7 @@ fn item(row: &SqliteRow) -> Result<Item> {
     let priority_class: i64 = row.get(9);
     Ok(Item {
         id: row.get(0),
-        cid: row.get(1),
+        cid: row.get::<Vec<u8>, _>(1).into(),
         revision: unsigned(row.get(2)),
         assignment: Assignment::from_number(row.get(3)).ok_or_else(|| bad_row("class"))?,
         status: status(row.get(4)),

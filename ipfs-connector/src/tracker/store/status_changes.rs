@@ -6,6 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pinfold_proto::ids::CidBytes;
 use tokio::sync::watch;
 
 /// Maximum number of CIDs in the list. They take about 4 MB.
@@ -39,7 +40,7 @@ impl List {
         self.latest - self.cids.len() as u64
     }
 
-    fn push(&mut self, cid: Vec<u8>) {
+    fn push(&mut self, cid: CidBytes) {
         let oldest = self.forgotten() + 1;
         self.latest += 1;
         let moved = match self.numbers.get_mut(cid.as_slice()) {
@@ -48,7 +49,7 @@ impl List {
                 self.cids[(earlier - oldest) as usize].take()
             }
             None => {
-                let cid: Arc<[u8]> = cid.into();
+                let cid: Arc<[u8]> = cid.as_slice().into();
                 self.numbers.insert(cid.clone(), self.latest);
                 Some(cid)
             }
@@ -80,7 +81,7 @@ impl StatusChanges {
         self.0.latest.subscribe()
     }
 
-    pub fn record(&self, cids: impl IntoIterator<Item = Vec<u8>>) {
+    pub fn record(&self, cids: impl IntoIterator<Item = CidBytes>) {
         let mut list = self.0.list.lock();
         for cid in cids {
             list.push(cid);
@@ -104,7 +105,7 @@ impl StatusChanges {
     /// Returns at most `max` CIDs that have changed after the number `change`, and the number from which to continue.
     /// If a CID has changed several times, only its last change counts. Returns `None` if the list no longer has all
     /// changes after `change`.
-    pub fn since(&self, change: u64, max: usize) -> Option<(Vec<Vec<u8>>, u64)> {
+    pub fn since(&self, change: u64, max: usize) -> Option<(Vec<CidBytes>, u64)> {
         let list = self.0.list.lock();
         let start = usize::try_from(change.checked_sub(list.forgotten())?).ok();
         let start = start.filter(|start| *start <= list.cids.len())?;
@@ -119,7 +120,7 @@ impl StatusChanges {
         }
         // Sort the CIDs, because neighbouring rows of the table are read faster.
         cids.sort_unstable();
-        Some((cids, next))
+        Some((CidBytes::from_list(cids), next))
     }
 }
 
@@ -127,8 +128,8 @@ impl StatusChanges {
 mod tests {
     use super::*;
 
-    fn cid(number: u64) -> Vec<u8> {
-        number.to_be_bytes().to_vec()
+    fn cid(number: u64) -> CidBytes {
+        number.to_be_bytes().to_vec().into()
     }
 
     #[test]

@@ -1,3 +1,4 @@
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{self, Reason};
 
 use super::*;
@@ -18,13 +19,13 @@ fn policy() -> Policy {
 }
 
 fn put(cid: &[u8], revision: u64, peer: &[u8]) -> Change {
-    Change::Put(PinsetEntry::of(&pin(cid, revision, peer), OWN))
+    Change::Put(PinsetEntry::of(&pin(cid, revision, peer), &OWN.into()))
 }
 
 /// Adds a pin that was created just now.
 fn put_recent(cid: &[u8], revision: u64) -> Change {
     let timestamp = Some(types::Time { seconds: now_ms() / 1000, nanos: 0 });
-    Change::Put(PinsetEntry::of(&types::Pin { timestamp, ..pin(cid, revision, OWN) }, OWN))
+    Change::Put(PinsetEntry::of(&types::Pin { timestamp, ..pin(cid, revision, OWN) }, &OWN.into()))
 }
 
 fn pin(cid: &[u8], revision: u64, peer: &[u8]) -> types::Pin {
@@ -47,7 +48,7 @@ async fn open(folder: &Path) -> Store {
 }
 
 async fn only(store: &Store, cid: &[u8]) -> Option<Item> {
-    store.get(&[cid.to_vec()]).await.unwrap().remove(cid)
+    store.get(&[cid.into()]).await.unwrap().remove(&cid.into())
 }
 
 #[tokio::test]
@@ -104,7 +105,7 @@ async fn a_result_for_an_old_revision_is_ignored() {
 async fn changes_apply_in_order_and_old_ones_are_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
-    let removed = |cid: &[u8], index| Change::Removed { cid: cid.to_vec(), index };
+    let removed = |cid: &[u8], index| Change::Removed { cid: cid.into(), index };
     let changes = vec![
         put(b"a", 1, OWN),
         removed(b"a", 2),
@@ -134,7 +135,7 @@ async fn a_sweep_holds_unpins_for_rows_missing_from_its_range() {
     let cid = |n: usize| (n as u32).to_be_bytes().to_vec();
     let changes = (0..total).map(|n| put(&cid(n), 1, OWN)).collect();
     store.follow(changes, Some(cursor(1)), ChangeOrigin::Log).await.unwrap();
-    let items = store.page(&[], 0, total).await.unwrap();
+    let items = store.page(CidBytes::EMPTY, 0, total).await.unwrap();
     let updates = items
         .iter()
         .map(|item| operation::apply_outcome(item, Outcome::Claim(Ownership::Claimed), &store.rules(), 0.5))
@@ -145,10 +146,10 @@ async fn a_sweep_holds_unpins_for_rows_missing_from_its_range() {
     let keep: Vec<Vec<u8>> = vec![cid(5), cid(total - 1)];
     let (mut after, mut changed_rows) = (cid(2), 0);
     loop {
-        let swept = store.sweep(after, None, keep.clone(), 9).await.unwrap();
+        let swept = store.sweep(after.into(), None, CidBytes::from_list(keep.clone()), 9).await.unwrap();
         changed_rows += swept.changed_rows.len();
         match swept.next {
-            Some(next) => after = next,
+            Some(next) => after = next.into(),
             None => break,
         }
     }
@@ -161,7 +162,7 @@ async fn a_sweep_holds_unpins_for_rows_missing_from_its_range() {
     assert_eq!((held.hold, held.error.as_str()), (Some(HoldReason::Guarded), "held"));
     assert_eq!(held.status, TrackerStatus::UnpinQueued);
 
-    let swept = store.sweep(Vec::new(), Some(cid(2)), Vec::new(), 10).await.unwrap();
+    let swept = store.sweep(CidBytes::default(), Some(cid(2).into()), Vec::new(), 10).await.unwrap();
     assert_eq!((swept.changed_rows.len(), swept.next), (3, None));
     store.end_comparison(cursor(10), None).await.unwrap();
     let free = store.due(PriorityClass::Unpin, i64::MAX, (i64::MIN, 0), total).await.unwrap();
@@ -176,15 +177,15 @@ async fn pages_are_sorted_by_cid_and_filtered_by_status() {
     let changes = [200_u8, 3, 100, 50].map(|n| put(&[n], 1, OWN)).to_vec();
     store.follow(changes, None, ChangeOrigin::Log).await.unwrap();
     let cids = |items: Vec<Item>| items.into_iter().map(|item| item.cid[0]).collect::<Vec<_>>();
-    assert_eq!(cids(store.page(&[], 0, 10).await.unwrap()), [3, 50, 100, 200]);
-    assert_eq!(cids(store.page(&[3], 0, 2).await.unwrap()), [50, 100]);
+    assert_eq!(cids(store.page(CidBytes::EMPTY, 0, 10).await.unwrap()), [3, 50, 100, 200]);
+    assert_eq!(cids(store.page(&vec![3].into(), 0, 2).await.unwrap()), [50, 100]);
     let item = only(&store, &[100]).await.unwrap();
     let failure = Outcome::Failed { reason: Reason::NoProviders, error: "nobody has it".into() };
     let failed = operation::apply_outcome(&item, failure, &store.rules(), 0.5);
     store.update(vec![RowUpdate::new(&item, failed)]).await.unwrap();
-    assert_eq!(cids(store.in_error(&[], 10).await.unwrap()), [100]);
-    assert_eq!(cids(store.page(&[], TrackerStatus::PinError.bit(), 10).await.unwrap()), [100]);
-    assert_eq!(cids(store.page(&[], TrackerStatus::PinQueued.bit(), 10).await.unwrap()), [3, 50, 200]);
+    assert_eq!(cids(store.in_error(CidBytes::EMPTY, 10).await.unwrap()), [100]);
+    assert_eq!(cids(store.page(CidBytes::EMPTY, TrackerStatus::PinError.bit(), 10).await.unwrap()), [100]);
+    assert_eq!(cids(store.page(CidBytes::EMPTY, TrackerStatus::PinQueued.bit(), 10).await.unwrap()), [3, 50, 200]);
     let item = only(&store, &[100]).await.unwrap();
     assert_eq!((item.reason, item.error.as_str(), item.attempts), (Reason::NoProviders, "nobody has it", 1));
 }
@@ -207,10 +208,10 @@ async fn a_restored_pinset_with_a_lower_index_is_followed() {
     let item = only(&store, b"a").await.unwrap();
     let claimed = operation::apply_outcome(&item, Outcome::Claim(Ownership::Claimed), &store.rules(), 0.5);
     assert_eq!(store.update(vec![RowUpdate::new(&item, claimed)]).await.unwrap(), [true]);
-    let removed = Change::Removed { cid: b"a".to_vec(), index: 101 };
+    let removed = Change::Removed { cid: b"a".to_vec().into(), index: 101 };
     store.follow(vec![removed], Some(cursor(101)), ChangeOrigin::Log).await.unwrap();
     assert_eq!(only(&store, b"a").await.unwrap().status, TrackerStatus::UnpinQueued);
-    let swept = store.sweep(Vec::new(), None, Vec::new(), 7).await.unwrap();
+    let swept = store.sweep(CidBytes::default(), None, Vec::new(), 7).await.unwrap();
     assert_eq!(swept.changed_rows.len(), 1);
     store.end_comparison(Cursor { lineage: 2, ..cursor(7) }, None).await.unwrap();
     store.follow(vec![put(b"a", 8, OWN)], Some(Cursor { lineage: 2, ..cursor(8) }), ChangeOrigin::Log).await.unwrap();
@@ -225,7 +226,7 @@ async fn failed_pins_have_their_own_priority_class() {
     fail(&store, b"a").await;
     let cids = async |class| {
         let due = store.due(class, i64::MAX, (i64::MIN, 0), 10).await.unwrap();
-        due.into_iter().map(|item| item.cid).collect::<Vec<_>>()
+        due.into_iter().map(|item| item.cid.to_vec()).collect::<Vec<_>>()
     };
     assert_eq!(
         (cids(PriorityClass::New).await, cids(PriorityClass::EarlyRetry).await),
@@ -259,7 +260,7 @@ async fn pins_do_not_wait_longer_because_the_clock_was_set_back() {
     assert_eq!(store.update(updates).await.unwrap(), [true, true]);
     store.clock_was_set_back().await.unwrap();
     let due = store.due(PriorityClass::Repin, now_ms(), (i64::MIN, 0), 10).await.unwrap();
-    assert_eq!(due.into_iter().map(|item| item.cid).collect::<Vec<_>>(), [b"a"]);
+    assert_eq!(due.into_iter().map(|item| item.cid.to_vec()).collect::<Vec<_>>(), [b"a"]);
 }
 
 async fn fail(store: &Store, cid: &[u8]) {
@@ -333,9 +334,9 @@ async fn a_version_1_database_is_migrated() {
     let store = open(folder.path()).await;
     assert_eq!(store.cursor(), Some(cursor(1)));
     assert_eq!(only(&store, b"a").await.unwrap(), before);
-    assert_eq!(store.in_error(&[], 10).await.unwrap(), std::slice::from_ref(&before));
+    assert_eq!(store.in_error(CidBytes::EMPTY, 10).await.unwrap(), std::slice::from_ref(&before));
     assert_eq!(store.due(PriorityClass::EarlyRetry, i64::MAX, (i64::MIN, 0), 10).await.unwrap(), [before]);
-    assert!(store.held(HoldReason::Guarded, &[], 10).await.unwrap().is_empty());
+    assert!(store.held(HoldReason::Guarded, CidBytes::EMPTY, 10).await.unwrap().is_empty());
 }
 
 /// SQLite builds a temporary table for a long `IN` list in the condition of an index, once for each written row.
@@ -377,10 +378,13 @@ async fn unpins_are_held_after_claims_were_given_up() {
         let pinned = operation::apply_outcome(&claimed, Outcome::Pinned, &store.rules(), 0.5);
         store.update(vec![RowUpdate::new(&item, pinned)]).await.unwrap();
     }
-    store.follow(vec![Change::Removed { cid: cid(3), index: 2 }], Some(cursor(2)), ChangeOrigin::Log).await.unwrap();
+    store
+        .follow(vec![Change::Removed { cid: cid(3).into(), index: 2 }], Some(cursor(2)), ChangeOrigin::Log)
+        .await
+        .unwrap();
     store.disown_all("another node").await.unwrap();
     store.set_node(b"node".to_vec()).await.unwrap();
-    let held = store.held(HoldReason::Adopted, &[], 10).await.unwrap();
+    let held = store.held(HoldReason::Adopted, CidBytes::EMPTY, 10).await.unwrap();
     assert_eq!(held.iter().map(|item| item.cid.clone()).collect::<Vec<_>>(), [cid(3)]);
     assert_eq!((held[0].next_try_ms, held[0].error.as_str()), (None, "another node"));
     assert_eq!(only(&store, &cid(4)).await.unwrap().ownership, Ownership::Adopted);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::consensus::Cursor;
+use pinfold_proto::ids::CidBytes;
 use prost::Message as _;
 use sqlx::{Connection as _, SqliteConnection};
 use tokio::sync::mpsc;
@@ -49,9 +50,9 @@ struct Effects {
     rebuilt_index: Option<u64>,
     node: Option<Vec<u8>>,
     /// CIDs whose status has changed.
-    changed: Vec<Vec<u8>>,
+    changed: Vec<CidBytes>,
     /// CIDs of other peers whose rows have changed.
-    changed_elsewhere: Vec<Vec<u8>>,
+    changed_elsewhere: Vec<CidBytes>,
     /// Whether an update has changed rows whose CIDs are not in `changed`.
     changed_many: bool,
 }
@@ -219,7 +220,7 @@ impl Writer {
             }
             Batch::Single(Command::Sweep { after, through, keep, index, reply }) => {
                 let swept = match before {
-                    Ok(()) => self.sweep(&after, through.as_deref(), &keep, index).await,
+                    Ok(()) => self.sweep(&after, through.as_ref(), &keep, index).await,
                     Err(error) => Err(error),
                 };
                 let (swept, result) = split(swept);
@@ -313,11 +314,11 @@ impl Writer {
         cursor: Option<Cursor>,
         origin: ChangeOrigin,
     ) -> Result<Vec<ChangedRow>> {
-        let cids: Vec<Vec<u8>> = changes.iter().map(|change| change.cid().to_vec()).collect();
+        let cids: Vec<CidBytes> = changes.iter().map(|change| change.cid().clone()).collect();
         let found = rows::by_cids(&mut self.connection, &self.statements, &cids).await?;
-        let mut existing: HashMap<Vec<u8>, Item> = found.into_iter().map(|item| (item.cid.clone(), item)).collect();
+        let mut existing: HashMap<CidBytes, Item> = found.into_iter().map(|item| (item.cid.clone(), item)).collect();
         let mut row_changes: Vec<RowChange> = Vec::with_capacity(changes.len());
-        let mut positions: HashMap<Vec<u8>, usize> = HashMap::with_capacity(changes.len());
+        let mut positions: HashMap<CidBytes, usize> = HashMap::with_capacity(changes.len());
         let mut rules = self.rules(origin == ChangeOrigin::Comparison);
         let mut queued = 0_i64;
         for (cid, change) in cids.into_iter().zip(changes) {
@@ -351,9 +352,9 @@ impl Writer {
 
     async fn sweep(
         &mut self,
-        after: &[u8],
-        through: Option<&[u8]>,
-        keep: &[Vec<u8>],
+        after: &CidBytes,
+        through: Option<&CidBytes>,
+        keep: &[CidBytes],
         index: u64,
     ) -> Result<SweepResult> {
         let items = rows::range(&mut self.connection, after, through, SWEEP_CHUNK).await?;
@@ -502,7 +503,7 @@ fn split<T: Default>(result: Result<T>) -> (T, Result<()>) {
 }
 
 impl Change {
-    fn cid(&self) -> &[u8] {
+    fn cid(&self) -> &CidBytes {
         match self {
             Change::Put(entry) => &entry.cid,
             Change::Removed { cid, .. } => cid,

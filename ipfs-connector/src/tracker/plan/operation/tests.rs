@@ -19,15 +19,15 @@ fn pin(revision: u64, allocations: &[&[u8]], leaving: &[&[u8]]) -> types::Pin {
 }
 
 fn local(revision: u64) -> PinsetEntry {
-    PinsetEntry::of(&pin(revision, &[OWN], &[]), OWN)
+    PinsetEntry::of(&pin(revision, &[OWN], &[]), &OWN.into())
 }
 
 fn remote(revision: u64) -> PinsetEntry {
-    PinsetEntry::of(&pin(revision, &[b"other"], &[]), OWN)
+    PinsetEntry::of(&pin(revision, &[b"other"], &[]), &OWN.into())
 }
 
 fn leaving(revision: u64) -> PinsetEntry {
-    PinsetEntry::of(&pin(revision, &[b"other"], &[OWN]), OWN)
+    PinsetEntry::of(&pin(revision, &[b"other"], &[OWN]), &OWN.into())
 }
 
 fn rules() -> Rules {
@@ -70,7 +70,7 @@ fn allocations_determine_the_assignment() {
         (everywhere, Assignment::Local),
         (meta, Assignment::Meta),
     ] {
-        assert_eq!(PinsetEntry::of(&pin, OWN).assignment, assignment);
+        assert_eq!(PinsetEntry::of(&pin, &OWN.into()).assignment, assignment);
     }
 }
 
@@ -164,7 +164,7 @@ fn only_a_change_of_mode_repeats_a_finished_pin() {
     assert_eq!((newer.revision, newer.pending, newer.status), (2, None, TrackerStatus::Pinned));
     let mut direct = pin(3, &[OWN], &[]);
     direct.max_depth = 0;
-    let direct = apply_entry(Some(&item), PinsetEntry::of(&direct, OWN), &rules()).unwrap();
+    let direct = apply_entry(Some(&item), PinsetEntry::of(&direct, &OWN.into()), &rules()).unwrap();
     assert_eq!((direct.pending, direct.ownership), (Some(Operation::Pin), Ownership::Claimed));
 }
 
