@@ -9,6 +9,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::model::viewer::{Viewer, parts_by_user};
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::storage::{IndexedPin, IndexedReplica, IndexedUser};
 use pinfold_proto::types::{self, PinInfo};
@@ -18,7 +19,7 @@ const CHANGED: u64 = 0;
 
 /// Returns the entry of a pin that was added to the pinset or replaced. Peers that now need a copy count as queued
 /// until they report a status.
-pub fn put(before: Option<&IndexedPin>, pin: types::Pin, members: &[Vec<u8>]) -> IndexedPin {
+pub fn put(before: Option<&IndexedPin>, pin: types::Pin, members: &[PeerBytes]) -> IndexedPin {
     let mut entry = before.cloned().unwrap_or_default();
     if entry.membership() == Membership::Pinned && entry.pin.as_ref() == Some(&pin) {
         return entry;
@@ -81,7 +82,12 @@ pub fn remove(before: &IndexedPin) -> Option<IndexedPin> {
 }
 
 /// Records the status that a peer has reported for a CID. `None` means that the peer does not know the CID.
-pub fn report(before: Option<&IndexedPin>, cid: &[u8], peer: &[u8], info: Option<PinInfo>) -> Option<IndexedPin> {
+pub fn report(
+    before: Option<&IndexedPin>,
+    cid: &CidBytes,
+    peer: &PeerBytes,
+    info: Option<PinInfo>,
+) -> Option<IndexedPin> {
     let mut entry = before.cloned().unwrap_or_else(|| IndexedPin {
         pin: Some(types::Pin { cid: cid.to_vec(), ..types::Pin::default() }),
         ..IndexedPin::default()
@@ -112,7 +118,7 @@ pub fn report(before: Option<&IndexedPin>, cid: &[u8], peer: &[u8], info: Option
 }
 
 /// Removes the status of a peer that has left the cluster.
-pub fn forget_peer(before: &IndexedPin, peer: &[u8]) -> Option<IndexedPin> {
+pub fn forget_peer(before: &IndexedPin, peer: &PeerBytes) -> Option<IndexedPin> {
     let mut entry = before.clone();
     entry.replicas.retain(|replica| peer_of(replica) != peer);
     is_needed(&entry).then_some(entry)
@@ -144,24 +150,24 @@ pub fn changed_at(entry: &IndexedPin) -> i64 {
     entry.pin.as_ref().and_then(|pin| pin.timestamp).map_or(0, |time| time.seconds)
 }
 
-pub fn peer_of(replica: &IndexedReplica) -> &[u8] {
-    replica.info.as_ref().map_or(&[], |info| &info.peer)
+pub fn peer_of(replica: &IndexedReplica) -> &PeerBytes {
+    replica.info.as_ref().map_or(PeerBytes::EMPTY, |info| PeerBytes::of(&info.peer))
 }
 
 pub fn status_of(replica: &IndexedReplica) -> TrackerStatus {
     replica.info.as_ref().map_or(TrackerStatus::Undefined, |info| TrackerStatus::from_proto(info.status))
 }
 
-fn find(entry: &IndexedPin, peer: &[u8]) -> Result<usize, usize> {
+fn find(entry: &IndexedPin, peer: &PeerBytes) -> Result<usize, usize> {
     entry.replicas.binary_search_by(|replica| peer_of(replica).cmp(peer))
 }
 
 /// Whether a member of the cluster must have a copy. Without allocations, all members must.
-fn is_allocated(pin: &types::Pin, peer: &[u8]) -> bool {
-    pin.allocations.is_empty() || pin.allocations.iter().any(|holder| holder == peer)
+fn is_allocated(pin: &types::Pin, peer: &PeerBytes) -> bool {
+    pin.allocations.is_empty() || pin.allocations().iter().any(|holder| holder == peer)
 }
 
-fn assumed(pin: &types::Pin, peer: &[u8]) -> IndexedReplica {
+fn assumed(pin: &types::Pin, peer: &PeerBytes) -> IndexedReplica {
     let status = TrackerStatus::PinQueued.to_proto().into();
     let info = PinInfo { peer: peer.to_vec(), status, timestamp: pin.timestamp, ..PinInfo::default() };
     IndexedReplica { info: Some(info), change: CHANGED, assumed: true }
@@ -240,8 +246,8 @@ mod tests {
         types::Pin { cid: CID.to_vec(), allocations, revision, ..types::Pin::default() }
     }
 
-    fn members() -> Vec<Vec<u8>> {
-        vec![A.to_vec(), B.to_vec()]
+    fn members() -> Vec<PeerBytes> {
+        vec![A.into(), B.into()]
     }
 
     fn info(status: TrackerStatus) -> Option<PinInfo> {
@@ -249,7 +255,7 @@ mod tests {
     }
 
     fn statuses(entry: &IndexedPin) -> Vec<(&[u8], TrackerStatus)> {
-        entry.replicas.iter().map(|replica| (peer_of(replica), status_of(replica))).collect()
+        entry.replicas.iter().map(|replica| (peer_of(replica).as_slice(), status_of(replica))).collect()
     }
 
     #[test]
@@ -258,22 +264,22 @@ mod tests {
         let queued = numbered(put(None, pin(&[A], 1), &members()), 7);
         assert_eq!(statuses(&queued), [(A, PinQueued)]);
         assert_eq!(put(Some(&queued), pin(&[A], 1), &members()), queued, "nothing has changed");
-        let pinned = numbered(report(Some(&queued), CID, A, info(Pinned)).unwrap(), 8);
+        let pinned = numbered(report(Some(&queued), &CID.into(), &A.into(), info(Pinned)).unwrap(), 8);
         assert_eq!((pinned.pin_change, pinned.replicas[0].change), (7, 8));
-        assert_eq!(report(Some(&pinned), CID, A, info(Pinned)).unwrap(), pinned);
+        assert_eq!(report(Some(&pinned), &CID.into(), &A.into(), info(Pinned)).unwrap(), pinned);
 
         // The pin moves to another peer. The entry keeps the old peer until that peer reports that it has no copy.
         let moved = numbered(put(Some(&pinned), pin(&[B], 2), &members()), 9);
         assert_eq!(statuses(&moved), [(A, Pinned), (B, PinQueued)]);
-        let left = report(Some(&moved), CID, A, info(Remote)).unwrap();
+        let left = report(Some(&moved), &CID.into(), &A.into(), info(Remote)).unwrap();
         assert_eq!(statuses(&left), [(B, PinQueued)]);
-        let pinned = report(Some(&left), CID, B, info(Pinned)).unwrap();
+        let pinned = report(Some(&left), &CID.into(), &B.into(), info(Pinned)).unwrap();
 
         let removed = remove(&pinned).unwrap();
         assert_eq!((removed.membership(), statuses(&removed)), (Membership::Unpinned, vec![(B, Pinned)]));
-        let waiting = report(Some(&removed), CID, B, info(UnpinQueued)).unwrap();
-        assert_eq!(report(Some(&waiting), CID, B, info(Unpinned)), None);
-        assert_eq!(forget_peer(&waiting, B), None);
+        let waiting = report(Some(&removed), &CID.into(), &B.into(), info(UnpinQueued)).unwrap();
+        assert_eq!(report(Some(&waiting), &CID.into(), &B.into(), info(Unpinned)), None);
+        assert_eq!(forget_peer(&waiting, &B.into()), None);
     }
 
     /// A tracker that has never seen a pin does not report its removal.
@@ -285,14 +291,14 @@ mod tests {
     #[test]
     fn reports_may_arrive_before_the_pin_or_after_its_removal() {
         use TrackerStatus::{PinQueued, Pinning, UnpinError};
-        let early = report(None, CID, A, info(Pinning)).unwrap();
+        let early = report(None, &CID.into(), &A.into(), info(Pinning)).unwrap();
         assert_eq!(early.membership(), Membership::Unconfirmed);
         assert_eq!(statuses(&put(Some(&early), pin(&[], 1), &members())), [(A, Pinning), (B, PinQueued)]);
-        let late = report(None, CID, A, info(UnpinError)).unwrap();
+        let late = report(None, &CID.into(), &A.into(), info(UnpinError)).unwrap();
         assert_eq!(late.membership(), Membership::Unpinned);
-        assert_eq!(report(None, CID, A, None), None);
+        assert_eq!(report(None, &CID.into(), &A.into(), None), None);
         // A peer that lags behind still needs the pin.
         let pinned = put(None, pin(&[A], 1), &members());
-        assert_eq!(report(Some(&pinned), CID, A, None).unwrap(), pinned);
+        assert_eq!(report(Some(&pinned), &CID.into(), &A.into(), None).unwrap(), pinned);
     }
 }

@@ -12,6 +12,7 @@ use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::search_request::Order;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::{KeyValue, Labels, Pin};
@@ -42,7 +43,7 @@ const REPORTED: [TrackerStatus; 9] = [
 ];
 
 /// IDs of peers.
-pub type Peers = BTreeSet<Vec<u8>>;
+pub type Peers = BTreeSet<PeerBytes>;
 
 /// A pin without a name matches by the name of its uploaded file.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,9 +75,9 @@ pub struct Query {
     /// The pin has one of these statuses on `peer` or, if `peer` is `None`, on any peer.
     pub statuses: Filter,
     /// The pin has a copy on this peer, or needs one.
-    pub peer: Option<Vec<u8>>,
+    pub peer: Option<PeerBytes>,
     /// Selects only pins with these CIDs.
-    pub cids: Option<BTreeSet<Vec<u8>>>,
+    pub cids: Option<BTreeSet<CidBytes>>,
     /// Earliest and latest time at which a user last changed the pin, in Unix seconds.
     pub since: Option<i64>,
     pub until: Option<i64>,
@@ -124,7 +125,7 @@ impl Query {
             && self.max_bytes.is_none_or(|max| known_size(&pin).is_some_and(|size| size <= max))
             && self.metadata.iter().all(|wanted| metadata(&pin).contains(wanted))
             && self.matches_replicas(entry, unreachable)
-            && self.cids.as_ref().is_none_or(|cids| cids.contains(&pin.cid))
+            && self.cids.as_ref().is_none_or(|cids| cids.contains(pin.cid()))
     }
 
     /// Whether a pin of the pinset matches, without regard to its copies.
@@ -174,7 +175,7 @@ impl Query {
             None => {
                 let mut group: Vec<i64> = wanted.iter().map(|status| status_term(*status)).collect();
                 if self.statuses.matches(TrackerStatus::ClusterError) {
-                    group.extend(unreachable.iter().flat_map(|peer| terms_of_peer(peer)));
+                    group.extend(unreachable.iter().flat_map(terms_of_peer));
                 }
                 groups.push(group);
             }
@@ -283,7 +284,7 @@ fn owner_term(owner: &str) -> i64 {
 }
 
 /// All terms that a replica on this peer can have.
-pub fn terms_of_peer(peer: &[u8]) -> Vec<i64> {
+pub fn terms_of_peer(peer: &PeerBytes) -> Vec<i64> {
     REPORTED.map(|status| peer_term(peer, status)).to_vec()
 }
 
@@ -295,7 +296,7 @@ fn status_term(status: TrackerStatus) -> i64 {
     term(&[b"status", &status.bit().to_be_bytes()])
 }
 
-fn peer_term(peer: &[u8], status: TrackerStatus) -> i64 {
+fn peer_term(peer: &PeerBytes, status: TrackerStatus) -> i64 {
     term(&[b"peer", peer, &status.bit().to_be_bytes()])
 }
 
@@ -364,13 +365,10 @@ mod tests {
         use TrackerStatus::{PinError, Pinned};
         let entry = entry("x", &[(b"a", Pinned), (b"b", PinError)]);
         let terms = terms_of(&entry);
-        let unreachable = Peers::from([b"b".to_vec()]);
+        let unreachable = Peers::from([b"b".to_vec().into()]);
         let team = |value: &str| vec![KeyValue { key: "team".to_owned(), value: value.to_owned() }];
-        let on = |peer: &[u8], status: u32| Query {
-            peer: Some(peer.to_vec()),
-            statuses: Filter(status),
-            ..Query::default()
-        };
+        let on =
+            |peer: &[u8], status: u32| Query { peer: Some(peer.into()), statuses: Filter(status), ..Query::default() };
         for (query, reachable, with_failure) in [
             (Query { statuses: Filter(PinError.bit()), ..Query::default() }, true, false),
             (Query { statuses: Filter(TrackerStatus::ClusterError.bit()), ..Query::default() }, false, true),

@@ -6,6 +6,7 @@ use pinfold_common::Result;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::rpc::channel::call;
 use pinfold_proto::consensus::{Consistency, PositionCall};
+use pinfold_proto::ids::CidBytes;
 
 use super::{ListRequest, Operations, PinChunk};
 use crate::cluster::READ_DEADLINE;
@@ -46,7 +47,7 @@ impl Operations {
 fn from_index(store: Store, user: String, after: Vec<u8>) -> Chunks {
     let pages = stream::try_unfold((store, user, Some(after)), async |(store, user, after)| {
         let Some(after) = after else { return Ok(None) };
-        let entries = store.list_own(&user, &after, PAGE).await?;
+        let entries = store.list_own(&user, CidBytes::of(&after), PAGE).await?;
         let pins: Vec<_> = entries.into_iter().filter_map(|entry| entry.pin).collect();
         let next = pins.get(PAGE - 1).map(|last| last.cid.clone());
         Ok(Some((PinChunk { pins, stale: false }, (store, user, next))))

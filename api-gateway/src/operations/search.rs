@@ -7,6 +7,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::api;
 use pinfold_proto::api::search_request::Order;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 
@@ -55,7 +56,7 @@ impl Operations {
         let store = self.index.opened().await?;
         let (_, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
         let is_shown = |entry: &IndexedPin| viewer.tenant().is_none_or(|tenant| user_of(entry, tenant).is_some());
-        let Some(entry) = store.entry(&cid.to_bytes()).await?.filter(is_shown) else { return Ok(None) };
+        let Some(entry) = store.entry(&cid.into()).await?.filter(is_shown) else { return Ok(None) };
         let mut found = found_pin(entry, &viewer, &store.unreachable(), &directory)?;
         fanout::add_progress(&self.cluster, cid, &mut found.peers).await;
         Ok(Some(found))
@@ -98,7 +99,7 @@ pub(super) fn found_pin(
     let peers = entry.replicas.into_iter().filter_map(|replica| replica.info);
     let peers = peers.map(|info| {
         let peer = peer_from_bytes(&info.peer)?;
-        if !unreachable.contains(&info.peer) {
+        if !unreachable.contains(PeerBytes::of(&info.peer)) {
             return Ok(fanout::tracker_entry(&peer, &info, directory));
         }
         let last = TrackerStatus::from_proto(info.status);

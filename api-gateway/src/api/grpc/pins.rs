@@ -12,6 +12,7 @@ use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::{Cid, Error};
 use pinfold_proto::api::pins_server;
 use pinfold_proto::consensus::{Consistency, PinReply};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{api, consensus, types};
 use tonic::{Request, Response, Status};
 
@@ -316,7 +317,7 @@ fn search_query(request: api::SearchRequest) -> Result<SearchQuery, Error> {
         names: NameMatch::all(request.name, request.name_prefix, request.name_contains),
         metadata: request.metadata,
         statuses: Filter(request.statuses),
-        peer: Some(request.peer).filter(|peer| !peer.is_empty()),
+        peer: Some(request.peer).filter(|peer| !peer.is_empty()).map(PeerBytes::from),
         since: request.since_seconds,
         until: request.until_seconds,
         owner: request.owner,

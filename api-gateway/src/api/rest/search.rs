@@ -8,6 +8,7 @@ use pinfold_common::size::parse_size;
 use pinfold_common::time::{OfDay, parse_time};
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::search_request::Order;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::KeyValue;
 
 use super::Call;
@@ -43,7 +44,7 @@ impl Call<'_> {
             metadata: metadata(&self.query)?.into_iter().map(|(key, value)| KeyValue { key, value }).collect(),
             statuses: Filter::parse(self.query.get("status"))
                 .map_err(|_| Error::invalid("parameter status invalid: unknown status"))?,
-            peer,
+            peer: peer.map(PeerBytes::from),
             cids: None,
             viewer: Default::default(),
             since: self.time("since", OfDay::Start)?,

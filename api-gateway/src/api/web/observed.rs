@@ -174,8 +174,9 @@ async fn resources(operations: &Operations, user: &User) -> Resources {
         pins_with(operations, user, UNFINISHED),
         operations.departures(user)
     );
-    let disks = free.into_iter().chain(used).map(|metric| (metric.peer.clone(), metric)).collect();
-    let queues = lengths.into_iter().filter_map(|metric| Some((metric.peer, metric.value.parse().ok()?))).collect();
+    let disks = free.into_iter().chain(used).map(|metric| (metric.peer.clone().into(), metric)).collect();
+    let queues =
+        lengths.into_iter().filter_map(|metric| Some((metric.peer.into(), metric.value.parse().ok()?))).collect();
     let departures = leaving.unwrap_or_default();
     Resources { disks, queues, departures, failed, unfinished }
 }

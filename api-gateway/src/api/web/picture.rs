@@ -11,6 +11,7 @@ use pinfold_common::{PeerId, Result};
 use pinfold_doctor::{Finding, Severity, is_well};
 use pinfold_proto::api::finding::Severity as WireSeverity;
 use pinfold_proto::api::{PeerHealth, SearchReply, SummaryReply};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::peer_repin::State;
 use pinfold_proto::types::repin_status_reply::Phase;
 use pinfold_proto::types::{Departure, Metric, PeerRepin, RepinStatusReply};
@@ -35,8 +36,8 @@ pub struct Picture {
 /// Details about peers and pins. The keys of `disks` and `queues` are peer IDs.
 #[derive(Default)]
 pub struct Resources {
-    pub disks: HashMap<Vec<u8>, Metric>,
-    pub queues: HashMap<Vec<u8>, u64>,
+    pub disks: HashMap<PeerBytes, Metric>,
+    pub queues: HashMap<PeerBytes, u64>,
     pub departures: Vec<Departure>,
     /// Pins that a peer could not fetch at its last attempt.
     pub failed: PinCount,
@@ -168,7 +169,7 @@ impl Picture {
 
     /// Explains why a peer is not fully available. Returns `None` if it is.
     fn absence(&self, peer: &PeerRepin) -> Option<String> {
-        let name = self.name_of_id(&peer.peer_id);
+        let name = self.name_of_id(peer.peer_id());
         match peer.state() {
             State::Doubted if peer.maintenance_until_seconds > 0 => Some(format!("{name} is in maintenance.")),
             State::Doubted => Some(format!(
@@ -198,8 +199,8 @@ impl Picture {
         }
     }
 
-    fn name_of_id(&self, id: &[u8]) -> String {
-        let peer = self.view.peerset.peers.iter().find(|peer| peer.peer_id.to_bytes() == id);
+    fn name_of_id(&self, id: &PeerBytes) -> String {
+        let peer = self.view.peerset.peers.iter().find(|peer| PeerBytes::from(peer.peer_id) == *id);
         peer.map_or_else(|| "a former peer".to_owned(), name_of)
     }
 
@@ -209,9 +210,10 @@ impl Picture {
     }
 
     /// The kind of the worst failure of a peer.
-    fn failure_of(&self, peer: &[u8]) -> Option<&str> {
+    fn failure_of(&self, peer: &PeerBytes) -> Option<&str> {
         let mut findings = self.summary()?.verdict.as_ref()?.findings.iter();
-        let worst = findings.find(|finding| finding.peer_id == peer && finding.severity() == WireSeverity::Failure)?;
+        let worst =
+            findings.find(|finding| finding.peer_id() == peer && finding.severity() == WireSeverity::Failure)?;
         Some(&worst.kind)
     }
 
@@ -242,8 +244,8 @@ impl Picture {
             zone: self.health(&info.peer_id).map(|health| health.zone.as_str()).filter(|zone| !zone.is_empty()),
             tone,
             state,
-            disk: self.resources.disks.get(&id).filter(|_| !info.witness),
-            queue: self.resources.queues.get(&id).copied(),
+            disk: self.resources.disks.get(PeerBytes::of(&id)).filter(|_| !info.witness),
+            queue: self.resources.queues.get(PeerBytes::of(&id)).copied(),
             departure: self.resources.departures.iter().find(|departure| departure.peer_id == id),
         }
     }
@@ -253,7 +255,7 @@ impl Picture {
         let is_full = self.summary().is_some_and(|summary| {
             summary.firing.iter().any(|alert| alert.subject == FULL && alert.peer_id == health.peer_id)
         });
-        let failure = self.failure_of(&health.peer_id);
+        let failure = self.failure_of(health.peer_id());
         let (tone, text) = match health.state.as_str() {
             "suspect" => (Tone::Bad, "no answer"),
             "away" => (Tone::Bad, "away"),
@@ -273,7 +275,7 @@ impl Picture {
 
     /// The used space of all peers that store content.
     pub fn used_bytes(&self) -> u64 {
-        let disks = self.view.peerset.storing().filter_map(|peer| self.resources.disks.get(&peer.peer_id.to_bytes()));
+        let disks = self.view.peerset.storing().filter_map(|peer| self.resources.disks.get(&peer.peer_id.into()));
         disks.map(|disk| disk.used_bytes).sum()
     }
 }

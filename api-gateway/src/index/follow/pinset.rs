@@ -8,6 +8,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Changes, Cursor, FollowCall, Page, change};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
 
 use super::BACKOFF;
@@ -109,7 +110,7 @@ impl Batch {
         let Batch::Changes { changes, cursor } = self else { return };
         changes.extend(message.changes.into_iter().filter_map(|entry| match entry.change? {
             change::Change::Put(pin) => Some(PinsetChange::Put(pin.into())),
-            change::Change::Removed(cid) => Some(PinsetChange::Removed { cid, index: entry.index }),
+            change::Change::Removed(cid) => Some(PinsetChange::Removed { cid: cid.into(), index: entry.index }),
         }));
         *cursor = message.cursor.or(cursor.take());
     }
@@ -119,7 +120,7 @@ impl Batch {
             return Err(Error::internal("consensus-svc sent an unexpected page of the pinset"));
         };
         pins.extend(page.pins);
-        range.last = page.last;
+        range.last = page.last.into();
         *cursor = page.cursor.filter(|_| page.end);
         Ok(())
     }
@@ -139,7 +140,7 @@ impl Batch {
                 if pins.is_empty() && cursor.is_none() {
                     return Ok(());
                 }
-                let next = Range { after: range.last.clone(), last: Vec::new() };
+                let next = Range { after: range.last.clone(), last: CidBytes::default() };
                 let update = Update::WholePinset {
                     pins: std::mem::take(pins),
                     range: std::mem::replace(range, next),

@@ -14,6 +14,7 @@ use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{FollowStatusCall, FollowStatusReply, StatusCursor};
+use pinfold_proto::ids::PeerBytes;
 use tokio::time::timeout;
 
 use super::BACKOFF;
@@ -56,7 +57,7 @@ pub async fn follow(store: &Store, services: &FollowedServices) {
 
 /// Follows a peer until it leaves the cluster, and then removes its statuses.
 async fn follow_peer(store: &Store, services: &FollowedServices, peer: PeerId) -> PeerId {
-    let bytes = peer.to_bytes();
+    let bytes = PeerBytes::from(peer);
     let mut backoff = BACKOFF;
     loop {
         let Some(address) = connector_address(services, &services.peers.current(), &peer) else {
@@ -111,7 +112,7 @@ async fn session(
     answered: &mut bool,
 ) -> Result<()> {
     const FOLLOWING: &str = "follow the status of the pins";
-    let bytes = peer.to_bytes();
+    let bytes = PeerBytes::from(peer);
     let channel = services.channels.to(ServiceKind::Connector, peer, address);
     let mut client = TrackerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let request = FollowStatusCall { cursor: store.status_cursor(&bytes) };
@@ -125,7 +126,7 @@ async fn session(
         if cursor.is_none() || cursor != store.status_cursor(&bytes) {
             let update = match page {
                 Some(page) => {
-                    let range = Range { after: page.after, last: page.last };
+                    let range = Range { after: page.after.into(), last: page.last.into() };
                     Update::AllStatuses { peer, infos, range, cursor }
                 }
                 None => Update::Statuses { peer, infos, cursor },

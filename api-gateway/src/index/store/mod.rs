@@ -35,15 +35,17 @@ use pinfold_common::size::number_text;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::StatusCursor;
 use pinfold_proto::consensus::Cursor;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::types::{Pin, PinInfo};
 use prost::Message;
+use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
 use tokio::sync::{mpsc, oneshot, watch};
-
-use super::query::Peers;
 use writer::CHANGES_PER_RUN_BITS;
 pub use writer::Writer;
+
+use super::query::Peers;
 
 /// Maximum number of updates that wait for the writer. Few are enough, because each source sends one update at a time.
 const MAX_QUEUED_UPDATES: usize = 64;
@@ -92,15 +94,15 @@ impl From<Failure> for Error {
 /// A range of CIDs: those above `after`, up to `last`. If `last` is empty, the range has no upper limit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Range {
-    pub after: Vec<u8>,
-    pub last: Vec<u8>,
+    pub after: CidBytes,
+    pub last: CidBytes,
 }
 
 /// A change of the pinset. The log index of a [`PinsetChange::Put`] is the revision of its pin.
 #[derive(Clone, Debug)]
 pub enum PinsetChange {
     Put(Box<Pin>),
-    Removed { cid: Vec<u8>, index: u64 },
+    Removed { cid: CidBytes, index: u64 },
 }
 
 /// New data for the writer, usually from another service. A cursor is the position in the stream of that service, and
@@ -118,19 +120,19 @@ pub enum Update {
         cursor: Option<Cursor>,
     },
     Statuses {
-        peer: Vec<u8>,
+        peer: PeerBytes,
         infos: Vec<PinInfo>,
         cursor: Option<StatusCursor>,
     },
     /// All pins of a peer in a range of CIDs.
     AllStatuses {
-        peer: Vec<u8>,
+        peer: PeerBytes,
         infos: Vec<PinInfo>,
         range: Range,
         cursor: Option<StatusCursor>,
     },
     PeerLeft {
-        peer: Vec<u8>,
+        peer: PeerBytes,
     },
     /// A search has found damage, which this text describes. The writer then ends, so that the index is rebuilt.
     Damaged(String),
@@ -187,7 +189,7 @@ enum Stage {
 #[derive(Clone, Default)]
 struct Positions {
     pinset: Option<Cursor>,
-    peers: HashMap<Vec<u8>, StatusCursor>,
+    peers: HashMap<PeerBytes, StatusCursor>,
 }
 
 struct Shared {
@@ -202,7 +204,7 @@ struct Shared {
     stage: watch::Sender<Stage>,
     /// The log index that the latest search has waited for.
     wanted: watch::Sender<u64>,
-    contacts: Mutex<HashMap<Vec<u8>, Contact>>,
+    contacts: Mutex<HashMap<PeerBytes, Contact>>,
     closing: Shutdown,
 }
 
@@ -282,12 +284,12 @@ impl Store {
         self.shared.positions.lock().pinset.clone()
     }
 
-    pub fn status_cursor(&self, peer: &[u8]) -> Option<StatusCursor> {
+    pub fn status_cursor(&self, peer: &PeerBytes) -> Option<StatusCursor> {
         self.shared.positions.lock().peers.get(peer).copied()
     }
 
     /// The peers that the index has followed, including those that have left the cluster since.
-    pub fn known_peers(&self) -> Vec<Vec<u8>> {
+    pub fn known_peers(&self) -> Vec<PeerBytes> {
         self.shared.positions.lock().peers.keys().cloned().collect()
     }
 
@@ -295,8 +297,8 @@ impl Store {
         self.shared.progress.send_modify(|progress| progress.caught_up = caught_up);
     }
 
-    pub fn set_contact(&self, peer: &[u8], contact: Contact) {
-        let before = self.shared.contacts.lock().insert(peer.to_vec(), contact);
+    pub fn set_contact(&self, peer: &PeerBytes, contact: Contact) {
+        let before = self.shared.contacts.lock().insert(peer.clone(), contact);
         if before != Some(contact) {
             // Notify all receivers, because this changes the status of all pins on the peer, although their entries
             // stay the same.
@@ -305,8 +307,8 @@ impl Store {
     }
 
     /// Marks a new peer, whose statuses are not in the index yet.
-    pub fn expect_statuses(&self, peer: &[u8]) {
-        self.shared.contacts.lock().entry(peer.to_vec()).or_insert(Contact::Incomplete);
+    pub fn expect_statuses(&self, peer: &PeerBytes) {
+        self.shared.contacts.lock().entry(peer.clone()).or_insert(Contact::Incomplete);
     }
 
     pub fn unreachable(&self) -> Peers {
@@ -398,6 +400,10 @@ pub fn remove(path: &Path) {
             tracing::warn!(%error, path = %path.display(), "could not remove a damaged index");
         }
     }
+}
+
+fn cid_in(row: &SqliteRow, column: usize) -> CidBytes {
+    row.get::<Vec<u8>, _>(column).into()
 }
 
 fn decode<T: Message + Default>(bytes: &[u8]) -> Result<T, Failure> {

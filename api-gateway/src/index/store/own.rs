@@ -3,11 +3,12 @@
 
 use pinfold_common::{Error, Result};
 use pinfold_proto::api::search_request::Order;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::IndexedPin;
 use sqlx::Row as _;
 
 use super::search::{MAX_EXAMINED, SEARCHING};
-use super::{Failure, Store, decode};
+use super::{Failure, Store, cid_in, decode};
 use crate::index::query::{Peers, Query};
 
 /// Number of rows that the first and the largest statement of a search read.
@@ -38,25 +39,25 @@ macro_rules! sorted {
 }
 
 /// The sort key and the CID of the last pin that was examined.
-struct Position(i64, Vec<u8>);
+struct Position(i64, CidBytes);
 
 impl Position {
     fn decode(text: &str) -> Option<Position> {
         let (key, cid) = text.split_once('_')?;
-        Some(Position(key.parse().ok()?, hex::decode(cid).ok()?))
+        Some(Position(key.parse().ok()?, hex::decode(cid).ok()?.into()))
     }
 
     fn encode(&self) -> String {
-        format!("{}_{}", self.0, hex::encode(&self.1))
+        format!("{}_{}", self.0, hex::encode(self.1.as_slice()))
     }
 }
 
 impl Store {
     /// Returns up to `limit` entries of a user, in the order of their CIDs.
-    pub async fn list_own(&self, user: &str, after: &[u8], limit: usize) -> Result<Vec<IndexedPin>, Failure> {
+    pub async fn list_own(&self, user: &str, after: &CidBytes, limit: usize) -> Result<Vec<IndexedPin>, Failure> {
         let sql = "SELECT v FROM own_pins o CROSS JOIN pins p ON p.cid = o.cid WHERE user = ? AND o.cid > ?
             ORDER BY o.cid LIMIT +?";
-        let rows = sqlx::query(sql).bind(user).bind(after).bind(limit as i64).fetch_all(&self.readers).await;
+        let rows = sqlx::query(sql).bind(user).bind(after.as_slice()).bind(limit as i64).fetch_all(&self.readers).await;
         let rows = rows.map_err(Failure::of(SEARCHING));
         self.report_damage(rows.and_then(|rows| rows.iter().map(|row| decode(row.get(0))).collect()))
     }
@@ -76,7 +77,7 @@ impl Store {
             Order::Owner => (sorted!("time", ">", ""), i64::MIN),
         };
         let mut position = match after {
-            "" => Position(first_key, Vec::new()),
+            "" => Position(first_key, CidBytes::default()),
             text => Position::decode(text)
                 .ok_or_else(|| Error::invalid("parameter after invalid: it belongs to another search"))?,
         };
@@ -85,10 +86,10 @@ impl Store {
         let mut slice = FIRST_SLICE;
         let mut examined = 0;
         while examined < MAX_EXAMINED {
-            let reading = sqlx::query(sql).bind(user).bind(position.0).bind(position.1.clone()).bind(slice);
+            let reading = sqlx::query(sql).bind(user).bind(position.0).bind(position.1.as_slice()).bind(slice);
             let rows = self.report_damage(reading.fetch_all(&self.readers).await.map_err(Failure::of(SEARCHING)))?;
             for row in &rows {
-                position = Position(row.get(0), row.get(1));
+                position = Position(row.get(0), cid_in(row, 1));
                 let entry: IndexedPin = self.report_damage(decode(row.get(2)))?;
                 if query.matches(&entry, unreachable) {
                     entries.push(entry);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write as _;
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_sqlite::lists::pieces;
 use sqlx::{AssertSqlSafe, Row as _, SqliteConnection};
@@ -100,8 +101,8 @@ impl Store {
     }
 
     /// Returns the entry of a CID.
-    pub async fn entry(&self, cid: &[u8]) -> Result<Option<IndexedPin>, Failure> {
-        let query = sqlx::query("SELECT v FROM pins WHERE cid = ?").bind(cid);
+    pub async fn entry(&self, cid: &CidBytes) -> Result<Option<IndexedPin>, Failure> {
+        let query = sqlx::query("SELECT v FROM pins WHERE cid = ?").bind(cid.as_slice());
         let row = query.fetch_optional(&self.readers).await.map_err(Failure::of(SEARCHING));
         self.report_damage(row.and_then(|found| found.map(|row| decode(row.get(0))).transpose()))
     }
@@ -230,8 +231,8 @@ impl Plan {
 }
 
 /// Encodes CIDs as a JSON array of hexadecimal strings.
-fn json_list(cids: &BTreeSet<Vec<u8>>) -> String {
-    format!("[{}]", cids.iter().map(|cid| format!("\"{}\"", hex::encode(cid))).collect::<Vec<_>>().join(","))
+fn json_list(cids: &BTreeSet<CidBytes>) -> String {
+    format!("[{}]", cids.iter().map(|cid| format!("\"{}\"", hex::encode(cid.as_slice()))).collect::<Vec<_>>().join(","))
 }
 
 async fn load(reader: &mut SqliteConnection, ids: &[i64]) -> Result<HashMap<i64, IndexedPin>, Failure> {

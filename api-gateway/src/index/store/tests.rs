@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use pinfold_common::model::peerset::View;
 use pinfold_common::model::status::{Filter, TrackerStatus};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::{KeyValue, PinOptions, Time};
 use tempfile::TempDir;
@@ -96,7 +97,7 @@ fn pin(number: u32, name: &str) -> Pin {
 }
 
 fn removed(number: u32, index: u64) -> PinsetChange {
-    PinsetChange::Removed { cid: number.to_be_bytes().to_vec(), index }
+    PinsetChange::Removed { cid: number.to_be_bytes().to_vec().into(), index }
 }
 
 fn number(entry: &IndexedPin) -> u32 {
@@ -108,7 +109,7 @@ fn info(number: u32, status: TrackerStatus) -> PinInfo {
 }
 
 fn statuses(peer: &[u8], infos: Vec<PinInfo>) -> Update {
-    Update::Statuses { peer: peer.to_vec(), infos, cursor: None }
+    Update::Statuses { peer: peer.into(), infos, cursor: None }
 }
 
 fn named(name: NameMatch) -> Query {
@@ -136,7 +137,7 @@ async fn pages_contain_each_matching_pin_once_from_new_to_old() {
     let even = vec![KeyValue { key: "even".to_owned(), value: "true".to_owned() }];
     let on = |peer: &[u8]| Some(peer.to_vec());
     let fifth: Vec<u32> = newest(|number| number % 5 == 0);
-    let cids = fifth.iter().chain([&PINS]).map(|number| number.to_be_bytes().to_vec()).collect();
+    let cids = fifth.iter().chain([&PINS]).map(|number| number.to_be_bytes().to_vec().into()).collect();
     for (query, expected) in [
         (Query::default(), newest(|_| true)),
         (
@@ -150,10 +151,10 @@ async fn pages_contain_each_matching_pin_once_from_new_to_old() {
         (Query { metadata: even.clone(), ..Query::default() }, newest(|number| number % 2 == 0)),
         (with_status(TrackerStatus::PinQueued), newest(|number| number % 10 == 0)),
         (with_status(TrackerStatus::PinError), vec![4_000, 2_000, 0]),
-        (Query { peer: on(OTHER), ..Query::default() }, vec![4_000, 2_000, 0]),
-        (Query { peer: on(OTHER), ..with_status(TrackerStatus::Pinned) }, Vec::new()),
+        (Query { peer: on(OTHER).map(PeerBytes::from), ..Query::default() }, vec![4_000, 2_000, 0]),
+        (Query { peer: on(OTHER).map(PeerBytes::from), ..with_status(TrackerStatus::Pinned) }, Vec::new()),
         (
-            Query { peer: on(PEER), metadata: even, ..with_status(TrackerStatus::Pinned) },
+            Query { peer: on(PEER).map(PeerBytes::from), metadata: even, ..with_status(TrackerStatus::Pinned) },
             newest(|number| number % 2 == 0 && number % 10 != 0),
         ),
         (Query { since: Some(10), until: Some(12), ..Query::default() }, vec![12, 11, 10]),
@@ -163,7 +164,7 @@ async fn pages_contain_each_matching_pin_once_from_new_to_old() {
         ),
         (Query { cids: Some(cids), ..Query::default() }, fifth),
         (
-            Query { cids: Some([7_u32.to_be_bytes().to_vec()].into()), ..with_status(TrackerStatus::PinError) },
+            Query { cids: Some([7_u32.to_be_bytes().to_vec().into()].into()), ..with_status(TrackerStatus::PinError) },
             Vec::new(),
         ),
     ] {
@@ -194,7 +195,7 @@ async fn updates_of_the_same_pins_share_a_transaction() {
     }
     let all: Vec<u32> = (0..PINS).rev().collect();
     for (peer, status) in [(PEER, TrackerStatus::Pinned), (OTHER, TrackerStatus::PinError)] {
-        let query = Query { peer: Some(peer.to_vec()), ..with_status(status) };
+        let query = Query { peer: Some(peer.into()), ..with_status(status) };
         assert_eq!(index.find(&query, 1_000).await, all);
     }
     assert_eq!(index.find(&with_status(TrackerStatus::PinQueued), 1_000).await, Vec::<u32>::new());
@@ -231,7 +232,7 @@ async fn a_changed_pin_is_found_only_by_its_new_options_and_position() {
     assert_eq!(index.find(&Query::default(), 10).await, [1, 2]);
     index.store.update(statuses(PEER, vec![info(1, TrackerStatus::Pinned)])).await.unwrap();
     assert_eq!(index.find(&with_status(TrackerStatus::Pinned), 10).await, [1]);
-    index.store.update(Update::PeerLeft { peer: PEER.to_vec() }).await.unwrap();
+    index.store.update(Update::PeerLeft { peer: PEER.into() }).await.unwrap();
     assert_eq!(index.find(&with_status(TrackerStatus::Pinned), 10).await, Vec::<u32>::new());
     assert_eq!(index.find(&Query::default(), 10).await, [1, 2]);
     index.close().await;
@@ -245,10 +246,10 @@ fn lists_and_changes() -> Vec<Update> {
     let position = |change| Some(StatusCursor { run: 1, change });
     let page = |after: Option<u32>, last: Option<u32>| {
         let bytes = |number: u32| number.to_be_bytes().to_vec();
-        Range { after: after.map(bytes).unwrap_or_default(), last: last.map(bytes).unwrap_or_default() }
+        Range { after: after.map(bytes).unwrap_or_default().into(), last: last.map(bytes).unwrap_or_default().into() }
     };
     let whole = |peer: &[u8], infos, change| Update::AllStatuses {
-        peer: peer.to_vec(),
+        peer: peer.into(),
         infos,
         range: Range::default(),
         cursor: position(change),
@@ -278,12 +279,12 @@ fn lists_and_changes() -> Vec<Update> {
         whole(OTHER, vec![info(1, PinError), info(8, Pinned), info(9, UnpinError)], 1),
         Update::Pinset { changes, cursor: cursor(9) },
         Update::Statuses {
-            peer: PEER.to_vec(),
+            peer: PEER.into(),
             infos: vec![info(3, PinError), info(4, Remote), info(7, Pinned)],
             cursor: position(2),
         },
         whole(FORMER, vec![info(5, Pinned), info(6, PinError), info(10, Pinned)], 1),
-        Update::PeerLeft { peer: FORMER.to_vec() },
+        Update::PeerLeft { peer: FORMER.into() },
         // This peer sends its list again.
         whole(OTHER, vec![info(5, Pinned), info(8, Pinned), info(9, UnpinError)], 2),
     ]
@@ -318,7 +319,7 @@ async fn an_index_built_from_lists_equals_one_written_change_by_change() {
             Query { metadata: pin(0, "").options.unwrap().metadata, ..Query::default() },
             with_status(TrackerStatus::PinError),
             with_status(TrackerStatus::UnpinError),
-            Query { peer: Some(OTHER.to_vec()), ..Query::default() },
+            Query { peer: Some(OTHER.into()), ..Query::default() },
         ] {
             found.push(index.find(&query, 2).await);
         }
@@ -329,7 +330,7 @@ async fn an_index_built_from_lists_equals_one_written_change_by_change() {
         let index = Open::start(&folder, Start::Build).await;
         assert!(index.store.is_built());
         assert_eq!(index.store.pinset_cursor().unwrap().index, 9);
-        assert_eq!(index.store.status_cursor(OTHER).unwrap().change, 2);
+        assert_eq!(index.store.status_cursor(&OTHER.into()).unwrap().change, 2);
         assert_eq!(index.store.known_peers().len(), 2);
         index.put(vec![pin(200, "later"), pin(0, "changed")]).await;
         found.push(index.find(&Query { metadata: pin(0, "").options.unwrap().metadata, ..Query::default() }, 9).await);
@@ -474,16 +475,16 @@ async fn a_comparison_removes_what_the_source_no_longer_has() {
     let all = (0..3_000).map(|number| info(number, TrackerStatus::Pinned)).collect();
     index.store.update(statuses(OTHER, all)).await.unwrap();
     let range = |after: u32, last: Option<u32>| Range {
-        after: after.to_be_bytes().to_vec(),
-        last: last.map(|last| last.to_be_bytes().to_vec()).unwrap_or_default(),
+        after: after.to_be_bytes().to_vec().into(),
+        last: last.map(|last| last.to_be_bytes().to_vec()).unwrap_or_default().into(),
     };
     // The other peer loses pins 1 to 1,499, except for pin 5. Then pin 9,000 replaces all pins after pin 2,000.
     let infos = vec![info(5, TrackerStatus::Pinned)];
-    let update = Update::AllStatuses { peer: OTHER.to_vec(), infos, range: range(0, Some(1_499)), cursor: None };
+    let update = Update::AllStatuses { peer: OTHER.into(), infos, range: range(0, Some(1_499)), cursor: None };
     index.store.update(update).await.unwrap();
     let update = Update::WholePinset { pins: vec![pin(9_000, "new")], range: range(2_000, None), cursor: None };
     index.store.update(update).await.unwrap();
-    let on_other = Query { peer: Some(OTHER.to_vec()), ..Query::default() };
+    let on_other = Query { peer: Some(OTHER.into()), ..Query::default() };
     let expected: Vec<u32> = (1_500..=2_000).rev().chain([5, 0]).collect();
     assert_eq!(index.find(&on_other, 1_000).await, expected);
     assert_eq!(index.find(&Query::default(), 1_000).await.len(), 2_002);

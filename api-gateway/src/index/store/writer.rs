@@ -18,6 +18,7 @@ use pinfold_common::program::workers::Worker;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::StatusCursor;
 use pinfold_proto::consensus::Cursor;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
 use pinfold_proto::types::PinInfo;
@@ -29,7 +30,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 use tokio::sync::{mpsc, watch};
 
 use self::own_pins::OwnPins;
-use super::{Failure, PinsetChange, Positions, Progress, Range, Request, Shared, Stage, Update, decode};
+use super::{Failure, PinsetChange, Positions, Progress, Range, Request, Shared, Stage, Update, cid_in, decode};
 use crate::index::entry;
 use crate::index::query::{SortKeys, indexed_name, sort_keys, terms_of, terms_of_peer};
 
@@ -85,12 +86,12 @@ struct Row {
 type BoundQuery<'q> = Query<'q, Sqlite, SqliteArguments>;
 
 /// Rows by CID. They are boxed, because they are large, and the tree often moves its elements.
-type Rows = BTreeMap<Vec<u8>, Box<Row>>;
+type Rows = BTreeMap<CidBytes, Box<Row>>;
 
 /// A row of the table `pins`.
 struct PinRow {
     id: i64,
-    cid: Vec<u8>,
+    cid: CidBytes,
     /// The number of the last change.
     change: i64,
     /// The encoded entry.
@@ -142,7 +143,7 @@ impl Writer {
         let cursors = peer_rows.map_err(&failed)?.into_iter().map(|row| {
             let run = row.get::<i64, _>(1) as u64;
             let change = row.get::<i64, _>(2) as u64;
-            (row.get(0), StatusCursor { run, change })
+            (row.get::<Vec<u8>, _>(0).into(), StatusCursor { run, change })
         });
         let pinset = status.get::<Option<Vec<u8>>, _>(3).and_then(|bytes| Cursor::decode(bytes.as_slice()).ok());
         let has_pins = status.get::<i64, _>(4) != 0;
@@ -259,7 +260,7 @@ impl Writer {
     }
 
     /// Publishes how far the index has followed its services. `left` contains the peers that have left the cluster.
-    fn publish_positions(&self, positions: Positions, left: &[Vec<u8>]) {
+    fn publish_positions(&self, positions: Positions, left: &[PeerBytes]) {
         let mut known = self.shared.positions.lock();
         known.peers.retain(|peer, _| !left.contains(peer));
         known.peers.extend(positions.peers);
@@ -284,7 +285,7 @@ impl Writer {
             Update::Pinset { changes, .. } => self.change_pinset(changes).await,
             Update::WholePinset { pins, range, .. } => {
                 let members = self.members();
-                let pins = pins.into_iter().map(|pin| (pin.cid.clone(), pin)).collect();
+                let pins = pins.into_iter().map(|pin| (pin.cid().clone(), pin)).collect();
                 self.compare(range, pins, |before, _, pin| match (before, pin) {
                     (before, Some(pin)) => Some(entry::put(before, pin, &members)),
                     // A peer has reported this pin, but consensus-svc has not. Keep it, because it may be newer than
@@ -296,9 +297,9 @@ impl Writer {
             }
             Update::Statuses { peer, infos, .. } => {
                 for infos in chunks(infos) {
-                    self.load(infos.iter().map(|info| info.cid.as_slice())).await?;
+                    self.load(infos.iter().map(|info| info.cid())).await?;
                     for info in infos {
-                        let cid = info.cid.clone();
+                        let cid = info.cid().clone();
                         let row = self.rows.entry(cid.clone()).or_default();
                         let current = row.now.take().or_else(|| row.before.as_ref().and_then(entry::deleted));
                         row.now = entry::report(current.as_ref(), &cid, &peer, Some(info));
@@ -307,8 +308,8 @@ impl Writer {
                 Ok(())
             }
             Update::AllStatuses { peer, infos, range, .. } => {
-                let infos = infos.into_iter().map(|info| (info.cid.clone(), info)).collect();
-                let report = |before: Option<&IndexedPin>, cid: &[u8], info: Option<PinInfo>| {
+                let infos = infos.into_iter().map(|info| (info.cid().clone(), info)).collect();
+                let report = |before: Option<&IndexedPin>, cid: &CidBytes, info: Option<PinInfo>| {
                     entry::report(before, cid, &peer, info)
                 };
                 self.compare(range, infos, report).await
@@ -318,21 +319,21 @@ impl Writer {
         }
     }
 
-    fn members(&self) -> Vec<Vec<u8>> {
-        self.peers.current().peerset.storing().map(|peer| peer.peer_id.to_bytes()).collect()
+    fn members(&self) -> Vec<PeerBytes> {
+        self.peers.current().peerset.storing().map(|peer| peer.peer_id.into()).collect()
     }
 
     async fn change_pinset(&mut self, changes: Vec<PinsetChange>) -> Result<(), Failure> {
         let members = self.members();
         for changes in chunks(changes) {
             let cids = changes.iter().map(|change| match change {
-                PinsetChange::Put(pin) => pin.cid.as_slice(),
-                PinsetChange::Removed { cid, .. } => cid.as_slice(),
+                PinsetChange::Put(pin) => pin.cid(),
+                PinsetChange::Removed { cid, .. } => cid,
             });
             self.load(cids).await?;
             for change in changes {
                 let (cid, index) = match &change {
-                    PinsetChange::Put(pin) => (pin.cid.clone(), pin.revision),
+                    PinsetChange::Put(pin) => (pin.cid().clone(), pin.revision),
                     PinsetChange::Removed { cid, index } => (cid.clone(), *index),
                 };
                 let row = self.rows.entry(cid).or_default();
@@ -354,11 +355,11 @@ impl Writer {
     async fn compare<T>(
         &mut self,
         range: Range,
-        mut given: HashMap<Vec<u8>, T>,
-        change: impl Fn(Option<&IndexedPin>, &[u8], Option<T>) -> Option<IndexedPin>,
+        mut given: HashMap<CidBytes, T>,
+        change: impl Fn(Option<&IndexedPin>, &CidBytes, Option<T>) -> Option<IndexedPin>,
     ) -> Result<(), Failure> {
         self.write_loaded().await?;
-        let last = if range.last.is_empty() { LAST_CID.to_vec() } else { range.last };
+        let last = if range.last.is_empty() { LAST_CID.to_vec() } else { range.last.into() };
         let mut after = range.after;
         loop {
             let sql = "SELECT id, cid, v FROM pins WHERE cid > ? AND cid <= ? ORDER BY cid LIMIT +?";
@@ -367,7 +368,7 @@ impl Writer {
             self.rows_read += found.len();
             let mut rows = Rows::new();
             for row in &found {
-                let (cid, before): (Vec<u8>, IndexedPin) = (row.get(1), decode(row.get(2))?);
+                let (cid, before): (CidBytes, IndexedPin) = (cid_in(row, 1), decode(row.get(2))?);
                 let now = change(Some(&before), &cid, given.remove(&cid));
                 after.clone_from(&cid);
                 rows.insert(cid, Box::new(Row { id: row.get(0), before: Some(before), now }));
@@ -387,7 +388,7 @@ impl Writer {
         }
     }
 
-    async fn forget_peer(&mut self, peer: &[u8]) -> Result<(), Failure> {
+    async fn forget_peer(&mut self, peer: &PeerBytes) -> Result<(), Failure> {
         self.write_loaded().await?;
         for term in terms_of_peer(peer) {
             loop {
@@ -397,7 +398,7 @@ impl Writer {
                 for row in found.map_err(Failure::of(WRITING))? {
                     let before = decode(row.get(2))?;
                     let now = entry::forget_peer(&before, peer);
-                    rows.insert(row.get(1), Box::new(Row { id: row.get(0), before: Some(before), now }));
+                    rows.insert(cid_in(&row, 1), Box::new(Row { id: row.get(0), before: Some(before), now }));
                 }
                 if rows.is_empty() {
                     break;
@@ -420,19 +421,19 @@ impl Writer {
     }
 
     /// Reads the entries of these CIDs into `rows`.
-    async fn load(&mut self, cids: impl Iterator<Item = &[u8]>) -> Result<(), Failure> {
-        let cids: BTreeSet<&[u8]> = cids.collect();
+    async fn load(&mut self, cids: impl Iterator<Item = &CidBytes>) -> Result<(), Failure> {
+        let cids: BTreeSet<&CidBytes> = cids.collect();
         if self.rows.len() + cids.len() > MAX_ROWS {
             self.write_loaded().await?;
         }
-        let missing: Vec<&[u8]> = cids.into_iter().filter(|cid| !self.rows.contains_key(*cid)).collect();
+        let missing: Vec<&CidBytes> = cids.into_iter().filter(|cid| !self.rows.contains_key(*cid)).collect();
         self.rows_read += missing.len();
         for (_, piece) in pieces(&missing) {
             let sql = statement("SELECT id, cid, v FROM pins WHERE cid IN (", "?", ")", piece.len());
-            let query = piece.iter().fold(sqlx::query(sql), |query, cid| query.bind(*cid));
+            let query = piece.iter().fold(sqlx::query(sql), |query, cid| query.bind(cid.as_slice()));
             for row in query.fetch_all(&mut self.connection).await.map_err(Failure::of(WRITING))? {
                 let before: IndexedPin = decode(row.get(2))?;
-                let row = (row.get(1), Row { id: row.get(0), now: Some(before.clone()), before: Some(before) });
+                let row = (cid_in(&row, 1), Row { id: row.get(0), now: Some(before.clone()), before: Some(before) });
                 self.rows.insert(row.0, Box::new(row.1));
             }
         }
@@ -592,7 +593,7 @@ impl Writer {
         Ok(next)
     }
 
-    async fn store_positions(&mut self, positions: &Positions, left: &[Vec<u8>]) -> Result<(), Failure> {
+    async fn store_positions(&mut self, positions: &Positions, left: &[PeerBytes]) -> Result<(), Failure> {
         let failed = Failure::of(WRITING);
         if let Some(cursor) = &positions.pinset {
             let query = sqlx::query("UPDATE status SET cursor = ? WHERE id = 1").bind(cursor.encode_to_vec());
@@ -640,7 +641,7 @@ impl Writer {
 }
 
 /// Records the cursor of an update. If a peer has left the cluster, removes its cursor and adds the peer to `left`.
-fn record_position(update: &Update, positions: &mut Positions, left: &mut Vec<Vec<u8>>) {
+fn record_position(update: &Update, positions: &mut Positions, left: &mut Vec<PeerBytes>) {
     match update {
         Update::Pinset { cursor, .. } | Update::WholePinset { cursor, .. } => {
             positions.pinset = cursor.clone().or(positions.pinset.take());

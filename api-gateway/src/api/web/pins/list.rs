@@ -12,6 +12,7 @@ use pinfold_common::{Code, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::api::{FoundPin, SearchReply};
+use pinfold_proto::ids::CidBytes;
 use tokio::time::Instant;
 
 use super::copies::summary;
@@ -68,6 +69,7 @@ pub async fn conditions(web: &Web, visitor: &Visitor, search: &Search) -> Result
         Some(shortage) => Some(web.operations.short_pins(&visitor.user, shortage).await?),
         None => None,
     };
+    let cids = cids.map(|cids| cids.into_iter().map(CidBytes::from).collect());
     Ok(SearchQuery { cids, ..search.query() })
 }
 

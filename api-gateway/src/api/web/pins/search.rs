@@ -9,6 +9,7 @@ use pinfold_common::query::Query;
 use pinfold_common::size::parse_size;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::api::search_request::Order;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::KeyValue;
 
 use crate::operations::{NameMatch, SearchQuery, Shortage};
@@ -169,7 +170,7 @@ impl Search {
             names: names.into_iter().map(NameMatch::Part).collect(),
             metadata: entries.map(|(key, value)| KeyValue { key: key.to_owned(), value: value.to_owned() }).collect(),
             statuses: self.show.statuses(),
-            peer: self.peer.map(|peer| peer.to_bytes()),
+            peer: self.peer.map(PeerBytes::from),
             cids: None,
             viewer: Default::default(),
             since: None,

@@ -3,13 +3,14 @@
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{Pin, PinInfo};
 use pinfold_sqlite::lists::pieces;
 use prost::Message as _;
 use sqlx::{Row as _, SqliteConnection};
 
 use super::{LAST_CID, statement};
-use crate::index::store::{Failure, PinsetChange, Range, Update, schema};
+use crate::index::store::{Failure, PinsetChange, Range, Update, cid_in, schema};
 
 /// The number of the pinset in the column `source`. The number of a peer is its position in [`Lists::peers`], plus one.
 const PINSET: i64 = 0;
@@ -17,21 +18,21 @@ const COLLECTING: &str = "collect the pins for the index";
 
 pub struct Lists {
     connection: SqliteConnection,
-    peers: Vec<Vec<u8>>,
+    peers: Vec<PeerBytes>,
     received: u64,
 }
 
 /// What a source says about a CID.
 pub struct Entry {
-    pub cid: Vec<u8>,
+    pub cid: CidBytes,
     /// The peer that has reported a status. `None` if the entry is a pin.
-    pub peer: Option<Vec<u8>>,
+    pub peer: Option<PeerBytes>,
     /// An encoded `PinInfo` or `Pin`.
     pub value: Vec<u8>,
 }
 
 struct Row {
-    cid: Vec<u8>,
+    cid: CidBytes,
     revision: u64,
     time: Option<i64>,
     value: Vec<u8>,
@@ -40,14 +41,14 @@ struct Row {
 impl From<Pin> for Row {
     fn from(pin: Pin) -> Row {
         let time = pin.timestamp.map(|time| time.seconds);
-        Row { revision: pin.revision, time, value: pin.encode_to_vec(), cid: pin.cid }
+        Row { revision: pin.revision, time, value: pin.encode_to_vec(), cid: pin.cid.into() }
     }
 }
 
 impl From<PinInfo> for Row {
     fn from(mut info: PinInfo) -> Row {
         let cid = std::mem::take(&mut info.cid);
-        Row { cid, revision: 0, time: None, value: info.encode_to_vec() }
+        Row { cid: cid.into(), revision: 0, time: None, value: info.encode_to_vec() }
     }
 }
 
@@ -106,10 +107,10 @@ impl Lists {
         }
     }
 
-    fn source_of(&mut self, peer: &[u8]) -> i64 {
+    fn source_of(&mut self, peer: &PeerBytes) -> i64 {
         let known = self.peers.iter().position(|known| known == peer);
         let position = known.unwrap_or_else(|| {
-            self.peers.push(peer.to_vec());
+            self.peers.push(peer.clone());
             self.peers.len() - 1
         });
         position as i64 + 1
@@ -131,15 +132,15 @@ impl Lists {
     }
 
     /// Removes a pin, unless it is newer than this log index.
-    async fn remove(&mut self, cid: &[u8], index: u64) -> Result<(), Failure> {
+    async fn remove(&mut self, cid: &CidBytes, index: u64) -> Result<(), Failure> {
         let sql = "DELETE FROM lists WHERE source = ? AND cid = ? AND revision <= ?";
-        let query = sqlx::query(sql).bind(PINSET).bind(cid).bind(index as i64);
+        let query = sqlx::query(sql).bind(PINSET).bind(cid.as_slice()).bind(index as i64);
         query.execute(&mut self.connection).await.map(drop).map_err(Failure::of(COLLECTING))
     }
 
     /// Removes a part of a list.
     async fn clear(&mut self, source: i64, range: Range) -> Result<(), Failure> {
-        let last = if range.last.is_empty() { LAST_CID.to_vec() } else { range.last };
+        let last = if range.last.is_empty() { LAST_CID.to_vec() } else { range.last.into() };
         let sql = "DELETE FROM lists WHERE source = ? AND cid > ? AND cid <= ?";
         let query = sqlx::query(sql).bind(source).bind(range.after.as_slice()).bind(last.as_slice());
         query.execute(&mut self.connection).await.map(drop).map_err(Failure::of(COLLECTING))
@@ -156,7 +157,7 @@ impl Lists {
             let row = row.map_err(Failure::of(COLLECTING))?;
             let position = usize::try_from(row.get::<i64, _>(1) - 1).ok();
             let peer = position.and_then(|position| peers.get(position).cloned());
-            Ok(Entry { cid: row.get(0), peer, value: row.get(2) })
+            Ok(Entry { cid: cid_in(&row, 0), peer, value: row.get(2) })
         });
         entries.boxed()
     }

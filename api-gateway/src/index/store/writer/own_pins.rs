@@ -1,5 +1,6 @@
 //! Keeps the table `own_pins`, which has a row for each user of a pin.
 
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::{IndexedPin, IndexedUser};
 
 use super::{Failure, Writer};
@@ -9,15 +10,15 @@ use crate::index::query::{UNKNOWN_SIZE, size_key};
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Row {
     user: String,
-    cid: Vec<u8>,
+    cid: CidBytes,
     time: i64,
     size: i64,
 }
 
 impl Row {
-    fn new(cid: &[u8], own: &IndexedUser) -> Row {
+    fn new(cid: &CidBytes, own: &IndexedUser) -> Row {
         let size = own.size_bytes.map_or(UNKNOWN_SIZE, size_key);
-        Row { user: own.user.clone(), cid: cid.to_vec(), time: own.changed_seconds, size }
+        Row { user: own.user.clone(), cid: cid.clone(), time: own.changed_seconds, size }
     }
 }
 
@@ -30,7 +31,7 @@ pub(super) struct OwnPins {
 
 impl OwnPins {
     /// Notes how an entry has changed. Returns an entry for each user who has left it.
-    pub fn record(&mut self, cid: &[u8], before: Option<&IndexedPin>, now: Option<&IndexedPin>) -> Vec<IndexedPin> {
+    pub fn record(&mut self, cid: &CidBytes, before: Option<&IndexedPin>, now: Option<&IndexedPin>) -> Vec<IndexedPin> {
         for own in now.iter().flat_map(|entry| &entry.users) {
             let known = before.and_then(|entry| user_of(entry, &own.user));
             if known
@@ -53,10 +54,11 @@ impl OwnPins {
 impl Writer {
     pub(super) async fn write_own_pins(&mut self, mut rows: OwnPins) -> Result<(), Failure> {
         let delete = "DELETE FROM own_pins WHERE (user, cid) IN (VALUES ";
-        self.run_each(delete, "(?,?)", ")", &rows.deleted, |query, row| query.bind(&row.user).bind(&row.cid)).await?;
+        self.run_each(delete, "(?,?)", ")", &rows.deleted, |query, row| query.bind(&row.user).bind(row.cid.as_slice()))
+            .await?;
         rows.written.sort_unstable();
         self.run_each("INSERT OR REPLACE INTO own_pins VALUES ", "(?,?,?,?)", "", &rows.written, |query, row| {
-            query.bind(&row.user).bind(&row.cid).bind(row.time).bind(row.size)
+            query.bind(&row.user).bind(row.cid.as_slice()).bind(row.time).bind(row.size)
         })
         .await
     }
