@@ -16,12 +16,13 @@ PROGRAMS = --workspace --exclude pinfold \
 build:
 	$(CARGO) build --locked $(PROGRAMS) --examples
 
-# Build the programs, the tests and their runner. The runner finds the tests in Cargo's messages.
+# Build the programs, the tests, their runner and the example in Rust.
+# The runner finds the tests in Cargo's messages.
 BUILT = $(TARGET_DIR)/tests/built.json
 build-tests:
 	@mkdir -p $(TARGET_DIR)/tests
-	$(CARGO) build --locked $(PROGRAMS) --bin run-tests --tests --message-format json-render-diagnostics > $(BUILT).$$$$ \
-	  && mv $(BUILT).$$$$ $(BUILT)
+	$(CARGO) build --locked $(PROGRAMS) --bin run-tests --bin pin-folder --tests \
+	  --message-format json-render-diagnostics > $(BUILT).$$$$ && mv $(BUILT).$$$$ $(BUILT)
 
 # Run a local cluster of three peers with a web page, until Ctrl-C. UP="…" passes more options to `ctl up`.
 up: build

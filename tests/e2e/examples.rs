@@ -51,6 +51,22 @@ async fn the_example_clients_add_pin_and_follow_a_file() {
     run_all(&root(), &TestCluster::start(2).await, "").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_example_in_rust_ends_when_two_peers_have_the_folder() {
+    let cluster = TestCluster::start(2).await;
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(folder.path().join("album/day")).unwrap();
+    std::fs::write(folder.path().join("album/day/note.txt"), "kept twice").unwrap();
+
+    let line = format!("{} album", TestCluster::ctl().with_file_name("pin-folder").display());
+    let variables = [("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", "")];
+    let (is_done, output) = shell(folder.path(), &line, variables).await;
+    assert!(is_done, "{output}");
+    let root = output.lines().find_map(|line| line.strip_prefix("added ")).expect("the CID");
+    assert_eq!(cluster.ctl_prints(0, &["status", root]).await.matches("PINNED").count(), 2);
+    assert_eq!(cluster.ctl_prints(1, &["cat", &format!("{root}/day/note.txt")]).await, "kept twice");
+}
+
 /// Runs the examples of the source tree in `source`. `token` is empty if the cluster has no users.
 pub async fn run_all(source: &Path, cluster: &TestCluster, token: &str) {
     let folder = tempfile::tempdir().unwrap();
