@@ -37,15 +37,15 @@ async fn the_slower_of_two_acting_peers_undoes_nothing() {
     // The slower peer has read the pin before the other one has chosen it anew.
     let early = change(&peers[0], pin("whole"), Some(&read)).await.unwrap().index;
     let late = change(&peers[0], pin("part"), Some(&read)).await.unwrap().index;
-    assert_eq!(change(&peers[1], unpin(early), Some(&read)).await, Err(Code::Unavailable));
+    assert_eq!(change(&peers[1], unpin(early), Some(&read)).await, Err(Code::Rejected));
 
     // After the report of the other peer, its own round counts for nothing.
     let report = |pins| {
         Change::Mirrored(Mirrored { name: read.name.clone(), part: Some(MirrorPart { pins, ..MirrorPart::default() }) })
     };
     let current = change(&peers[0], report(1), Some(&read)).await.unwrap().name.unwrap();
-    assert_eq!(change(&peers[1], unpin(late), Some(&read)).await, Err(Code::Unavailable));
-    assert_eq!(change(&peers[1], report(0), Some(&read)).await, Err(Code::Unavailable));
+    assert_eq!(change(&peers[1], unpin(late), Some(&read)).await, Err(Code::Rejected));
+    assert_eq!(change(&peers[1], report(0), Some(&read)).await, Err(Code::Rejected));
     assert_eq!(change(&peers[1], unpin(late), None).await, Err(Code::InvalidArgument));
     assert!(is_pinned().await);
 

@@ -15,8 +15,9 @@ pub fn check(change: &Change, read: &Name, now: Option<&Name>) -> Result<()> {
     }
 }
 
+/// The same change would be refused again, so the error is not one that callers retry.
 pub fn outdated(name: &str) -> Error {
-    Error::unavailable(format!("the name {name} or its pins have changed in the meantime"))
+    Error::rejected(format!("the name {name} or its pins have changed in the meantime"))
 }
 
 fn holds(change: &Change, read: &Name, now: &Name) -> bool {
