@@ -2,7 +2,7 @@
 
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::change_name_call::Change;
-use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, Consistency, GetCall, MirrorPins, Mirrored};
+use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, Consistency, GetCall, MirrorPins, Mirrored, PinCall};
 use pinfold_proto::types::{ConfigureName, Following, MirrorPart, Name};
 
 use crate::harness::{Cluster, Peer, cid, request};
@@ -29,9 +29,9 @@ async fn the_slower_of_two_acting_peers_undoes_nothing() {
         Change::MirrorPins(MirrorPins { pins: vec![request], ..nothing.clone() })
     };
     let unpin = |read_index| Change::MirrorPins(MirrorPins { unpins: vec![cid(1)], read_index, ..nothing.clone() });
-    let is_pinned = async || {
+    let owners = async || {
         let call = GetCall { cid: cid(1), consistency: Consistency::Linearizable.into(), min_index: 0 };
-        peers[0].pins().get(call).await.unwrap().into_inner().pin.is_some()
+        peers[0].pins().get(call).await.unwrap().into_inner().pin.unwrap().owners
     };
 
     // The slower peer has read the pin before the other one has chosen it anew.
@@ -47,8 +47,10 @@ async fn the_slower_of_two_acting_peers_undoes_nothing() {
     assert_eq!(change(&peers[1], unpin(late), Some(&read)).await, Err(Code::Rejected));
     assert_eq!(change(&peers[1], report(0), Some(&read)).await, Err(Code::Rejected));
     assert_eq!(change(&peers[1], unpin(late), None).await, Err(Code::InvalidArgument));
-    assert!(is_pinned().await);
+    assert_eq!(owners().await.len(), 1);
 
+    // Somebody else's request for the same CID does not keep the mirror from ending its own.
+    peers[0].pins().pin(PinCall { request: Some(request(1)), ..PinCall::default() }).await.unwrap();
     change(&peers[1], unpin(late), Some(&current)).await.unwrap();
-    assert!(!is_pinned().await);
+    assert!(owners().await.iter().all(String::is_empty), "only the anonymous request is left");
 }

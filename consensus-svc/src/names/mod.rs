@@ -43,7 +43,7 @@ pub struct Registry {
     cluster: Arc<Cluster>,
     coordinator: Coordinator,
     /// Locked while a name or one of its pins changes, so that no release overtakes a new version with the same CID.
-    turn: tokio::sync::Mutex<()>,
+    turn: tokio::sync::Mutex<mirror_pins::LastPinned>,
 }
 
 /// Returns a name as clients see it.
@@ -191,7 +191,7 @@ impl Registry {
         requester: Option<&Requester>,
         as_read: Option<&Name>,
     ) -> Result<ChangeNameReply> {
-        let _turn = self.turn.lock().await;
+        let mut turn = self.turn.lock().await;
         // A refusal is right only if this peer still leads, and knows all earlier changes.
         let read_index = self.cluster.raft.read_index_in_term(term).await?;
         self.cluster.wait_applied(read_index).await?;
@@ -206,7 +206,8 @@ impl Registry {
         }
         if let Change::MirrorPins(pins) = change {
             as_read.ok_or_else(|| Error::invalid("as_read: missing"))?;
-            mirror_pins::change(&self.cluster, &self.coordinator, &after, pins).await?;
+            turn.refresh(term, &names);
+            mirror_pins::change(&self.cluster, &self.coordinator, &mut turn, &after, pins).await?;
             return Ok(ChangeNameReply { name: None, index: self.cluster.state.applied_index() });
         }
         if let Change::Publish(publish) = change {
