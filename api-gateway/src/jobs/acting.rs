@@ -8,20 +8,25 @@ use pinfold_common::model::peerset::{PeerInfo, View};
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::Alert;
 
-/// The leader acts. While its monitor or its gateway is down, the first eligible peer acts whose own are up.
+/// The leader acts. While its monitor or its gateway is down, the first eligible peer acts whose own are up. Peers on
+/// which another service is down come last.
 pub fn acts(own: &PeerId, view: &View, alerts: &[Alert], is_eligible: impl Fn(&PeerInfo) -> bool) -> bool {
-    let is_down = |peer: &PeerId| {
+    let has_alert = |peer: &PeerId, subjects: [&str; 2]| {
         let id = peer.to_bytes();
-        let is_about_gateway = |alert: &&Alert| [PING, ServiceKind::Gateway.name()].contains(&alert.subject.as_str());
-        alerts.iter().filter(is_about_gateway).any(|alert| alert.peer_id == id && alert.resolved_at.is_none())
+        let mut firing = alerts.iter().filter(|alert| alert.peer_id == id && alert.resolved_at.is_none());
+        firing.any(|alert| subjects.contains(&alert.subject.as_str()))
     };
+    let is_down = |peer: &PeerId| has_alert(peer, [PING, ServiceKind::Gateway.name()]);
+    let is_impaired = |peer: &PeerId| has_alert(peer, [ServiceKind::Consensus.name(), ServiceKind::Connector.name()]);
+
     let Some(leader) = &view.leader else { return false };
     let eligible = view.peerset.peers.iter().filter(|peer| is_eligible(peer)).map(|peer| &peer.peer_id);
-    leader == own || is_down(leader) && eligible.filter(|peer| !is_down(peer)).min() == Some(own)
+    let first = eligible.filter(|peer| !is_down(peer)).min_by_key(|peer| (is_impaired(peer), **peer));
+    leader == own || is_down(leader) && first == Some(own)
 }
 
 /// Whether a peer may stand in for the leader's gateway with lists and mirrors. Before 0.5.0, a peer never does, and a
-/// leader ignores the conditions of changes.
+/// leader does not know the conditions of changes.
 pub fn may_stand_in_for_lists(peer: &PeerInfo, view: &View) -> bool {
     /// The minor wire version of `ChangeNameCall.as_read`.
     const CONDITIONS: u32 = 4;
@@ -40,6 +45,11 @@ mod tests {
 
     /// The positions of the peers that run the lists. The last peer leads.
     fn acting(wire_versions: [&str; 3], down: &[usize]) -> Vec<usize> {
+        acting_beside(None, wire_versions, down)
+    }
+
+    /// `failed` is a further service that is down, with the position of its peer.
+    fn acting_beside(failed: Option<(usize, ServiceKind)>, wire_versions: [&str; 3], down: &[usize]) -> Vec<usize> {
         let mut ids = [(); 3].map(|()| Identity::generate().peer_id);
         ids.sort();
         let row = |at: usize| types::Peer {
@@ -49,10 +59,12 @@ mod tests {
         };
         let peerset = PeerSet::try_from(types::PeerSet { peers: (0..3).map(row).collect(), ..Default::default() });
         let view = View { leader: Some(ids[2]), peerset: peerset.unwrap(), ..View::default() };
-        let subject = ServiceKind::Gateway.name();
-        let alert =
-            |at: &usize| Alert { peer_id: ids[*at].to_bytes(), subject: subject.to_owned(), ..Alert::default() };
-        let alerts: Vec<Alert> = down.iter().map(alert).collect();
+        let alert = |(at, service): (usize, ServiceKind)| Alert {
+            peer_id: ids[at].to_bytes(),
+            subject: service.name().to_owned(),
+            ..Alert::default()
+        };
+        let alerts: Vec<Alert> = down.iter().map(|at| (*at, ServiceKind::Gateway)).chain(failed).map(alert).collect();
         let running = (0..3).filter(|at| !down.contains(at));
         running.filter(|at| acts(&ids[*at], &view, &alerts, |peer| may_stand_in_for_lists(peer, &view))).collect()
     }
@@ -63,6 +75,14 @@ mod tests {
         assert_eq!(acting(["1.4"; 3], &[2]), [0]);
         assert_eq!(acting(["1.4"; 3], &[0, 2]), [1]);
         assert_eq!(acting(["1.3", "1.4", "1.4"], &[2]), [1]);
+    }
+
+    #[test]
+    fn a_peer_that_lacks_a_service_stands_in_last() {
+        for service in [ServiceKind::Consensus, ServiceKind::Connector] {
+            assert_eq!(acting_beside(Some((0, service)), ["1.4"; 3], &[2]), [1]);
+            assert_eq!(acting_beside(Some((0, service)), ["1.4"; 3], &[1, 2]), [0]);
+        }
     }
 
     #[test]
