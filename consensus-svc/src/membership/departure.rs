@@ -231,6 +231,8 @@ pub async fn leave(membership: &Membership, timeout: Duration) -> Result<()> {
                 tokio::time::sleep(POLL_INTERVAL.min(left)).await;
                 error
             }
+            // The removal has ended between two calls.
+            Ok(Err(error)) if error.code == Code::Removed => return Ok(()),
             Ok(Err(error)) => break error,
             Err(_) => Error::unavailable(format!("no answer within {timeout:?}")),
         };
