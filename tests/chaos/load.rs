@@ -11,7 +11,7 @@ use pinfold_common::formats::json::PinJson;
 use pinfold_common::rpc::channel::{explain, no_reply};
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::{api, types};
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::content::identity_cid;
 use pinfold_tests::pins;
 use pinfold_tests::rest::Rest;
@@ -108,7 +108,7 @@ impl Load {
         let so_far = || peers.iter().map(|peer| self.shared.writes[*peer].load(Ordering::Relaxed)).sum::<u64>();
         let enough = so_far() + count;
         eventually(&format!("{count} more acknowledged writes at peers {peers:?}"), || async {
-            (so_far() >= enough).then_some(())
+            (progress(so_far()) >= enough).then_some(())
         })
         .await;
         started.elapsed()
