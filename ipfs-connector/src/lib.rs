@@ -357,6 +357,7 @@ async fn run_with(
         channels,
         peers: peers.clone(),
         delay: config.connect_swarms_delay,
+        renewal: swarm::RENEWAL,
         deadline: config.swarm_connect_deadline,
     };
     let shared = grpc::Shared {

@@ -1,5 +1,5 @@
-//! Connects this peer's IPFS node to the IPFS nodes of the other peers, some time after the node has started and
-//! whenever a peer joins. The nodes could also find each other on their own, but that takes longer.
+//! Connects this peer's IPFS node to the IPFS nodes of the other peers, some time after the node has started,
+//! whenever a peer joins, and at intervals. The nodes could also find each other on their own, but that takes longer.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,6 +21,8 @@ use crate::node::IpfsNode;
 
 /// Timeout for asking a peer's connector about its IPFS node.
 const DESCRIBE_DEADLINE: Duration = Duration::from_secs(15);
+/// The default of [`SwarmConnect::renewal`].
+pub const RENEWAL: Duration = Duration::from_secs(60);
 
 pub struct SwarmConnect {
     pub own: PeerId,
@@ -30,6 +32,8 @@ pub struct SwarmConnect {
     pub peers: PeersHandle,
     /// Delay before connections are made or retried; 0 disables connecting.
     pub delay: Duration,
+    /// Pause before all connections are made again, because a quick restart of the node can go unnoticed.
+    pub renewal: Duration,
     /// Timeout for connecting to one IPFS node.
     pub deadline: Duration,
 }
@@ -80,6 +84,7 @@ impl SwarmConnect {
                     changed = view.changed() => if changed.is_err() { return },
                     // This wait never fails, because `self.health` owns the sender.
                     _ = reconnects.changed() => {}
+                    () = tokio::time::sleep(self.renewal) => connected.clear(),
                 }
             }
         }

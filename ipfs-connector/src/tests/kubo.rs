@@ -369,6 +369,15 @@ async fn a_swarm_connection_needs_only_one_reachable_address() {
 /// A restarted node has no connections, and may not find the nodes of the other peers on its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_comes_back_is_connected_to_the_others_again() {
+    connects_twice(2, Duration::from_secs(3600)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_restart_went_unnoticed_is_connected_again_too() {
+    connects_twice(1, Duration::from_millis(10)).await;
+}
+
+async fn connects_twice(noticed_starts: usize, renewal: Duration) {
     let (peer, other, connector) = start().await;
     let sim = KuboSim::start().await;
     sim.set_reachable(&format!("/ip4/127.0.0.1/tcp/4001/p2p/{}", other.id()));
@@ -380,12 +389,15 @@ async fn a_node_that_comes_back_is_connected_to_the_others_again() {
         channels: Channels::new(peer.config().tls),
         peers: PeersHandle::fixed(cluster_of(peer.own(), &connector.address)),
         delay: Duration::from_millis(10),
+        renewal,
         deadline: Duration::from_secs(20),
     };
     let connecting = tokio::spawn(swarm.run(stop.clone()));
     for times in 1..=2 {
-        health.record(Err(NodeError::Down("stopped".to_owned())), 1);
-        health.record(sim.node(PIN_TIMEOUT).id().await, 0);
+        if times <= noticed_starts {
+            health.record(Err(NodeError::Down("stopped".to_owned())), 1);
+            health.record(sim.node(PIN_TIMEOUT).id().await, 0);
+        }
         eventually("the nodes are connected", async || {
             let connected = sim.journal("swarm/connect").len();
             if connected >= times { Ok(()) } else { Err(connected.to_string()) }
