@@ -10,7 +10,7 @@ use serde_json::json;
 use super::Store;
 use crate::Result;
 use crate::files::{BlockFiles, Found};
-use crate::graph::{Node, hex_list};
+use crate::graph::{Node, RESCUED_AT, hex_list};
 use crate::key::Key;
 
 /// Limits on the blocks that are read together. The size is approximate.
@@ -61,13 +61,15 @@ impl Store {
     /// Like [`get`](Store::get), for the first blocks of a list. Returns at least one result, unless the list is empty.
     pub async fn get_run(&self, cids: &[Cid], reader: Reader) -> Result<Vec<Option<Verified>>> {
         let cids = cids[..cids.len().min(RUN_BLOCKS)].to_vec();
-        let query = "SELECT b.size IS NOT NULL, b.holds IS 0 AND b.removed, s.data
-            FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value) LEFT JOIN small s ON s.id = b.small";
+        // A rebuild does not know which blocks were removed, so all count as removed until a pin needs them again.
+        let is_rebuilding = self.adoption().is_some_and(|adoption| adoption.is_rebuild) || self.is_moving_blocks();
+        let query = "SELECT b.size IS NOT NULL, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3), s.data
+            FROM json_each(?1) j LEFT JOIN blocks b ON b.hash = unhex(j.value) LEFT JOIN small s ON s.id = b.small";
         let hashes = hex_list(cids.iter().map(|cid| cid.hash().to_bytes()));
         let work = async {
             let old = self.shared.read_old(&cids).await;
-            let mut rows: Vec<Row> =
-                sqlx::query_as(query).bind(hashes).fetch_all(&self.shared.database.readers).await?;
+            let query = sqlx::query_as(query).bind(hashes).bind(is_rebuilding).bind(RESCUED_AT);
+            let mut rows: Vec<Row> = query.fetch_all(&self.shared.database.readers).await?;
             for ((_, _, data), old) in rows.iter_mut().zip(old) {
                 if data.is_none() {
                     *data = old.map(|block| block.into_data().into());

@@ -3,6 +3,7 @@
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use super::*;
+use crate::store::Reader;
 
 /// Returns how many of 501 blocks are left after the database has been harmed. 50 of them are files.
 async fn survivors(harm: impl FnOnce(&Path)) -> usize {
@@ -152,4 +153,24 @@ async fn rescued_blocks_go_after_a_week_of_running_time_unless_a_damaged_copy_ma
     let store = open(&folder).await;
     assert!(store.collect(Cutoff::Age(0), Rescued::Keep, u32::MAX, u64::MAX).await.unwrap().removed.is_empty());
     assert_eq!(collect(&store, Cutoff::Age(0)).await, blocks.len());
+}
+
+#[tokio::test]
+async fn strangers_get_rescued_blocks_only_when_a_pin_needs_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = [leaf(1, 500_000)];
+    let cids = [*blocks[0].cid()];
+    pin(&store, &blocks).await;
+    store.pin_removed(&cids[0]).await.unwrap();
+    store.close().await;
+    fs::remove_file(folder.path().join("store.db")).unwrap();
+
+    let store = open(&folder).await;
+    let is_served = async |reader| store.get_run(&cids, reader).await.unwrap()[0].is_some();
+    assert!(is_served(Reader::Member).await && !is_served(Reader::Stranger).await);
+    adopt(&store).await;
+    assert!(is_served(Reader::Member).await && !is_served(Reader::Stranger).await);
+    pin(&store, &blocks).await;
+    assert!(is_served(Reader::Stranger).await);
 }
