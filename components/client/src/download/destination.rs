@@ -9,6 +9,7 @@ use pinfold_common::Cid;
 use super::blocks::{ClusterBlocks, explain, resolve};
 use super::names::entry_name;
 use super::path::ContentPath;
+use super::save::parts_folder;
 use super::save::{Conflict, Links, Saved, Saver, Unreadable};
 use crate::connection::Client;
 use crate::failure::{Failure, Outcome};
@@ -71,8 +72,9 @@ impl<S: BlockSource> Download<'_, S> {
         let is_top_new = !top.exists();
         std::fs::create_dir_all(&top)
             .map_err(|error| Failure::local(format!("creating the folder {}", top.display()), error))?;
+        let parts = parts_folder(&blocks, cid, (!is_folder).then_some(&name)).await;
         let saver =
-            Saver { blocks, path, top: top.clone(), conflict, links, unreadable, explain, is_top_new, progress };
+            Saver { blocks, path, top: top.clone(), parts, conflict, links, unreadable, explain, is_top_new, progress };
         if is_folder {
             Ok((top, saver.save_folder(cid).await?))
         } else {

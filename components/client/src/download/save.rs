@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
+use ipfs_unixfs::content::resolve;
 use ipfs_unixfs::content::{BlockSource, ReadError, list, load, read_file};
 use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified, codec};
 use multihash_codetable::{Code, MultihashDigest as _};
@@ -23,7 +24,7 @@ use super::verify::{is_leaf_with, verified_bytes};
 use crate::failure::{Failure, Outcome};
 use crate::progress::Progress;
 
-/// Folder for incomplete files, inside the destination folder. It is removed when it is empty.
+/// Folder for incomplete files, inside the destination folder. It is removed when it is empty. See [`parts_folder`].
 const PARTS: &str = ".ctl-get";
 /// Maximum number of entries in a group. The entries of a group are saved one after the other.
 const GROUP_ENTRIES: usize = 32;
@@ -65,6 +66,8 @@ pub struct Saver<'a, S> {
     pub path: &'a ContentPath,
     /// The destination folder.
     pub top: PathBuf,
+    /// The name of the folder for incomplete files.
+    pub parts: String,
     pub conflict: Conflict,
     pub links: Links,
     pub unreadable: Unreadable,
@@ -203,7 +206,7 @@ impl<S: BlockSource> Saver<'_, S> {
             self.save_link(&path, &target, attributes)?;
         }
         // Ignore errors: the folder may not exist, or still contain files of another incomplete download.
-        let _ = std::fs::remove_dir(self.top.join(PARTS));
+        let _ = std::fs::remove_dir(self.top.join(&self.parts));
         for (folder, attributes) in saved.attributes.drain(..).rev() {
             restore(&folder, attributes).map_err(|error| failed(&folder, error))?;
         }
@@ -274,7 +277,7 @@ impl<S: BlockSource> Saver<'_, S> {
     /// Returns the path of an entry. Fails if its name could lead out of the folder.
     fn entry(&self, folder: &Path, name: &[u8]) -> Outcome<PathBuf> {
         let path = entry_name(name).map(|name| folder.join(name));
-        path.filter(|path| *path != self.top.join(PARTS)).ok_or_else(|| {
+        path.filter(|path| *path != self.top.join(&self.parts)).ok_or_else(|| {
             let name = String::from_utf8_lossy(name);
             let why = format!("the name {name:?} cannot be used for a file; `ctl export` saves the content as it is");
             Failure::local(format!("saving {}", folder.display()), why)
@@ -355,7 +358,7 @@ impl<S: BlockSource> Saver<'_, S> {
     /// Returns the path at which a file is stored until it is complete. The same download always uses the same path, so
     /// it can continue after an interruption.
     fn part(&self, path: &Path, cid: &Cid) -> io::Result<PathBuf> {
-        let parts = self.top.join(PARTS);
+        let parts = self.top.join(&self.parts);
         create_folder(&parts)?;
         let identity = [path.strip_prefix(&self.top).unwrap_or(path).as_os_str().as_bytes(), &cid.to_bytes()].concat();
         Ok(parts.join(Cid::new_v1(codec::RAW, Code::Sha2_256.digest(&identity)).to_string()))
@@ -393,6 +396,16 @@ impl<S: BlockSource> Saver<'_, S> {
             )),
         }
     }
+}
+
+/// Returns a name for the folder of incomplete files that the content `root` does not have. No content contains its own
+/// CID. `file_name` is `None` for a folder.
+pub async fn parts_folder(blocks: &impl BlockSource, root: Cid, file_name: Option<&str>) -> String {
+    let is_taken = match file_name {
+        Some(name) => name == PARTS,
+        None => resolve(blocks, root, &[PARTS]).await.is_ok(),
+    };
+    if is_taken { format!("{PARTS}-{root}") } else { PARTS.to_owned() }
 }
 
 fn failed(path: &Path, error: io::Error) -> Failure {

@@ -13,6 +13,7 @@ use pinfold_common::Cid;
 use serde::Serialize;
 
 use crate::cli::{ContentPath, Encoding};
+use crate::client::Failure;
 use crate::client::{Client, Outcome};
 use crate::named::ContentArg;
 use crate::{output, progress};
@@ -73,11 +74,16 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
         output: arguments.output.clone(),
         conflict: if arguments.force { Conflict::Replace } else { Conflict::Refuse },
         links: if arguments.all_links { Links::All } else { Links::Inside },
-        unreadable: Unreadable::Stop,
+        unreadable: Unreadable::Skip,
         explain,
     };
-    save(download, encoding, cid, entity).await?;
-    Ok(())
+    match save(download, encoding, cid, entity).await? {
+        0 => Ok(()),
+        skipped => Err(Failure::Api(pinfold_common::Error::not_found(format!(
+            "{} could not be read, and the rest is saved; the same command fetches what is missing",
+            output::count(skipped, "entry")
+        )))),
+    }
 }
 
 /// Shows the progress, prints the result, and returns the number of skipped entries. `entity` is the content of `cid`.
