@@ -48,6 +48,15 @@ pub struct Retention {
 }
 
 impl Retention {
+    /// Returns the newest backup with the keys of the names, if none of these stays.
+    pub fn loses_keys<'a>(&self, manifests: &'a [Manifest]) -> Option<&'a Manifest> {
+        let kept = self.kept(manifests);
+        let has_keys = |manifest: &&Manifest| manifest.with_keys && manifest.names > 0;
+        let is_replaced =
+            |lost: &Manifest| kept.iter().filter(has_keys).any(|other| other.cluster_id == lost.cluster_id);
+        manifests.iter().rev().filter(has_keys).find(|manifest| !is_replaced(manifest))
+    }
+
     /// `manifests` are sorted by age, the oldest first.
     pub(crate) fn kept(&self, manifests: &[Manifest]) -> Vec<Manifest> {
         let Keep { last, weekly, monthly, interval } = self.keep;

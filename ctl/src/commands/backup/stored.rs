@@ -1,6 +1,9 @@
 //! The commands that need only a target, and no cluster: `ctl backup ls`, `pins`, `verify` and `prune`.
 
+use std::io::IsTerminal as _;
+
 use pinfold_backup::{Keep, Manifest, Progress, Retention, Snapshot};
+use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
 use serde_json::json;
 
 use super::{Choice, UNKNOWN_GAPS, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, open, with_bar};
@@ -111,6 +114,19 @@ pub async fn prune(encoding: Encoding, target: &str, keep: Keep) -> Outcome {
     let target = open(target).await?;
     let progress = Progress::default();
     let retention = Retention { keep, cluster_id: None, thorough: true };
+    let (manifests, _) = pinfold_backup::snapshots(&target).await.map_err(failed)?;
+    if let Some(with_keys) = retention.loses_keys(&manifests) {
+        output::note(format_args!(
+            "warning: this deletes {}, the only backup with the keys of the names; `ctl backup push --with-keys {target}` \
+             makes another one",
+            with_keys.name
+        ));
+        // A script goes on.
+        let asking = Confirm::of(!std::io::stdin().is_terminal());
+        if confirm(asking, "Continue? [y/n]:", &mut std::io::stdin().lock())? == Answer::No {
+            return Ok(());
+        }
+    }
     let pruning = pinfold_backup::prune(&target, &retention, &progress);
     let pruned = with_bar(encoding, None, &progress, pruning).await.map_err(failed)?;
     note_kept_blocks(&pruned);
