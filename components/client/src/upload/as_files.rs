@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::content::Content;
 use super::folders::{Found, LeftOut, Walk, failed};
+use super::folders::{has_changed, has_vanished};
 use super::inputs::{Input, open_url};
 use crate::connection::Client;
 use crate::failure::{Failure, Outcome};
@@ -166,7 +167,9 @@ fn read_inputs(inputs: Vec<Input>, walk: &Walk, preserved: Preserved, mut outbox
                 read_data(std::io::stdin().lock(), CHUNK_BYTES, &mut outbox, || "reading standard input".to_owned())?;
             }
             Input::Path { path, name } => {
-                left_out.add(walk.visit(&path, |found| read_found(found, &name, preserved, &mut outbox))?);
+                let unvisited =
+                    walk.visit(&path, |found| read_found(found, &name, preserved, &mut outbox, &mut left_out))?;
+                left_out.add(unvisited);
             }
             Input::Url { url, name } => {
                 let download = open_url(&url)?;
@@ -213,25 +216,42 @@ impl Outbox {
     }
 }
 
-/// Sends a file, folder or link. `top` is the name of the argument that contains it.
-fn read_found(found: &Found, top: &Path, preserved: Preserved, outbox: &mut Outbox) -> Outcome {
+/// Sends a file, folder or link. `top` is the name of the argument that contains it. What has been sent cannot be read
+/// again, so a file that changes meanwhile is only named.
+fn read_found(found: &Found, top: &Path, preserved: Preserved, outbox: &mut Outbox, left_out: &mut LeftOut) -> Outcome {
     let Found { path, below, metadata, .. } = found;
     let is_argument = below.as_os_str().is_empty();
     let name = if is_argument { top.to_owned() } else { top.join(below) };
     let entry = |kind| entry_of(&name, kind, metadata, preserved);
     if metadata.is_symlink() {
-        let target = std::fs::read_link(path).map_err(|error| failed(path, error))?;
+        let Some(target) = unless_vanished(std::fs::read_link(path), found, left_out)? else { return Ok(()) };
         let (symlink_target, raw_symlink_target) = text_and_bytes(&target);
         outbox.push_entry(api::Entry { symlink_target, raw_symlink_target, ..entry(entry::Kind::Symlink) })
     } else if metadata.is_dir() {
         outbox.push_entry(entry(entry::Kind::Directory))
     } else {
-        let file = std::fs::File::open(path).map_err(|error| failed(path, error))?;
-        let size_bytes = metadata.len();
+        let Some(file) = unless_vanished(std::fs::File::open(path), found, left_out)? else { return Ok(()) };
+        let before = file.metadata().map_err(|error| failed(path, error))?;
+        let size_bytes = before.len();
         outbox.push_entry(api::Entry { size_bytes, ..entry(entry::Kind::File) })?;
         // Request one byte more than the size of the file, so that a single read reaches the end of a small file.
         let first_bytes = size_bytes.saturating_add(1).min(CHUNK_BYTES as u64) as usize;
-        read_data(file, first_bytes, outbox, || format!("reading {}", path.display()))
+        read_data(&file, first_bytes, outbox, || format!("reading {}", path.display()))?;
+        if has_changed(&before, &file.metadata().map_err(|error| failed(path, error))?) {
+            left_out.changed.push(path);
+        }
+        Ok(())
+    }
+}
+
+fn unless_vanished<T>(read: std::io::Result<T>, found: &Found, left_out: &mut LeftOut) -> Outcome<Option<T>> {
+    match read {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if has_vanished(found, &error) => {
+            left_out.vanished.push(&found.path);
+            Ok(None)
+        }
+        Err(error) => Err(failed(&found.path, error)),
     }
 }
 

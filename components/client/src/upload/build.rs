@@ -3,13 +3,12 @@
 
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
 
 use bstr::BString;
 use ipfs_unixfs::{Attributes, ClosedDirectory, FileBuilder, Node, Splitter, TreeBuilder, symlink};
 use pinfold_proto::api;
 
-use super::folders::{Found, LeftOut, Walk, failed};
+use super::folders::{Found, LeftOut, Walk, failed, has_changed, has_vanished};
 use super::inputs::{Input, open_url};
 use super::outbox::Outbox;
 use super::recipe::Recipe;
@@ -17,6 +16,8 @@ use super::unchanged::{Known, Recorder, Stamp, Stamper};
 use crate::failure::{Failure, Outcome};
 
 const READ_BYTES: usize = 256 * 1024;
+/// How often a file is read that changes meanwhile.
+const MAX_READS: usize = 3;
 
 /// What is known when all blocks are in the outbox.
 #[derive(Default)]
@@ -156,7 +157,7 @@ impl<'a> Builder<'a> {
     }
 
     fn found(&mut self, top: &[u8], found: &Found) -> Outcome {
-        let Found { path, below, depth, metadata, link_target } = found;
+        let Found { below, depth, metadata, link_target, .. } = found;
         self.close_folders(*depth)?;
         let name = below.file_name().map_or(top, |name| name.as_bytes());
         let attributes = self.recipe.attributes(Some(metadata));
@@ -174,26 +175,47 @@ impl<'a> Builder<'a> {
             Some(entry) => {
                 self.outbox.count_read(metadata.len());
                 self.built.unread_bytes += metadata.len();
-                entry
+                Some(entry)
             }
             None if metadata.is_symlink() => {
-                Entry { node: self.link(path, link_target.clone(), attributes)?, stamp, unread: None }
+                self.link(found, attributes)?.map(|node| Entry { node, stamp, unread: None })
             }
-            None => {
-                let file = std::fs::File::open(path).map_err(|error| failed(path, error))?;
-                Entry {
-                    node: self.file(file, attributes, || format!("reading {}", path.display()))?,
-                    stamp,
-                    unread: None,
-                }
-            }
+            None => self.read_file(found, stamp)?,
         };
+        let Some(entry) = entry else {
+            self.built.left_out.vanished.push(&found.path);
+            return Ok(());
+        };
+
         // Nobody asks for the results of a version.
         if *depth > 0 && self.built.recorder.is_none() {
             self.outbox.added(result(&[top, b"/", below.as_os_str().as_bytes()].concat(), &entry.node))?;
         }
         self.add(name, entry);
         Ok(())
+    }
+
+    /// Reads a file again if it changes meanwhile. `None` if it has been deleted.
+    fn read_file(&mut self, found: &Found, stamp: Option<Stamp>) -> Outcome<Option<Entry>> {
+        let path = &found.path;
+        let unreadable = |error| failed(path, error);
+        let mut last = None;
+        for _ in 0..MAX_READS {
+            let file = match std::fs::File::open(path) {
+                Err(error) if has_vanished(found, &error) => return Ok(None),
+                file => file.map_err(unreadable)?,
+            };
+            let before = file.metadata().map_err(unreadable)?;
+            let node =
+                self.file(&file, self.recipe.attributes(Some(&before)), || format!("reading {}", path.display()))?;
+            if !has_changed(&before, &file.metadata().map_err(unreadable)?) {
+                let stamp = stamp.filter(|_| !has_changed(&found.metadata, &before));
+                return Ok(Some(Entry { node, stamp, unread: None }));
+            }
+            last = Some(Entry { node, stamp: None, unread: None });
+        }
+        self.built.left_out.changed.push(path);
+        Ok(last)
     }
 
     fn unchanged(&self, stamp: Option<Stamp>) -> Option<Entry> {
@@ -259,11 +281,15 @@ impl<'a> Builder<'a> {
         Ok(root.unwrap_or_else(|| unreachable!("a folder has at least one block")))
     }
 
-    fn link(&mut self, path: &Path, target: Option<PathBuf>, attributes: Attributes) -> Outcome<Node> {
-        let target = target.map_or_else(|| std::fs::read_link(path), Ok).map_err(|error| failed(path, error))?;
+    /// `None` if the link has been deleted.
+    fn link(&mut self, found: &Found, attributes: Attributes) -> Outcome<Option<Node>> {
+        let target = match found.link_target.clone().map_or_else(|| std::fs::read_link(&found.path), Ok) {
+            Err(error) if has_vanished(found, &error) => return Ok(None),
+            target => target.map_err(|error| failed(&found.path, error))?,
+        };
         let (block, node) = symlink(self.recipe.format, target.as_os_str().as_bytes(), attributes);
         self.outbox.block(block)?;
-        Ok(node)
+        Ok(Some(node))
     }
 
     fn file(&mut self, mut from: impl Read, attributes: Attributes, action: impl Fn() -> String) -> Outcome<Node> {
@@ -293,3 +319,6 @@ impl<'a> Builder<'a> {
         Ok(node)
     }
 }
+
+#[cfg(test)]
+mod tests;

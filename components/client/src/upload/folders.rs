@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
@@ -15,6 +16,8 @@ use crate::failure::{Failure, Outcome};
 
 /// Maximum nesting depth of folders, in case mounts or links form a loop.
 const MAX_DEPTH: usize = 128;
+/// Maximum number of the changed or vanished entries that a message names.
+const MAX_NAMED: usize = 100;
 /// The hidden folder in which other programs look for the files of a website (RFC 8615).
 pub const WELL_KNOWN: &str = ".well-known";
 
@@ -51,7 +54,7 @@ pub struct Found {
     pub link_target: Option<PathBuf>,
 }
 
-/// The entries that a walk has not visited. A folder counts once.
+/// The entries that an upload has not stored, or not as they were. A folder counts once.
 #[derive(Clone, Debug, Default)]
 pub struct LeftOut {
     hidden: u64,
@@ -59,6 +62,50 @@ pub struct LeftOut {
     /// Sockets, devices and pipes, and the first of them.
     special: u64,
     first_special: Option<PathBuf>,
+    /// Entries that were deleted before they could be read.
+    pub(super) vanished: Paths,
+    /// Files that changed while they were read.
+    pub(super) changed: Paths,
+}
+
+/// The first of some paths, and the number of all.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Paths {
+    first: Vec<PathBuf>,
+    count: u64,
+}
+
+impl Paths {
+    pub fn push(&mut self, path: &Path) {
+        self.add(Paths { first: vec![path.to_owned()], count: 1 });
+    }
+
+    fn add(&mut self, other: Paths) {
+        self.first.extend(other.first);
+        self.first.truncate(MAX_NAMED);
+        self.count += other.count;
+    }
+
+    fn lines(&self, what: &str) -> Vec<String> {
+        let mut lines: Vec<String> = self.first.iter().map(|path| format!("{} {what}", path.display())).collect();
+        let others = self.count - self.first.len() as u64;
+        lines.extend((others > 0).then(|| format!("the same holds for {}", count(others, "other"))));
+        lines
+    }
+}
+
+/// Whether a file has been written between two looks at it.
+pub(super) fn has_changed(before: &Metadata, after: &Metadata) -> bool {
+    let state =
+        |file: &Metadata| (file.ino(), file.len(), file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec());
+    before.is_file() && state(before) != state(after)
+}
+
+/// Whether an error means that an entry of a folder has been deleted. A link to nothing is still there.
+pub(super) fn has_vanished(found: &Found, error: &io::Error) -> bool {
+    let is_absent = |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
+    let is_link = || std::fs::metadata(&found.path).is_err() && found.path.is_symlink();
+    found.depth > 0 && is_absent(error) && !is_link()
 }
 
 impl LeftOut {
@@ -66,12 +113,20 @@ impl LeftOut {
         self.hidden += other.hidden;
         self.ignored += other.ignored;
         self.special += other.special;
+        self.vanished.add(other.vanished);
+        self.changed.add(other.changed);
         self.first_special = self.first_special.take().or(other.first_special);
     }
 
     /// Whether something is left out that the user has not named.
     pub fn is_surprising(&self) -> bool {
         self.hidden + self.special > 0
+    }
+
+    /// A line for each entry that could not be stored as it was.
+    pub fn warnings(&self) -> Vec<String> {
+        let changed = self.changed.lines("changed while it was read, so the stored file may be a mix of its states");
+        [changed, self.vanished.lines("was deleted before it could be read, and is left out")].concat()
     }
 
     pub fn text(&self) -> Option<String> {
@@ -114,9 +169,16 @@ impl Walk {
     /// Visits `top` and everything below it, depth first and sorted by name. Follows `top` if it is a link.
     pub fn visit(&self, top: &Path, mut visit: impl FnMut(&Found) -> Outcome) -> Outcome<LeftOut> {
         let metadata = std::fs::metadata(top).map_err(|error| failed(top, error))?;
+        let identity = |folder: &Metadata| (folder.dev(), folder.ino());
+        let before = metadata.is_dir().then(|| identity(&metadata));
         let mut left_out = LeftOut::default();
         let mut found = Found { path: top.to_owned(), below: PathBuf::new(), depth: 0, metadata, link_target: None };
         self.visit_below(&mut found, &mut visit, &mut left_out)?;
+
+        // The entries of a disk that is unmounted look deleted too.
+        if before.is_some() && before != std::fs::metadata(top).ok().as_ref().map(identity) {
+            return Err(failed(top, "the folder was removed, replaced or unmounted while it was read"));
+        }
         Ok(left_out)
     }
 
@@ -133,7 +195,13 @@ impl Walk {
         if found.depth > MAX_DEPTH {
             return Err(failed(&found.path, format!("folders are nested more than {MAX_DEPTH} levels deep")));
         }
-        let names = sorted_names(&found.path).map_err(|error| failed(&found.path, error))?;
+        let names = match sorted_names(&found.path) {
+            Err(error) if has_vanished(found, &error) => {
+                left_out.vanished.push(&found.path);
+                return Ok(());
+            }
+            names => names.map_err(|error| failed(&found.path, error))?,
+        };
         visit(found)?;
 
         found.depth += 1;
@@ -165,6 +233,10 @@ impl Walk {
             if self.options.dereference_symlinks { std::fs::metadata(path) } else { std::fs::symlink_metadata(path) };
         if self.is_ignored(&found.below, &metadata) {
             left_out.ignored += 1;
+            return Ok(None);
+        }
+        if metadata.as_ref().is_err_and(|error| has_vanished(found, error)) {
+            left_out.vanished.push(path);
             return Ok(None);
         }
         let metadata = metadata.map_err(|error| failed(path, error))?;
