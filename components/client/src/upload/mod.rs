@@ -15,6 +15,7 @@ mod outbox;
 mod recipe;
 mod sending;
 mod site_links;
+mod source_folder;
 mod steps;
 mod tally;
 mod unchanged;

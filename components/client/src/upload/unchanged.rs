@@ -98,6 +98,11 @@ impl CacheFile {
         Some(CacheFile(caches.join("pinfold/publish").join(format!("{:032x}", u128::from_be_bytes(key.0)))))
     }
 
+    /// A file in the same folder, which is deleted when it is as old as a cache.
+    pub fn beside(&self, extension: &str) -> PathBuf {
+        self.0.with_extension(extension)
+    }
+
     /// The size of all files in the previous run.
     pub fn total_bytes(&self) -> Option<u64> {
         std::fs::read_to_string(self.0.with_extension("size")).ok()?.parse().ok()

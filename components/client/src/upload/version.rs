@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use pinfold_common::Code;
 use pinfold_proto::api::{self, UploadVersionRequest, VersionBlock};
 use pinfold_proto::types::{Name, PublishName};
 use tokio::sync::mpsc;
@@ -15,6 +16,7 @@ use super::folders::{Walk, failed};
 use super::inputs::{Input, total_size};
 use super::recipe::Recipe;
 use super::sending::{Sending, Sizes, Source, Summary};
+use super::source_folder::SourceFolder;
 use super::steps::Step;
 use super::tally::Tally;
 use super::unchanged::CacheFile;
@@ -37,6 +39,7 @@ pub struct Publication {
     content: Arc<Content>,
     reading: Reading,
     total_bytes: Option<u64>,
+    source: Option<SourceFolder>,
 }
 
 impl Publication {
@@ -45,16 +48,21 @@ impl Publication {
         if recipe.is_none() {
             check_single_root(&path)?;
         }
+        let source = SourceFolder::of(&path);
+        if let Some(source) = source.as_ref().filter(|_| !publish.force) {
+            source.check(&walk)?;
+        }
         let input = Input::Path { path, name: publish.name.clone().into() };
         let mut content = Content { inputs: vec![input], walk, recipe, cache: None };
         content.cache = CacheFile::of(content.key());
         // Adding up the sizes would take as long as the rest of a run without changes.
-        let total_bytes = match content.cache.as_ref().and_then(CacheFile::total_bytes) {
-            Some(bytes) => Some(bytes),
-            None => total_size(&content.inputs, &content.walk)?,
-        };
+        let total_bytes =
+            match content.cache.as_ref().filter(|_| reading == Reading::Changed).and_then(CacheFile::total_bytes) {
+                Some(bytes) => Some(bytes),
+                None => total_size(&content.inputs, &content.walk)?,
+            };
         let reading = if content.can_be_read_again() { reading } else { Reading::All };
-        Ok(Publication { publish, content: Arc::new(content), reading, total_bytes })
+        Ok(Publication { publish, content: Arc::new(content), reading, total_bytes, source })
     }
 
     /// The size of the files, or that of the previous run.
@@ -64,7 +72,27 @@ impl Publication {
 
     /// `client` is replaced if its connection fails.
     pub async fn run(self, client: &mut Client, progress: Arc<dyn Progress>) -> Outcome<(Name, Summary)> {
-        let Publication { publish, content, reading, total_bytes } = self;
+        let mut published = self.send(client, self.total_bytes, progress.clone()).await;
+        // The peers were chosen for the size of the previous run. Others may have room for the present one.
+        if matches!(&published, Err(Failure::Api(error)) if error.code == Code::StorageFull) {
+            let total_bytes = total_size(&self.content.inputs, &self.content.walk)?;
+            if total_bytes > self.total_bytes {
+                published = self.send(client, total_bytes, progress).await;
+            }
+        }
+        if let Some(source) = self.source.filter(|_| published.is_ok()) {
+            source.remember();
+        }
+        published
+    }
+
+    async fn send(
+        &self,
+        client: &mut Client,
+        total_bytes: Option<u64>,
+        progress: Arc<dyn Progress>,
+    ) -> Outcome<(Name, Summary)> {
+        let Publication { publish, content, reading, .. } = self;
         let options = api::AddOptions { expected_bytes: total_bytes.unwrap_or(0), ..api::AddOptions::default() };
         let start = api::UploadStart {
             options: Some(options),
@@ -74,10 +102,10 @@ impl Publication {
         };
         let sending = Sending { start, needs_check: false };
         let mut tally = Tally::without_results(progress);
-        match sending.run(client, Source::Files(content.clone(), reading), &mut tally).await? {
+        match sending.run(client, Source::Files(content.clone(), *reading), &mut tally).await? {
             Some((Uploaded::Published(name), summary)) => Ok((name, summary)),
             Some((Uploaded::Pinned(_), _)) => Err(Failure::local("reading the answer", "the name is missing")),
-            None => send_everything(client, publish, &content).await,
+            None => send_everything(client, publish.clone(), content).await,
         }
     }
 }

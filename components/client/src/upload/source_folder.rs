@@ -1,0 +1,47 @@
+//! Tells a folder that has been emptied from the mount point of an absent disk.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::folders::{Walk, failed};
+use super::unchanged::{CacheFile, Stamper};
+use crate::failure::{Failure, Outcome};
+
+/// A folder from which versions are published.
+pub struct SourceFolder {
+    path: PathBuf,
+    /// What distinguishes it from other directories that are at the same path at other times.
+    identity: String,
+    /// The file with the identity from the last run.
+    record: PathBuf,
+}
+
+impl SourceFolder {
+    /// `None` if this is no folder, or if there is no cache.
+    pub fn of(path: &Path) -> Option<SourceFolder> {
+        let folder = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_dir)?;
+        // The inode of a deleted directory may be used again.
+        let identity = format!("{} {} {:?}", folder.dev(), folder.ino(), folder.created().ok());
+        let mut key = Stamper::default();
+        key.add(std::path::absolute(path).ok()?.components().collect::<PathBuf>().as_os_str().as_encoded_bytes());
+        Some(SourceFolder { path: path.to_owned(), identity, record: CacheFile::of(key.finish())?.beside("folder") })
+    }
+
+    /// Fails if the folder has no files, and is another directory than in the last run.
+    pub fn check(&self, walk: &Walk) -> Outcome {
+        let is_another = std::fs::read_to_string(&self.record).is_ok_and(|earlier| earlier != self.identity);
+        // The first file ends the walk with an error. So does an entry that cannot be read, which the upload reports.
+        let stop_at_file = |found: &super::Found| if found.metadata.is_dir() { Ok(()) } else { Err(Failure::Exit(0)) };
+        if is_another && walk.visit(&self.path, stop_at_file).is_ok() {
+            let why = "nothing was published, because the folder has no files, and is not the directory that was read \
+                       last time; mount its disk, or add --force to publish an empty version";
+            return Err(failed(&self.path, why));
+        }
+        Ok(())
+    }
+
+    /// The cache reports it if its folder cannot be written.
+    pub fn remember(&self) {
+        let _ = std::fs::write(&self.record, &self.identity);
+    }
+}
